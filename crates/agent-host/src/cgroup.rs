@@ -5,6 +5,8 @@
 //! holds none of the controllers used here (the hybrid layout). The test is the one `runc` makes,
 //! so that both always agree. `runc` translates the specification's limits for either.
 
+mod memory_limit;
+
 use crate::{command::AGENT_COMMAND_TIMEOUT, preflight::PreflightError};
 use holdfast_guest::shared::counter;
 use holdfast_types::{ByteSize, InstanceId};

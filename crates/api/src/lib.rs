@@ -39,6 +39,7 @@ pub mod join_token_lifetimes;
 pub mod local_socket;
 mod log_merge;
 mod logs;
+pub mod memory_caps;
 mod microvms;
 mod node_client;
 mod node_server_selector;

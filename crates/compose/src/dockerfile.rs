@@ -39,7 +39,9 @@ pub(crate) fn translate(input: &Input<'_>) -> Result<Translation, Vec<Message>> 
     let mut routes = Vec::new();
     for service in &mut services {
         service.set("image.build", Toml::text("."), &at);
-        service.keys.push(Key::new("memory", Toml::text("512Mi"), &at).with("the default"));
+        service
+            .keys
+            .push(Key::new("default_memory", Toml::text("512Mi"), &at).with("`memory` sets a fixed cap"));
         if service.name.as_str() == "web" {
             service.set("ports", Toml::List(vec![Toml::raw(port)]), &at);
             if exposed.is_none() || procfile.is_some() {

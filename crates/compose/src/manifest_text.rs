@@ -11,8 +11,8 @@ use holdfast_types::{Name, SecretKey, limits, secret_reference};
 use std::collections::BTreeSet;
 
 /// The keys of a process in the order in which they are written; others follow.
-const ORDER: &str =
-    "like image image.build command args when replicas ports aliases depends_on needs_only_started memory";
+const ORDER: &str = "like image image.build command args when replicas ports aliases depends_on needs_only_started memory \
+    default_memory";
 /// The keys that `like` does not take.
 const NOT_INHERITED: &str = "command args ports replicas health unique hostname aliases when retries blocks \
     schedule timezone timeout overlap start_within";

@@ -467,7 +467,7 @@ impl Translator<'_> {
                     ),
                 );
                 service.keys.push(
-                    Key::new("memory", Toml::text(memory), &node.at).with("a default: Compose has no cap"),
+                    Key::new("default_memory", Toml::text(memory), &node.at).with("Compose has no cap"),
                 );
             }
         }

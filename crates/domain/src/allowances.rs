@@ -43,7 +43,7 @@ pub enum Kind {
     Releases,
     /// Rollbacks of releases and of secrets.
     Rollbacks,
-    /// Restarts, also those that roll out secrets, and changes of scale.
+    /// Restarts, also those that roll out secrets, and changes of scale or of memory caps.
     Restarts,
     /// Versions of secrets.
     Secrets,
@@ -341,6 +341,7 @@ fn classify<'a>(state: &State, event: &'a Event, actor: Actor) -> Option<(Kind, 
         }) => (Kind::Rollbacks, Payer::Env(*env)),
         Event::DeployStarted { env, .. }
         | Event::ScaleSet { env, replicas: 1.., .. }
+        | Event::CapSet { env, .. }
         | Event::Stop(StopEvent::Started { env, .. } | StopEvent::ScheduleResumed { env, .. }) => {
             (Kind::Restarts, Payer::Env(*env))
         }

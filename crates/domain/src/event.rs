@@ -554,6 +554,16 @@ pub enum Event {
         #[serde(with = "crate::codec::as_text")]
         project: holdfast_types::project::ProjectId,
     },
+    /// A process has this memory cap from now on, or again that of its manifest.
+    CapSet {
+        env: EnvId,
+        process: Name,
+        cap: Option<crate::memory_caps::Cap>,
+    },
+    /// The host of an instance applies its lower cap, so the rest of what the instance reserved is free.
+    CapAcknowledged {
+        instance: InstanceId,
+    },
 }
 
 impl Event {
@@ -588,6 +598,8 @@ impl Event {
             Self::DeployFailed { deploy, .. } => ("deploy.failed", Subject::Deploy(*deploy)),
             Self::ExpirySet { env, .. } => ("environment.expiry_set", Subject::Environment(*env)),
             Self::ProjectSet { env, .. } => ("environment.project_set", Subject::Environment(*env)),
+            Self::CapSet { env, .. } => ("memory.cap_set", Subject::Environment(*env)),
+            Self::CapAcknowledged { instance } => ("memory.cap_acknowledged", Subject::Instance(*instance)),
             Self::ScaleSet { env, .. } => ("scale.set", Subject::Environment(*env)),
             Self::InstanceAllocated { instance, .. } => ("instance.allocated", Subject::Instance(*instance)),
             Self::InstanceChanged { instance, change, .. } => (kind_of(change), Subject::Instance(*instance)),

@@ -12,9 +12,9 @@
 //!
 //! # Resources
 //! Each resource has a file, or a folder if it is long, with its commands, events, decisions and state:
-//! `access`, `apps`, `certificates`, `cluster`, `config`, `deploys`, `instances`, `log_backups`, `microvms`, `node_loss`,
-//! `nodes`, `previews`, `quotas`, `registries`, `requests`, `routes`, `runs`, `secrets`, `tokens`, `users`, `volumes`,
-//! `webhooks`.
+//! `access`, `apps`, `certificates`, `cluster`, `config`, `deploys`, `instances`, `log_backups`, `memory_caps`,
+//! `microvms`, `node_loss`, `nodes`, `previews`, `quotas`, `registries`, `requests`, `routes`, `runs`, `secrets`,
+//! `tokens`, `users`, `volumes`, `webhooks`.
 //!
 //! To add one, copy `registries.rs`, the smallest, and name it in five places:
 //! - `lib.rs`: the module and its public types
@@ -46,6 +46,7 @@ mod feature_gates;
 pub mod images;
 mod instances;
 mod log_backups;
+pub mod memory_caps;
 pub mod microvms;
 mod network;
 mod node_loss;

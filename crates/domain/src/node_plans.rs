@@ -105,7 +105,7 @@ struct EnvNames {
 }
 
 /// What an instance runs, by its release and its allocation: nothing that is declared later may change it, or it is
-/// started anew.
+/// started anew. Only the memory cap of a container changes while it runs.
 fn specification(
     names: EnvNames,
     instance: &Instance,
@@ -133,7 +133,7 @@ fn specification(
         command: process.command.clone(),
         args: process.args.clone(),
         variables,
-        memory: process.memory,
+        memory: instance.cap,
         cpu: process.cpu,
         address: instance.address,
         ports: process.ports.iter().map(|port| (port.name.clone(), port.port)).collect(),

@@ -60,8 +60,12 @@ pub struct RoleStatus {
     pub pressure: Option<Reason>,
     /// The instances that run on the node.
     pub running: BTreeSet<InstanceId>,
-    /// Notes on its running instances, for users. Planners ignore them.
+    /// Notes on its running instances, for users. Planners look only for workers that were killed at a cap.
     pub notes: Arc<BTreeMap<InstanceId, Vec<holdfast_types::InstanceNote>>>,
+    /// Instances that may have another memory limit than their cap in that plan.
+    pub unapplied_caps: BTreeSet<InstanceId>,
+    /// Instances that need nearly all of their cap.
+    pub near_cap: BTreeSet<InstanceId>,
     /// Instances that left the plan and still have open connections.
     pub draining: BTreeSet<InstanceId>,
     /// The draining instances with open requests of HTTP routes.

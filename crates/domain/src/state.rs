@@ -25,6 +25,7 @@ pub use crate::deploys::state::{Deploy, DeployState, Environment, Failure};
 pub use crate::instances::state::{CleanExit, Crash, Instance, InstanceState};
 pub use crate::instances::volume_handover::Predecessors;
 pub use crate::log_backups::{BackupDrilled, BackupFailed, BackupMade, Backups};
+pub use crate::memory_caps::Cap;
 pub use crate::network::Network;
 pub use crate::nodes::access::{Exposure, NodeAccess};
 pub use crate::nodes::state::{Node, NodeState};

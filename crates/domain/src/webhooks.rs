@@ -63,7 +63,7 @@ pub enum ChannelKind {
 }
 
 /// The alerts that a notification channel can report.
-pub const ALERTS: [&str; 19] = [
+pub const ALERTS: [&str; 21] = [
     "deploy.failed",
     "backup.failed",
     "node.offline",
@@ -83,6 +83,8 @@ pub const ALERTS: [&str; 19] = [
     Alert::TaskFailed.name(),
     Alert::TaskMissed.name(),
     Alert::TaskUnknown.name(),
+    crate::memory_caps::CAP_REACHED,
+    crate::memory_caps::CAP_RESTORED,
 ];
 
 /// An event that was sent often enough.
@@ -420,6 +422,10 @@ impl State {
                 (alert.name(), self.volumes.get(*volume).map(|volume| volume.org))
             }
             Event::Run(RunEvent::AlertRaised { env, alert, .. }) => (alert.name(), self.org_of(*env)),
+            Event::CapSet { env, cap: Some(cap), .. } => {
+                let Some(alert) = cap.alert() else { return };
+                (alert, self.org_of(*env))
+            }
             // Nodes and backups serve all orgs.
             Event::NodeHealthChanged { health: NodeHealth::Offline, .. } => ("node.offline", None),
             Event::Scheduler(SchedulerEvent::AlertRaised { alert, .. }) => (alert.name(), None),
@@ -577,7 +583,7 @@ fn create_channel(
         let why = "must be some of deploy.failed, backup.failed, node.offline, certificate.expiring, edge.down, \
                    overlay.partition, drain.stuck, scheduler.suspicion, scheduler.move_limit, scheduler.restarted, \
                    disk.pressure, volume.backup_failed, volume.unproven, volume.nearly_full, volume.damaged, \
-                   volume.node_lost, task.failed, task.missed, task.unknown";
+                   volume.node_lost, task.failed, task.missed, task.unknown, memory.cap_reached, memory.cap_restored";
         return Err(Rejection::Invalid { what: "the channel's event list".to_owned(), why });
     }
     let webhook = WebhookId::from_parts(context.now, context.random_bits(0));

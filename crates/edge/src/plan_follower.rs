@@ -351,6 +351,7 @@ fn lease(shared: &EdgeState, [others, others_udp]: &[BTreeSet<u16>; 2]) -> Lease
         pressure: None,
         running: Vec::new(),
         usage: Default::default(),
+        unapplied_caps: Vec::new(),
         notes: BTreeMap::new(),
         draining: shared.active.draining(),
         draining_requests: shared.active.draining_requests(),

@@ -219,6 +219,8 @@ pub struct Command {
 pub struct Sample {
     /// Bytes, without cached files that the kernel drops first.
     pub memory: u64,
+    /// Bytes, without any caches that the kernel can drop.
+    pub needed_memory: u64,
     /// Processes that were killed at the memory limit.
     pub oom_kills: u64,
     /// The state of the guest's scratch disk.
@@ -311,10 +313,23 @@ impl Status {
     /// Reads it, with short texts without control characters, short lists, and numbers that can be added up.
     pub fn parse(bytes: &[u8]) -> Option<Self> {
         let mut status: Self = serde_json::from_slice(bytes).ok()?;
-        let Sample { memory, oom_kills, scratch, written, tcp, udp, programs, survivors, volumes, .. } =
-            &mut status.sample;
+        let Sample {
+            memory,
+            needed_memory,
+            oom_kills,
+            scratch,
+            written,
+            tcp,
+            udp,
+            programs,
+            survivors,
+            volumes,
+            ..
+        } = &mut status.sample;
         let spaces = volumes.values_mut().chain([scratch]).flat_map(|it| [&mut it.used, &mut it.free]);
-        spaces.chain([memory, oom_kills, &mut written.0]).for_each(|it| *it = NUMBER_MAX.min(*it));
+        spaces
+            .chain([memory, needed_memory, oom_kills, &mut written.0])
+            .for_each(|it| *it = NUMBER_MAX.min(*it));
         let mut lists = [tcp, udp, programs, survivors];
         lists.iter_mut().for_each(|list| list.truncate(SAMPLE_ITEMS));
         let failure = status.failure.as_mut().map(|failure| &mut failure.text);

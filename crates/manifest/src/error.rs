@@ -288,7 +288,7 @@ fn plain(words: &str) -> String {
 
 fn unit_example(key: &str) -> Option<&'static str> {
     match key {
-        "memory" | "size" => Some("\"256Mi\""),
+        "memory" | "default_memory" | "size" => Some("\"256Mi\""),
         "interval" | "timeout" | "grace" | "stop_grace" | "deadline" | "every" => Some("\"5s\""),
         _ => None,
     }

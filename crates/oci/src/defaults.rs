@@ -5,6 +5,7 @@ use holdfast_types::{
     DurationMs,
     image::ImageDefaults,
     manifest::{Health, HealthKind},
+    memory_caps::{is_self_sizing_program, is_self_sizing_variable},
 };
 use serde::{Deserialize, de::IgnoredAny};
 use std::collections::BTreeMap;
@@ -38,6 +39,9 @@ struct Config {
     volumes: Option<BTreeMap<String, IgnoredAny>>,
     healthcheck: Option<Healthcheck>,
     shell: Option<Vec<String>>,
+    env: Option<Vec<String>>,
+    entrypoint: Option<Vec<String>>,
+    cmd: Option<Vec<String>>,
 }
 
 /// Times are in nanoseconds. Zero means the default.
@@ -59,10 +63,18 @@ pub(crate) fn parse(bytes: &[u8]) -> ImageDefaults {
     let is_path =
         |path: &String| path.starts_with('/') && path.len() <= PATH_BYTES && !path.contains(char::is_control);
     ImageDefaults {
+        sizes_itself: sizes_itself(&config),
         ports: keys(config.exposed_ports).filter_map(tcp).take(PORTS).collect(),
         volumes: keys(config.volumes).filter(is_path).take(VOLUMES).collect(),
         health: config.healthcheck.and_then(|check| health(&check, config.shell)),
     }
+}
+
+fn sizes_itself(config: &Config) -> bool {
+    let mut variables = config.env.iter().flatten().filter_map(|line| line.split('=').next());
+    let mut programs =
+        [&config.entrypoint, &config.cmd].into_iter().flatten().filter_map(|words| words.first());
+    variables.any(is_self_sizing_variable) || programs.any(|path| is_self_sizing_program(path))
 }
 
 fn health(check: &Healthcheck, shell: Option<Vec<String>>) -> Option<Health> {
@@ -106,6 +118,13 @@ mod tests {
 
     fn defaults(config: Value) -> ImageDefaults {
         parse(json!({ "config": config }).to_string().as_bytes())
+    }
+
+    #[test]
+    fn jvm_is_known_by_its_variables_or_its_command() {
+        assert!(defaults(json!({"Env": ["JAVA_HOME=/opt/java"]})).sizes_itself);
+        assert!(defaults(json!({"Entrypoint": ["/usr/bin/java", "-jar", "app.jar"]})).sizes_itself);
+        assert!(!defaults(json!({"Env": ["DB=postgres"], "Cmd": ["wait-for", "postgres"]})).sizes_itself);
     }
 
     #[test]

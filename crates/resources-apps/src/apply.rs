@@ -2,7 +2,7 @@
 
 use crate::{
     deploy_command::{check, check_volume_images, check_volumes, command, existing, existing_id},
-    manifest_diff, microvms, previews, projects,
+    manifest_diff, memory_caps, microvms, previews, projects,
     routes::{self, ports},
     secrets, variables, volumes,
 };
@@ -10,8 +10,11 @@ use axum::{
     extract::State,
     response::{IntoResponse, Response},
 };
-use holdfast_api::{ApplyRequest, PlanAnswer, PlanQuery, ReleaseManifest};
-use holdfast_domain::{Command, Context, DeployCommand, Draft, Ports, routes::ports::PortRefusal};
+use holdfast_api::{ApplyRequest, PlanAnswer, PlanQuery, ReleaseManifest, memory_caps::with_unused};
+use holdfast_domain::{
+    Command, Context, DeployCommand, Draft, Ports, Rejection, memory_caps::shortage_after,
+    routes::ports::PortRefusal,
+};
 use holdfast_server_http::{
     Caller, Http, Path, Query, RawRequest, Read, Result, Versioned, image_pinning, lookup::EnvironmentRef,
     missing, submission, write,
@@ -93,7 +96,8 @@ async fn plan(
         secrets::plan_given(http, org, env_id, &request.secrets, &mut manifest).await?;
     let draft = state.draft(org, &request.env, &request.manifest, &images, ports.edges);
     let apply = DeployCommand::Apply { org, env, manifest, images: images.clone(), ports };
-    check_decision(http, caller, &previews::with_expiry(Command::Deploy(apply), request.expires))?;
+    let no_room =
+        check_decision(http, caller, org, &previews::with_expiry(Command::Deploy(apply), request.expires))?;
     let Draft { declared, manifest, images, mut warnings } =
         draft.map_err(|error| submission::would_be_refused(&error))?;
     let env = existing(&state, org, &request).map(Arc::as_ref);
@@ -125,6 +129,7 @@ async fn plan(
     changes.extend(expiry);
     warnings.extend(is_preview);
     warnings.extend(port_warnings);
+    warnings.extend(no_room.filter(|_| !changes.is_empty()));
     warnings.extend(routes::missing_passwords(&state, env_id, &request));
     let uncovered = volumes::uncovered::paths(&state, org, &request, &images);
     let is_of_other_project = projects::is_of_other(&state, caller, org, &request);
@@ -144,12 +149,22 @@ async fn plan(
     Ok(Versioned::new(state.head, answer))
 }
 
-/// Fails as the apply would fail, if everything that can be confirmed is confirmed.
-fn check_decision(http: &Http, caller: &Caller, command: &Command) -> Result<()> {
+/// Fails as the apply would fail, if everything that can be confirmed is confirmed. Returns a warning if the hosts
+/// have too little memory for it.
+fn check_decision(http: &Http, caller: &Caller, org: OrgId, command: &Command) -> Result<Option<String>> {
     let now = http.core.now();
     let actor = caller.actor();
     let judged = Some(caller.judged);
     let context = Context { now, actor, judged, request: None, cause: None, random: 0 };
-    let decided = holdfast_domain::decide(&http.core.state(), command, &context);
-    decided.map(drop).map_err(|rejection| submission::would_be_refused(&rejection))
+    let state = http.core.state();
+    let unused = || memory_caps::unused(http, caller, org);
+    let decision = holdfast_domain::decide(&state, command, &context).map_err(|rejection| {
+        let mut error = submission::would_be_refused(&rejection);
+        if matches!(rejection, Rejection::NoRoomBeside { .. }) {
+            error.problem.detail = with_unused(rejection.to_string(), &unused());
+        }
+        error
+    })?;
+    let shortage = decision.done.env.and_then(|env| shortage_after(&state, env, &decision.events, &context));
+    Ok(shortage.map(|shortage| memory_caps::warning(&shortage, &unused())))
 }

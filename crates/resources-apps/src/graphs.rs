@@ -112,7 +112,7 @@ fn usage(table: &Table) -> Vec<Graph> {
         let name = match series {
             Series::Process(name) => name.as_str(),
             Series::Host | Series::Instance(_) => "used",
-            Series::Route(_) | Series::Volume(_) => continue,
+            Series::Need(_) | Series::Route(_) | Series::Volume(_) => continue,
         };
         memory.push(size_line(name, rows));
         let limits = if *series == Series::Host { values(rows, |row| Some(row.mean(1))) } else { Vec::new() };

@@ -15,6 +15,7 @@ mod instance_state;
 pub mod instances;
 mod logs;
 pub mod manifest_diff;
+mod memory_caps;
 mod microvms;
 mod previews;
 pub mod problems;
@@ -44,6 +45,9 @@ handlers! {
     ENV_MANIFEST: read(apply::manifest),
     ENV_DELETE: guarded(apps::delete::environment),
     SCALE: write(environments::scale),
+    MEMORY: read(memory_caps::report),
+    MEMORY_SET: write(memory_caps::set),
+    MEMORY_FIT: write(memory_caps::fit),
     STOP: write(environments::stop),
     START: write(environments::start),
     SCHEDULE_PAUSE: write(tasks::pause_schedule),

@@ -40,7 +40,7 @@ pub(crate) async fn set(write: Write<MicrovmsRequest>, (): ()) -> Result<Command
 
 /// What the microVM of a process takes besides its `memory`.
 pub(crate) fn overhead(process: &Process) -> ByteSize {
-    ByteSize::from_bytes(host_memory(process.memory).bytes() - process.memory.bytes())
+    ByteSize::from_bytes(host_memory(process.cap()).bytes() - process.cap().bytes())
 }
 
 /// Warnings before a manifest is deployed to an environment. `id` is that environment, if it exists.
@@ -61,7 +61,7 @@ pub(crate) fn warnings(
     }
     for (name, process) in manifest.workloads() {
         let Some(microvm) = process.microvm(required) else { continue };
-        let memory = process.memory;
+        let memory = process.cap();
         let all = process.host_memory(required);
         if now.and_then(|now| now.manifest.workload(name)).is_none_or(|old| old.host_memory(required) != all)
         {

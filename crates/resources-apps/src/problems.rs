@@ -3,7 +3,7 @@
 //! Invariant: an environment that is degraded, down or unknown has a problem of its own, or is among those that the
 //! problem of a host, link, edge or certificate affects.
 
-use crate::{certificates, environments::org_status, volumes::backup_store};
+use crate::{certificates, environments::org_status, memory_caps, volumes::backup_store};
 use holdfast_api::{
     CertificateFault, CertificateRow, CertificateState, Check, Fault, NodeFault, Passed, ProblemList,
 };
@@ -24,6 +24,7 @@ pub async fn add(read: &Read, org: OrgId, list: &mut ProblemList) -> Result<()> 
     if read.http.core.leads() {
         list.passed.push(Passed::Apps { count: entries.len() as u32 });
     }
+    list.problems.extend(memory_caps::problems(read, org).into_iter().map(Into::into));
     let mut grouping = Grouping::new(list);
     grouping.add_certificates(
         &certificates::rows(read, org, certificates::Selection::Failing),

@@ -80,6 +80,7 @@ pub fn empty_lease(role: NodeRole) -> Lease {
         pressure: None,
         running: Vec::new(),
         usage: Default::default(),
+        unapplied_caps: Vec::new(),
         notes: BTreeMap::new(),
         draining: Vec::new(),
         draining_requests: Vec::new(),

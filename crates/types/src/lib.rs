@@ -24,6 +24,7 @@ pub mod limits;
 #[warn(missing_docs)]
 pub mod manifest;
 mod member_role;
+pub mod memory_caps;
 pub mod microvm;
 mod name;
 mod named_enum;

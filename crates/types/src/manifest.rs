@@ -116,9 +116,12 @@ pub struct Process {
     /// Arguments instead of those that the image gives to its entry point.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub args: Vec<String>,
-    /// Hard cap on memory.
-    #[serde(default = "default_memory")]
-    pub memory: ByteSize,
+    /// Hard cap on memory, which each instance reserves on its host; absent means `default_memory`.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub memory: Option<ByteSize>,
+    /// The cap without `memory`, which `holdfast memory fit` may lower; absent means 512Mi.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub default_memory: Option<ByteSize>,
     /// Soft share of processor time, in cores.
     #[serde(default = "default_cpu")]
     pub cpu: MilliCpu,
@@ -245,10 +248,6 @@ fn default_schema() -> u32 {
     SCHEMA
 }
 
-fn default_memory() -> ByteSize {
-    ByteSize::from_mib(512)
-}
-
 fn default_cpu() -> MilliCpu {
     MilliCpu::new(100)
 }
@@ -285,7 +284,8 @@ impl Process {
         Self {
             command: Vec::new(),
             args: Vec::new(),
-            memory,
+            memory: Some(memory),
+            default_memory: None,
             cpu: default_cpu(),
             replicas: default_replicas(),
             ports: Vec::new(),
@@ -321,9 +321,14 @@ impl Process {
         required.or((self.runtime == Runtime::Microvm).then_some(MicroVm { allow_emulation: true }))
     }
 
-    /// What that instance takes of its node's memory.
+    /// The memory cap by the manifest, declared or default. An environment may have set another one.
+    pub fn cap(&self) -> ByteSize {
+        self.memory.or(self.default_memory).unwrap_or(limits::MEMORY_DEFAULT)
+    }
+
+    /// What an instance with that cap takes of its node's memory.
     pub fn host_memory(&self, required: Option<MicroVm>) -> ByteSize {
-        self.microvm(required).map_or(self.memory, |_| microvm::host_memory(self.memory))
+        microvm::with_overhead(self.cap(), self.microvm(required))
     }
 
     /// The port with this name.

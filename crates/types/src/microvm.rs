@@ -35,6 +35,11 @@ impl Support {
     }
 }
 
+/// What an instance with this cap takes of its host's memory, in a microVM or in a container.
+pub fn with_overhead(cap: ByteSize, microvm: Option<MicroVm>) -> ByteSize {
+    microvm.map_or(cap, |_| host_memory(cap))
+}
+
 /// The memory of a guest whose app has declared `memory`, in whole MiB.
 pub const fn guest_memory(memory: ByteSize) -> ByteSize {
     let mib = memory.bytes().div_ceil(1 << 20);

@@ -117,7 +117,7 @@ pub struct InstanceSpec {
     pub args: Vec<String>,
     /// Environment variables. Never values of secrets.
     pub variables: BTreeMap<String, String>,
-    /// The hard memory cap, swap included.
+    /// The hard memory cap, swap included. A change restarts no container.
     pub memory: ByteSize,
     /// The soft share of processor time.
     pub cpu: MilliCpu,
@@ -532,6 +532,9 @@ pub struct Lease {
     /// The usage of running instances; only agents send it.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub usage: BTreeMap<InstanceId, crate::InstanceUsage>,
+    /// Instances that may have another memory limit than their cap in the acknowledged plan. Agents only.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub unapplied_caps: Vec<InstanceId>,
     /// Instances no longer in the plan that connections are still open to: by an edge, or through a service address.
     #[serde(default)]
     pub draining: Vec<InstanceId>,

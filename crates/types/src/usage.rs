@@ -9,6 +9,8 @@ use serde::{Deserialize, Serialize};
 pub struct InstanceUsage {
     /// Without cached files that the kernel drops first, as `docker stats` counts.
     pub memory_bytes: u64,
+    /// Without any cached files that the kernel can drop. The instance is killed when this reaches its limit.
+    pub memory_needed_bytes: u64,
     pub memory_limit_bytes: u64,
     /// Thousandths of a core, between the last two measurements.
     pub cpu_millicores: u64,

@@ -219,6 +219,8 @@ impl AgentState {
             running: self.running(),
             notes: self.notes(),
             usage: self.usage(),
+            // This is read after the generation, so it is about that plan or a newer one.
+            unapplied_caps: self.shared.caps.unapplied(&self.plan),
             draining: self.shared.network.draining().into_iter().collect(),
             draining_requests: Vec::new(),
             ports: Listening {

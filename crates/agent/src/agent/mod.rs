@@ -5,6 +5,7 @@
 
 mod control_sync;
 mod housekeeping;
+mod memory_caps;
 
 use crate::{
     config::Config,
@@ -188,6 +189,7 @@ impl Agent {
         let shared = Subsystems {
             dns: ResolverSupervisor::new(helper("resolver"), network.addresses.gateway()),
             changed: Notify::new(),
+            caps: Default::default(),
             runtime: runtimes.instances,
             network,
             logs: Arc::new(logs::Store::new(paths.clone())),
@@ -248,6 +250,7 @@ impl Agent {
         tasks.spawn(Arc::clone(&inner).watch_disk());
         tasks.spawn(Arc::clone(&inner).enforce_firewall());
         tasks.spawn(Arc::clone(&inner).watch_addresses());
+        tasks.spawn(Arc::clone(&inner).apply_caps());
         tasks.spawn(Arc::clone(&inner).watch_microvms());
         tasks.spawn(Arc::clone(&inner).watch_user_namespaces());
         tasks.spawn(Arc::clone(&inner).check_scratch());

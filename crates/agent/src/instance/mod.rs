@@ -1,5 +1,6 @@
 //! Instance life cycle: the reconciler compares plan and host, and each instance has a supervisor.
 
+pub(crate) mod memory_caps;
 mod prober;
 pub(crate) mod reconciler;
 mod resources;

@@ -42,7 +42,8 @@ impl Subsystems {
     }
 
     /// Creates an instance and connects it to the network. After an error only its log is left.
-    pub(super) async fn create(&self, id: InstanceId, inputs: Inputs) -> Result<Created, StartError> {
+    pub(super) async fn create(&self, id: InstanceId, mut inputs: Inputs) -> Result<Created, StartError> {
+        let _creation = self.caps.begin_creation(id, &mut inputs.spec);
         let created = self.try_create(id, inputs).await;
         if created.is_err() {
             self.discard(id).await;

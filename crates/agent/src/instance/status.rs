@@ -49,6 +49,7 @@ impl InstanceStatus {
         };
         let usage = InstanceUsage {
             memory_bytes: usage.memory.bytes(),
+            memory_needed_bytes: usage.needed_memory.bytes(),
             memory_limit_bytes: memory_limit.bytes(),
             cpu_millicores: self.usage.map_or(0, rate),
             cpu_ms,

@@ -35,6 +35,7 @@ pub(crate) struct Subsystems {
     /// Why the host takes no new instances.
     pub(crate) pressure: watch::Receiver<Option<Reason>>,
     pub(crate) counts: Counts,
+    pub(crate) caps: super::memory_caps::MemoryCaps,
     pub(crate) unclean_stops: UncleanStops,
     pub(crate) dns: ResolverSupervisor,
     /// Notified when the state of an instance has changed.

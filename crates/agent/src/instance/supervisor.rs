@@ -108,7 +108,11 @@ impl Supervisor {
                 continue;
             }
             if let (Some(_), Some(started)) = (&run, self.shared.started_with(self.id))
-                && (InstanceSpec { restricted_pull: spec.restricted_pull, ..started.spec }) != *spec
+                && (InstanceSpec {
+                    restricted_pull: spec.restricted_pull,
+                    memory: spec.memory,
+                    ..started.spec
+                }) != *spec
             {
                 tracing::info!(instance = %self.id, "instance spec changed; restarting it");
                 self.stop(run.take()).await;

@@ -591,6 +591,7 @@ impl Runtime for Containers {
             self.get(id).map(|container| traffic(container.process.pid())).unwrap_or_default();
         Usage {
             memory: self.cgroups.memory(id),
+            needed_memory: self.cgroups.needed_memory(id),
             cpu_time: self.cgroups.cpu_time(id),
             received,
             sent,
@@ -601,6 +602,10 @@ impl Runtime for Containers {
 
     fn cpu_time(&self, id: InstanceId) -> Duration {
         self.cgroups.cpu_time(id)
+    }
+
+    fn set_memory_limit(&self, id: InstanceId, limit: ByteSize) -> io::Result<()> {
+        self.cgroups.set_memory_limit(id, limit)
     }
 
     fn has_processes(&self, id: InstanceId) -> bool {

@@ -175,6 +175,12 @@ pub(crate) trait Runtime: Send + Sync {
     /// Measures only [`Usage::cpu_time`].
     fn cpu_time(&self, id: InstanceId) -> Duration;
 
+    /// Changes the memory limit of a container, if it exists, also before it is adopted. Blocks.
+    ///
+    /// # Errors
+    /// The old limit may still apply. Retry.
+    fn set_memory_limit(&self, id: InstanceId, limit: ByteSize) -> io::Result<()>;
+
     /// Whether an instance has processes, also before it is adopted.
     fn has_processes(&self, id: InstanceId) -> bool;
 
@@ -331,6 +337,8 @@ pub(crate) enum Transport {
 pub(crate) struct Usage {
     /// Without cached files that the kernel drops first, as `docker stats` counts.
     pub(crate) memory: ByteSize,
+    /// Without any cached files that the kernel can drop.
+    pub(crate) needed_memory: ByteSize,
     pub(crate) cpu_time: Duration,
     /// From the network, without loopback.
     pub(crate) received: ByteSize,

@@ -85,6 +85,13 @@ operations! {
     ENV_DELETE: Act = guarded("/v1/orgs/{org}/apps/{app}/envs/{env}/delete").to(May(Deploy));
     /// Scale one or several processes
     SCALE: Write<ScaleRequest> = write("/v1/orgs/{org}/apps/{app}/envs/{env}/scale", Deploy);
+    /// Get what the processes of an org reserve and use of memory, with caps that would fit
+    MEMORY: One<crate::memory_caps::MemoryReport> = get("/v1/orgs/{org}/memory", May(Read)).by_leader_first().filtered();
+    /// Set the memory caps of processes by hand
+    MEMORY_SET: Write<crate::memory_caps::SetCapsRequest> = write("/v1/orgs/{org}/apps/{app}/envs/{env}/memory", Deploy);
+    /// Lower default memory caps until their processes reach them
+    MEMORY_FIT: Write<crate::memory_caps::FitCapsRequest> =
+        write("/v1/orgs/{org}/apps/{app}/envs/{env}/memory/fit", Deploy);
     /// Stop an environment or some of its processes
     STOP: Write<crate::ProcessSelection> = write("/v1/orgs/{org}/apps/{app}/envs/{env}/stop", Deploy);
     /// Start a stopped environment or some of its processes

@@ -7,7 +7,9 @@ mod text;
 #[cfg(test)]
 mod tests;
 
-use crate::{DrainStatus, Durability, NodeRow, NodeState, Problem, Ready, VolumeProblem};
+use crate::{
+    DrainStatus, Durability, NodeRow, NodeState, Problem, Ready, VolumeProblem, memory_caps::MemoryFault,
+};
 use holdfast_types::{
     BackupStep, DurationMs, EnvHealth, Epoch, EventId, HostPattern, Name,
     env_fault::{DeployFault, EnvFault},
@@ -185,6 +187,15 @@ pub enum Fault {
     RoutesClosed {
         /// The reason.
         detail: String,
+    },
+    /// A process lacks memory, or has outgrown a fitted cap.
+    Memory {
+        /// Its environment, as `app/env`.
+        env: EnvLabel,
+        /// The name of the process.
+        process: Name,
+        /// What is wrong.
+        state: MemoryFault,
     },
     /// The certificate of an app behind a TLS route also covers a host of another environment.
     CertificateCoversOthers {
@@ -467,7 +478,7 @@ impl Fault {
             Self::ViewQuarantined { .. } => Check::Views,
             Self::RoutesClosed { .. } | Self::CertificateCoversOthers { .. } => Check::Routes,
             Self::Certificate { .. } => Check::Certificates,
-            Self::Environment { .. } => Check::Apps,
+            Self::Memory { .. } | Self::Environment { .. } => Check::Apps,
         }
     }
 
@@ -477,6 +488,7 @@ impl Fault {
             Self::Member { state: MemberFault::Standby | MemberFault::NoAddress, .. }
             | Self::LogBackup { state: BackupFault::Disabled | BackupFault::NoneYet }
             | Self::NoHosts { has_apps: false }
+            | Self::Memory { state: MemoryFault::CapRestored(_), .. }
             | Self::Host {
                 state:
                     NodeFault::OutsideOverlay

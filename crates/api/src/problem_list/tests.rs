@@ -22,6 +22,11 @@ fn cluster_faults() -> Vec<Value> {
         json!({ "kind": "routes_closed", "detail": "DETAIL" }),
         json!({ "kind": "certificate_covers_others", "host": "shop.test", "env": "shop/prod", "detail": "DETAIL" }),
     ];
+    let unused = json!([{ "env": "blog/prod", "process": "db", "reserved": "1Gi", "used": "40Mi" }]);
+    let no_room = json!({ "no_room": { "needed": "512Mi", "unused": unused } });
+    for state in [no_room, json!({ "cap_reached": "64Mi" }), json!({ "cap_restored": "512Mi" })] {
+        all.push(json!({ "kind": "memory", "env": "shop/prod", "process": "web", "state": state }));
+    }
     let mut add = |kind: &str, name: &str, states: Value| {
         let states = states.as_array().expect("a list").iter();
         all.extend(states.map(|state| json!({ "kind": kind, "name": name, "state": state })));

@@ -1,6 +1,7 @@
 //! The wording of problems, which the command line and the console share. `wording.txt` shows all of it.
 
 use super::{BackupFault, CertificateFault, Check, Fault, MemberFault, NodeFault, Passed};
+use crate::memory_caps::{MemoryFault, with_unused};
 use crate::{MemberRow, OverlayReport, rounded_duration};
 use holdfast_types::{
     EnvHealth, HostPattern, Name,
@@ -108,6 +109,7 @@ impl Fault {
                 "holdfast apply, with mode = \"http\" on this route or a certificate for its host alone",
             ),
             Self::Certificate { name, state, error } => of_certificate(name, *state, error.as_deref()),
+            Self::Memory { env, process, state } => of_memory(env, process, state),
             Self::Infrastructure { fault } => of_infrastructure(fault),
             Self::Environment { env, health, fault } => of_environment(env, *health, fault),
         }
@@ -342,4 +344,30 @@ impl Check {
             Self::Certificates => "Certificates",
         }
     }
+}
+
+fn of_memory(env: &EnvLabel, process: &Name, state: &MemoryFault) -> FaultText {
+    let (status, reason) = match state {
+        MemoryFault::NoRoom { needed, unused } => {
+            ("no room", with_unused(format!("no host has {needed} of free memory for {process}"), unused))
+        }
+        MemoryFault::CapReached(cap) => (
+            "cap reached",
+            format!(
+                "{process} has reached its lowered memory cap of {cap}, and host or quota has no room for its default"
+            ),
+        ),
+        MemoryFault::CapRestored(cap) => (
+            "cap restored",
+            format!("{process} had reached its lowered memory cap, and has its default of {cap} again"),
+        ),
+    };
+    let next = match state {
+        MemoryFault::NoRoom { .. } => "holdfast memory fit".to_owned(),
+        MemoryFault::CapReached(_) => {
+            format!("holdfast scale {process} --memory SIZE --app {} --env {}", env.app, env.env)
+        }
+        MemoryFault::CapRestored(_) => "holdfast memory".to_owned(),
+    };
+    FaultText::new(status, env.to_string(), &reason).with_line(format!("{env}: {reason}")).with_next(next)
 }

@@ -154,7 +154,7 @@ fn of_problem(row: &ProblemRow, forbidden: &[Check]) -> Option<Item> {
         _ => (step(row), next),
     };
     let subject_url = match &row.fault {
-        Fault::Environment { env, .. } => Some(url_of(env)),
+        Fault::Memory { env, .. } | Fault::Environment { env, .. } => Some(url_of(env)),
         _ => None,
     };
     Some(Item {
@@ -178,6 +178,7 @@ fn step(row: &ProblemRow) -> Step {
         (Fault::CertificateCoversOthers { env, .. }, _) | (Fault::RoutesClosed { .. }, Some(env)) => {
             routes(env)
         }
+        (Fault::Memory { env, .. }, _) => Step::new("View app", url_of(env)),
         (Fault::NoHosts { .. }, _) => Step::new("View hosts", "/nodes"),
         (Fault::Certificate { .. }, _) => Step::new("View certificates", "/certificates"),
         (Fault::BackupStore { .. }, _) => Step::new("View volumes", "/volumes"),

@@ -31,7 +31,7 @@ pub(crate) static ACTIONS: &[Action] = &[
                 "deploy.failed backup.failed node.offline certificate.expiring edge.down overlay.partition \
                      drain.stuck scheduler.suspicion scheduler.move_limit scheduler.restarted disk.pressure \
                      volume.backup_failed volume.unproven volume.nearly_full volume.damaged volume.node_lost \
-                     task.failed task.missed task.unknown",
+                     task.failed task.missed task.unknown memory.cap_reached memory.cap_restored",
             ),
         ]),
     Action::new("test-channel", "Send a test notification", &routes::CHANNEL_TEST)

@@ -15,6 +15,7 @@ pub enum Command {
     App(AppCommand),
     /// From the platform: records the result of a backup step.
     Backup(BackupNote),
+    Cap(crate::memory_caps::CapCommand),
     Certificate(CertificateCommand),
     Cluster(ClusterCommand),
     Config(ConfigCommand),

@@ -211,6 +211,7 @@ pub(crate) fn dispatch(state: &State, command: &Command, context: &Context) -> R
         Command::Access(command) => crate::orgs_and_roles::decide(state, command, context),
         Command::App(command) => apps::decide(state, command),
         Command::Backup(note) => log_backups::decide(state, note, context),
+        Command::Cap(command) => crate::memory_caps::decide::decide(state, command, context),
         Command::Certificate(command) => certificates::decide(state, command, context),
         Command::Cluster(command) => cluster::decide(state, command, context),
         Command::Config(command) => config::decide(state, command, context),
@@ -294,6 +295,7 @@ fn charged_env(state: &State, event: &Event) -> Option<EnvId> {
     match event {
         Event::DeployStarted { env, .. }
         | Event::ScaleSet { env, .. }
+        | Event::CapSet { env, .. }
         | Event::Stop(StopEvent::Started { env, .. })
         | Event::Run(RunEvent::Created { new: NewRun { env, .. }, .. })
         | Event::Volume(VolumeEvent::Created { env, .. }) => Some(*env),

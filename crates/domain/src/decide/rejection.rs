@@ -28,7 +28,11 @@ pub enum Rejection {
     #[error("node {node} has {free} of free memory, and the instance needs {wanted}")]
     NoMemory { node: String, free: holdfast_types::ByteSize, wanted: holdfast_types::ByteSize },
     #[error(
-        "no node has {wanted} of free memory for a new instance of {process} while the old ones run; to stop them first, set strategy = \"recreate\" under [deploy]"
+        "no host has the free memory to give {process} a cap of {wanted}; to free some, run: holdfast memory fit"
+    )]
+    NoRoomForCap { process: Name, wanted: holdfast_types::ByteSize },
+    #[error(
+        "no node has {wanted} of free memory for a new instance of {process} while the old ones run; to free some, run: holdfast memory fit; to stop them first, set strategy = \"recreate\" under [deploy]"
     )]
     NoRoomBeside { process: Name, wanted: holdfast_types::ByteSize },
     #[error(
@@ -116,6 +120,7 @@ impl Rejection {
             Self::TooMany { .. } => "too_many",
             Self::LifeCycle { .. }
             | Self::NoMemory { .. }
+            | Self::NoRoomForCap { .. }
             | Self::NoRoomBeside { .. }
             | Self::NoSpareHost { .. }
             | Self::Microvm(MicrovmRefusal::SharedVolume { .. })

@@ -163,7 +163,7 @@ pub(crate) fn start(
 }
 
 /// Rejects a process that a manifest does not have.
-fn check_process(manifest: Option<&Manifest>, process: &Name) -> Result<(), Rejection> {
+pub(crate) fn check_process(manifest: Option<&Manifest>, process: &Name) -> Result<(), Rejection> {
     if manifest.is_some_and(|manifest| manifest.processes.contains_key(process)) {
         return Ok(());
     }

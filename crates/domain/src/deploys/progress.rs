@@ -194,6 +194,8 @@ impl State {
                 let before = env.stopped.clone();
                 env.forget_undeclared(&release.manifest);
                 forgets_stop = env.stopped != before;
+                let processes = &release.manifest.processes;
+                env.caps.retain(|name, cap| processes.get(name).is_some_and(|it| cap.applies_to(it)));
             }
             replaced = env.serving.replace(deploy).filter(|old| *old != deploy);
             env.rolling = None;

@@ -34,7 +34,7 @@ pub(crate) fn room(
     let serves = |found: &Instance| env.serving.is_some_and(|serving| state.is_as_of(found, serving));
     let remains = |found: &Instance| found.is_live() && !found.is_run && (found.env != id || serves(found));
     for (name, process) in &manifest.processes {
-        let memory = process.host_memory(state.required_microvm(id));
+        let memory = state.replica_memory(id, name, process);
         let wanted = memory.bytes();
         let is_allowed = |node: &Node| node.takes_instances() && process.placement.allows(&node.labels);
         let required =

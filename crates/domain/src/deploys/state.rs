@@ -8,7 +8,7 @@
 use super::{DeployFailure, retention::ForgottenImages, stops::Stopped};
 use crate::{
     event::{DeployKind, Envelope, Event},
-    state::State,
+    state::{Cap, State},
 };
 use holdfast_types::{
     AppId, DeployId, EnvId, EventId, InstanceId, Name, NodeId, ReleaseId, Timestamp, plan::Reason,
@@ -136,6 +136,8 @@ pub struct Environment {
     pub promoted: Vec<ReleaseId>,
     /// Instances wanted of each process by what serves. A deploy under way has its own numbers.
     pub scale: BTreeMap<Name, u32>,
+    /// The memory caps that were set in place of those of the manifest.
+    pub caps: BTreeMap<Name, Cap>,
     /// What users have stopped. It has no instances, whatever its scale.
     pub stopped: Stopped,
     /// The tasks whose schedule a user has paused.
@@ -184,6 +186,7 @@ impl State {
                     latest: None,
                     promoted: Vec::new(),
                     scale: BTreeMap::new(),
+                    caps: BTreeMap::new(),
                     stopped: Stopped::default(),
                     paused_schedules: BTreeSet::new(),
                     volume_releases: BTreeMap::new(),
@@ -207,6 +210,7 @@ impl State {
                     Arc::make_mut(deploy).scale.insert(process, replicas);
                 }
             }
+            Event::CapSet { process, cap, .. } => self.apply_cap(envelope, id, &process, cap),
             Event::Stop(event) => self.apply_stop(envelope, id, &event),
             Event::ProjectSet { project, .. } => self.with_env(id, envelope, |env| {
                 env.project = Some(project);

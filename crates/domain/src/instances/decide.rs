@@ -15,6 +15,7 @@ use crate::{
 use holdfast_types::{
     DeployId, EnvId, InstanceId, Name, NodeId, ReleaseId, RouteId,
     manifest::Strategy,
+    microvm::with_overhead,
     plan::{Change, Transition},
 };
 use std::{
@@ -154,7 +155,8 @@ pub(crate) fn place(state: &State, placement: Placement<'_>) -> Result<Vec<Event
             "take this instance",
         ));
     }
-    let memory = wanted.host_memory(state.required_microvm(env));
+    let cap = state.first_cap(instance, env, process, wanted);
+    let memory = with_overhead(cap, wanted.microvm(state.required_microvm(env)));
     if node.free() < memory {
         let node_name = node.name.to_string();
         return Err(Rejection::NoMemory { node: node_name, free: node.free(), wanted: memory });
@@ -208,6 +210,7 @@ fn needed(state: &State, id: InstanceId, instance: &Instance) -> Result<(), Reje
     let stays = |target| {
         state.is_as_of(instance, target)
             && takes_instances(state, instance.node)
+            && !state.has_outdated_cap(instance)
             && !state.misplaced(instance.env).contains(&id)
     };
     let is_unique = state.is_unique(instance)

@@ -20,7 +20,7 @@ use crate::{
 use holdfast_types::{
     ByteSize, DeployId, DurationMs, EnvId, EventId, Generation, InstanceId, MilliCpu, Name, NodeId,
     ReleaseId, Timestamp,
-    microvm::MicroVm,
+    microvm::{MicroVm, with_overhead},
     network::replica_name,
     plan::{Change, Reason},
 };
@@ -123,8 +123,13 @@ pub struct Instance {
     pub host_number: Option<u16>,
     /// Present if it runs in a microVM: by its release, or by what was required when it was placed.
     pub microvm: Option<MicroVm>,
-    /// The memory it holds on the node, with the overhead of a microVM.
+    /// The memory it holds on the node, with the overhead of a microVM. It follows a lower `cap` only when the node has
+    /// acknowledged that.
     pub memory: ByteSize,
+    /// The memory cap in its node's plan.
+    pub cap: ByteSize,
+    /// The first plan that has this cap; zero if the instance was placed with it.
+    pub cap_planned: Generation,
     /// The processor share it asks for.
     pub cpu: MilliCpu,
     pub state: InstanceState,
@@ -210,6 +215,7 @@ impl State {
                     self.apply_change(envelope, id, change);
                 }
             }
+            Event::CapAcknowledged { .. } => self.apply_cap_acknowledged(envelope, id),
             Event::InstanceDraining { .. } => self.step_instance(envelope, id, Draining),
             Event::InstanceReleased { .. } => {
                 self.extend_deadline(envelope, id);
@@ -240,8 +246,9 @@ impl State {
         };
         let wanted = self.releases.get(&release).and_then(|release| release.manifest.workload(&process));
         let required = self.required_microvm(env);
-        let (microvm, memory, cpu) = wanted
-            .map_or_else(Default::default, |it| (it.microvm(required), it.host_memory(required), it.cpu));
+        let (microvm, cap, cpu) = wanted.map_or_else(Default::default, |it| {
+            (it.microvm(required), self.first_cap(instance, env, &process, it), it.cpu)
+        });
         let made = Instance {
             env,
             process,
@@ -253,7 +260,9 @@ impl State {
             host_name: None,
             host_number: self.take_host_number(node),
             microvm,
-            memory,
+            memory: with_overhead(cap, microvm),
+            cap,
+            cap_planned: Generation::ZERO,
             cpu,
             state: Allocated,
             was_ready: false,

@@ -117,7 +117,7 @@ impl<'a> ReplicaSlot<'a> {
     /// What an instance adds to the memory that its node is charged for.
     pub(crate) fn charge(self, state: &State, predecessors: &Predecessors) -> ByteSize {
         let credit = predecessors.memory_of.map_or(0, |id| state.instances[&id].memory.bytes());
-        let memory = self.manifest.processes[self.process].host_memory(state.required_microvm(self.env));
+        let memory = state.replica_memory(self.env, self.process, &self.manifest.processes[self.process]);
         ByteSize::from_bytes(memory.bytes().saturating_sub(credit))
     }
 
@@ -195,13 +195,13 @@ impl State {
     }
 
     /// What its node gets back when an instance stops.
-    pub(super) fn memory_freed_by(&self, id: InstanceId, instance: &Instance) -> ByteSize {
+    pub(crate) fn memory_freed_by(&self, id: InstanceId, instance: &Instance) -> ByteSize {
         let kept = self.sharer(id).and_then(|other| self.instances.get(&other));
         ByteSize::from_bytes(instance.memory.bytes().saturating_sub(kept.map_or(0, |it| it.memory.bytes())))
     }
 
     /// The instance with which this one shares its memory, as predecessor or as successor.
-    fn sharer(&self, id: InstanceId) -> Option<InstanceId> {
+    pub(crate) fn sharer(&self, id: InstanceId) -> Option<InstanceId> {
         let successor = || self.successors(id).find(|(_, it)| it.memory_of == Some(id)).map(|(id, _)| id);
         self.predecessors.get(&id).and_then(|it| it.memory_of).or_else(successor)
     }
@@ -327,7 +327,10 @@ pub(super) fn allocate(
     let blockers = replica_slot.blockers(state)?;
     let is_duplicate = |id: &&InstanceId| {
         let other = &state.instances[*id];
-        other.is_live() && other.deploy == deploy && state.replica_of(**id) == Some(replica)
+        other.is_live()
+            && other.deploy == deploy
+            && !state.has_outdated_cap(other)
+            && state.replica_of(**id) == Some(replica)
     };
     if let Some(twin) = blockers.iter().find(is_duplicate) {
         return Err(conflict(
@@ -394,7 +397,7 @@ pub(crate) fn obstacle(state: &State, id: InstanceId, instance: &Instance) -> Op
         Some(run) => run.may_start(),
         None => state.placed_for(env).is_some_and(|target| state.is_as_of(instance, target)),
     };
-    if !instance.is_live() || !is_wanted {
+    if !instance.is_live() || !is_wanted || state.has_outdated_cap(instance) {
         return Some("it is no longer wanted".to_owned());
     }
     if let Some((_, volume)) =

@@ -60,7 +60,7 @@ impl Ask {
             env,
             process: name.clone(),
             microvm: process.microvm(required),
-            memory: process.host_memory(required),
+            memory: state.replica_memory(env, name, process),
             cpu: process.cpu,
             rules: process.placement.clone(),
             kept: Vec::new(),

@@ -50,17 +50,36 @@ pub(crate) fn check(state: &State, env: EnvId, demand: Demand<'_>) -> Result<(),
             let is_stricter = is.require != was.require
                 || (is.one_per_host && !was.one_per_host)
                 || (is.spare_host && !was.spare_host);
-            new.host_memory(None) > old.host_memory(None)
+            state.replica_memory(env, name, new) > state.replica_memory(env, name, old)
                 || demand.counts.get(name) > Some(count)
                 || is_stricter
         })
     });
-    let asks = |manifest: &Manifest| manifest.processes.values().any(|process| process.placement.spare_host);
-    let mut targets = state.envs.values().filter_map(|env| state.release_of(env.target()));
-    if !grows || !(asks(demand.manifest) || targets.any(|release| asks(&release.manifest))) {
+    if !grows || !(asks(demand.manifest) || is_asked(state)) {
         return Ok(());
     }
-    let after = shortfalls(state, Some((env, demand)));
+    compare(state, shortfalls(state, Some((env, demand))), env)
+}
+
+/// The same check for a change of an environment that leaves its demand as it is, such as a higher memory cap.
+pub(crate) fn check_change(before: &State, after: &State, env: EnvId) -> Result<(), Rejection> {
+    if is_asked(after) { compare(before, shortfalls(after, None), env) } else { Ok(()) }
+}
+
+fn asks(manifest: &Manifest) -> bool {
+    manifest.processes.values().any(|process| process.placement.spare_host)
+}
+
+fn is_asked(state: &State) -> bool {
+    state
+        .envs
+        .values()
+        .filter_map(|env| state.release_of(env.target()))
+        .any(|release| asks(&release.manifest))
+}
+
+/// Rejects a change of `env` after which a shortfall is worse than it is now.
+fn compare(state: &State, after: BTreeMap<(EnvId, Name), Shortfall>, env: EnvId) -> Result<(), Rejection> {
     let before = if after.is_empty() { BTreeMap::new() } else { shortfalls(state, None) };
     let is_worse = |(key, is): &(_, Shortfall)| before.get(key).is_none_or(|was| is.count > was.count);
     let Some(((owner, name), shortfall)) = after.into_iter().find(is_worse) else { return Ok(()) };

@@ -291,8 +291,9 @@ impl<'a> Inventory<'a> {
         let index = release
             .filter(|release| !release.manifest.volumes.is_empty())
             .and_then(|_| self.state.replica_of(id));
-        let leaving =
-            (self.is_leaving(instance) || self.misplaced.contains(&id)) && !self.state.has_volumes(id);
+        let leaving = ((self.is_leaving(instance) || self.misplaced.contains(&id))
+            && !self.state.has_volumes(id))
+            || self.state.has_outdated_cap(instance);
         let useless = self.is_useless(instance);
         let target = match self.mode {
             Mode::Idle => None,

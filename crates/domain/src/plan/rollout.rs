@@ -516,6 +516,11 @@ fn wake(inventory: &Inventory<'_>) -> Option<Timestamp> {
     let lacks_node =
         |group: &Group<'_>| (group.has_volumes || group.shares_volumes) && inventory.room(group) > 0;
     if !inventory.misplaced.is_empty()
+        || inventory
+            .groups
+            .values()
+            .flat_map(|group| &group.old)
+            .any(|it| state.has_outdated_cap(it.instance))
         || inventory.groups.values().any(lacks_node)
         || !inventory.undersized().is_empty()
         || inventory.missing_shared_volume().is_some()

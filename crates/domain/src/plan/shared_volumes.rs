@@ -66,8 +66,10 @@ impl<'a> Colocation<'a> {
     /// The memory that they need on a node, besides what their instances have there.
     fn memory(&self, state: &State, replicas: &BTreeMap<Name, u32>, node: NodeId) -> u64 {
         let wanted = self.manifest.processes.iter().filter(|(name, _)| self.users.contains(name));
-        let wanted =
-            wanted.map(|(name, it)| it.memory.bytes() * u64::from(replicas.get(name).copied().unwrap_or(0)));
+        let wanted = wanted.map(|(name, it)| {
+            state.replica_cap(self.env, name, it).bytes()
+                * u64::from(replicas.get(name).copied().unwrap_or(0))
+        });
         let own = state.instances_of(self.env).map(|(_, instance)| instance);
         let held = own.filter(|it| it.node == node && it.holds_memory() && self.users.contains(&it.process));
         wanted.sum::<u64>().saturating_sub(held.map(|it| it.memory.bytes()).sum())
@@ -76,7 +78,9 @@ impl<'a> Colocation<'a> {
     /// Asks for a node by the rules of all of them, for the largest of their instances.
     pub(super) fn ask(&self, state: &State) -> Ask {
         let workloads = || self.manifest.workloads().filter(|(name, _)| self.users.contains(name));
-        let (name, largest) = workloads().max_by_key(|(_, it)| it.memory).expect("a volume has a user");
+        let (name, largest) = workloads()
+            .max_by_key(|(name, it)| state.replica_cap(self.env, name, it))
+            .expect("a volume has a user");
         let mut ask = Ask::new(state, self.env, name, largest, 1);
         for (_, workload) in workloads() {
             ask.rules.require.extend(workload.placement.require.clone());

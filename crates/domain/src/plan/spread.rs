@@ -80,12 +80,12 @@ pub(super) fn turn(inventory: &Inventory<'_>, group: &Group<'_>, old: &Replica<'
     if group.keep.iter().any(|kept| kept.instance.node == old.instance.node) {
         return Turn::Doubled;
     }
-    let required = inventory.state.required_microvm(inventory.env_id);
     match inventory.state.nodes.get(&old.instance.node).zip(inventory.process(&old.instance.process)) {
         Some((node, new))
             if node.takes_instances()
                 && new.placement.allows(&node.labels)
-                && node.free() < new.host_memory(required) =>
+                && node.free()
+                    < inventory.state.replica_memory(inventory.env_id, &old.instance.process, new) =>
         {
             Turn::Blocking
         }

@@ -251,7 +251,8 @@ fn choose_node(
         let node = VolumePlacer::new(observed).take(&inventory, fleet, loan.lender, &[])?;
         return loan.predecessors(state, node).map(|_| node).map_err(|rejection| rejection.to_string());
     }
-    let ask = Ask::new(state, run.of.env, &run.of.name, workload, 1);
+    let memory = workload.host_memory(state.required_microvm(run.of.env));
+    let ask = Ask { memory, ..Ask::new(state, run.of.env, &run.of.name, workload, 1) };
     let placed = fleet.place_workload(state, manifest, &ask);
     placed.nodes.first().copied().ok_or_else(|| placed.unplaced.map(|it| it.to_string()).unwrap_or_default())
 }

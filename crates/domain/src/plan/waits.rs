@@ -239,7 +239,7 @@ pub(super) fn instance_wait(inventory: &Inventory<'_>, replica: &Replica<'_>) ->
     let activity = match instance.state {
         InstanceState::Ready => ready_text(inventory, replica),
         InstanceState::Draining => draining_text(inventory, replica),
-        _ => unready_text(inventory, instance),
+        _ => unready_text(instance),
     };
     let mut detail = format!("on {} {activity}", inventory.state.node_name(instance.node));
     let agent = inventory.observed.nodes.get(&instance.node).and_then(|node| node.agent.as_ref());
@@ -283,12 +283,10 @@ fn draining_text(inventory: &Inventory<'_>, replica: &Replica<'_>) -> String {
 }
 
 /// What keeps an instance from being ready.
-fn unready_text(inventory: &Inventory<'_>, instance: &Instance) -> String {
+fn unready_text(instance: &Instance) -> String {
     let mut text = match (&instance.reason, instance.state) {
         (Some((Reason::OomKilled, _)), _) => {
-            let release = inventory.state.releases.get(&instance.release);
-            let declared = release.and_then(|it| it.manifest.workload(&instance.process));
-            let limit = declared.map_or(instance.memory, |it| it.memory);
+            let limit = instance.cap;
             format!("{} at its limit of {limit}", Reason::OomKilled.predicate(""))
         }
         (Some((reason, detail)), _) => reason.predicate(detail),

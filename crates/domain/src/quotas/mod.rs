@@ -21,6 +21,7 @@ use crate::{
 use holdfast_types::{
     ByteSize, EnvId, MilliCpu, Name, OrgId, limits,
     manifest::{Manifest, Process},
+    memory_caps::CapState,
     quota::{Amounts, Resource},
 };
 use std::collections::BTreeMap;
@@ -194,6 +195,8 @@ pub(crate) fn check(
 fn adds_instances(before: &State, event: &Event) -> bool {
     match event {
         Event::DeployStarted { .. } => true,
+        // Instances that size themselves are replaced. Fitting only lowers caps, so it cannot be repeated for ever.
+        Event::CapSet { cap, .. } => cap.is_none_or(|cap| cap.state != CapState::Fitted),
         Event::Stop(event) => event.is_start(),
         Event::ScaleSet { env, process, replicas } => {
             let demands = before.demands(*env);

@@ -16,7 +16,7 @@ use std::collections::BTreeMap;
 pub(super) struct Usage {
     /// What users have asked for. A command that does not raise it asks for nothing new.
     pub(super) declared: u64,
-    /// What counts against a quota: that, or more with what failed deploys and restores have left.
+    /// What counts against a quota: that, or more with what failed deploys, restores and earlier caps have left.
     pub(super) counted: u64,
     /// What instances hold now, also those that are stopping.
     pub(super) held: u64,
@@ -87,13 +87,14 @@ fn of_env(state: &State, id: EnvId, env: &Environment, resource: Resource) -> Us
         demand
             .counts
             .iter()
-            .map(|(name, count)| cost(processes[name].host_memory(required)) * u64::from(*count))
+            .map(|(name, count)| cost(state.replica_memory(id, name, &processes[name])) * u64::from(*count))
             .sum()
     };
     // One of the two releases stays, and it is not known yet which.
     let declared = state.demands(id).iter().map(sum).max().unwrap_or(0);
     let mut left = 0;
     let mut held = 0;
+    let mut unreturned = 0;
     for (instance_id, instance) in state.instances_of(id) {
         // A lost node is not the tenant's doing, and a successor in a hand-over does not run yet.
         let waits = state.predecessors.contains_key(&instance_id);
@@ -101,6 +102,7 @@ fn of_env(state: &State, id: EnvId, env: &Environment, resource: Resource) -> Us
             continue;
         }
         held += cost(instance.memory);
+        unreturned += cost(instance.memory).saturating_sub(cost(state.settled_memory(instance)));
         // Ready instances of a failed deploy keep running.
         if instance.is_live()
             && !instance.is_run
@@ -123,7 +125,7 @@ fn of_env(state: &State, id: EnvId, env: &Environment, resource: Resource) -> Us
     }
     // The tasks of a deploy run one at a time, in the room that a deploy has for its extra instances.
     let declared = declared.max(deploy_runs).max(largest_deploy_task(state, id, env).map_or(0, cost));
-    Usage { declared: declared + other_runs, counted: declared.max(left) + other_runs, held }
+    Usage { declared: declared + other_runs, counted: (declared + unreturned).max(left) + other_runs, held }
 }
 
 /// The memory of the largest task that the deploy under way still waits for. It counts from the start of the deploy, so

@@ -25,12 +25,13 @@ pub const DELETED_TOPICS_KEPT: usize = 50;
 const TOKEN_TOPICS_KEPT: usize = 200;
 
 /// The kinds that are listed although no user caused them.
-const OF_SYSTEM: [&str; 20] = [
+const OF_SYSTEM: [&str; 21] = [
     "deploy.started",
     "deploy.succeeded",
     "deploy.failed",
     "environment.deleted",
     "run.ended",
+    "memory.cap_set",
     "alert.raised",
     "node.health_changed",
     "certificate.issued",

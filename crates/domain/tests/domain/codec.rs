@@ -498,6 +498,7 @@ fn every_event() -> Vec<Event> {
     events.extend(crate::generated_hosts::events());
     events.extend(crate::previews::events());
     events.extend(crate::pushed_images::events());
+    events.extend(crate::memory_caps::events());
     events
 }
 

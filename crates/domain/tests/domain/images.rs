@@ -25,6 +25,7 @@ fn stack(tag: &str) -> Manifest {
 fn defaults(ports: &[u16]) -> ImageDefaults {
     let health = Health { command: vec!["/bin/check".into()], ..Health::new(HealthKind::Exec, None) };
     ImageDefaults {
+        sizes_itself: false,
         ports: ports.iter().copied().collect(),
         volumes: ["/data".into()].into(),
         health: Some(health),

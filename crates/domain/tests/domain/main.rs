@@ -37,6 +37,7 @@ mod host_owners;
 mod http_routes;
 mod images;
 mod members;
+mod memory_caps;
 mod microvms;
 mod network;
 mod network_grants;

@@ -1,7 +1,10 @@
 //! Under any declarations and failures, the planners keep the invariants that [`SimCluster`] checks at every
 //! event, and converge once the failures stop.
 
-use crate::sim_cluster::{SimCluster, crashed, manifest, name, scale, with_port};
+use crate::{
+    memory_caps::{fit, on_jvm, set, with_defaults},
+    sim_cluster::{SimCluster, crashed, manifest, name, scale, with_port},
+};
 use holdfast_domain::{
     Command, DeployCommand, NodeCommand, NodeHealth, PARTIAL_VIEW_REMOVES_NOTHING, Rejection, State, codec,
     state::InstanceState, view,
@@ -18,6 +21,7 @@ use proptest::prelude::*;
 enum Act {
     Apply { app: u8, tag: u8, web: u32, worker: Option<u32>, mib: u64, shape: u8 },
     Scale { app: u8, worker: bool, to: u32 },
+    Cap { app: u8, worker: bool, mib: u64 },
     Restart { app: u8 },
     Rollback { app: u8 },
     Crash { nth: usize },
@@ -45,6 +49,7 @@ fn act() -> impl Strategy<Value = Act> {
                 Act::Apply { app, tag, web, worker, mib: mib * 32, shape }
             }),
         2 => (0..2u8, any::<bool>(), 0..5u32).prop_map(|(app, worker, to)| Act::Scale { app, worker, to }),
+        2 => (0..2u8, any::<bool>(), 1..8u64).prop_map(|(app, worker, size)| Act::Cap { app, worker, mib: size * 32 }),
         1 => (0..2u8).prop_map(|app| Act::Restart { app }),
         1 => (0..2u8).prop_map(|app| Act::Rollback { app }),
         2 => (0..8usize).prop_map(|nth| Act::Crash { nth }),
@@ -134,6 +139,7 @@ fn run(sim: &mut SimCluster, act: &Act) {
             processes.extend(worker.map(|count| ("worker", count, mib * 2)));
             let host = format!("{}.example", app(nth));
             let declared = manifest(app(nth), &tag.to_string(), &processes, Some(&host));
+            let declared = with_defaults(if nth == 0 { declared } else { on_jvm(declared) });
             match sim.apply(shaped(declared, shape)) {
                 Ok(_) | Err(Rejection::NoRoomBeside { .. }) => {}
                 Err(refused) => panic!("a valid manifest is accepted: {refused}"),
@@ -144,6 +150,14 @@ fn run(sim: &mut SimCluster, act: &Act) {
             let env = env(sim, app);
             // May be rejected: the process may not exist.
             env.map(|env| sim.submit(scale(env, process, to)));
+        }
+        Act::Cap { app, worker, mib } => {
+            let process = if worker { "worker" } else { "web" };
+            let Some(env) = env(sim, app) else { return };
+            // A cap that cannot be fitted is set by hand, which may be rejected too.
+            if sim.submit(fit(env, process, mib)).is_err() {
+                drop(sim.submit(set(env, process, Some(mib))));
+            }
         }
         Act::Restart { app } => drop(env(sim, app).map(|env| {
             sim.submit(Command::Deploy(DeployCommand::Restart { env, ports: Default::default() }))
@@ -253,6 +267,7 @@ fn calm(sim: &mut SimCluster) -> u32 {
 }
 
 fn check_rest(sim: &SimCluster) {
+    assert!(!sim.state.instances.values().any(|it| it.awaits_cap()), "every cap is acknowledged");
     for (id, node) in &sim.state.nodes {
         assert_eq!(node.health, NodeHealth::Reachable, "{}", node.name);
         assert!(sim.machines[id].up);

@@ -300,6 +300,8 @@ impl SimCluster {
         };
         let steps = plan::liveness(&self.state, &self.observed, self.now);
         run(self, steps);
+        let steps = plan::memory_caps(&self.state, &self.observed, self.now);
+        run(self, steps);
         for env in self.state.envs.keys().copied().collect::<Vec<_>>() {
             let steps = plan::rollout(&self.state, env, &self.observed, self.now);
             run(self, steps);

@@ -1,6 +1,7 @@
 //! Deploys of processes with volumes: placement, hand-overs, failures, lost nodes.
 
 mod lent;
+mod memory_caps;
 mod microvms;
 mod previews;
 mod shared;
@@ -425,7 +426,7 @@ fn space_reserved_in_one_pass_is_not_reallocated() {
     let mut fixture = Fixture::new(1);
     fixture.pools.insert(fixture.nodes[0], 250);
     let mut app = db("1", 3);
-    app.processes.values_mut().for_each(|process| process.memory = mib(64));
+    app.processes.values_mut().for_each(|process| process.memory = Some(mib(64)));
     let message = fixture.refusal(&app);
     assert_wording!("no room for all replicas", message);
     assert!(!message.contains("250Mi"), "{message}");

@@ -31,8 +31,12 @@ impl Guest {
         let read = |file| fs::read_to_string(Path::new(APP_GROUP).join(file)).unwrap_or_default();
         let pid = started.pid.as_raw_pid();
         let memory = read("memory.current").trim().parse().unwrap_or(0_u64);
+        let stat = read("memory.stat");
+        let memory = memory.saturating_sub(counter(&stat, "inactive_file"));
         Sample {
-            memory: memory.saturating_sub(counter(&read("memory.stat"), "inactive_file")),
+            memory,
+            needed_memory: memory
+                .saturating_sub(counter(&stat, "active_file") + counter(&stat, "slab_reclaimable")),
             oom_kills: counter(&read("memory.events"), "oom_kill"),
             scratch: self.scratch.space(),
             written: lock(&self.written).clone(),

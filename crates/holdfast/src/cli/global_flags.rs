@@ -45,6 +45,8 @@ const USES: &[(&[&str], &str)] = &[
     (&[WRITE, ENV], "run"),
     (&[WRITE, ENV, WAIT], "apply, deploy, restart, rollback"),
     (&[WRITE, ENV, WAIT], "scale, stop, start"),
+    (&[READ, ENV], "memory, memory list"),
+    (&[SERVER, ENV, WAIT], "memory fit"),
     (&[READ, ORG], "apps, apps list, apps show, routes, routes list, dns, doctor"),
     (&[READ, ENV], "tasks, tasks list, tasks runs, tasks logs"),
     (&[WRITE, ENV, WAIT], "tasks start"),

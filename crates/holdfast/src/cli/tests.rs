@@ -53,6 +53,9 @@ const SAMPLES: &[&str] = &[
     "run web --detach -- date",
     "port-forward db 15432:5432",
     "scale web=3 worker=2",
+    "scale web --memory 256Mi",
+    "memory list",
+    "memory fit --yes",
     "stop web worker",
     "start",
     "restart web",
@@ -332,13 +335,13 @@ fn processes_can_be_named_as_in_the_compose_file() {
 fn scale_takes_a_process_and_a_number() {
     match parsed(&["scale", "web=3", "worker=2"]).command {
         Command::Daily(Daily::Scale { to, .. }) => {
-            let counts: Vec<(&str, u32)> =
+            let counts: Vec<(&str, Option<u32>)> =
                 to.iter().map(|(process, count)| (process.as_str(), *count)).collect();
-            assert_eq!(counts, [("web", 3), ("worker", 2)]);
+            assert_eq!(counts, [("web", Some(3)), ("worker", Some(2))]);
         }
         other => panic!("{other:?}"),
     }
-    for bad in ["web", "web=", "web=-1", "w/b=1", "web=1001"] {
+    for bad in ["web=", "web=-1", "w/b=1", "web=1001"] {
         assert!(Cli::try_parse_from(["holdfast", "scale", bad]).is_err(), "{bad}");
     }
     assert!(Cli::try_parse_from(["holdfast", "scale", "web=0"]).is_ok());

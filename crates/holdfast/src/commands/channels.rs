@@ -34,7 +34,7 @@ pub enum ChannelsVerb {
 }
 
 /// What a channel can report.
-const ALERTS: [&str; 19] = [
+const ALERTS: [&str; 21] = [
     "deploy.failed",
     "backup.failed",
     "node.offline",
@@ -54,6 +54,8 @@ const ALERTS: [&str; 19] = [
     "task.failed",
     "task.missed",
     "task.unknown",
+    "memory.cap_reached",
+    "memory.cap_restored",
 ];
 
 #[derive(Clone, Copy, Debug, ValueEnum)]

@@ -15,7 +15,7 @@ pub const DAILY: [(&str, &str); 3] = [
 pub const GROUPS: [(&str, &str); 8] = [
     ("Deploy apps", "init apply deploy releases rollback wait apps envs"),
     ("Look at apps", "status explain logs ps top events open exec shell run port-forward"),
-    ("Change apps", "vars secrets config scale restart stop start tasks"),
+    ("Change apps", "vars secrets config scale memory restart stop start tasks"),
     ("Addresses and data", "routes domain dns certs volumes backups"),
     ("Users and access", "login logout whoami contexts consent orgs users tokens registries"),
     (

@@ -34,6 +34,7 @@ mod init_from_compose;
 mod join_token;
 mod login;
 mod logs;
+mod memory_caps;
 mod microvms;
 mod next_step;
 mod node_label_drain;
@@ -127,14 +128,19 @@ pub enum Daily {
     Run(exec::RunArgs),
     /// Forward a port of this machine to an instance
     PortForward(exec::port_forward::PortForwardArgs),
-    /// Set how many instances of a process run
+    /// Set how many instances of a process run, or how much memory each gets
     Scale {
-        /// Each process and its number, as in web=3
-        #[arg(value_name = "PROCESS=N", required = true, value_parser = scale_restart::scale_of)]
-        to: Vec<(Name, u32)>,
+        /// Each process and its number, as in web=3; with --memory the number may be left out
+        #[arg(value_name = "PROCESS=N", required_unless_present = "memory", value_parser = scale_restart::scale_of)]
+        to: Vec<(Name, Option<u32>)>,
+        /// The memory cap of each instance, as in 256Mi, or `default` for that of the manifest
+        #[arg(long, value_name = "SIZE", value_parser = memory_caps::cap_of)]
+        memory: Option<memory_caps::CapArg>,
         #[command(flatten)]
         yes: YesArgs,
     },
+    /// Show what processes reserve and use of memory, and make room for more apps
+    Memory(OptionalVerb<memory_caps::MemoryVerb>),
     /// Stop your app or some of its processes, and keep its data
     Stop {
         /// The processes [default: the whole environment, with its schedules]
@@ -378,7 +384,8 @@ async fn dispatch(command: Daily, context: &Context, global: &Global) -> Result<
         Daily::Run(args) => exec::run(context, args).await,
         Daily::Shell(args) => exec::shell(context, args).await,
         Daily::PortForward(args) => exec::port_forward::run(context, args).await,
-        Daily::Scale { to, yes } => scale_restart::scale(context, to, yes).await,
+        Daily::Scale { to, memory, yes } => scale_restart::scale(context, to, memory, yes).await,
+        Daily::Memory(OptionalVerb { verb }) => memory_caps::run(context, verb).await,
         Daily::Stop { processes } => stop_start::stop(context, processes).await,
         Daily::Start { processes } => stop_start::start(context, processes).await,
         Daily::Restart { process } => scale_restart::restart(context, process).await,

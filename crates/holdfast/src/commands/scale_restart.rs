@@ -2,7 +2,10 @@
 
 use crate::{
     args::YesArgs,
-    commands::{stop_start, write_progress},
+    commands::{
+        memory_caps::{self, CapArg},
+        stop_start, write_progress,
+    },
     context::{Context, EnvironmentName},
     failure::Failure,
     output,
@@ -12,10 +15,11 @@ use holdfast_api::{EnvStatus, RestartRequest, ScaleRequest, routes};
 use holdfast_types::Name;
 use std::collections::BTreeMap;
 
-/// Parses `PROCESS=N`.
-pub fn scale_of(text: &str) -> Result<(Name, u32), String> {
-    let (process, replicas) = text.split_once('=').ok_or("must be PROCESS=N, as in web=3")?;
+/// Parses `PROCESS=N` or `PROCESS`.
+pub fn scale_of(text: &str) -> Result<(Name, Option<u32>), String> {
+    let (process, replicas) = text.split_once('=').map_or((text, None), |(name, count)| (name, Some(count)));
     let process = super::process_name::parse(process).map_err(|error| error.to_string())?;
+    let Some(replicas) = replicas else { return Ok((process, None)) };
     let replicas = replicas.parse().map_err(|_| format!("{replicas:?} is not a number of instances"))?;
     if replicas > holdfast_types::limits::REPLICAS {
         return Err(format!(
@@ -23,11 +27,33 @@ pub fn scale_of(text: &str) -> Result<(Name, u32), String> {
             holdfast_types::limits::REPLICAS
         ));
     }
-    Ok((process, replicas))
+    Ok((process, Some(replicas)))
+}
+
+/// Sets the memory caps of some processes, and then their numbers of instances.
+pub async fn scale(
+    context: &Context,
+    to: Vec<(Name, Option<u32>)>,
+    memory: Option<CapArg>,
+    yes: YesArgs,
+) -> Result<(), Failure> {
+    let counts: Vec<(Name, u32)> =
+        to.iter().filter_map(|(process, count)| Some((process.clone(), (*count)?))).collect();
+    if let Some(cap) = memory {
+        if !counts.is_empty() && (context.names_request() || !context.form.is_text()) {
+            let what = "a cap and a number are two requests, and --request-id and --json are for one; nothing was done";
+            return Err(Failure::usage(what, "one command for the cap, and one for the number"));
+        }
+        memory_caps::set(context, to.into_iter().map(|(process, _)| process).collect(), cap).await?;
+    } else if let Some((process, _)) = to.iter().find(|(_, count)| count.is_none()) {
+        let what = format!("{process} needs a number of instances, or --memory; nothing was done");
+        return Err(Failure::usage(what, format!("holdfast scale {process}=3")));
+    }
+    if counts.is_empty() { Ok(()) } else { set_counts(context, counts, yes).await }
 }
 
 /// Sets how many instances of some processes there are, and waits until there are as many.
-pub async fn scale(context: &Context, counts: Vec<(Name, u32)>, yes: YesArgs) -> Result<(), Failure> {
+async fn set_counts(context: &Context, counts: Vec<(Name, u32)>, yes: YesArgs) -> Result<(), Failure> {
     let env = context.environment()?;
     let mut others = BTreeMap::new();
     for (process, replicas) in counts {

@@ -48,7 +48,7 @@ fn workload<'a>(manifest: &'a Manifest, name: &str) -> &'a Process {
 fn reads_the_documented_stack() {
     let prod = good(shop(), "prod");
     let [web, worker, migrate] = ["web", "worker", "migrate"].map(|name| workload(&prod, name));
-    assert_eq!((prod.schema, web.replicas, web.memory), (1, 2, ByteSize::from_mib(512)));
+    assert_eq!((prod.schema, web.replicas, web.cap()), (1, 2, ByteSize::from_mib(512)));
     assert_eq!(json!(web.ports), json!([{ "name": "8000", "port": 8000 }]));
     assert_eq!(&*web.files[0].content, "the text of local.ini");
     for heir in [worker, migrate] {
@@ -132,7 +132,7 @@ processes.web.env.A = 'staging'
     let manifest = good(&text, "staging");
     let migrate = workload(&manifest, "migrate");
     assert_eq!(json!(migrate.env), json!({ "A": "staging", "B": "worker", "C": "migrate" }));
-    assert_eq!((migrate.memory, migrate.command.len()), (ByteSize::from_mib(1024), 0));
+    assert_eq!((migrate.cap(), migrate.command.len()), (ByteSize::from_mib(1024), 0));
     assert!(migrate.depends_on.is_empty(), "it does not wait for itself");
     assert_eq!(workload(&manifest, "worker").depends_on.len(), 1);
     assert_eq!(manifest.tasks.values().filter(|task| task.when.is_some()).count(), 1);

@@ -31,15 +31,15 @@ pub(crate) fn changes(
     images: &Pins,
 ) -> Vec<Difference> {
     let now = env.and_then(|env| Some((target(state, env)?, target_scale(state, env))));
-    let before = now.map(|(release, scale)| flat(&release.manifest, &release.images, &scale));
+    let before = now.map(|(release, scale)| flat(&release.manifest, &release.images, &scale, env));
     let scale = state.replicas(env, manifest);
-    let after = flat(manifest, images, &scale);
+    let after = flat(manifest, images, &scale, env);
     let mut changes = compare(&before.unwrap_or_default(), &after);
     // Applying the previous manifest after a failed deploy starts a new deploy, since instances of the failed one may still
     // exist. What that undoes is the difference.
     let failed = env.filter(|env| env.rolling.is_none() && env.is_unsettled());
     if let Some(failed) = failed.and_then(|env| state.release_of(env.latest)).filter(|_| changes.is_empty()) {
-        changes = compare(&flat(&failed.manifest, &failed.images, &scale), &after);
+        changes = compare(&flat(&failed.manifest, &failed.images, &scale, env), &after);
         changes.push(Difference {
             path: "deploy".into(),
             before: Some("the last one failed".into()),
@@ -51,7 +51,7 @@ pub(crate) fn changes(
 
 /// The differences between two releases as they are declared, whatever they were scaled to.
 pub(crate) fn between(before: &Release, after: &Release) -> Vec<Difference> {
-    let values = |release: &Release| flat(&release.manifest, &release.images, &BTreeMap::new());
+    let values = |release: &Release| flat(&release.manifest, &release.images, &BTreeMap::new(), None);
     compare(&values(before), &values(after))
 }
 
@@ -101,11 +101,15 @@ pub fn compare(before: &Flat, after: &Flat) -> Vec<Difference> {
     changes
 }
 
-/// The values of a manifest, with the digests of its images and the replicas that will run.
-fn flat(manifest: &Manifest, images: &Pins, scale: &BTreeMap<Name, u32>) -> Flat {
+/// The values of a manifest, with the digests of its images and the replicas and memory caps that will run.
+fn flat(manifest: &Manifest, images: &Pins, scale: &BTreeMap<Name, u32>, env: Option<&Environment>) -> Flat {
     let mut scaled = manifest.clone();
     for (name, process) in &mut scaled.processes {
         process.replicas = scale.get(name).copied().unwrap_or(process.replicas);
+    }
+    for (name, process) in scaled.workloads_mut() {
+        process.memory = Some(env.map_or(process.cap(), |env| env.cap_of(name, process)));
+        process.default_memory = None;
     }
     let mut leaves = leaves::of(&scaled);
     for (name, _) in manifest.images() {
@@ -120,7 +124,7 @@ fn flat(manifest: &Manifest, images: &Pins, scale: &BTreeMap<Name, u32>) -> Flat
 /// What differs between two manifests that would run alike: replicas that were scaled to the new number already, a
 /// default that is written down, or the order of a list. Unequal manifests always have a difference.
 pub fn declared_changes(before: &Manifest, after: &Manifest) -> Vec<Difference> {
-    let changes = compare(&leaves::of(before), &leaves::of(after));
+    let changes = compare(&declared_leaves(before), &declared_leaves(after));
     if !changes.is_empty() || before == after {
         return changes;
     }
@@ -129,6 +133,16 @@ pub fn declared_changes(before: &Manifest, after: &Manifest) -> Vec<Difference> 
         before: None,
         after: Some("the same in another order".into()),
     }]
+}
+
+/// Every process has `memory` here, because a plan tells by that key whether a process comes or goes.
+fn declared_leaves(manifest: &Manifest) -> Flat {
+    let mut manifest = manifest.clone();
+    for (_, process) in manifest.workloads_mut().filter(|(_, it)| it.memory.is_none()) {
+        process.default_memory = Some(process.cap());
+        process.memory = process.default_memory;
+    }
+    leaves::of(&manifest)
 }
 
 /// Rules that too few of the present nodes satisfy.

@@ -146,6 +146,7 @@ fn special(event: &Event, name: &str, next: Option<&Envelope>) -> Option<String>
             DeployKind::Secrets => format!("restarted {name} with new secrets"),
         },
         Event::Stop(event) => stop_sentence(event),
+        Event::CapSet { process, cap, .. } => holdfast_domain::memory_caps::summary(process, cap.as_ref()),
         // Only the verdict has the number before.
         Event::ScaleSet { process, replicas, .. } => match next.map(|next| &next.event) {
             Some(Event::RequestDecided { verdict: Verdict::Executed(done), .. })

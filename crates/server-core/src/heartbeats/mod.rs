@@ -21,6 +21,7 @@ use holdfast_domain::{
 use holdfast_types::{
     DurationMs, EventId, Generation, HostName, InstanceId, InstanceNote, InstanceUsage, NodeId, NoteKind,
     PortRange, Timestamp, limits,
+    memory_caps::is_near,
     microvm::Support,
     plan::{HttpListeners, Lease, Listening, NoUserNamespaces, NodeRole, StoredImages},
     plan_lineage::PlanVersion,
@@ -144,6 +145,12 @@ impl fmt::Display for ForeignPlan {
             ForeignReason::Branch => write!(f, "it holds {held}, which diverges from this log"),
         }
     }
+}
+
+/// The instances of a lease that need nearly all of their cap.
+fn near_cap(lease: &Lease) -> BTreeSet<InstanceId> {
+    let near = lease.usage.iter().filter(|(_, it)| is_near(it.memory_needed_bytes, it.memory_limit_bytes));
+    near.take(LEASE_INSTANCES_MAX).map(|(id, _)| *id).collect()
 }
 
 impl Known {
@@ -344,6 +351,8 @@ impl Heartbeats {
                 pressure: lease.pressure,
                 running: lease.running.iter().take(LEASE_INSTANCES_MAX).copied().collect(),
                 notes: Arc::new(limit_notes(&lease.notes)),
+                unapplied_caps: lease.unapplied_caps.iter().take(LEASE_INSTANCES_MAX).copied().collect(),
+                near_cap: near_cap(lease),
                 draining: lease.draining.iter().take(LEASE_INSTANCES_MAX).copied().collect(),
                 draining_requests: lease
                     .draining_requests

@@ -193,7 +193,7 @@ fn plan_environment(
     (steps, round.next_wake(state, id, observed, now), in_progress)
 }
 
-/// Records which nodes are offline, as soon as their leases end, and raises and clears alerts.
+/// Records which nodes are offline, as soon as their leases end. Alerts and memory caps follow the leases too.
 async fn liveness(core: Core, shutdown: CancellationToken) {
     let mut watchdog = Watchdog::default();
     let mut term = None;
@@ -207,7 +207,11 @@ async fn liveness(core: Core, shutdown: CancellationToken) {
         let state = core.state();
         let (observed, now) = core.observed();
         let planner = move || {
-            let steps = [plan::alerts(&state, &observed, now), plan::liveness(&state, &observed, now)];
+            let steps = [
+                plan::alerts(&state, &observed, now),
+                plan::liveness(&state, &observed, now),
+                plan::memory_caps(&state, &observed, now),
+            ];
             (steps.concat(), plan::next_expiry(&state, &observed, now))
         };
         let pass = async {

@@ -170,6 +170,10 @@ fn text(core: &Core, event: &Event) -> (&'static str, String) {
         | Event::Volume(holdfast_domain::volumes::VolumeEvent::AlertRaised { alert, text, .. }) => {
             (alert.name(), format!("Cluster {}: {text}", state.cluster))
         }
+        Event::CapSet { env, process, cap: Some(cap) } => {
+            let summary = holdfast_domain::memory_caps::summary(process, Some(cap));
+            (cap.alert().unwrap_or_default(), format!("{}: Holdfast {summary}", state.env_label(*env)))
+        }
         Event::Certificate(CertificateEvent::Aged { serves: Some(host), not_after, age, .. }) => {
             let ends = if *age == Age::Expired { "has expired" } else { "expires" };
             (

@@ -27,6 +27,8 @@ pub enum Series {
     Host,
     /// All instances of a process or task, added up.
     Process(Name),
+    /// First peak: the most memory that one replica of a process needs, without caches. Caps are fitted to it.
+    Need(Name),
     /// Sums, in thousandths per second: requests, errors, then each bucket of latency.
     Route(RouteId),
     /// Peaks: used bytes and size.
@@ -77,6 +79,17 @@ impl Row {
     /// The average of one of its sums, in whole cores or events per second.
     pub fn mean(&self, index: usize) -> f64 {
         self.sums.get(index).map_or(0.0, |sum| *sum as f64 / 1000.0 / self.samples.max(1) as f64)
+    }
+}
+
+/// Adds a part of a sample to a frame; see [`Row::add`]. The needs of replicas do not add up, since each has its own cap.
+pub(super) fn add(frame: &mut Frame, key: Key, part: &Row, weight: u64) {
+    let is_need = matches!(key.series, Series::Need(_));
+    let row = frame.entry(key).or_default();
+    if is_need {
+        *row = Row::new(row.peaks.max(part.peaks), Vec::new());
+    } else {
+        row.add(part, weight);
     }
 }
 

@@ -2,7 +2,7 @@
 //!
 //! Invariant: a node writes only the series of what the log has placed on it, and an edge those of routes that exist.
 
-use super::frame::{Frame, Key, Row, Series};
+use super::frame::{self, Frame, Key, Row, Series};
 use holdfast_api::graphs::{GraphRange, Measurements, Traffic};
 use holdfast_domain::State;
 use holdfast_rt::metrics::BUCKETS;
@@ -69,7 +69,7 @@ impl Recorder {
         for Samples { rows, traffic_ms } in self.nodes.into_values() {
             for (key, row) in rows {
                 let weight = if matches!(key.series, Series::Route(_)) { traffic_ms } else { row.samples };
-                frame.entry(key).or_default().add(&row, weight);
+                frame::add(&mut frame, key, &row, weight);
             }
         }
         frame
@@ -80,7 +80,7 @@ impl Recorder {
 fn usage(state: &State, node: NodeId, lease: &Lease, measurements: &Measurements) -> Frame {
     let mut rows = Frame::new();
     let mut add = |owner: u128, series: Series, row: &Row| {
-        rows.entry(Key { owner, series }).or_default().add(row, 1);
+        frame::add(&mut rows, Key { owner, series }, row, 1);
     };
     if let Some(host) = measurements.host {
         let cpu = vec![host.cpu_millicores, host.cores.saturating_mul(1000)];
@@ -91,6 +91,10 @@ fn usage(state: &State, node: NodeId, lease: &Lease, measurements: &Measurements
         let row = Row::new([usage.memory_bytes, usage.memory_limit_bytes], vec![usage.cpu_millicores]);
         add(instance.env.as_u128(), Series::Instance(id), &row);
         add(instance.env.as_u128(), Series::Process(instance.process.clone()), &row);
+        if !instance.is_run && usage.memory_needed_bytes > 0 {
+            let need = Row::new([usage.memory_needed_bytes, 0], Vec::new());
+            add(instance.env.as_u128(), Series::Need(instance.process.clone()), &need);
+        }
     }
     for (id, volume) in state.volumes.on_node(node) {
         let Some(usage) = lease.volumes.as_ref().and_then(|all| all.usage.get(&id)) else { continue };

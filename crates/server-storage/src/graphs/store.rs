@@ -11,7 +11,7 @@ use holdfast_types::{EnvId, RouteId, Timestamp};
 use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
 use std::{
-    collections::BTreeMap,
+    collections::{BTreeMap, BTreeSet},
     fs::{self, File},
     io::{self, ErrorKind},
     ops::Range,
@@ -24,6 +24,8 @@ const VERSION_PREFIX: &str = "v1-";
 /// Buckets of a file, and the size of each one's entry in the header.
 const BUCKETS: usize = 64;
 const ENTRY_BYTES: usize = 12;
+/// The needs of all environments are read together, so they share a bucket.
+const NEEDS_BUCKET: usize = 0;
 /// The largest file, which fits into a message between servers.
 const FILE_BYTES_MAX: u32 = 8 << 20;
 /// Processes and tasks in the graphs of one environment: those that ran last.
@@ -161,17 +163,7 @@ impl Store {
     pub fn read(&self, selection: &Selection, range: GraphRange, now: Timestamp) -> io::Result<Table> {
         let step = range.step_ms();
         let points = range.points();
-        let start = last_step(range, now).saturating_sub((points - 1) * step);
-        let index = self.list()?.0;
-        let end = start + points * step;
-        let mut frames = Vec::new();
-        let mut covered = start;
-        for tier in GraphRange::ALL.into_iter().rev().filter(|tier| *tier <= range) {
-            for (_, id) in index.range((tier, covered)..).take_while(|(at, _)| **at < (tier, end)) {
-                covered = id.start_ms + tier.step_ms();
-                frames.push(*id);
-            }
-        }
+        let (start, frames) = self.frames(range, now)?;
         let mut series = BTreeMap::<Series, Vec<Option<Row>>>::new();
         let bucket = selection.bucket();
         for id in frames.iter().rev() {
@@ -186,6 +178,40 @@ impl Store {
             }
         }
         Ok(Table { start: Timestamp::from_ms(start), series })
+    }
+
+    /// The [`Series::Need`] of all processes of these environments, each as one row for the whole week.
+    ///
+    /// # Errors
+    /// The directory or a file cannot be opened.
+    pub fn needs(&self, envs: &BTreeSet<EnvId>, now: Timestamp) -> io::Result<Frame> {
+        let mut needs = Frame::new();
+        for id in self.frames(GraphRange::Week, now)?.1 {
+            for (key, row) in skip_lost(self.rows(&id, NEEDS_BUCKET..NEEDS_BUCKET + 1))?.unwrap_or_default() {
+                if matches!(key.series, Series::Need(_)) && envs.contains(&EnvId::from_u128(key.owner)) {
+                    needs.entry(key).or_default().merge(&row);
+                }
+            }
+        }
+        Ok(needs)
+    }
+
+    /// When a range begins, and the coarsest frames that cover it.
+    fn frames(&self, range: GraphRange, now: Timestamp) -> io::Result<(u64, Vec<FrameId>)> {
+        let step = range.step_ms();
+        let points = range.points();
+        let start = last_step(range, now).saturating_sub((points - 1) * step);
+        let index = self.list()?.0;
+        let end = start + points * step;
+        let mut frames = Vec::new();
+        let mut covered = start;
+        for tier in GraphRange::ALL.into_iter().rev().filter(|tier| *tier <= range) {
+            for (_, id) in index.range((tier, covered)..).take_while(|(at, _)| **at < (tier, end)) {
+                covered = id.start_ms + tier.step_ms();
+                frames.push(*id);
+            }
+        }
+        Ok((start, frames))
     }
 
     /// All frames, for another server.
@@ -330,7 +356,11 @@ const fn bucket(id: u128) -> usize {
 
 /// Instances are spread, so that the graphs of a large environment read few of them.
 fn bucket_of(key: &Key) -> usize {
-    bucket(if let Series::Instance(id) = &key.series { id.as_u128() } else { key.owner })
+    match &key.series {
+        Series::Instance(id) => bucket(id.as_u128()),
+        Series::Need(_) => NEEDS_BUCKET,
+        _ => bucket(key.owner),
+    }
 }
 
 fn encode(frame: &Frame) -> Vec<u8> {

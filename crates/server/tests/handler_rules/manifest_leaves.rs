@@ -9,6 +9,7 @@ fn lists_are_keyed_and_files_are_brief() {
         r#"app = "shop"
         image.ref = "shop:1"
         processes.web.command = ["sh", "-c", "a b"]
+        processes.web.memory = "512Mi"
         processes.web.ports = [{ name = "http", port = 80 }]
         processes.web.files = [{ path = "/etc/a.ini", content = "a=1" }]
         tasks.report.schedule = "0 2 * * *"

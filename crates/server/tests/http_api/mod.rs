@@ -25,6 +25,7 @@ mod generated_hosts;
 mod guarded_actions;
 mod logs;
 mod many_nodes;
+mod memory_caps;
 mod microvms;
 mod node_access;
 mod nodes;

@@ -594,6 +594,7 @@ pub fn lease(role: NodeRole, generation: Generation) -> Lease {
         pressure: None,
         running: Vec::new(),
         usage: Default::default(),
+        unapplied_caps: Vec::new(),
         notes: Default::default(),
         draining: Vec::new(),
         draining_requests: Vec::new(),

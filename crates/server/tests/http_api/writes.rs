@@ -346,7 +346,7 @@ async fn plan_shows_changes_and_writes_nothing() {
     assert!(!same.warnings.iter().any(|warning| warning.contains("in progress")), "{:?}", same.warnings);
     scale(&api.owner(), api.id(), 5).await.expect("scaled");
     let mut next = shop("registry.test/shop:2");
-    next.manifest.processes.get_mut(&name("web")).expect("web").memory = ByteSize::from_mib(128);
+    next.manifest.processes.get_mut(&name("web")).expect("web").memory = Some(ByteSize::from_mib(128));
     let plan = api.owner().plan(&name("main"), &next).await.expect("a plan");
     let shown: Vec<_> = plan.changes.iter().map(|change| change.path.as_str()).collect();
     assert_eq!(shown, ["image.ref", "image.digest", "processes.web.memory"]);

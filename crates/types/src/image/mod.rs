@@ -45,6 +45,9 @@ pub struct ImageDefaults {
     /// The check that the image declares with `HEALTHCHECK`.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub health: Option<Health>,
+    /// Whether its variables or its command show a program that sizes itself by its memory cap, such as the JVM.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub sizes_itself: bool,
 }
 
 /// An image as its registry had it.

@@ -4,6 +4,8 @@ use crate::ByteSize;
 
 /// The least memory cap an instance can have: below it a runtime cannot start a process.
 pub const MEMORY_MIN: ByteSize = ByteSize::from_mib(4);
+/// The memory cap of a process whose manifest names none.
+pub const MEMORY_DEFAULT: ByteSize = ByteSize::from_mib(512);
 /// The largest memory cap of an instance.
 pub const MEMORY_MAX: ByteSize = ByteSize::from_mib(1 << 20);
 /// The default limit of processes and threads in one instance.

@@ -275,10 +275,10 @@ impl Process {
     /// Checks a process or a task; `path` is `processes.NAME` or `tasks.NAME`.
     fn check(&self, path: &str, errors: &mut Errors) {
         let at = |key: &str| format!("{path}.{key}");
-        if self.memory < limits::MEMORY_MIN || self.memory > limits::MEMORY_MAX {
+        if !(limits::MEMORY_MIN..=limits::MEMORY_MAX).contains(&self.cap()) {
             errors.add(
-                at("memory"),
-                format!("is {}; expected {} to {}", self.memory, limits::MEMORY_MIN, limits::MEMORY_MAX),
+                at(if self.memory.is_some() { "memory" } else { "default_memory" }),
+                format!("is {}; expected {} to {}", self.cap(), limits::MEMORY_MIN, limits::MEMORY_MAX),
             );
         }
         if self.command.len() + self.args.len() > limits::ARGUMENTS || self.env.len() > limits::ARGUMENTS {

@@ -325,7 +325,12 @@ impl Runtime for MicroVms {
         let of_host = self.containers.usage(id);
         let Some(Status { sample, .. }) = self.status(id) else { return of_host };
         let [memory, scratch] = [sample.memory, sample.scratch.used].map(ByteSize::from_bytes);
-        Usage { memory, scratch, oom_kills: sample.oom_kills, ..of_host }
+        let needed_memory = ByteSize::from_bytes(sample.needed_memory);
+        Usage { memory, needed_memory, scratch, oom_kills: sample.oom_kills, ..of_host }
+    }
+
+    fn set_memory_limit(&self, id: InstanceId, limit: ByteSize) -> io::Result<()> {
+        self.containers.set_memory_limit(id, limit)
     }
 
     fn cpu_time(&self, id: InstanceId) -> Duration {

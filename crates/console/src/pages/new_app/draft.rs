@@ -161,7 +161,7 @@ impl Input<'_> {
             self.translate(format!("{:#}", json!({ "services": { "web": service } })), BTreeSet::new());
         let mut request = translated.map_err(without_positions)?.request;
         for (name, process) in &mut request.manifest.processes {
-            process.memory = memory.unwrap_or(process.memory);
+            process.memory = memory.or(process.memory);
             if port.is_some() || host.is_some() {
                 let port = port.map(|number| number.to_string().parse::<Name>().expect("a number is a name"));
                 let route = Route::new(RouteMode::Http, name.clone(), name.clone());

@@ -1,0 +1,123 @@
+//! Which containers have the memory cap of the plan. The control plane gives the rest of a lowered cap to others.
+//!
+//! Invariant: a cap counts as applied only if the container has that limit, or has no control group and will be created
+//! with that limit. Nothing is stored, so a new agent applies every cap again before it acknowledges any.
+
+use holdfast_types::{
+    ByteSize, InstanceId,
+    plan::{InstanceSpec, NodePlan},
+};
+use parking_lot::Mutex;
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    io,
+    sync::Arc,
+};
+use tokio::sync::watch;
+
+type Plans = watch::Sender<Option<Arc<NodePlan>>>;
+type Sizes = BTreeMap<InstanceId, ByteSize>;
+
+/// The caps of this host's containers.
+#[derive(Debug, Default)]
+pub(crate) struct MemoryCaps(Mutex<Caps>);
+
+#[derive(Debug, Default)]
+struct Caps {
+    planned: Sizes,
+    /// Those of the planned caps that are applied.
+    applied: Sizes,
+    /// The containers that are being created.
+    creating: BTreeSet<InstanceId>,
+}
+
+/// While this lives, the runtime may still write the limit with which a container is created.
+pub(super) struct Creation<'a> {
+    caps: &'a MemoryCaps,
+    id: InstanceId,
+}
+
+impl MemoryCaps {
+    /// Gives a container that is about to be created its present cap. Its supervisor may still have an earlier one.
+    pub(super) fn begin_creation(&self, id: InstanceId, spec: &mut Arc<InstanceSpec>) -> Creation<'_> {
+        let mut caps = self.0.lock();
+        if let Some(cap) = caps.planned.get(&id).filter(|cap| **cap != spec.memory) {
+            Arc::make_mut(spec).memory = *cap;
+        }
+        caps.creating.insert(id);
+        Creation { caps: self, id }
+    }
+
+    /// Calls `set_limit` for each cap of the newest plan that is not applied yet. Only one call may run at a time.
+    pub(crate) fn apply(&self, plans: &Plans, set_limit: impl Fn(InstanceId, ByteSize) -> io::Result<()>) {
+        let mut caps = self.0.lock();
+        // The plan is read under the lock. Otherwise an older plan could raise a limit that was just acknowledged.
+        let mut due = caps_of(plans);
+        caps.planned.clone_from(&due);
+        caps.applied.retain(|id, cap| due.get(id) == Some(cap));
+        due.retain(|id, _| !caps.applied.contains_key(id) && !caps.creating.contains(id));
+        drop(caps);
+        for (id, cap) in due {
+            match set_limit(id, cap) {
+                Ok(()) => {
+                    self.0.lock().applied.insert(id, cap);
+                }
+                Err(error) => {
+                    tracing::debug!(instance = %id, %cap, %error, "cannot apply its memory cap yet")
+                }
+            }
+        }
+    }
+
+    /// The containers that may have another limit than the newest plan says.
+    pub(crate) fn unapplied(&self, plans: &Plans) -> Vec<InstanceId> {
+        let caps = self.0.lock();
+        caps_of(plans)
+            .into_iter()
+            .filter(|(id, cap)| caps.applied.get(id) != Some(cap))
+            .map(|(id, _)| id)
+            .collect()
+    }
+}
+
+impl Drop for Creation<'_> {
+    fn drop(&mut self) {
+        self.caps.0.lock().creating.remove(&self.id);
+    }
+}
+
+/// The cap of a microVM never changes.
+fn caps_of(plans: &Plans) -> Sizes {
+    let plan = plans.borrow().clone();
+    let containers = plan.iter().flat_map(|plan| &plan.instances).filter(|(_, it)| it.spec.microvm.is_none());
+    containers.map(|(id, it)| (*id, it.spec.memory)).collect()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::fixtures;
+
+    #[test]
+    fn cap_is_acknowledged_only_when_no_higher_limit_can_apply() {
+        let id = InstanceId::from_u128(1);
+        let lower = ByteSize::from_mib(8);
+        let mut plan = fixtures::plan(1, &[1]);
+        plan.instances.values_mut().for_each(|planned| planned.spec.memory = lower);
+        let plans = Plans::new(Some(Arc::new(plan)));
+        let caps = MemoryCaps::default();
+        let mut spec = Arc::new(fixtures::spec(1));
+
+        let creation = caps.begin_creation(id, &mut spec);
+        caps.apply(&plans, |_, _| Ok(()));
+        assert_eq!(caps.unapplied(&plans), [id], "it is being created with the old cap");
+        drop(creation);
+        caps.apply(&plans, |_, _| Err(io::ErrorKind::ResourceBusy.into()));
+        assert_eq!(caps.unapplied(&plans), [id]);
+        caps.apply(&plans, |_, _| Ok(()));
+        assert!(caps.unapplied(&plans).is_empty());
+
+        drop(caps.begin_creation(id, &mut spec));
+        assert_eq!(spec.memory, lower, "a late supervisor starts it with the new cap");
+    }
+}

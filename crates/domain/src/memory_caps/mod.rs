@@ -1,0 +1,86 @@
+//! Memory caps that an environment sets in place of those of its manifest. They outlive deploys, as its scale does.
+//!
+//! ```text
+//!   default ──fit──▶ fitted ──near the cap, or killed at it──▶ restored
+//!                       └──the same, without room──▶ reached ──room──┘
+//! ```
+//!
+//! Invariant, for `memory_is_never_oversubscribed`: an instance reserves the highest cap that its host may still apply.
+//! So a higher cap is reserved by the event that sets it, and a lower one frees memory when the host has acknowledged it.
+
+pub(crate) mod decide;
+mod room;
+mod state;
+
+pub use room::{Shortage, ShortageKind, shortage, shortage_after, waiting_for_room};
+
+use holdfast_types::{
+    ByteSize, EnvId, Generation, InstanceId, Name, Timestamp, manifest::Process, memory_caps::CapState,
+};
+use serde::{Deserialize, Serialize};
+use std::collections::BTreeMap;
+
+/// The alert about a process that has reached its fitted cap, and cannot have its default back yet.
+pub const CAP_REACHED: &str = "memory.cap_reached";
+/// The alert about a process that has got its default back.
+pub const CAP_RESTORED: &str = "memory.cap_restored";
+
+/// Commands about memory caps. The last two are from the planner.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum CapCommand {
+    /// Sets caps by hand. A process without a size gets the cap of its manifest again.
+    Set { env: EnvId, caps: BTreeMap<Name, Option<ByteSize>> },
+    /// Lowers default caps.
+    Fit { env: EnvId, caps: BTreeMap<Name, ByteSize> },
+    /// Gives a process with a fitted cap its default back, or records that there is no room for that.
+    Restore { env: EnvId, process: Name },
+    /// The host of an instance applies the cap that the plan of this generation has.
+    Acknowledge { instance: InstanceId, generation: Generation },
+}
+
+/// The cap that an environment has set for a process.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Cap {
+    pub size: ByteSize,
+    pub state: CapState,
+    /// The time at which it got this state.
+    pub since: Timestamp,
+    /// The cap of the manifest that it stands in for.
+    pub replaces: ByteSize,
+}
+
+impl Cap {
+    /// Whether it holds for a process. A changed cap in the manifest wins, and a declared cap is never fitted.
+    pub fn applies_to(&self, process: &Process) -> bool {
+        self.replaces == process.cap() && (self.state == CapState::Manual || process.memory.is_none())
+    }
+
+    /// The alert that channels get when a process is given this cap.
+    pub const fn alert(&self) -> Option<&'static str> {
+        match self.state {
+            CapState::Reached => Some(CAP_REACHED),
+            CapState::Restored => Some(CAP_RESTORED),
+            CapState::Manual | CapState::Fitted => None,
+        }
+    }
+}
+
+/// What was done to the cap of a process, as a sentence without its subject.
+pub fn summary(process: &Name, cap: Option<&Cap>) -> String {
+    let Some(Cap { size, state, replaces, .. }) = cap else {
+        return format!("gave {process} the memory cap of its manifest");
+    };
+    match state {
+        CapState::Manual => format!("set the memory cap of {process} to {size}"),
+        CapState::Fitted => format!("lowered the memory cap of {process} to {size}"),
+        CapState::Reached => format!(
+            "found no room in host or quota to give {process} its default of {replaces} back, though it has reached its \
+             lowered memory cap of {size}"
+        ),
+        CapState::Restored => {
+            format!(
+                "gave {process} its default of {size} back, because it had reached its lowered memory cap"
+            )
+        }
+    }
+}

@@ -1,0 +1,211 @@
+//! `holdfast memory`, and the caps of `holdfast scale`.
+
+use super::write_progress;
+use crate::{
+    args::YesArgs,
+    context::{Context, EnvironmentName},
+    failure::Failure,
+    output,
+    prompt::confirm,
+};
+use clap::Subcommand;
+use holdfast_api::{
+    Code, Outcome, Problem,
+    memory_caps::{FitCapsRequest, ProcessMemory, SetCapsRequest},
+    rounded_size, routes,
+};
+use holdfast_types::{
+    ByteSize, DurationMs, Name,
+    memory_caps::{CapState, OBSERVATION_MIN, Resize},
+};
+use std::time::Duration;
+use tokio::time::{Instant, sleep};
+
+/// How long a command waits for new caps by default. A database has to stop and start within it.
+const CHANGE_WAIT: DurationMs = DurationMs::from_secs(300);
+/// The interval at which it looks meanwhile. Each look reads a week of graphs.
+const CHANGE_POLL: Duration = Duration::from_secs(1);
+
+#[derive(Debug, Subcommand)]
+pub enum MemoryVerb {
+    /// List the cap and the peak of each process of the org, or with --app of one app
+    List,
+    /// Lower default caps to what processes use, so that more apps fit
+    ///
+    /// A process must have run for ten minutes. Its new cap outlives deploys, and it gets its default back when it comes
+    /// near that cap. Caps that you have chosen yourself stay as they are.
+    Fit(YesArgs),
+}
+
+/// The value of `scale --memory`. Without a size it means the cap of the manifest.
+#[derive(Clone, Copy, Debug)]
+pub struct CapArg(Option<ByteSize>);
+
+/// Parses a size or `default`.
+pub fn cap_of(text: &str) -> Result<CapArg, String> {
+    let size = (text != "default").then(|| text.parse::<ByteSize>());
+    size.transpose().map(CapArg).map_err(|error| error.to_string())
+}
+
+/// Runs `memory`. Only typed flags select an app: the room for the app in this folder has to come from the others.
+pub async fn run(context: &Context, verb: Option<MemoryVerb>) -> Result<(), Failure> {
+    let mut rows = processes(context).await?;
+    rows.retain(|row| {
+        context.typed.app.as_ref().is_none_or(|app| *app == row.env.app)
+            && context.typed.env.as_ref().is_none_or(|env| *env == row.env.env)
+    });
+    if let Some(MemoryVerb::Fit(yes)) = verb {
+        return fit(context, rows, yes).await;
+    }
+    context.form.print(&rows, || print_table(&rows));
+    if rows.iter().any(|row| row.proposal.is_some()) {
+        context.form.note(&format!("To free {}, run: holdfast memory fit", freed(&rows)));
+    }
+    Ok(())
+}
+
+/// Sets the cap of some processes by hand, and waits until their instances have it. An only process need not be named.
+pub async fn set(context: &Context, mut names: Vec<Name>, CapArg(size): CapArg) -> Result<(), Failure> {
+    let env = context.environment()?;
+    if names.is_empty() {
+        names.extend(context.read(routes::ENV_MANIFEST, &env.names()).await?.manifest.processes.into_keys());
+        if let [first, _, ..] = &names[..] {
+            let what = format!("{env} has several processes, and none is named; nothing was done");
+            return Err(Failure::usage(what, format!("holdfast scale {first} --memory SIZE")));
+        }
+    }
+    let request = SetCapsRequest { caps: names.iter().map(|name| (name.clone(), size)).collect() };
+    let done = context.write(routes::MEMORY_SET, &env.names(), &request).await?;
+    write_progress::print_receipt(context, done).await?;
+    let is_named = |row: &ProcessMemory| {
+        row.env.app == env.app && row.env.env == env.env && names.contains(&row.process)
+    };
+    wait_for_caps(context, is_named).await.map(drop)
+}
+
+async fn fit(context: &Context, rows: Vec<ProcessMemory>, yes: YesArgs) -> Result<(), Failure> {
+    let (proposed, others): (Vec<_>, Vec<_>) = rows.into_iter().partition(|row| row.proposal.is_some());
+    if context.form.is_text() && !proposed.is_empty() {
+        print_table(&proposed);
+    }
+    proposed.iter().chain(&others).filter_map(remark).for_each(|line| context.form.note(&line));
+    if proposed.is_empty() {
+        context.form.result(&proposed, || "No default cap can be lowered now.".to_owned());
+        return Ok(());
+    }
+    confirm(yes, &format!("Lower these caps, and free {}?", freed(&proposed)))?;
+    for rows in proposed.chunk_by(|one, other| one.env == other.env) {
+        let label = rows[0].env.clone();
+        let env = EnvironmentName { org: context.org.clone(), app: label.app, env: label.env };
+        let caps = rows.iter().filter_map(|row| Some((row.process.clone(), row.proposal?))).collect();
+        context.write(routes::MEMORY_FIT, &env.names(), &FitCapsRequest { caps }).await?;
+    }
+    let is_lowered =
+        |row: &ProcessMemory| proposed.iter().any(|it| it.env == row.env && it.process == row.process);
+    let after = wait_for_caps(context, is_lowered).await?;
+    if after.iter().any(|row| is_lowered(row) && row.is_changing) {
+        context.form.result(&proposed, || {
+            "The caps were accepted. See their progress with: holdfast memory".to_owned()
+        });
+        return Ok(());
+    }
+    context.form.result(&proposed, || format!("✓ Freed {}", freed(&proposed)));
+    let short: Vec<String> = after.iter().filter(|row| row.lacks_room).map(name_of).collect();
+    context.form.note(&if short.is_empty() {
+        "There is room for a rolling deploy of any of your apps.".to_owned()
+    } else {
+        format!("warning: there is still no room for a rolling deploy of {}", short.join(", "))
+    });
+    Ok(())
+}
+
+/// Waits until some processes run with their caps, unless `--no-wait` was given. Returns all processes.
+async fn wait_for_caps(
+    context: &Context,
+    is_meant: impl Fn(&ProcessMemory) -> bool,
+) -> Result<Vec<ProcessMemory>, Failure> {
+    let deadline = context.deadline(CHANGE_WAIT);
+    loop {
+        let rows = processes(context).await?;
+        let changing: Vec<String> =
+            rows.iter().filter(|row| is_meant(row) && row.is_changing).map(name_of).collect();
+        if changing.is_empty() || !context.wait {
+            return Ok(rows);
+        }
+        if Instant::now() >= deadline {
+            let what =
+                format!("stopped waiting for the new cap of {}; the change goes on", changing.join(", "));
+            return Err(Problem::new(Code::StillGoing, what)
+                .with_outcome(Outcome::Executed)
+                .with_hint("holdfast doctor")
+                .into());
+        }
+        sleep(CHANGE_POLL).await;
+    }
+}
+
+async fn processes(context: &Context) -> Result<Vec<ProcessMemory>, Failure> {
+    Ok(context.read(routes::MEMORY, &[&context.org]).await?.processes)
+}
+
+fn name_of(row: &ProcessMemory) -> String {
+    format!("{} of {}", row.process, row.env)
+}
+
+/// What the proposals would free.
+fn freed(rows: &[ProcessMemory]) -> String {
+    let each = rows.iter().filter_map(|row| {
+        Some(row.cap.bytes().saturating_sub(row.proposal?.bytes()) * u64::from(row.instances))
+    });
+    rounded_size(ByteSize::from_bytes(each.sum()))
+}
+
+/// What a user should know about a process before caps are lowered.
+fn remark(row: &ProcessMemory) -> Option<String> {
+    let name = name_of(row);
+    if row.proposal.is_some() {
+        return (row.resize == Resize::Replace)
+            .then(|| format!("{name} sizes itself by its cap, so it will be restarted."));
+    }
+    if let Some(advice) = row.advice {
+        return Some(format!("{name} keeps the {} that you chose, though {advice} would do.", row.cap));
+    }
+    (row.instances > 0 && row.observed < OBSERVATION_MIN).then(|| {
+        format!("{name} has been observed for {}, and a proposal needs {OBSERVATION_MIN}.", observed(row))
+    })
+}
+
+/// The time of observation in its largest whole unit.
+fn observed(row: &ProcessMemory) -> String {
+    match row.observed.as_ms() / 60_000 {
+        minutes @ ..120 => format!("{minutes}m"),
+        minutes @ 120..2880 => format!("{}h", minutes / 60),
+        minutes => format!("{}d", minutes / 1440),
+    }
+}
+
+fn print_table(rows: &[ProcessMemory]) {
+    let headings = ["APP", "PROCESS", "RESERVED", "CAP", "PEAK", "OBSERVED", "WOULD FIT"];
+    output::table(&headings, &rows.iter().map(cells).collect::<Vec<_>>(), "no processes are deployed");
+}
+
+fn cells(row: &ProcessMemory) -> Vec<String> {
+    let origin = match row.state {
+        Some(CapState::Reached) => "fitted, too low",
+        Some(_) if row.is_changing => "being applied",
+        Some(CapState::Manual) => "set by hand",
+        Some(CapState::Fitted) => "fitted",
+        Some(CapState::Restored) => "default again",
+        None if row.is_declared => "declared",
+        None => "default",
+    };
+    vec![
+        row.env.to_string(),
+        row.process.to_string(),
+        row.reserved.to_string(),
+        format!("{} ({origin})", row.cap),
+        output::or_dash(row.peak.map(rounded_size)),
+        observed(row),
+        output::or_dash(row.proposal.or(row.advice)),
+    ]
+}

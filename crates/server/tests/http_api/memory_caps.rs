@@ -1,0 +1,78 @@
+//! Memory caps: proposals from what nodes report, and what a lack of room tells to whom.
+
+use crate::http_api::{scopes::secret_on, test_server::*};
+use holdfast_api::{Code, TokenRole, memory_caps::SetCapsRequest, routes};
+use holdfast_server::{Options, graphs::Graphs};
+use holdfast_types::{
+    ByteSize, DurationMs, Generation, InstanceId, InstanceUsage, limits,
+    plan::{Lease, NodeRole},
+};
+
+async fn report_need(api: &TestServer, node: &str, instance: InstanceId, mib: u64) {
+    let usage = InstanceUsage {
+        memory_bytes: 200 << 20,
+        memory_needed_bytes: mib << 20,
+        memory_limit_bytes: 256 << 20,
+        ..InstanceUsage::default()
+    };
+    let lease = Lease { usage: [(instance, usage)].into(), ..lease(NodeRole::Agent, Generation::ZERO) };
+    api.node(node).renew(&lease).await.expect("renewed");
+}
+
+#[tokio::test]
+async fn proposal_needs_ten_minutes_of_usage() {
+    let dir = tempfile::tempdir().expect("a directory");
+    let graphs = Graphs::new(dir.path().to_owned());
+    let api = TestServer::with(Options { graphs: graphs.clone(), ..Options::default() }).await;
+    let mut request = shop(IMAGE);
+    let web = request.manifest.processes.get_mut(&name("web")).expect("web");
+    web.memory = None;
+    web.default_memory = Some(ByteSize::from_mib(256));
+    api.write(routes::APPLY, MAIN_ORG, &request).await.expect("applied");
+    let one = api.place(ONE).await;
+    let two = api.place(TWO).await;
+    let web = async |secret| {
+        api.client(secret).read(routes::MEMORY, MAIN_ORG).await.expect("a report").processes.remove(0)
+    };
+    for step in 0..60 {
+        assert_eq!(web(OWNER).await.proposal, None, "after {step} steps");
+        // Every second step has no usage, and does not count.
+        api.clock.advance(DurationMs::from_secs(20));
+        report_need(&api, NODE_ONE, one, if step == 3 { 64 } else { 10 }).await;
+        report_need(&api, NODE_TWO, two, 40).await;
+        graphs.flush(&api.core).await;
+    }
+    let row = web(OWNER).await;
+    assert_eq!([row.peak, row.proposal], [64, 96].map(ByteSize::from_mib).map(Some));
+    assert_eq!(web(VIEWER).await.proposal, None);
+
+    let set = |mib| SetCapsRequest { caps: [(name("web"), Some(ByteSize::from_mib(mib)))].into() };
+    assert_eq!(code(api.write(routes::MEMORY_SET, SHOP_PROD, &set(40)).await), Code::Conflict);
+    api.write(routes::MEMORY_SET, SHOP_PROD, &set(200)).await.expect("set");
+    let row = web(OWNER).await;
+    assert_eq!((row.proposal, row.advice), (None, Some(ByteSize::from_mib(96))));
+}
+
+#[tokio::test]
+async fn lack_of_room_names_only_what_the_caller_may_read() {
+    let api = TestServer::with_shop().await;
+    report_need(&api, NODE_ONE, api.place(ONE).await, 1).await;
+    api.apply_to("staging", IMAGE, None).await;
+    let secret = secret_on(&api, TokenRole::Owner, &["env:main/shop/staging"]).await;
+    let mut large = shop(IMAGE);
+    large.env = name("staging");
+    large.manifest.routes.clear();
+    large.manifest.processes.values_mut().for_each(|process| process.memory = Some(limits::MEMORY_MAX));
+    let check = async |request: reqwest::RequestBuilder, marker: &str| {
+        for secret in [OWNER, &secret] {
+            let request = request.try_clone().expect("no stream").bearer_auth(secret);
+            let text = request.fetch().await.text().await.expect("an answer");
+            assert!(text.contains(marker), "{text}");
+            assert_eq!(text.contains("shop/prod"), secret == OWNER, "{text}");
+        }
+    };
+    check(api.bare("POST", "/v1/orgs/main/apply?plan=true").json(&large), "holdfast memory fit").await;
+    api.write(routes::APPLY, MAIN_ORG, &large).await.expect("applied");
+    check(api.bare("GET", "/v1/orgs/main/problems"), "no_room").await;
+    check(api.bare("GET", "/v1/orgs/main/memory"), r#""lacks_room":true"#).await;
+}
