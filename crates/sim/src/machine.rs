@@ -130,6 +130,7 @@ impl Machine {
     pub(crate) fn supervise(&mut self, now: Timestamp, random: &SimRandom) -> Vec<InstanceId> {
         self.reconcile_volumes(random);
         self.end_runs(now, random);
+        self.apply_caps(random);
         let Some(plan) = &self.plan else { return Vec::new() };
         let mut started = Vec::new();
         let mut changes = Vec::new();
@@ -314,5 +315,29 @@ impl Machine {
             self.runs.insert(id, Some(outcome));
             self.report(id, change, now);
         }
+    }
+}
+
+impl Machine {
+    /// The running instances whose limit is not the cap of the stored plan, each with that cap.
+    pub(crate) fn unapplied_caps(&self) -> BTreeMap<InstanceId, ByteSize> {
+        let planned = self.plan.iter().flat_map(|plan| &plan.instances).map(|(id, it)| (*id, it.spec.memory));
+        planned.filter(|(id, cap)| self.processes.get(id).is_some_and(|it| it.spec.memory != *cap)).collect()
+    }
+
+    /// Raises limits at once, and lowers them late, as a kernel does that cannot free the memory yet.
+    fn apply_caps(&mut self, random: &SimRandom) {
+        for (id, cap) in self.unapplied_caps() {
+            let spec = &mut self.processes.get_mut(&id).expect("it runs").spec;
+            assert!(spec.microvm.is_none(), "the cap of a microVM never changes");
+            if cap > spec.memory || random.percent(10) {
+                spec.memory = cap;
+            }
+        }
+    }
+
+    /// The instances that are near their limit. One in eight needs more than a fitted cap.
+    pub(crate) fn near_cap(&self) -> BTreeSet<InstanceId> {
+        self.processes.keys().copied().filter(|id| id.as_u128().is_multiple_of(8)).collect()
     }
 }

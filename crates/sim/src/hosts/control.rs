@@ -98,8 +98,15 @@ impl Control {
         let has_kvm = machine.memory.bytes().is_multiple_of(512 << 20);
         let support = if has_kvm { Support::Kvm } else { Support::Unavailable("no KVM".to_owned()) };
         let microvms = Some(Arc::new(support));
-        *of_role =
-            Some(RoleStatus { last: self.now, generation, volumes, microvms, ..RoleStatus::default() });
+        *of_role = Some(RoleStatus {
+            last: self.now,
+            generation,
+            volumes,
+            microvms,
+            unapplied_caps: machine.unapplied_caps().into_keys().collect(),
+            near_cap: machine.near_cap(),
+            ..RoleStatus::default()
+        });
     }
 
     /// One pass of all planners.
@@ -107,6 +114,7 @@ impl Control {
         let Self { state, observed, now, .. } = self;
         let mut steps = plan::liveness(state, observed, *now);
         steps.extend(plan::alerts(state, observed, *now));
+        steps.extend(plan::memory_caps(state, observed, *now));
         steps.extend(state.envs.keys().flat_map(|env| plan::rollout(state, *env, observed, *now)));
         steps
     }
@@ -186,6 +194,7 @@ impl Control {
                 let off = self.confirmed.iter().flat_map(|node| self.state.instances_on(*node));
                 self.written_off.extend(off.filter(|(_, found)| !found.is_live()).map(|(id, _)| id));
             }
+            Event::CapAcknowledged { .. } => tally.caps_acknowledged += 1,
             Event::NodeHealthChanged { node, health: NodeHealth::Offline } => {
                 tally.nodes_offline += 1;
                 self.were_offline.insert(*node);

@@ -14,6 +14,7 @@
 
 mod control;
 mod faults;
+mod memory_caps;
 mod sim_hosts;
 mod tasks;
 mod volumes;
@@ -58,6 +59,8 @@ tally! {
     power_losses_of_all,
     /// Machines that never returned.
     deaths,
+    /// Lower memory caps that a host has applied to an instance.
+    caps_acknowledged,
     /// Instances that a returning host started from a plan that was out of date.
     stale_starts,
     /// Old plans that arrived late and were refused.

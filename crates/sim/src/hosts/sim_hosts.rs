@@ -34,6 +34,8 @@ pub(super) struct SimHosts {
     pub has_tasks: bool,
     /// Whether one of them runs in microVMs.
     pub has_microvms: bool,
+    /// Whether their caps are defaults, which operators fit and set.
+    pub has_caps: bool,
     /// Steps that were planned and are decided only after the next reports and commands.
     pub pending: Vec<Step>,
 }
@@ -47,6 +49,7 @@ impl SimHosts {
             has_volumes: random.percent(60),
             has_tasks: random.percent(50),
             has_microvms: seed % 4 == 2,
+            has_caps: seed % 3 == 1,
             random,
             pending: Vec::new(),
         }

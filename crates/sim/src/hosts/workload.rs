@@ -83,6 +83,7 @@ impl SimHosts {
     pub(super) fn operate(&mut self) {
         let chosen = match self.random.below(if self.has_volumes { 13 } else { 10 }) {
             _ if self.has_tasks && self.random.percent(30) => self.operate_task(),
+            _ if self.has_caps && self.random.percent(35) => self.change_cap(),
             0..3 => pick(APPS, &self.random).map(|app| self.apply(app)),
             3..5 => self.change_environment(),
             5..7 => self.change_node(),
@@ -179,6 +180,9 @@ impl SimHosts {
         }
         if self.has_microvms && app == APPS[0] {
             manifest.workloads_mut().for_each(|(_, workload)| workload.runtime = Runtime::Microvm);
+        }
+        if self.has_caps {
+            super::memory_caps::declare_defaults(&mut manifest);
         }
         let reference = manifest.image.reference.clone();
         let mut digest = [0; 32];

@@ -1,6 +1,7 @@
 //! `memory_is_never_oversubscribed`: the memory limits of the processes running on a host, including stopping
 //! and lost ones, never exceed its memory. Each node's recorded usage is the sum over its instances; the two
-//! instances of a handover count once. A microVM counts with its overhead.
+//! instances of a handover count once. A microVM counts with its overhead. The limits are those that the host applies,
+//! which follow a lower cap late, and none is above what its instance reserves.
 
 use crate::{Violation, machine::Machine};
 use holdfast_domain::State;
@@ -16,6 +17,15 @@ pub(crate) fn check(state: &State, machines: &[Machine]) -> Result<(), Violation
         let running: u64 = processes.values().map(|process| limit(&process.spec).bytes()).sum();
         if running > memory.bytes() {
             return Err(Violation::new(NAME, format!("{name} has {memory} and runs {running} bytes")));
+        }
+        for (id, process) in processes {
+            let applied = limit(&process.spec);
+            if let Some(instance) = state.instances.get(id).filter(|it| it.memory < applied) {
+                return Err(Violation::new(
+                    NAME,
+                    format!("{id} reserves {} and may use {applied}", instance.memory),
+                ));
+            }
         }
         let held = state.instances_on(*id).filter(|(_, instance)| instance.holds_memory());
         let placed = held.map(|(id, _)| state.memory_of(id).bytes()).sum::<u64>();
