@@ -11,6 +11,7 @@ mod dns_and_nat64;
 mod egress;
 mod images;
 mod logs;
+mod memory_caps;
 mod secrets;
 
 use holdfast_testkit::{
