@@ -88,6 +88,10 @@ pub(super) fn can_replace_outdated(state: &State, env: EnvId, process: &Name) ->
     // The replacements of these are placed already.
     let mut replaced = (outdated.len() + current.len()).saturating_sub(wanted);
     let mut free = free_memory(state);
+    // Instances that are stopping, as in a hand-over, make way by themselves.
+    for (id, stopping) in state.replicas_of(env).filter(|(_, it)| !it.is_live() && it.process == *process) {
+        *free.entry(stopping.node).or_default() += state.memory_of(id).bytes();
+    }
     for (id, old) in outdated {
         let replica = state.replica_of(id).unwrap_or(0);
         let slot = ReplicaSlot { env, manifest: demand.manifest, process, replica };
