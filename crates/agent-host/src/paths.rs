@@ -133,6 +133,9 @@ pub struct InstancePaths {
     pub scratch: PathBuf,
     /// The work directory that overlayfs needs beside the scratch layer.
     pub scratch_work: PathBuf,
+    /// While this file exists, the next run gets the scratch layer of the last one. It is in the scratch file system, which
+    /// a reboot discards.
+    pub scratch_kept: PathBuf,
     /// The file that `conmon` writes output to.
     pub log: PathBuf,
     /// The file that `conmon` writes to next; `conmon` defines its name.
@@ -157,6 +160,7 @@ impl InstancePaths {
             disk: dir.join("disk"),
             scratch: dir.join("disk/scratch"),
             scratch_work: dir.join("disk/scratch.work"),
+            scratch_kept: dir.join("disk/kept"),
             log: dir.join("log"),
             log_next: dir.join("log.tmp"),
             logs: dir.join("logs"),

@@ -1,6 +1,6 @@
 //! The root file system of an instance: the read-only layers of its image, and an own scratch layer on top.
 //!
-//! Each run starts with an empty scratch layer. No path inside the image is followed here.
+//! Each run starts with an empty scratch layer, unless the instance wakes from sleep. No path inside the image is followed here.
 //!
 //! For a user namespace the layers are idmapped, so all environments share them. The scratch layer is not: the overlay
 //! would silently be read-only. So its files have the host's ids, and so has everything that the agent sees in the root.
@@ -40,13 +40,14 @@ pub fn view(paths: &InstancePaths, layers: &[PathBuf]) -> io::Result<View> {
     Ok(View { root: format!("/proc/self/fd/{}", dir.as_raw_fd()).into(), _dir: dir })
 }
 
-/// Mounts the root file system with an empty scratch layer. `layers`: those of the image, lowest first. With a namespace
+/// Mounts the root file system with its scratch layer. `layers`: those of the image, lowest first. With a namespace
 /// this leaves a mount in [`InstancePaths::staged_mounts`], which is no longer needed.
 pub fn mount(paths: &InstancePaths, layers: &[PathBuf], namespace: Option<&UserNamespace>) -> io::Result<()> {
     unmount(&paths.root)?;
     let scratch = &paths.scratch;
     let work = &paths.scratch_work;
-    for dir in [scratch, work, &paths.root] {
+    let is_kept = paths.scratch_kept.exists();
+    for dir in [work, &paths.root].into_iter().chain((!is_kept).then_some(scratch)) {
         remove_tree(dir)?;
         fs::DirBuilder::new().recursive(true).mode(0o755).create(dir)?;
     }

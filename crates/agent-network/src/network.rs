@@ -241,6 +241,11 @@ impl Network {
         Ok(())
     }
 
+    /// The ports of an instance that were translated last, also in an earlier run.
+    pub fn translated_ports(&self, id: InstanceId) -> BTreeSet<u16> {
+        self.policy.lock().ipv4_only.get(&id).cloned().unwrap_or_default()
+    }
+
     /// Notes on the connections of an instance that the firewall had refused at the last check. `table` is made once
     /// for all instances, if any needs it.
     pub fn notes(&self, id: InstanceId, table: &OnceCell<Table>) -> Vec<InstanceNote> {

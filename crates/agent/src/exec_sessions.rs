@@ -16,7 +16,12 @@ use holdfast_api::{
     exec::{Action, CHUNK_BYTES, Frame, Grant, Receiver, Sender, Session},
 };
 use holdfast_rt::{OsRandom, OverShare, Random as _};
-use holdfast_types::{DurationMs, plan::InstanceSpec, run::Attached};
+use holdfast_types::{
+    DurationMs,
+    plan::InstanceSpec,
+    run::Attached,
+    sleep::{WAKE_TIMEOUT, WakeAnswer},
+};
 use std::{
     io,
     net::{IpAddr, Ipv4Addr, Ipv6Addr},
@@ -63,8 +68,7 @@ impl Sessions {
         let mut slot = None;
         let work = async {
             let started = Started::read(&shared.paths.instance(grant.instance));
-            let Some(Started { spec, .. }) = started.filter(|_| shared.runtime.has_processes(grant.instance))
-            else {
+            let Some(Started { spec, .. }) = started else {
                 return not_running(&grant);
             };
             match self.take(&grant, &spec) {
@@ -72,6 +76,12 @@ impl Sessions {
                 Err(over) => {
                     return Problem::new(Code::StreamLimit, over.to_string()).with_hint("close one").into();
                 }
+            }
+            let mut hold = shared.sleepers.hold(spec.env_id);
+            match timeout(WAKE_TIMEOUT.into(), hold.answer_after(WakeAnswer::Waking)).await {
+                _ if shared.runtime.has_processes(grant.instance) => {}
+                Ok(WakeAnswer::PoolFull) => return pool_full(),
+                _ => return not_running(&grant),
             }
             let ended = match &grant.action {
                 Action::Port(port) => forward(shared, &grant, &spec, *port, (&sender, &mut receiver)).await,
@@ -128,6 +138,13 @@ async fn start(shared: &Subsystems, grant: &Grant, spec: &InstanceSpec) -> io::R
 /// The last frame for an instance that has ended.
 fn not_running(grant: &Grant) -> Frame {
     Problem::new(Code::Conflict, format!("instance {} is not running", grant.instance)).into()
+}
+
+/// The last frame for an instance that cannot wake.
+fn pool_full() -> Frame {
+    let detail =
+        "the app is asleep, and other apps of your org use all memory that its host has for sleeping apps";
+    Problem::new(Code::Unavailable, detail).with_hint("try again when one of them is idle").into()
 }
 
 /// The last frame for a command that was not started.

@@ -24,6 +24,7 @@ mod metrics;
 mod probe;
 mod runtime;
 mod secrets;
+mod sleep;
 mod state;
 mod volumes;
 

@@ -1,6 +1,7 @@
 //! Metrics on a loopback port, in the Prometheus text format. Read-only, bounded, optional. The series of
 //! instances name their tenants, so only a request with the token gets them.
 
+use crate::sleep::SleepCounts;
 use holdfast_agent_host::disk_pressure::Space;
 use holdfast_agent_images::Pulls;
 use holdfast_agent_logs::Delivery;
@@ -12,6 +13,7 @@ use holdfast_rt::{
 };
 use holdfast_types::{Backoff, ByteSize, InstanceId, InstanceUsage, Name, Timestamp, volume::Condition};
 use std::{
+    collections::BTreeMap,
     net::SocketAddr,
     sync::{
         Arc,
@@ -41,6 +43,16 @@ pub(crate) struct Gauges {
     pub(crate) volume_room: ByteSize,
     pub(crate) usage: Vec<RunningInstance>,
     pub(crate) host: Option<HostUsage>,
+    pub(crate) sleep: SleepGauges,
+}
+
+/// The environments that may sleep, and their pool.
+#[derive(Clone, Debug, Default)]
+pub(crate) struct SleepGauges {
+    pub(crate) counts: SleepCounts,
+    pub(crate) pool: ByteSize,
+    /// By org, app and environment.
+    pub(crate) is_asleep: BTreeMap<[Name; 3], bool>,
 }
 
 /// A counter as the metrics show it.
@@ -119,6 +131,7 @@ pub(crate) fn render(
         Audience::Anyone => &[],
     };
     usage(&mut page, instances);
+    sleep(&mut page, &gauges.sleep, audience);
     volumes(&mut page, &gauges);
     logs(&mut page, deliveries);
     page.into_text()
@@ -157,6 +170,31 @@ fn usage(page: &mut Page, instances: &[RunningInstance]) {
     add("instance_received_bytes_total", "What it has received.", |of| of.received_bytes as f64);
     add("instance_sent_bytes_total", "What it has sent.", |of| of.sent_bytes as f64);
     add("instance_scratch_bytes", "What it has written over its image.", |of| of.scratch_bytes as f64);
+}
+
+fn sleep(page: &mut Page, SleepGauges { counts, pool, is_asleep }: &SleepGauges, audience: Audience) {
+    page.gauge(
+        "environments_asleep",
+        "Environments that are asleep.",
+        is_asleep.values().filter(|it| **it).count(),
+    );
+    page.counter("wakes_total", "Times that an environment has woken.", counts.wakes);
+    page.counter(
+        "wakes_refused_total",
+        "Times that the pool had no memory for an environment.",
+        counts.refusals,
+    );
+    page.gauge("sleep_pool_size_bytes", "Memory in which sleeping environments may wake.", pool.bytes());
+    page.gauge("sleep_pool_used_bytes", "Memory caps of those that are awake.", counts.used.bytes());
+    page.head(
+        "environment_asleep",
+        "gauge",
+        "1 while an environment with sleep_after is asleep, 0 while it is awake.",
+    );
+    for (names, is_asleep) in is_asleep.iter().filter(|_| matches!(audience, Audience::Operator)) {
+        let [org, app, env] = names.each_ref().map(Name::as_str);
+        page.line("environment_asleep", &[("org", org), ("app", app), ("env", env)], u8::from(*is_asleep));
+    }
 }
 
 /// The metrics of volumes. Servers have those of each single one.

@@ -92,6 +92,9 @@ pub struct ProcessStatus {
     pub placed: u32,
     /// The number of its instances that are ready.
     pub ready: u32,
+    /// The number of the ready instances that are asleep.
+    #[serde(default)]
+    pub asleep: u32,
     /// Ready instances that match the declared release.
     pub current: u32,
     /// Instances that are starting.
@@ -115,7 +118,7 @@ pub struct ProcessStatus {
 /// The verdict on an environment, with its reasons.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct Explanation {
-    /// `healthy`, `stopped`, `deploying`, `degraded`, `down` or `unknown`.
+    /// `healthy`, `asleep`, `stopped`, `deploying`, `degraded`, `down` or `unknown`.
     #[serde(default)]
     pub health: EnvHealth,
     /// One sentence that sums up the explanation.
@@ -225,7 +228,10 @@ impl Listed for ProcessStatus {
             "Desired",
             |process, _| if process.stopped { Cell::text("stopped") } else { Cell::text(process.desired) },
         ),
-        ("Ready", |process, _| Cell::text(process.ready)),
+        (
+            "Ready",
+            |process, _| if process.asleep > 0 { Cell::text("asleep") } else { Cell::text(process.ready) },
+        ),
         ("Current", |process, _| Cell::text(process.current)),
         ("Starting", |process, _| Cell::text(process.starting)),
         ("Draining", |process, _| Cell::text(process.draining)),

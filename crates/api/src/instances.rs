@@ -70,6 +70,8 @@ named_enum! {
         Booting = "booting",
         /// The instance answers its probe.
         Ready = "ready",
+        /// The instance's program is stopped until a request wakes its environment.
+        Asleep = "asleep",
         /// The instance takes no new connections, and is then stopped.
         Draining = "draining",
         /// The instance's program is gone.
@@ -116,7 +118,7 @@ impl From<InstanceState> for StateLabel {
             | InstanceState::Starting
             | InstanceState::Running => StateClass::Busy,
             InstanceState::Ready | InstanceState::Succeeded => StateClass::Good,
-            InstanceState::Stopped => StateClass::Idle,
+            InstanceState::Stopped | InstanceState::Asleep => StateClass::Idle,
             InstanceState::Failed => StateClass::Bad,
             InstanceState::Unknown | InstanceState::Missed => StateClass::Warning,
         };

@@ -46,6 +46,8 @@ pub struct ProcessMemory {
     pub cap: ByteSize,
     /// What all its instances reserve on their hosts now.
     pub reserved: ByteSize,
+    /// Whether it takes that memory only while its environment is awake.
+    pub may_sleep: bool,
     /// Whether its manifest declares `memory`.
     pub is_declared: bool,
     /// Present if its cap was fitted or set by hand.

@@ -211,7 +211,7 @@ proptest! {
                 process: seed.name.clone(), desired: seed.small(), stopped: seed.some, placed: 1, ready: 2, current: 3, starting: 4,
                 draining: 5, failing: 6, routed: 7, why: seed.maybe(seed.text.clone()),
                 waits: vec![ProcessWait::Backoff { failures: 2, until: Timestamp::from_ms(seed.n) }],
-                microvm_overhead: seed.maybe(ByteSize::from_mib(212)),
+                asleep: 1, microvm_overhead: seed.maybe(ByteSize::from_mib(212)),
             }],
             routes: vec![seed.route()], converged: seed.some, why: vec![seed.text.clone()], notes: vec![seed.text.clone()],
             volumes: Vec::new(), event: EventId::new(seed.n), verdict: Explanation::default(),

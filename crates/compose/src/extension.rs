@@ -6,7 +6,7 @@ use crate::{
     Translator, name_of,
     passwords::{MARK, has_word},
     project::Project,
-    toml_tree::{Key, Table, Toml},
+    toml_tree::{Key, TOP, Table, Toml},
     translated_service::{DeclaredRoute, Service},
     yaml::{Node, Value},
 };
@@ -155,9 +155,16 @@ impl Translator<'_> {
             }
         }
         for (name, node) in own.entries().iter().filter(|(name, _)| !has_word("routes volumes", name)) {
+            if name == "sleep_after" {
+                let key = self.passed(node, &[]).map(|value| Key::new(name, value, &node.at));
+                tables
+                    .push(Table { keys: key.into_iter().collect(), ..Table::new(TOP, Vec::new(), &node.at) });
+                continue;
+            }
             let Some(heading) = HEADINGS.into_iter().find(|it| it.trim_matches(['[', ']']) == name.as_str())
             else {
-                let known = "routes, volumes, tasks, network, deploy, config, secrets or environments";
+                let known =
+                    "routes, volumes, tasks, network, deploy, config, secrets, environments or sleep_after";
                 self.refuse(
                     &node.at,
                     format!("`{name}` is unknown in x-holdfast at the top; expected {known}"),

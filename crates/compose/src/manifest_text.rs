@@ -3,7 +3,7 @@
 use crate::{
     Message, Translation, Translator,
     passwords::{MARK, has_word},
-    toml_tree::{Key, Table, Toml},
+    toml_tree::{Key, TOP, Table, Toml},
     translated_service::Service,
     yaml::At,
 };
@@ -110,6 +110,9 @@ impl Translator<'_> {
         }
         self.name_secrets(services);
         let mut out = vec![(format!("app = \"{app}\""), at.clone())];
+        for key in tables.iter().filter(|table| table.heading == TOP).flat_map(|table| &table.keys) {
+            out.extend(self.key("", &key.name, key).pieces);
+        }
         let mut workloads: Vec<Workload<'_>> = Vec::new();
         for service in services {
             let mut keys: Vec<&Key> = service.keys.iter().collect();
@@ -123,7 +126,10 @@ impl Translator<'_> {
         }
         // A table may name a secret too, as the password of a route.
         let mut rest = Vec::new();
-        tables.iter().filter(|table| table.heading != SECRETS).for_each(|table| self.table(table, &mut rest));
+        tables
+            .iter()
+            .filter(|table| ![SECRETS, TOP].contains(&table.heading))
+            .for_each(|table| self.table(table, &mut rest));
         let named: BTreeSet<SecretKey> =
             out.iter().chain(&rest).flat_map(|(text, _)| secret_reference::names(text)).collect();
         self.secrets.keep_only(&named);

@@ -440,3 +440,10 @@ fn generated_secrets_of_a_template_join_the_declared_ones() {
 fn instances_must_stay_ready_as_long_as_with_a_manifest() {
     check(&output(&[("compose.yaml", &web("expose: [8000]"))], &[]), &["[deploy]", "!stable ="]);
 }
+
+#[test]
+fn sleep_after_and_keep_awake_reach_the_manifest() {
+    let compose = web("x-holdfast: { keep_awake: true }") + "\nx-holdfast: { sleep_after: 15m }";
+    let text = run(&[("compose.yaml", compose.as_str())], &[]).expect("valid").text;
+    check(&text, &["sleep_after = \"15m\"", "keep_awake = true"]);
+}

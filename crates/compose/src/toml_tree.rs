@@ -2,6 +2,9 @@
 
 use crate::yaml::At;
 
+/// The heading of a table whose keys stand at the top of the manifest, before all other tables.
+pub(crate) const TOP: &str = "";
+
 /// A value of the manifest.
 #[derive(Clone)]
 pub(crate) enum Toml {

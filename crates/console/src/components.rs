@@ -107,7 +107,7 @@ impl Tone {
     pub(crate) const fn of(health: EnvHealth) -> Self {
         match health {
             EnvHealth::Healthy => Self::Ok,
-            EnvHealth::Stopped => Self::Idle,
+            EnvHealth::Stopped | EnvHealth::Asleep => Self::Idle,
             EnvHealth::Deploying => Self::Busy,
             EnvHealth::Degraded | EnvHealth::Unknown => Self::Warn,
             EnvHealth::Down => Self::Bad,

@@ -103,6 +103,7 @@ impl Cluster {
         let reference = "registry.example/app:1".to_owned();
         let manifest = Box::new(Manifest {
             schema: SCHEMA,
+            sleep_after: None,
             app: name(format!("app-{nth}")),
             image: Image { reference: reference.clone() },
             processes: [(name("web"), process)].into(),

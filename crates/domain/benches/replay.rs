@@ -72,6 +72,7 @@ fn manifest(app: &Name, number: u32) -> Manifest {
     };
     Manifest {
         schema: SCHEMA,
+        sleep_after: None,
         app: app.clone(),
         image: Image { reference: format!("registry.example/{app}:{number}") },
         processes: [(name("web"), process)].into(),

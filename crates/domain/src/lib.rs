@@ -67,6 +67,7 @@ mod sealed;
 mod secret_versions;
 pub mod secrets;
 mod short_list;
+mod sleep;
 pub mod state;
 mod tokens;
 mod users;
@@ -102,6 +103,7 @@ pub use nodes::{
 pub use orgs_and_roles::AccessCommand;
 pub use requests::{Done, RequestCommand, Verdict};
 pub use routes::ports::Ports;
+pub use sleep::MemorySource;
 pub use state::State;
 pub use tokens::{NewToken, TokenCommand};
 pub use users::UserCommand;

@@ -61,6 +61,7 @@ pub fn node_plan(state: &State, identity: &str, id: NodeId) -> Option<NodePlan> 
         remote,
         services,
         volumes,
+        sleep: crate::sleep::planned(state, id),
     })
 }
 
@@ -247,6 +248,10 @@ pub fn edge_plan(state: &State, identity: &str) -> EdgePlan {
         let env = state.envs.get(&route.env);
         let is_stopped =
             env.zip(route.process.as_ref()).is_some_and(|(env, name)| env.stopped.contains(name));
+        let woken = state
+            .instances_of(route.env)
+            .filter(|(_, it)| it.is_woken_by_edges() && route.leads_to(&it.process));
+        let wakes = woken.filter_map(|(_, instance)| Some(state.nodes.get(&instance.node)?.prefix)).collect();
         let matches = route.matches.clone();
         routes.insert(
             *id,
@@ -260,6 +265,7 @@ pub fn edge_plan(state: &State, identity: &str) -> EdgePlan {
                 own_instances,
                 password: None,
                 is_stopped,
+                wakes,
             },
         );
     }

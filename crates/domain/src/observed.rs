@@ -2,9 +2,10 @@
 
 use crate::state::State;
 use holdfast_types::{
-    DurationMs, Generation, HostName, InstanceId, NodeId, PortRange, Timestamp, limits,
+    DurationMs, EnvId, Generation, HostName, InstanceId, NodeId, PortRange, Timestamp, limits,
     microvm::{MicroVm, Support},
     plan::{Listening, NoUserNamespaces, NodeRole, Reason},
+    sleep::SleepState,
     volume::NodeVolumes,
 };
 use std::{
@@ -60,6 +61,8 @@ pub struct RoleStatus {
     pub pressure: Option<Reason>,
     /// The instances that run on the node.
     pub running: BTreeSet<InstanceId>,
+    /// The environments that are asleep on the node, for users. Planners ignore them.
+    pub asleep: Arc<BTreeMap<EnvId, SleepState>>,
     /// Notes on its running instances, for users. Planners look only for workers that were killed at a cap.
     pub notes: Arc<BTreeMap<InstanceId, Vec<holdfast_types::InstanceNote>>>,
     /// Instances that may have another memory limit than their cap in that plan.

@@ -5,7 +5,8 @@
 //! nothing and can be kept, read or written out elsewhere while the writer goes on.
 //!
 //! Invariants, decided before an event is written:
-//! - `memory_is_never_oversubscribed`: a node's `used` is the sum of the caps placed on it (a hand-over counts once) and
+//! - `memory_is_never_oversubscribed`: a node's `used` is the sum of the caps placed on it (a hand-over counts once), with
+//!   its [pool](crate::sleep) in place of the instances that may sleep, and
 //!   never above its capacity. Asserted where it is changed, in production too: a log that breaks it
 //!   was not written by this code, and going on would hand out memory that is not there.
 //! - a name, a host, a port and a request id are each held by one owner at most.

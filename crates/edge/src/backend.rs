@@ -7,15 +7,16 @@ use crate::{
     instance_counters::{Awaited, InstanceCounters},
     route_counters::RouteCounters,
     target_ejection::{Host, Target, prefix_of},
+    waker::Waker,
 };
 use holdfast_rt::{ClientAddress, SharedPool};
 use holdfast_types::{
-    InstanceId, RouteId,
-    plan::{Backend, EdgePlan},
+    EnvId, InstanceId, RouteId,
+    plan::{Backend, EdgePlan, EdgeRoute},
 };
 use std::{
     collections::{BTreeMap, BTreeSet},
-    net::SocketAddr,
+    net::{IpAddr, Ipv6Addr, SocketAddr},
     sync::{Arc, Weak, atomic::Ordering::SeqCst},
 };
 use tokio::sync::Notify;
@@ -30,6 +31,8 @@ pub struct Backends {
     instances: BTreeMap<InstanceId, Arc<InstanceCounters>>,
     targets: BTreeMap<(InstanceId, SocketAddr), Arc<Target>>,
     hosts: BTreeMap<u64, Weak<Host>>,
+    /// By environment and its hosts.
+    wakers: BTreeMap<(EnvId, BTreeSet<Ipv6Addr>), Arc<Waker>>,
     routes: BTreeMap<RouteId, Arc<RouteCounters>>,
     /// By route and its `max_connections`.
     requests: BTreeMap<(RouteId, u32), SharedPool<ClientAddress>>,
@@ -53,6 +56,7 @@ impl Backends {
             instances: BTreeMap::new(),
             targets: BTreeMap::new(),
             hosts: BTreeMap::new(),
+            wakers: BTreeMap::new(),
             routes: BTreeMap::new(),
             requests: BTreeMap::new(),
             retired: Vec::new(),
@@ -67,14 +71,23 @@ impl Backends {
             .or_insert_with(|| Arc::new(InstanceCounters::new(backend.instance, Arc::clone(&self.changed))));
         let target = self.targets.entry((backend.instance, backend.address));
         Arc::clone(target.or_insert_with(|| {
-            let prefix = prefix_of(backend.address.ip());
-            let known = self.hosts.entry(prefix).or_default();
-            let host = known.upgrade().unwrap_or_else(|| Arc::new(Host::new(prefix)));
-            *known = Arc::downgrade(&host);
+            let host = host_of(&mut self.hosts, backend.address.ip());
             let target = Arc::new(Target::new(backend.address, Arc::clone(counters), host));
             target.host.add(&target);
             target
         }))
+    }
+
+    /// What wakes the environment of this route, the same as in earlier tables; none if the environment does not sleep.
+    pub fn waker(&mut self, route: &EdgeRoute) -> Option<Arc<Waker>> {
+        if route.wakes.is_empty() {
+            return None;
+        }
+        let waker = self.wakers.entry((route.env, route.wakes.clone())).or_insert_with(|| {
+            let hosts = route.wakes.iter().map(|prefix| host_of(&mut self.hosts, IpAddr::V6(*prefix)));
+            Arc::new(Waker::new(route.env, hosts.collect()))
+        });
+        Some(Arc::clone(waker))
     }
 
     /// The hosts that a table or a connection refers to.
@@ -100,6 +113,7 @@ impl Backends {
             plan.routes.get(id).is_some_and(|route| route.http.max_connections == *limit)
         });
         self.targets.retain(|_, target| Arc::strong_count(target) > 1);
+        self.wakers.retain(|_, waker| Arc::strong_count(waker) > 1);
         self.hosts.retain(|_, host| host.strong_count() > 0);
         self.retired.retain(|instance| !used.contains(instance));
         let known: BTreeSet<InstanceId> = self.retired.iter().copied().collect();
@@ -157,4 +171,13 @@ impl Backends {
 /// The upper half of a route's `max_connections`.
 fn route_pool(limit: u32) -> SharedPool<ClientAddress> {
     SharedPool::new("requests in the upper half of a route's max_connections", limit.div_ceil(2) as usize)
+}
+
+/// The host that has this address, the same one as in earlier tables.
+fn host_of(hosts: &mut BTreeMap<u64, Weak<Host>>, address: IpAddr) -> Arc<Host> {
+    let prefix = prefix_of(address);
+    let known = hosts.entry(prefix).or_default();
+    let host = known.upgrade().unwrap_or_else(|| Arc::new(Host::new(prefix)));
+    *known = Arc::downgrade(&host);
+    host
 }

@@ -25,9 +25,10 @@ use crate::{
     state::EdgeState,
     target_ejection::Lost,
     trusted_proxies::Peer,
+    waker::Hold,
 };
 use holdfast_rt::ConnectionUsage;
-use holdfast_types::{HostName, limits, manifest::ProxyProtocol, proxy_header};
+use holdfast_types::{HostName, RouteId, limits, manifest::ProxyProtocol, proxy_header};
 use socket2::SockRef;
 use std::{
     cell::RefCell,
@@ -126,7 +127,6 @@ async fn dispatch(
             console::pass_through(&shared.console, &shared.config, client, addresses, usage, &hello.bytes);
         return Box::pin(passed).await;
     }
-    // Held until the connection is counted as open: `acked_means_unused` depends on it.
     let table = shared.active.table();
     let named = match (&hello, source) {
         (Some(hello), _) if is_validation(shared, hello) => None,
@@ -156,10 +156,13 @@ async fn dispatch(
     if !closed_routes::admits(shared, route, peer.from.ip(), peer.arrival()) {
         return Outcome::NotAllowed;
     }
-    let connected = connect_any(shared, route, hello.is_some()).await;
-    let counter = if connected.is_ok() { &route.counters.carried } else { &route.counters.closed };
-    counter.fetch_add(1, Relaxed);
+    let id = route.id;
+    let counters = Arc::clone(&route.counters);
     drop(table);
+    let mut hold = Hold::default();
+    let connected = connect_when_awake(shared, id, &mut hold, hello.as_ref()).await;
+    let counter = if connected.is_ok() { &counters.carried } else { &counters.closed };
+    counter.fetch_add(1, Relaxed);
     match connected {
         Ok(backend) => pass_through(shared, client, peer, usage, backend, hello).await,
         Err(outcome) => outcome,
@@ -263,6 +266,31 @@ async fn read_hello(client: &mut TcpStream, reader: &mut client_hello::Reader) -
         if let client_hello::Progress::Name(name) = fed {
             return Ok(Hello { name, bytes: std::mem::take(reader).into_raw(), is_postgres });
         }
+    }
+}
+
+/// Connects to a backend of a route, after waking its environment if that sleeps.
+async fn connect_when_awake(
+    shared: &EdgeState,
+    route: RouteId,
+    hold: &mut Hold,
+    hello: Option<&Hello>,
+) -> Result<Connected, Outcome> {
+    loop {
+        // Held until the connection is counted as open: `acked_means_unused` depends on it.
+        let table = shared.active.table();
+        let route = table.by_id(route).ok_or(Outcome::NoRoute)?;
+        if !hold.take(route.waker.as_ref()) {
+            drop(table);
+            Box::pin(hold.wait()).await.map_err(|_| Outcome::NoBackend)?;
+            continue;
+        }
+        let outcome = match connect_any(shared, route, hello.is_some()).await {
+            Ok(connected) => return Ok(connected),
+            Err(outcome) => outcome,
+        };
+        drop(table);
+        tokio::time::sleep(hold.retry_after().ok_or(outcome)?).await;
     }
 }
 

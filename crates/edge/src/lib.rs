@@ -15,6 +15,7 @@
 //! - A new plan closes no open connection and no listener that it still contains.
 //! - A port that Holdfast itself uses is never opened for a route, even if the plan says so ([`routing_table`]).
 //! - Only a trusted proxy can name another client, and no instance is one ([`trusted_proxies`]).
+//! - A request to an environment that may sleep is sent only while its agent keeps that awake ([`waker`]).
 //! - No connection depends on the control plane ([`plan_follower`]).
 //!
 //! ```text
@@ -63,6 +64,7 @@ mod target_ejection;
 mod traffic;
 mod trusted_proxies;
 mod udp;
+mod waker;
 
 pub use config::Config;
 pub use control_link::{ControlLink, Plans};

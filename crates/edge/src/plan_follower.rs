@@ -350,6 +350,7 @@ fn lease(shared: &EdgeState, [others, others_udp]: &[BTreeSet<u16>; 2]) -> Lease
         held: Some(shared.active.table().name.clone()),
         pressure: None,
         running: Vec::new(),
+        asleep: Default::default(),
         usage: Default::default(),
         unapplied_caps: Vec::new(),
         notes: BTreeMap::new(),

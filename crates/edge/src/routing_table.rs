@@ -10,6 +10,7 @@
 
 use crate::{
     backend::Backends, reserved_ports::Reserved, route_counters::RouteCounters, target_ejection::Target,
+    waker::Waker,
 };
 use holdfast_rt::{ClientAddress, SharedPool};
 use holdfast_types::{
@@ -106,6 +107,8 @@ pub struct Route {
     pub password: Option<PasswordHash>,
     /// Whether a user has stopped its process.
     pub is_stopped: bool,
+    /// Present if its environment may sleep.
+    pub waker: Option<Arc<Waker>>,
     /// The instances that its ranges may admit.
     pub own_instances: OwnInstances,
     /// All backends are of the route's environment.
@@ -267,6 +270,7 @@ impl Table {
                 rules: route.rules.clone(),
                 password: route.password.clone(),
                 is_stopped: route.is_stopped,
+                waker: backends.waker(route),
                 own_instances: OwnInstances::of(route),
                 backends: own,
                 counters,

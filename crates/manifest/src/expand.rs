@@ -21,6 +21,8 @@ pub const NOT_INHERITED: [&str; 8] =
 pub const NOT_PER_ENVIRONMENT: [&str; 3] = ["schema", "app", "environments"];
 /// The size of a `tmpfs` that names none.
 pub const TMPFS_SIZE: &str = "64Mi";
+/// The `sleep_after` of a preview that names none.
+const PREVIEW_SLEEP_AFTER: &str = "15m";
 /// Environments in a file.
 const ENVIRONMENTS_MAX: usize = 32;
 /// Processes and tasks for which `like` copies anything: more than a valid manifest has.
@@ -70,6 +72,9 @@ pub(super) fn expand<'a>(
     if let Some(overlay) = overlay {
         merge(&mut root, overlay);
     }
+    retain(&mut root, |key, value| {
+        key.get_ref() != "sleep_after" || value.get_ref().as_bool() != Some(false)
+    });
     let sources = volume_sources(&root);
     inherit(&mut root, report);
     for (task, process) in sources {
@@ -140,6 +145,16 @@ pub(super) fn preview<'a>(
     entries(get(&mut root, "tasks")).for_each(|task| drop(take(task, "schedule")));
     for (table, key) in [("config", "namespaces"), ("network", "allow_from")] {
         get(&mut root, table).into_iter().for_each(|table| drop(take(table, key)));
+    }
+    // A preview that sleeps runs on one host.
+    for kind in WORKLOADS {
+        for placement in entries(get(&mut root, kind)).filter_map(|workload| get(workload, "placement")) {
+            take(placement, "one_per_host");
+            take(placement, "spare_host");
+        }
+    }
+    if get(&mut root, "sleep_after").is_none() {
+        insert_text(&mut root, "sleep_after", PREVIEW_SLEEP_AFTER);
     }
     for overlay in ["preview", env].into_iter().filter_map(|name| overlays.remove(name)) {
         merge(&mut root, overlay);

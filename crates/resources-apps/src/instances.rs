@@ -71,6 +71,9 @@ fn row(read: &Read, observed: &Observed, id: InstanceId, instance: &Instance) ->
         state: match state.runs.get(id).filter(|_| instance.is_live()) {
             Some(run) => crate::tasks::state_of(run).into(),
             None if instance.is_finished() => holdfast_api::InstanceState::Succeeded,
+            None if state.counts_as_ready(instance) && observed.sleep_state(instance).is_some() => {
+                holdfast_api::InstanceState::Asleep
+            }
             None => state_to_api(instance.state),
         },
         reason,

@@ -179,6 +179,7 @@ fn rows(read: &Read, label: &EnvLabel, release: &Release, needs: &Frame) -> Vec<
             instances: placed.iter().filter(|it| it.is_live()).count() as u32,
             cap,
             reserved: ByteSize::from_bytes(placed.iter().map(|it| it.memory.bytes()).sum()),
+            may_sleep: placed.iter().any(|it| it.may_sleep()),
             is_declared: process.memory.is_some(),
             state: own.map(|own| own.state),
             peak,

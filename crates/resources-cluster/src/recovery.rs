@@ -98,7 +98,11 @@ fn of_volumes(state: &State, now: Timestamp, status: &mut RecoveryStatus) {
     }
     let count = all.iter().filter(|volume| newest(volume).is_none()).count();
     if let Some(first) = all.first().filter(|_| count > 0) {
-        let more = if count > 1 { format!(", nor have {} others", count - 1) } else { String::new() };
+        let more = match count {
+            0 | 1 => String::new(),
+            2 => ", nor has one other".to_owned(),
+            _ => format!(", nor have {} others", count - 1),
+        };
         let hint = if first.backup.is_some() { "holdfast volumes backup NAME" } else { ENABLE };
         let what = format!("volume {} has no backup{more}", first.label);
         status.problems.push(VolumeProblem { what, hint: hint.to_owned() });

@@ -28,6 +28,7 @@ mod sealing_key;
 mod shares;
 mod sim_disk;
 mod sim_tasks;
+pub mod sleep_pool;
 mod slot;
 mod tasks;
 mod threads;

@@ -79,6 +79,7 @@ pub fn empty_lease(role: NodeRole) -> Lease {
         held: None,
         pressure: None,
         running: Vec::new(),
+        asleep: Default::default(),
         usage: Default::default(),
         unapplied_caps: Vec::new(),
         notes: BTreeMap::new(),

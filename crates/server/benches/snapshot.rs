@@ -57,6 +57,7 @@ fn manifest() -> Manifest {
     };
     Manifest {
         schema: SCHEMA,
+        sleep_after: None,
         app: name("app"),
         image: Image { reference: "registry.example/app:1".into() },
         processes: [(name("web"), process)].into(),

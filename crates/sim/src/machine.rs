@@ -1,5 +1,7 @@
 //! A simulated host: an agent and an edge that follow their stored plans, with or without a control plane.
 
+mod sleeping;
+
 use holdfast_domain::{Command, volumes::VolumeCommand};
 use holdfast_rt::SimRandom;
 use holdfast_types::{
@@ -34,6 +36,7 @@ pub(crate) struct Machine {
     pub routes: EdgePlan,
     /// The running processes.
     pub processes: BTreeMap<InstanceId, Process>,
+    pub sleepers: sleeping::Sleepers,
     /// The machine's volumes.
     pub disks: BTreeMap<VolumeId, Disk>,
     /// The runs that it has started or given up, and how each has really ended. They survive a loss of power.
@@ -74,6 +77,9 @@ pub(crate) enum Stage {
     Running {
         until: Timestamp,
     },
+    FallingAsleep {
+        until: Timestamp,
+    },
     Stopping {
         until: Timestamp,
     },
@@ -93,6 +99,7 @@ impl Machine {
             earlier_plan: None,
             routes: EdgePlan::default(),
             processes: BTreeMap::new(),
+            sleepers: Default::default(),
             disks: BTreeMap::new(),
             runs: BTreeMap::new(),
             waits: BTreeMap::new(),
@@ -115,6 +122,7 @@ impl Machine {
         self.off_until = until;
         self.processes.clear();
         self.waits.clear();
+        self.sleepers.pool = Default::default();
     }
 
     /// Crashes a ready process. Returns whether there was one.
@@ -128,6 +136,7 @@ impl Machine {
 
     /// Brings each instance one step closer to the stored plan. Returns those that it started.
     pub(crate) fn supervise(&mut self, now: Timestamp, random: &SimRandom) -> Vec<InstanceId> {
+        self.follow_pool(now, random);
         self.reconcile_volumes(random);
         self.end_runs(now, random);
         self.apply_caps(random);
@@ -142,7 +151,7 @@ impl Machine {
                 changes.extend([(*id, Change::Stopped), (*id, Change::Collected)]);
                 continue;
             }
-            if self.runs.contains_key(id) {
+            if self.runs.contains_key(id) || !self.sleepers.has_room_for(plan, *id) {
                 continue;
             }
             if let Some(reason) = self.volume_wait(*id, &wanted.spec) {
@@ -161,7 +170,9 @@ impl Machine {
                 Stage::Booting { until: random_time_within(now, 3, random) }
             };
             self.processes.insert(*id, Process { spec: wanted.spec.clone(), stage });
-            changes.extend([(*id, Change::Preparing), (*id, Change::Booting)]);
+            if !self.sleepers.wakes_quietly(plan, *id) {
+                changes.extend([(*id, Change::Preparing), (*id, Change::Booting)]);
+            }
             started.push(*id);
         }
         self.processes.retain(|id, process| {
@@ -176,7 +187,7 @@ impl Machine {
                 _ if !is_wanted => {
                     process.stage = Stage::Stopping { until: random_time_within(now, 8, random) }
                 }
-                Stage::Running { .. } => {}
+                Stage::Running { .. } | Stage::FallingAsleep { .. } => {}
                 Stage::Booting { until }
                     if now >= until && process.spec.image.reference.ends_with(BROKEN) =>
                 {
@@ -185,7 +196,7 @@ impl Machine {
                 }
                 Stage::Booting { until } if now >= until => {
                     process.stage = Stage::Ready;
-                    changes.push((*id, Change::Ready));
+                    changes.extend((!self.sleepers.wakes_quietly(plan, *id)).then_some((*id, Change::Ready)));
                 }
                 Stage::Booting { .. } | Stage::Ready => {}
             }
@@ -198,6 +209,11 @@ impl Machine {
     pub(crate) fn report(&mut self, instance: InstanceId, change: Change, now: Timestamp) {
         if change == Change::Collected {
             self.collected.insert(instance);
+        }
+        if change == Change::Ready {
+            self.sleepers.ready.insert(instance);
+        } else {
+            self.sleepers.ready.remove(&instance);
         }
         let sequence = self.sequences.entry(instance).or_default();
         *sequence += 1;
@@ -325,12 +341,15 @@ impl Machine {
         planned.filter(|(id, cap)| self.processes.get(id).is_some_and(|it| it.spec.memory != *cap)).collect()
     }
 
-    /// Raises limits at once, and lowers them late, as a kernel does that cannot free the memory yet.
+    /// Raises limits as soon as sleepers allow, and lowers them late, as a kernel does that cannot free the memory yet.
     fn apply_caps(&mut self, random: &SimRandom) {
         for (id, cap) in self.unapplied_caps() {
             let spec = &mut self.processes.get_mut(&id).expect("it runs").spec;
             assert!(spec.microvm.is_none(), "the cap of a microVM never changes");
-            if cap > spec.memory || random.percent(10) {
+            let may_grow =
+                self.plan.iter().all(|plan| self.sleepers.pool.may_grow(&plan.sleep, spec.env_id, id));
+            let is_due = if cap > spec.memory { may_grow } else { random.percent(10) };
+            if is_due {
                 spec.memory = cap;
             }
         }

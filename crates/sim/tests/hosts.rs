@@ -44,7 +44,7 @@ fn detects_reused_address() {
 
 #[test]
 fn detects_memory_freed_too_early() {
-    noticed(Mistake::FreedWhenReleased, memory_is_never_oversubscribed::NAME, 4);
+    noticed(Mistake::FreedWhenReleased, memory_is_never_oversubscribed::NAME, 10);
 }
 
 #[test]
@@ -59,7 +59,7 @@ fn detects_unconfirmed_unique_instance_replacement() {
 
 #[test]
 fn detects_unknown_run_being_retried() {
-    noticed(Mistake::UnknownIsFailed, task_starts_once::NAME, 3);
+    noticed(Mistake::UnknownIsFailed, task_starts_once::NAME, 34);
 }
 
 #[test]
@@ -69,10 +69,15 @@ fn detects_returning_host_keeping_stale_plan() {
 
 #[test]
 fn detects_unconfirmed_volume_restore() {
-    noticed(Mistake::RestoredWhenOffline, one_writer::NAME, 13);
+    noticed(Mistake::RestoredWhenOffline, one_writer::NAME, 23);
 }
 
 #[test]
 fn detects_volume_recreated_empty() {
     noticed(Mistake::RecreatedWhenOffline, one_writer::NAME, 95);
+}
+
+#[test]
+fn detects_start_before_sleepers_have_made_room() {
+    noticed(Mistake::SmallerPoolIgnored, memory_is_never_oversubscribed::NAME, 78);
 }

@@ -39,6 +39,7 @@ pub fn plan(generation: u64, numbers: &[u128]) -> NodePlan {
         instances,
         allowed: BTreeMap::new(),
         kept_images: BTreeSet::new(),
+        sleep: Default::default(),
         remote: Default::default(),
         volumes: Default::default(),
     }

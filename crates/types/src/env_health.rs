@@ -1,4 +1,4 @@
-//! The six words for how an environment is doing.
+//! The words for how an environment is doing.
 
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
@@ -9,6 +9,8 @@ use serde::{Deserialize, Serialize};
 pub enum EnvHealth {
     /// What is declared runs, and no fault is known.
     Healthy,
+    /// The environment has had no request lately. The next request wakes it.
+    Asleep,
     /// A user has stopped the environment, and it needs no attention.
     Stopped,
     /// A change is under way, and nothing has gone wrong.
@@ -22,10 +24,18 @@ pub enum EnvHealth {
     Down,
 }
 
+impl EnvHealth {
+    /// Whether requests are answered, and no fault is known.
+    pub const fn is_well(self) -> bool {
+        matches!(self, Self::Healthy | Self::Asleep)
+    }
+}
+
 impl std::fmt::Display for EnvHealth {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         f.write_str(match self {
             Self::Healthy => "healthy",
+            Self::Asleep => "asleep",
             Self::Stopped => "stopped",
             Self::Deploying => "deploying",
             Self::Degraded => "degraded",

@@ -46,6 +46,7 @@ pub mod secret_file;
 pub mod secret_reference;
 mod signal;
 mod size;
+pub mod sleep;
 mod text_values;
 mod time;
 mod usage;

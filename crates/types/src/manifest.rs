@@ -21,6 +21,7 @@ mod schedule;
 pub mod schema;
 mod secrets;
 mod service_names;
+mod sleep;
 mod string_values;
 mod task;
 mod volume;
@@ -65,6 +66,10 @@ pub struct Manifest {
     /// The image of processes and tasks that name none of their own.
     #[serde(default, skip_serializing_if = "is_default")]
     pub image: Image,
+    /// The environment stops when it has had no request for this long, and the next request starts it again. Absent means
+    /// never, and for a preview 15 minutes.
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub sleep_after: Option<DurationMs>,
     /// Named processes, each with its own replicas.
     #[serde(default)]
     pub processes: BTreeMap<Name, Process>,
@@ -166,13 +171,16 @@ pub struct Process {
     /// Never two instances at once: the next starts only when the last one is known to have stopped.
     #[serde(default, skip_serializing_if = "is_default")]
     pub unique: bool,
+    /// Whether it keeps running while the environment sleeps, with all that it depends on. It has no effect on a task.
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub keep_awake: bool,
     /// The rules for the nodes on which the process runs.
     #[serde(default, skip_serializing_if = "is_default")]
     pub placement: Placement,
     /// The image of this process, if it is not the app's.
     #[serde(default, skip_serializing_if = "is_default")]
     pub image: Option<String>,
-    /// Processes that a deploy makes ready first. Restarts and boots do not wait for them.
+    /// Processes that a deploy makes ready first, and that wake first. Restarts and boots do not wait for them.
     #[serde(default, skip_serializing_if = "is_default")]
     pub depends_on: BTreeSet<Name>,
     /// Those of `depends_on` that need not become ready: a deploy waits for each until it is ready, or has run for 20
@@ -300,6 +308,7 @@ impl Process {
             restart: Restart::default(),
             max_restarts: None,
             unique: false,
+            keep_awake: false,
             placement: Placement::default(),
             image: None,
             depends_on: BTreeSet::new(),

@@ -16,6 +16,7 @@ use crate::{
     plan_lineage::{Adoption, PlanVersion},
     registry::split_registry,
     run::{Attached, RunEnd, RunSpec},
+    sleep::{SleepPlan, SleepState},
     volume::{Mount, NodeVolumes, VolumePlan},
 };
 pub use crate::{image::PinnedImage, manifest::RouteMatch};
@@ -58,6 +59,9 @@ pub struct NodePlan {
     pub services: Services,
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub volumes: BTreeMap<VolumeId, VolumePlan>,
+    /// The instances that run only while their environment is needed.
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub sleep: SleepPlan,
 }
 
 impl NodePlan {
@@ -304,6 +308,9 @@ pub struct EdgeRoute {
     /// Whether a user has stopped the route's process. Visitors of an HTTP route then read that.
     #[serde(default, skip_serializing_if = "is_default")]
     pub is_stopped: bool,
+    /// If the environment may sleep: the /64 of each host whose agent has to [wake](crate::sleep) it for a request.
+    #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
+    pub wakes: BTreeSet<Ipv6Addr>,
 }
 
 impl EdgeRoute {
@@ -322,6 +329,7 @@ impl EdgeRoute {
             own_instances,
             password: None,
             is_stopped: false,
+            wakes: BTreeSet::new(),
         }
     }
 }
@@ -525,6 +533,9 @@ pub struct Lease {
     /// started; after its restart one that it has yet to adopt is missing for a moment. So it is for
     /// people: nothing may be concluded from an instance that is not in it. Empty for edges.
     pub running: Vec<InstanceId>,
+    /// The environments that are asleep. Agents only.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    pub asleep: BTreeMap<EnvId, SleepState>,
     /// Notes about instances: the progress of an image pull, workers killed for memory, an ignored stop
     /// signal. At most [`crate::limits::INSTANCE_NOTES`] lines for each. Agents only.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]

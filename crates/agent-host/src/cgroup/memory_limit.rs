@@ -18,6 +18,15 @@ impl Cgroups {
         ByteSize::from_bytes(all.saturating_sub(caches.iter().map(|name| counter(&stat, name)).sum()))
     }
 
+    const fn limit_file(&self) -> &'static str {
+        if self.is_unified { "memory.max" } else { "memory.limit_in_bytes" }
+    }
+
+    /// The limit that applies to an instance; none if it has no group.
+    pub fn memory_limit(&self, id: InstanceId) -> Option<ByteSize> {
+        self.read(id, "memory", self.limit_file()).trim().parse().ok().map(ByteSize::from_bytes)
+    }
+
     /// Sets the limit of an instance, if it has a group. Blocks while the kernel drops its caches.
     ///
     /// # Errors
@@ -25,8 +34,7 @@ impl Cgroups {
     pub fn set_memory_limit(&self, id: InstanceId, limit: ByteSize) -> io::Result<()> {
         let root = self.root_of("memory").ok_or(io::ErrorKind::Unsupported)?;
         let group = root.join(&self.parent).join(id.to_string());
-        let mut files =
-            vec![group.join(if self.is_unified { "memory.max" } else { "memory.limit_in_bytes" })];
+        let mut files = vec![group.join(self.limit_file())];
         let present: u64 = match fs::read_to_string(&files[0]) {
             Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(()),
             text => text?.trim().parse().unwrap_or(u64::MAX),

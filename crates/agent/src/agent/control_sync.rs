@@ -217,6 +217,7 @@ impl AgentState {
             held: Some(self.held()),
             pressure: *self.pressure.borrow(),
             running: self.running(),
+            asleep: self.shared.sleepers.asleep(),
             notes: self.notes(),
             usage: self.usage(),
             // This is read after the generation, so it is about that plan or a newer one.

@@ -16,7 +16,9 @@ impl AgentState {
             plans.mark_unchanged();
             let own = Arc::clone(&self);
             blocking(move || {
-                own.shared.caps.apply(&own.plan, |id, cap| own.shared.runtime.set_memory_limit(id, cap))
+                own.shared.caps.apply(&own.plan, &own.shared.sleepers, |id, cap| {
+                    own.shared.runtime.set_memory_limit(id, cap)
+                })
             })
             .await;
             let is_behind = !self.shared.caps.unapplied(&self.plan).is_empty();

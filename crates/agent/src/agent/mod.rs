@@ -6,6 +6,7 @@
 mod control_sync;
 mod housekeeping;
 mod memory_caps;
+mod sleeping_envs;
 
 use crate::{
     config::Config,
@@ -197,6 +198,7 @@ impl Agent {
             volumes,
             images,
             secrets,
+            sleepers: Arc::default(),
             journal,
             config_files: ConfigFiles::new(paths.config.clone(), config.node, Arc::clone(&link)),
             paths,
@@ -277,6 +279,9 @@ impl Agent {
         tasks.spawn(Arc::clone(&inner).renew_leases());
         tasks.spawn(Arc::clone(&inner).follow_plans());
         tasks.spawn(Arc::clone(&inner).reconcile());
+        tasks.spawn(Arc::clone(&shared.sleepers).run());
+        tasks.spawn(Arc::clone(&inner).take_holds());
+        tasks.spawn(Arc::clone(&inner).report_sleep());
         let plans = inner.plan.subscribe();
         let files = Arc::clone(&shared);
         tasks.spawn(async move { files.config_files.run(plans, &files.paths).await });
@@ -435,6 +440,7 @@ impl AgentState {
                         shared.images.pull_wait(digest, &Tenant::of(spec)).map(InstanceNote::info)
                     })
                 }));
+                notes.extend(spec.and_then(|spec| self.pool_note(id, spec)));
                 return (!notes.is_empty()).then_some((id, notes));
             }
             notes.extend(shared.runtime.limit_notes(id));
@@ -467,6 +473,7 @@ impl AgentState {
         let gauges = metrics::Gauges {
             usage: self.usage().into_iter().filter_map(named).collect(),
             host: *self.host_usage.lock(),
+            sleep: self.sleep_gauges(),
             running: self.running().len(),
             supervised: self.supervised.lock().len(),
             generation: self.generation().get(),
@@ -504,6 +511,7 @@ impl AgentState {
                 Ok(observed) => {
                     // Before any instance starts: its programs must find the others.
                     self.update_dns_table();
+                    desired.iter().for_each(|plan| self.follow_sleep_plan(plan, &listed));
                     for step in reconciler::plan(desired.as_deref(), &observed) {
                         self.execute(step, &mut tasks, &mut owners);
                     }
@@ -597,6 +605,7 @@ impl AgentState {
                     shared: Arc::clone(&self.shared),
                     goal: receiver,
                     status: Arc::clone(&status),
+                    sleeper: self.shared.sleepers.sleeper(id),
                 };
                 owners.insert(tasks.spawn(supervisor.run(presence)).id(), id);
                 self.supervised.lock().insert(id, Supervised { goal: sender, status });

@@ -3,6 +3,7 @@
 //! Invariant: a cap counts as applied only if the container has that limit, or has no control group and will be created
 //! with that limit. Nothing is stored, so a new agent applies every cap again before it acknowledges any.
 
+use crate::sleep::Sleepers;
 use holdfast_types::{
     ByteSize, InstanceId,
     plan::{InstanceSpec, NodePlan},
@@ -38,6 +39,11 @@ pub(super) struct Creation<'a> {
 }
 
 impl MemoryCaps {
+    /// Notes the limit of a container that an earlier agent has started. It keeps that until there is room for a higher one.
+    pub(crate) fn adopt(&self, id: InstanceId, limit: ByteSize) {
+        self.0.lock().planned.entry(id).or_insert(limit);
+    }
+
     /// Gives a container that is about to be created its present cap. Its supervisor may still have an earlier one.
     pub(super) fn begin_creation(&self, id: InstanceId, spec: &mut Arc<InstanceSpec>) -> Creation<'_> {
         let mut caps = self.0.lock();
@@ -48,11 +54,23 @@ impl MemoryCaps {
         Creation { caps: self, id }
     }
 
-    /// Calls `set_limit` for each cap of the newest plan that is not applied yet. Only one call may run at a time.
-    pub(crate) fn apply(&self, plans: &Plans, set_limit: impl Fn(InstanceId, ByteSize) -> io::Result<()>) {
+    /// Calls `set_limit` for each cap of the newest plan that is not applied yet. A higher cap waits until `sleepers` have
+    /// left its memory. Only one call may run at a time.
+    pub(crate) fn apply(
+        &self,
+        plans: &Plans,
+        sleepers: &Sleepers,
+        set_limit: impl Fn(InstanceId, ByteSize) -> io::Result<()>,
+    ) {
         let mut caps = self.0.lock();
         // The plan is read under the lock. Otherwise an older plan could raise a limit that was just acknowledged.
-        let mut due = caps_of(plans);
+        let Some(plan) = plans.borrow().clone() else { return };
+        let allowed = |(id, cap): (InstanceId, ByteSize)| {
+            let before = caps.planned.get(&id).copied();
+            let has_room = before >= Some(cap) || sleepers.may_grow(&plan, id);
+            Some((id, if has_room { cap } else { before? }))
+        };
+        let mut due: Sizes = caps_of(&plan).filter_map(allowed).collect();
         caps.planned.clone_from(&due);
         caps.applied.retain(|id, cap| due.get(id) == Some(cap));
         due.retain(|id, _| !caps.applied.contains_key(id) && !caps.creating.contains(id));
@@ -72,11 +90,8 @@ impl MemoryCaps {
     /// The containers that may have another limit than the newest plan says.
     pub(crate) fn unapplied(&self, plans: &Plans) -> Vec<InstanceId> {
         let caps = self.0.lock();
-        caps_of(plans)
-            .into_iter()
-            .filter(|(id, cap)| caps.applied.get(id) != Some(cap))
-            .map(|(id, _)| id)
-            .collect()
+        let Some(plan) = plans.borrow().clone() else { return Vec::new() };
+        caps_of(&plan).filter(|(id, cap)| caps.applied.get(id) != Some(cap)).map(|(id, _)| id).collect()
     }
 }
 
@@ -87,10 +102,9 @@ impl Drop for Creation<'_> {
 }
 
 /// The cap of a microVM never changes.
-fn caps_of(plans: &Plans) -> Sizes {
-    let plan = plans.borrow().clone();
-    let containers = plan.iter().flat_map(|plan| &plan.instances).filter(|(_, it)| it.spec.microvm.is_none());
-    containers.map(|(id, it)| (*id, it.spec.memory)).collect()
+fn caps_of(plan: &NodePlan) -> impl Iterator<Item = (InstanceId, ByteSize)> {
+    let containers = plan.instances.iter().filter(|(_, it)| it.spec.microvm.is_none());
+    containers.map(|(id, it)| (*id, it.spec.memory))
 }
 
 #[cfg(test)]
@@ -109,12 +123,12 @@ mod tests {
         let mut spec = Arc::new(fixtures::spec(1));
 
         let creation = caps.begin_creation(id, &mut spec);
-        caps.apply(&plans, |_, _| Ok(()));
+        caps.apply(&plans, &Sleepers::default(), |_, _| Ok(()));
         assert_eq!(caps.unapplied(&plans), [id], "it is being created with the old cap");
         drop(creation);
-        caps.apply(&plans, |_, _| Err(io::ErrorKind::ResourceBusy.into()));
+        caps.apply(&plans, &Sleepers::default(), |_, _| Err(io::ErrorKind::ResourceBusy.into()));
         assert_eq!(caps.unapplied(&plans), [id]);
-        caps.apply(&plans, |_, _| Ok(()));
+        caps.apply(&plans, &Sleepers::default(), |_, _| Ok(()));
         assert!(caps.unapplied(&plans).is_empty());
 
         drop(caps.begin_creation(id, &mut spec));

@@ -1,5 +1,7 @@
 //! Probes a running instance and reports changes of its health.
 
+mod waking;
+
 use crate::{
     instance::{status::InstanceStatus, subsystems::Subsystems},
     metrics::add_one,
@@ -71,6 +73,18 @@ impl Translated {
     }
 }
 
+/// The moment from which an instance is probed.
+#[derive(Debug, PartialEq, Eq)]
+pub(crate) enum Since {
+    Start,
+    /// The instance was ready when it was adopted.
+    Ready,
+    /// The instance wakes. Its TCP ports from before it slept may be known.
+    Wake {
+        ports_before: Option<BTreeSet<u16>>,
+    },
+}
+
 /// The prober of one run of an instance.
 pub(crate) struct Prober<'a> {
     pub(crate) shared: &'a Subsystems,
@@ -96,7 +110,7 @@ impl<'a> Prober<'a> {
     }
 
     /// Probes until the instance has to be killed, and returns the reason. Once it is ready its routes are checked too.
-    pub(crate) async fn run(&self, was_ready: bool, report: impl Fn(Change)) -> Exit {
+    pub(crate) async fn run(&self, since: &Since, report: impl Fn(Change)) -> Exit {
         let is_ready = Notify::new();
         let report = |change: Change| {
             if change == Change::Ready {
@@ -104,7 +118,7 @@ impl<'a> Prober<'a> {
             }
             report(change);
         };
-        if was_ready {
+        if *since == Since::Ready {
             is_ready.notify_one();
         }
         let routes = async {
@@ -113,7 +127,7 @@ impl<'a> Prober<'a> {
             std::future::pending().await
         };
         tokio::select! {
-            exit = self.probe(was_ready, report) => exit,
+            exit = self.probe(since, report) => exit,
             never = routes => never,
         }
     }
@@ -212,13 +226,17 @@ impl<'a> Prober<'a> {
         Some(true)
     }
 
-    async fn probe(&self, was_ready: bool, report: impl Fn(Change)) -> Exit {
+    async fn probe(&self, since: &Since, report: impl Fn(Change)) -> Exit {
+        let was_ready = *since == Since::Ready;
+        let mut translated = Translated::now(None);
+        if let Since::Wake { ports_before } = since {
+            self.wake(ports_before.as_ref(), &mut translated).await;
+        }
         let has_ports = !self.spec.ports.is_empty();
         if self.spec.health.is_none() && !has_ports {
-            if let (Some(stable), false) = (self.spec.stable, was_ready) {
+            if let (Some(stable), Since::Start) = (self.spec.stable, since) {
                 sleep(stable.into()).await;
             }
-            let mut translated = Translated::now(None);
             let mut result = self.translate(&mut translated).await;
             report(Change::Ready);
             // Readiness does not wait for a port that only a route names.
@@ -236,8 +254,10 @@ impl<'a> Prober<'a> {
             return std::future::pending().await;
         }
         let mut tracker = HealthTracker::new(self.spec.health.as_ref(), was_ready, Instant::now());
+        if matches!(since, Since::Wake { .. }) {
+            tracker.hurry();
+        }
         let mut next = Instant::now();
-        let mut translated = Translated::now(None);
         let mut has_all_ports = false;
         // The address at which the last probe succeeded.
         let mut answered = None;

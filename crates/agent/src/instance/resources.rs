@@ -102,8 +102,14 @@ impl Subsystems {
         veth::disconnect(&self.tools, id).await
     }
 
+    /// Lets the next removal of a run delete the files that were kept while the instance slept.
+    pub(super) fn forget_scratch(&self, id: InstanceId) {
+        let _was_not_kept = std::fs::remove_file(self.paths.instance(id).scratch_kept);
+    }
+
     /// Removes an instance completely, and archives its output. Retry after an error.
     pub(super) async fn collect(&self, id: InstanceId) -> Result<(), ToolError> {
+        self.forget_scratch(id);
         self.remove_run(id).await?;
         if let Some(started) = self.started_with(id) {
             veth::remove_route(&self.tools, started.spec.address).await;

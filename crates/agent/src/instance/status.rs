@@ -34,6 +34,8 @@ pub(crate) struct InstanceStatus {
     pub(crate) wrong_routes: Vec<InstanceNote>,
     /// Other hosts that the certificates at the ports of its TLS routes are for.
     pub(crate) certified: BTreeSet<HostPattern>,
+    /// Why it is not ready yet, while it wakes.
+    pub(crate) not_awake: Option<String>,
     /// Data that a restart would lose.
     pub(crate) lost_at_restart: Option<String>,
     /// What it uses, and when that was measured.

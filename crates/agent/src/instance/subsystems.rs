@@ -2,7 +2,7 @@
 
 use crate::{
     config_files::ConfigFiles, instance::status::UncleanStops, metrics::Counts, runtime::Runtime,
-    secrets::Secrets, state::journal::Journal, volumes::Volumes,
+    secrets::Secrets, sleep::Sleepers, state::journal::Journal, volumes::Volumes,
 };
 use holdfast_agent_host::{paths::AgentPaths, preflight::Tools, tenant::TenantPool};
 use holdfast_agent_images::ImageStore;
@@ -26,6 +26,7 @@ pub(crate) struct Subsystems {
     pub(crate) images: ImageStore,
     pub(crate) secrets: Arc<Secrets>,
     pub(crate) volumes: Arc<Volumes>,
+    pub(crate) sleepers: Arc<Sleepers>,
     pub(crate) journal: Journal,
     pub(crate) config_files: ConfigFiles,
     /// Limits concurrent starts.

@@ -17,7 +17,10 @@
 //! journal and on the machine.
 //!
 //! A run of a task shares the start and the collection, and is never started again: see [`task_run`].
+//!
+//! While its environment sleeps, an instance keeps the goal *run* and waits before its start: see [`sleeping`].
 
+mod sleeping;
 mod task_run;
 
 use super::{
@@ -26,9 +29,13 @@ use super::{
     status::InstanceStatus,
 };
 use crate::{
-    instance::{prober::Prober, subsystems::Subsystems},
+    instance::{
+        prober::{Prober, Since},
+        subsystems::Subsystems,
+    },
     metrics::add_one,
     runtime::{Created, Exit, StartError, bind_mounts::Access, folders::Layers, secrets_file::SecretsFile},
+    sleep::Sleeper,
     volumes::Attachment,
 };
 use futures_util::future::OptionFuture;
@@ -61,6 +68,8 @@ pub(crate) struct Supervisor {
     pub(crate) goal: watch::Receiver<Goal>,
     /// Reported with the lease.
     pub(crate) status: Arc<Mutex<InstanceStatus>>,
+    /// Present if its memory comes from the pool of environments that sleep.
+    pub(crate) sleeper: Option<Sleeper>,
 }
 
 /// One run of an instance.
@@ -90,20 +99,26 @@ impl Supervisor {
     /// Pursues the goal until that is *stop* and the instance is removed.
     pub(crate) async fn run(mut self, presence: Presence) {
         if self.is_once() {
-            self.run_once(presence).await;
+            Box::pin(self.run_once(presence)).await;
             return self.remove().await;
         }
         let mut backoff = Backoff::restart();
-        let mut run = self.adopt(presence, &mut backoff).await.then(|| {
+        let run = self.adopt(presence, &mut backoff).await.then(|| {
             let started = self.shared.started_with(self.id);
             let volumes = started.map(|started| self.shared.volumes.adopt(self.id, &started.spec));
             Run { volumes, _image: None }
         });
+        let mut run = self.resume_sleeper(run).await;
         let mut has_worked = false;
         loop {
             let goal = self.goal.borrow_and_update().clone();
             let Goal::Run(spec) = goal else { break };
+            if self.must_sleep() {
+                Box::pin(self.fall_asleep(&spec, run.take())).await;
+                backoff.reset();
+            }
             if run.is_none() && stays_down(&spec, self.last_report().as_ref()) {
+                self.sleeper.iter().for_each(Sleeper::stay_down);
                 self.goal_changed().await;
                 continue;
             }
@@ -120,7 +135,9 @@ impl Supervisor {
             let is_adopted = run.is_some();
             let active = match run.take() {
                 Some(active) => active,
-                None => match self.start(&spec).await {
+                None if !self.wait_for_memory().await => continue,
+                // The large futures are boxed, so that a sleeping instance does not take their room.
+                None => match Box::pin(self.start(&spec)).await {
                     Started::Running(active) => *active,
                     Started::GoalChanged => continue,
                     Started::Failed => {
@@ -131,7 +148,7 @@ impl Supervisor {
             };
             self.running(self.shared.runtime.start_notes(self.id));
             let began = Instant::now();
-            match self.watch(&spec, &active, is_adopted).await {
+            match Box::pin(self.watch(&spec, &active, is_adopted)).await {
                 Watched::GoalChanged => run = Some(active),
                 Watched::Revoked(why) => {
                     self.stop(Some(active)).await;
@@ -155,6 +172,10 @@ impl Supervisor {
                         self.crashed(exit);
                         Duration::from(limits::RESTART_BACKOFF_RESET)
                     };
+                    // A restart begins with a clean image, unless the app may only have missed its database while waking.
+                    if !self.is_waking() {
+                        self.shared.forget_scratch(self.id);
+                    }
                     self.shared.discard(self.id).await;
                     if lasted >= reset {
                         backoff.reset();
@@ -179,7 +200,9 @@ impl Supervisor {
     }
 
     fn report(&self, change: Change) {
-        self.shared.report(self.id, change);
+        if !self.note_in_pool(&change) {
+            self.shared.report(self.id, change);
+        }
     }
 
     fn waits(&self, StartError { reason, detail }: StartError) {
@@ -191,7 +214,7 @@ impl Supervisor {
     }
 
     fn has_new_goal(&self) -> bool {
-        self.goal.has_changed().unwrap_or(false)
+        self.goal.has_changed().unwrap_or(false) || self.must_sleep()
     }
 
     fn last_report(&self) -> Option<Change> {
@@ -223,6 +246,9 @@ impl Supervisor {
         self.shared.logs.ended(self.id, LogEnding::Failed(detail.clone()), SystemClock.now());
         self.shared.journal.note_crash(self.id, SystemClock.now(), reason, detail);
         self.shared.changed.notify_one();
+        if let Some(crash) = self.last_report() {
+            self.note_in_pool(&crash);
+        }
     }
 
     /// Whether it ran according to its last report.
@@ -262,7 +288,12 @@ impl Supervisor {
             },
             Presence::Remains => {}
         }
-        if was_running && is_wanted {
+        if self.is_waking() {
+            // It was asleep or falling asleep, or it sleeps now.
+            if self.shared.paths.instance(self.id).bundle.exists() {
+                self.shared.discard(self.id).await;
+            }
+        } else if was_running && is_wanted {
             if runtime.has_exit_code(self.id) {
                 let exit = runtime.exit(self.id, 0).await;
                 let goal = self.goal.borrow().clone();
@@ -288,12 +319,15 @@ impl Supervisor {
         let _ = tokio::time::timeout(wait, self.goal_changed()).await;
     }
 
-    /// Waits until there is a new goal.
+    /// Waits until there is a new goal, or the instance has to sleep.
     async fn goal_changed(&self) {
         // The clone leaves the goal marked as new.
-        if self.goal.clone().changed().await.is_err() {
+        let mut goal = self.goal.clone();
+        tokio::select! {
+            Ok(()) = goal.changed() => {}
+            Some(()) = OptionFuture::from(self.sleeper.as_ref().map(Sleeper::told_to_sleep)) => {}
             // The agent is ending, and this task with it.
-            std::future::pending::<()>().await;
+            else => std::future::pending().await,
         }
     }
 
@@ -418,6 +452,10 @@ impl Supervisor {
             prepared.volumes.snapshot_for_new_owner().await?;
             self.create(spec, &mut prepared).await?;
         }
+        if !self.wait_for_dependencies().await {
+            shared.discard(self.id).await;
+            return Ok(None);
+        }
         let started = async {
             prepared.volumes.begin().await?;
             self.mark_start(spec).await?;
@@ -464,25 +502,30 @@ impl Supervisor {
     /// Probes the instance until it ends or the goal changes.
     async fn watch(&self, spec: &InstanceSpec, run: &Run, is_adopted: bool) -> Watched {
         let volumes = &run.volumes;
-        let was_ready = is_adopted && self.last_report() == Some(Change::Ready);
+        let since = match self.last_report() {
+            _ if self.is_waking() => Since::Wake { ports_before: self.ports_before_sleep() },
+            Some(Change::Ready) if is_adopted => Since::Ready,
+            _ => Since::Start,
+        };
         let Self { shared, status, id, .. } = self;
         let prober = Prober::of(shared, *id, spec, status);
         let ready = || volumes.iter().for_each(Attachment::ready);
-        if was_ready {
+        if since == Since::Ready {
             ready();
         }
         let report = |change: Change| {
             if change == Change::Ready {
                 ready();
             }
-            shared.report(*id, change);
+            self.report(change);
         };
         let revoked = OptionFuture::from(volumes.as_ref().map(Attachment::revoked));
         let exit = tokio::select! {
             () = shared.runtime.wait(*id) => return self.exit().await,
             () = self.goal_changed() => return Watched::GoalChanged,
             Some(why) = revoked => return Watched::Revoked(why),
-            exit = prober.run(was_ready, report) => exit,
+            exit = prober.run(&since, report) => exit,
+            never = self.time_out_waking() => never,
         };
         shared.runtime.kill(*id).await;
         // A guest that hangs fails its probes first.
@@ -501,7 +544,7 @@ impl Supervisor {
     async fn stop(&self, run: Option<Run>) {
         let Some(Run { volumes, _image }) = run else { return };
         volumes.iter().for_each(Attachment::stopping);
-        let problem = self.shared.runtime.stop(self.id).await;
+        let problem = self.stop_program().await;
         drop(volumes);
         self.ended();
         if let Some(problem) = &problem {

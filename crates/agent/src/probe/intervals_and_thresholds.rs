@@ -27,6 +27,8 @@ const PROBE_STARTUP_INTERVAL: DurationMs = DurationMs::from_ms(50);
 const PROBE_LISTEN_RECHECK_INTERVAL: DurationMs = DurationMs::from_secs(1);
 /// The interval of `exec` probes of an instance that has not answered yet: each costs some 30 ms of processor time.
 const PROBE_EXEC_STARTUP_INTERVAL: DurationMs = DurationMs::from_ms(500);
+/// The probe interval of an instance that wakes, for which a request waits.
+const PROBE_WAKE_INTERVAL: DurationMs = DurationMs::from_ms(20);
 /// After this long an agent reports why an instance is not ready yet; then after twice as long, and so on.
 pub(crate) const PROBE_NOT_READY_REPORT_DELAY: DurationMs = DurationMs::from_secs(2);
 /// Probes that fail in a row before an instance counts as not ready, unless its probe declares `retries`.
@@ -70,6 +72,8 @@ pub(crate) struct HealthTracker {
     state: State,
     /// The shortest interval, before the instance is ready.
     first: Duration,
+    /// Whether requests wait until the instance is ready.
+    is_awaited: bool,
     interval: Duration,
     /// `None`: it is never killed.
     grace: Option<Duration>,
@@ -94,12 +98,28 @@ impl HealthTracker {
         let interval = health.map_or(PROBE_LISTEN_RECHECK_INTERVAL, |health| health.interval);
         let grace = health.map(|health| health.grace.into());
         let retries = health.and_then(|health| health.retries);
-        Self { state, first: first.into(), interval: interval.into(), grace, retries, paid_at: now }
+        Self {
+            state,
+            first: first.into(),
+            is_awaited: false,
+            interval: interval.into(),
+            grace,
+            retries,
+            paid_at: now,
+        }
+    }
+
+    /// Probes more often until the instance is ready.
+    pub(crate) const fn hurry(&mut self) {
+        self.is_awaited = true;
     }
 
     /// The wait before the next probe.
     pub(crate) fn pause(&self, now: Instant) -> Duration {
         match self.state {
+            State::Waiting { since, .. } if self.is_awaited => {
+                (now.duration_since(since) / 10).max(PROBE_WAKE_INTERVAL.into()).min(self.first)
+            }
             // A slow start is probed less often: readiness is noticed at most 2 % late.
             State::Waiting { since, .. } => {
                 (now.duration_since(since) / 50).max(self.first).min(self.interval)

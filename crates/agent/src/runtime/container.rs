@@ -255,7 +255,7 @@ impl Containers {
         container
     }
 
-    fn started_with(&self, id: InstanceId) -> Option<Started> {
+    pub(super) fn started_with(&self, id: InstanceId) -> Option<Started> {
         Started::read(&self.paths.instance(id))
     }
 
@@ -521,6 +521,14 @@ impl Runtime for Containers {
         remove_trees(left).await.map_err(|error| ToolError::new("scratch layer", &error))
     }
 
+    async fn keep_scratch(&self, id: InstanceId) {
+        let own = self.paths.instance(id);
+        let pid_file = self.pid_file(id, None);
+        if let Ok(Err(error)) = tokio::task::spawn_blocking(move || scratch::keep(&own, &pid_file)).await {
+            tracing::warn!(instance = %id, %error, "cannot keep the files that it has written outside of volumes");
+        }
+    }
+
     async fn exec(&self, id: InstanceId, exec: Exec<'_>) -> io::Result<Box<dyn Execution>> {
         let Exec { name, command, streams } = exec;
         let mut runc = tokio::process::Command::new(&self.tools.runc);
@@ -602,6 +610,10 @@ impl Runtime for Containers {
 
     fn cpu_time(&self, id: InstanceId) -> Duration {
         self.cgroups.cpu_time(id)
+    }
+
+    fn memory_limit(&self, id: InstanceId) -> Option<ByteSize> {
+        self.cgroups.memory_limit(id)
     }
 
     fn set_memory_limit(&self, id: InstanceId, limit: ByteSize) -> io::Result<()> {

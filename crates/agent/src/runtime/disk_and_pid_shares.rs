@@ -78,6 +78,8 @@ struct Holder {
     pids_note: Option<String>,
     /// The container was logged as being at a limit; once per run.
     is_named: bool,
+    /// Its scratch space is kept while it sleeps. It needs no room then.
+    is_asleep: bool,
 }
 
 #[derive(Clone, Copy, Debug)]
@@ -109,8 +111,13 @@ impl Shares {
     ) -> io::Result<InstanceSpec> {
         let total = disk_pressure::space(&self.dir).map_or(0, |space| space.total);
         let size = ByteSize::from_mib(((total / 2) >> 20).clamp(SCRATCH_MIB.0, SCRATCH_MIB.1));
-        let scratch = match Scratch::create(&paths.disk, size) {
-            Ok(scratch) => Some(scratch),
+        let made = if paths.scratch_kept.exists() {
+            Scratch::open(&paths.disk)
+        } else {
+            Scratch::create(&paths.disk, size).map(Some)
+        };
+        let scratch = match made {
+            Ok(scratch) => scratch,
             // A tenant may cause these, and must not get rid of its limit that way.
             Err(Error::Io { action, error }) if is_shortage(&error) => {
                 return Err(io::Error::new(error.kind(), format!("cannot {action}: {error}")));
@@ -145,8 +152,9 @@ impl Shares {
             Ok(None) if !paths.scratch.exists() => {}
             Ok(scratch) => {
                 self.has_had_scratch.fetch_or(scratch.is_some(), Relaxed);
+                let is_asleep = paths.scratch_kept.exists() && cgroups.processes(id).is_empty();
                 // Zero is no limit that is ever decided, so the next one is written.
-                let holder = Holder { pids: 0, ..Holder::new(id, spec, scratch, cgroups) };
+                let holder = Holder { pids: 0, is_asleep, ..Holder::new(id, spec, scratch, cgroups) };
                 self.holders.lock().insert(paths.dir.clone(), holder);
             }
             Err(error) => {
@@ -155,8 +163,13 @@ impl Shares {
         }
     }
 
-    /// Deletes the scratch space of a container whose root is unmounted. Continues if the caller is cancelled.
+    /// Deletes the scratch space of a container whose root is unmounted, unless it is kept for the next run. Continues
+    /// if the caller is cancelled.
     pub(crate) async fn release(&self, paths: &InstancePaths) -> io::Result<()> {
+        if paths.scratch_kept.exists() {
+            self.holders.lock().entry(paths.dir.clone()).and_modify(|holder| holder.is_asleep = true);
+            return Ok(());
+        }
         let holder = self.holders.lock().remove(&paths.dir);
         let disk = paths.disk.clone();
         let work = tokio::task::spawn_blocking(move || {
@@ -194,7 +207,8 @@ impl Shares {
         }
         balanced.at.get_or_insert_with(Instant::now);
         let used = |holder: &Holder| holder.scratch.as_ref().and_then(|scratch| scratch.used().ok());
-        let mut scratch: Vec<u64> = holders.values().filter_map(used).collect();
+        let mut scratch: Vec<u64> =
+            holders.values().filter(|holder| !holder.is_asleep).filter_map(used).collect();
         // Logs and other programs change the free space a little all the time.
         scratch.extend(disk_pressure::space(&self.dir).map(|space| space.free >> 24));
         if balanced.scratch != scratch {
@@ -204,7 +218,8 @@ impl Shares {
         if let Some(group) = &self.pids_group {
             let all = number(&group.join("pids.current")).unwrap_or(0);
             if !balanced.pids.contains(&all) {
-                balanced.pids = tolerated(all, balance_pids(group, &mut holders));
+                let awake = holders.values_mut().filter(|holder| !holder.is_asleep).collect();
+                balanced.pids = tolerated(all, balance_pids(group, awake));
             }
         }
         for holder in holders.values_mut().filter(|holder| !holder.is_named) {
@@ -218,17 +233,22 @@ impl Shares {
     fn balance_scratch(&self, holders: &mut BTreeMap<PathBuf, Holder>) {
         let mut measured = Vec::new();
         let mut usage = Vec::new();
+        let mut asleep = Vec::new();
         let mut written = 0;
         for holder in holders.values_mut() {
             if let Some(own) = holder.scratch.as_ref().and_then(|scratch| scratch.usage().ok()) {
                 written += own.written;
-                usage.push((holder.tenant.clone(), own.used));
-                measured.push(holder);
+                if holder.is_asleep {
+                    asleep.push((holder.tenant.clone(), own.used));
+                } else {
+                    usage.push((holder.tenant.clone(), own.used));
+                    measured.push(holder);
+                }
             }
         }
         // After the containers: what is written in between then counts twice, and not as room.
         let Some(Space { free, .. }) = disk_pressure::space(&self.dir) else { return };
-        let limits = scratch_limits(free.saturating_add(written), &usage);
+        let limits = scratch_limits(free.saturating_add(written), &usage, &asleep);
         for ((holder, (_, used)), limit) in measured.into_iter().zip(usage).zip(limits) {
             let Some(limit) = holder.limit_scratch(rounded(limit, used)) else {
                 continue;
@@ -257,6 +277,7 @@ impl Holder {
             scratch_note: None,
             pids_note: None,
             is_named: false,
+            is_asleep: false,
         }
     }
 
@@ -290,7 +311,7 @@ fn number(path: &Path) -> Option<u64> {
 
 /// Gives all containers together half of the host's process ids, and each its part of that. Returns the least
 /// room that its share leaves any container.
-fn balance_pids(group: &Path, holders: &mut BTreeMap<PathBuf, Holder>) -> u64 {
+fn balance_pids(group: &Path, holders: Vec<&mut Holder>) -> u64 {
     let current = |group: &Path| number(&group.join("pids.current")).unwrap_or(0);
     let of_host = ["pid_max", "threads-max"].map(|name| number(&Path::new("/proc/sys/kernel").join(name)));
     let Some(pool) = of_host.into_iter().flatten().min().map(|all| all / 2) else { return 0 };
@@ -303,14 +324,14 @@ fn balance_pids(group: &Path, holders: &mut BTreeMap<PathBuf, Holder>) -> u64 {
         }
     }
     let usage: Vec<(Tenant, u64)> = holders
-        .values()
+        .iter()
         .map(|holder| (holder.tenant.clone(), holder.pids_group.as_deref().map_or(0, current)))
         .collect();
     let limits = pids_limits(pool.saturating_sub(current(group)), &usage);
     let least_room = limits.iter().zip(&usage).map(|(limit, (_, used))| limit.saturating_sub(*used)).min();
     let apps = by_app(&usage);
     let all = usage.iter().map(|(_, used)| used).sum::<u64>();
-    for ((holder, &(_, used)), limit) in holders.values_mut().zip(&usage).zip(limits) {
+    for ((holder, &(_, used)), limit) in holders.into_iter().zip(&usage).zip(limits) {
         let limit = if limit < holder.declared_pids { rounded(limit, used) } else { holder.declared_pids };
         if let Some(own) = holder.pids_group.as_ref().filter(|_| limit != holder.pids) {
             // A container that is not created yet gets the limit from its specification.
@@ -358,17 +379,21 @@ fn more(held: u64, free: u64) -> u64 {
 ///
 /// Half of the room is shared, and what is free of it is handed out only once: all may use their limits at the same
 /// time. An eighth of what the disk has left is a minimum that others cannot take. Both are divided evenly among apps,
-/// and then among their environments.
-fn scratch_limits(room: u64, usage: &[(Tenant, u64)]) -> Vec<u64> {
+/// and then among their environments. Containers that are `asleep` get nothing of the shared half. They do count for the
+/// minimum, or one after another could fill the disk with it.
+fn scratch_limits(room: u64, usage: &[(Tenant, u64)], asleep: &[(Tenant, u64)]) -> Vec<u64> {
     let apps = by_app(usage);
-    let all: u64 = usage.iter().map(|(_, used)| used).sum();
+    let with_asleep = [usage, asleep].concat();
+    let all_apps = by_app(&with_asleep);
+    let all: u64 = with_asleep.iter().map(|(_, used)| used).sum();
     let free = (room / 2).saturating_sub(all);
     let minimum = room.saturating_sub(all) / 8;
     let limit = |(tenant, used): &(Tenant, u64)| {
         let envs = &apps[tenant.app()];
         let (held, count) = envs[tenant];
         let parts = (apps.len() * envs.len()) as u64;
-        (used + more(held, free).min(free / parts) / count).max(minimum / parts / count)
+        let all_parts = (all_apps.len() * all_apps[tenant.app()].len()) as u64;
+        (used + more(held, free).min(free / parts) / count).max(minimum / all_parts / count)
     };
     usage.iter().map(limit).collect()
 }
@@ -433,7 +458,7 @@ mod tests {
         const ROOM: u64 = 100 << 30;
         for envs in [vec![1, 0], vec![1, 1, 1, 1, 0], (0..20).rev().collect(), (10..20).chain([0]).collect()]
         {
-            let (taken, left) = exhaust(idle(&envs), |usage| scratch_limits(ROOM, usage));
+            let (taken, left) = exhaust(idle(&envs), |usage| scratch_limits(ROOM, usage, &[]));
             assert!((ROOM * 2 / 5..=ROOM * 5 / 8).contains(&taken), "{envs:?}: {taken}");
             assert!(left >= 256 << 20, "{envs:?}: {left}");
         }
@@ -458,7 +483,7 @@ mod tests {
         let mut writes = 0;
         for count in 1..=envs.len() {
             // Each start takes a little of the disk.
-            let exact = scratch_limits((100 << 30) - ((count as u64) << 20), &idle(&envs[..count]));
+            let exact = scratch_limits((100 << 30) - ((count as u64) << 20), &idle(&envs[..count]), &[]);
             let limits: Vec<u64> = exact.iter().map(|limit| rounded(*limit, 0)).collect();
             assert!(exact.iter().zip(&limits).all(|(exact, it)| (exact - exact / 16..=*exact).contains(it)));
             writes += limits.iter().zip(&before).filter(|(new, old)| new != old).count();
@@ -471,5 +496,11 @@ mod tests {
     fn few_forks_move_limits_only_if_a_container_is_short_of_room() {
         assert!(tolerated(400, 1000).contains(&410) && !tolerated(400, 1000).contains(&600));
         assert_eq!(tolerated(400, 0), 400..401);
+    }
+
+    #[test]
+    fn sleeping_apps_take_no_room_from_those_that_run() {
+        let asleep = idle(&Vec::from_iter(10..500));
+        assert_eq!(scratch_limits(1 << 30, &idle(&[0]), &asleep), scratch_limits(1 << 30, &idle(&[0]), &[]));
     }
 }

@@ -73,7 +73,7 @@ pub(crate) fn classify(run: Run<'_>) -> Exit {
     let (reason, detail) = match (code, signal) {
         _ if is_oom => {
             let code = code.map(|code| format!("; {code}")).unwrap_or_default();
-            (Reason::OomKilled, format!("killed at its memory cap ({oom_kills} times){code}"))
+            (Reason::OomKilled, format!("killed at its memory cap{code}"))
         }
         (None, _) => (Reason::Killed, "killed together with its monitor; exit status unknown".into()),
         (_, Some(signal)) => (Reason::Killed, format!("killed by signal {signal}")),

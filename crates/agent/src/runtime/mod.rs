@@ -134,6 +134,10 @@ pub(crate) trait Runtime: Send + Sync {
     /// Something could not be removed. Retry.
     async fn remove(&self, id: InstanceId) -> Result<(), ToolError>;
 
+    /// Lets the next runs of an instance have the files that it has written over its image, until
+    /// [`InstancePaths::scratch_kept`] is removed. A microVM does not keep them.
+    async fn keep_scratch(&self, id: InstanceId);
+
     /// Runs a command in an instance, with the user, variables and working directory of its program. Returns when the
     /// command has started or has failed to; the latter shows in its exit code and output.
     ///
@@ -174,6 +178,9 @@ pub(crate) trait Runtime: Send + Sync {
 
     /// Measures only [`Usage::cpu_time`].
     fn cpu_time(&self, id: InstanceId) -> Duration;
+
+    /// What a running instance may take of the host's memory, also before it is adopted.
+    fn memory_limit(&self, id: InstanceId) -> Option<ByteSize>;
 
     /// Changes the memory limit of a container, if it exists, also before it is adopted. Blocks.
     ///

@@ -1,10 +1,37 @@
 //! The scratch layer of an instance, which a restart deletes.
 
+use holdfast_agent_host::paths::InstancePaths;
 use holdfast_types::ByteSize;
-use std::{os::unix::fs::MetadataExt, path::Path};
+use std::{fs::Metadata, os::unix::fs::MetadataExt, path::Path};
 
 /// Less written data than this is not reported.
 const SCRATCH_REPORT_MIN_BYTES: ByteSize = ByteSize::from_bytes(16 << 10);
+
+/// The directory entries that are searched for changes. A layer with more counts as having some.
+const SEARCHED_ENTRIES_MAX: usize = 1000;
+
+/// Marks the scratch layer as kept, unless it has only the mount points that the runtime made before it wrote `pid_file`.
+/// A kept file system stays mounted. Blocks on the disk.
+pub(crate) fn keep(paths: &InstancePaths, pid_file: &Path) -> std::io::Result<()> {
+    let changed_at = |file: &Metadata| (file.ctime(), file.ctime_nsec());
+    let created = pid_file.metadata().ok().as_ref().map(changed_at);
+    // The clock may have been set back, so content counts whatever its time.
+    let is_written = |file: &Metadata| Some(changed_at(file)) > created || (file.is_file() && file.len() > 0);
+    let mut folders = vec![paths.scratch.clone()];
+    let mut searched = 0;
+    while let Some(folder) = folders.pop() {
+        for entry in std::fs::read_dir(folder).into_iter().flatten().flatten() {
+            searched += 1;
+            // This does not follow links.
+            let Ok(metadata) = entry.metadata() else { continue };
+            if searched > SEARCHED_ENTRIES_MAX || is_written(&metadata) {
+                return std::fs::write(&paths.scratch_kept, "");
+            }
+            folders.extend(metadata.is_dir().then(|| entry.path()));
+        }
+    }
+    Ok(())
+}
 
 /// What the scratch file system at `disk` holds; zero if none is mounted there.
 pub(crate) fn used(disk: &Path) -> ByteSize {

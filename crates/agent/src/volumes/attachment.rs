@@ -283,6 +283,13 @@ impl Attachment {
         }
     }
 
+    /// Runs the snapshot commands, since the snapshots of a sleeping instance are taken without them.
+    pub(crate) async fn prepare_for_sleep(&self) {
+        for volume in self.volumes() {
+            jobs::prepare_for_sleep(volume, self.writer.id).await;
+        }
+    }
+
     /// Waits until one of the volumes must not be written any more.
     pub(crate) async fn revoked(&self) -> StartError {
         if self.claims.is_empty() {

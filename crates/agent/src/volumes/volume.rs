@@ -279,6 +279,14 @@ impl Volume {
         self.context.runtime.has_writer(self.id)
     }
 
+    /// Whether its environment may sleep, and no instance has it now.
+    pub(super) fn is_asleep(&self) -> bool {
+        let env = self.plan.borrow().env;
+        let may_sleep =
+            self.context.plans.borrow().as_ref().is_some_and(|plan| plan.sleep.envs.contains_key(&env));
+        may_sleep && self.state.borrow().claims == 0
+    }
+
     pub(super) fn load(&self) -> Load {
         let is_claimed = self.state.borrow().claims > 0;
         if is_claimed || self.has_processes() { Load::InUse } else { Load::Idle }

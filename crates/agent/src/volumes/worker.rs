@@ -6,6 +6,7 @@ use super::{
     volume::Volume,
 };
 use crate::volumes::attachment::VOLUME_CHECK_INTERVAL;
+use holdfast_agent_host::start_and_reconcile_limits::AGENT_RECONCILE;
 use holdfast_types::{
     Backoff,
     volume::{Condition, DesiredVolume, Origin},
@@ -70,7 +71,12 @@ pub(super) async fn run(volume: Arc<Volume>) {
         if running.is_none() && is_planned && volume.blocker().is_none() {
             running = Some(Jobs::start(&volume));
         }
-        let _ = timeout(VOLUME_CHECK_INTERVAL.into(), changes.changed()).await;
+        let is_settled = is_writable && backoff.is_new() && volume.is_asleep();
+        let _ = timeout(
+            if is_settled { AGENT_RECONCILE } else { VOLUME_CHECK_INTERVAL }.into(),
+            changes.changed(),
+        )
+        .await;
     }
 }
 
@@ -102,7 +108,9 @@ async fn advance(volume: &Arc<Volume>, jobs: &mut Option<Jobs>) -> Result<(), St
         volume.operate(|life| {
             // The plan may have changed since: then the jobs still run.
             let is_early = life.plan.desired == DesiredVolume::Deleted && !is_deleted;
-            life.advance(if is_early { Load::InUse } else { volume.load() })
+            // Finding the load reads the directories of all instances, and only these two steps depend on it.
+            let needs_load = is_deleted || volume.record().report.size < life.plan.size;
+            life.advance(if is_early || !needs_load { Load::InUse } else { volume.load() })
         })
     };
     if volume.on_thread(once).await? == Next::Restore {

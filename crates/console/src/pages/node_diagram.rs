@@ -3,7 +3,7 @@
 //! Screen readers skip both. The tables of instances and links have the same.
 
 use crate::components::{self, Tone, size};
-use holdfast_api::{Link, NodeRow, PlacedInstance};
+use holdfast_api::{InstanceState, Link, NodeRow, PlacedInstance};
 use holdfast_types::ByteSize;
 use maud::{Markup, html};
 use std::{cmp::Reverse, collections::BTreeMap};
@@ -57,6 +57,8 @@ pub(super) fn memory(
     scale: u64,
 ) -> Markup {
     let mut shown: Vec<&PlacedInstance> = instances.iter().collect();
+    // The pool of sleeping instances is in the shared block.
+    shown.retain(|placed| placed.instance.state != InstanceState::Asleep);
     shown.sort_by_key(|placed| Reverse((instance_state(node, placed).0, placed.memory.bytes())));
     shown.truncate(limit);
     let mut sizes: Vec<u64> = shown.iter().map(|placed| placed.memory.bytes()).collect();

@@ -55,6 +55,7 @@ impl State {
         });
         deploys.into_iter().flatten().for_each(|deploy| drop(self.deploys.remove(&deploy)));
         self.secrets.bundles.remove(&id);
+        self.touch_sleepers(envelope, id);
         self.end_grants(envelope, id, |_| true);
         self.forget_env(id);
     }

@@ -95,6 +95,9 @@ impl State {
         let before = allowed(self);
         let names = env.map(|env| self.service_names(env));
         self.step_environment(envelope);
+        if let Some(env) = env {
+            self.touch_sleepers(envelope, env);
+        }
         if let Some(env) = env.filter(|env| Some(self.service_names(*env)) != names) {
             self.assign_service_addresses(env);
             self.touch_services(envelope, &self.callers(env));

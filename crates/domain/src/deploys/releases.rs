@@ -226,7 +226,9 @@ pub(crate) fn has_same_spec(old: ReleaseSpec<'_>, new: ReleaseSpec<'_>, name: &N
         && one.config == other.config
         && routed(one, name) == routed(other, name)
         && mounted(one, name) == mounted(other, name)
+        && one.when_idle(name) == other.when_idle(name)
         && Process {
+            keep_awake: is.keep_awake,
             replicas: is.replicas,
             placement: is.placement.clone(),
             depends_on: is.depends_on.clone(),

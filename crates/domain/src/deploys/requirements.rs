@@ -6,14 +6,14 @@ use crate::{
     deploys::releases::has_same_spec,
     event::{Actor, DeployKind, Role},
     instances::shared_volumes::Sharer,
+    sleep::{MemorySource, Pool},
     state::{Environment, Instance, Node, State},
 };
 use holdfast_types::{
-    EnvId, InstanceId, Name, NamespacePath, NodeId, OrgId, SecretKey,
+    EnvId, Name, NamespacePath, OrgId, SecretKey,
     manifest::{Manifest, Secrets, Strategy, ValidationError},
     secret_reference,
 };
-use std::sync::Arc;
 
 /// Rejects a rolling deploy whose new instances fit only in place of the old ones: it would wait for ever. If
 /// they fit nowhere, the deploy waits for a node. `only` is the process of a restart that does not replace all.
@@ -35,7 +35,6 @@ pub(crate) fn room(
     let remains = |found: &Instance| found.is_live() && !found.is_run && (found.env != id || serves(found));
     for (name, process) in &manifest.processes {
         let memory = state.replica_memory(id, name, process);
-        let wanted = memory.bytes();
         let is_allowed = |node: &Node| node.takes_instances() && process.placement.allows(&node.labels);
         let required =
             Sharer { env: id, manifest, name }.volumes(state).first().map(|(_, volume)| volume.node);
@@ -52,19 +51,20 @@ pub(crate) fn room(
             release.is_some_and(|own| has_same_spec(own.spec(), spec, name))
         };
         let is_replaced = |found: &Instance| found.env == id && found.process == *name && !is_kept(found);
-        // The free memory of a node with the old instances, and without them.
-        let left = |(node, found): (&NodeId, &Arc<Node>)| {
-            let there = state.instances_on(*node).filter(|(_, found)| remains(found));
-            let (old, others): (Vec<_>, Vec<_>) = there.partition(|(_, found)| is_replaced(found));
-            let sum = |instances: Vec<(InstanceId, &Arc<Instance>)>| {
-                instances.iter().map(|(_, found)| found.memory.bytes()).sum::<u64>()
-            };
-            let instead = found.capacity.memory.bytes().saturating_sub(sum(others));
-            (instead.saturating_sub(sum(old)), instead)
+        // Whether a node has room for a new instance and those that stay.
+        let fits = |stays: &dyn Fn(&Instance) -> bool| {
+            nodes().any(|(at, node)| {
+                let mut pool = Pool::default();
+                let mut needed =
+                    pool.take(state, id, memory, MemorySource::of_replica(manifest, name)).bytes();
+                for (_, found) in state.instances_on(*at).filter(|(_, found)| stays(found)) {
+                    needed += pool.take(state, found.env, found.memory, found.memory_source()).bytes();
+                }
+                needed <= node.capacity.memory.bytes()
+            })
         };
-        let left: Vec<(u64, u64)> = nodes().map(left).collect();
-        let fits_beside = left.iter().any(|(beside, _)| *beside >= wanted);
-        let fits_instead = left.iter().any(|(beside, instead)| *instead >= wanted && beside < instead);
+        let fits_beside = fits(&remains);
+        let fits_instead = fits(&|found| remains(found) && !is_replaced(found));
         if !fits_beside && fits_instead {
             return Err(Rejection::NoRoomBeside { process: name.clone(), wanted: memory });
         }

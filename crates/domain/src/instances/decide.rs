@@ -10,6 +10,7 @@ use crate::{
     event::Event,
     nodes::NodeHealth,
     routes::backends::served_routes,
+    sleep::{Home, MemorySource},
     state::{Instance, InstanceState, Release, State},
 };
 use holdfast_types::{
@@ -145,10 +146,15 @@ pub(crate) fn place(state: &State, placement: Placement<'_>) -> Result<Vec<Event
     let node = state.nodes.get(&node_id).ok_or_else(|| missing(format!("node {node_id}")))?;
     let sharer = Sharer { env, manifest, name: process };
     let mut events = sharer.attach(state, instance, node_id)?;
-    if events.is_empty() && !node.takes_instances() {
+    let is_at_home = state.home(env, manifest) == Some(Home::Fixed(node_id))
+        && state.is_reachable(node_id)
+        && !state.is_disabled(node_id);
+    // Volumes outweigh a drain and placement rules.
+    let is_bound = is_at_home || !events.is_empty();
+    if !is_bound && !node.takes_instances() {
         return Err(conflict(format!("node {}", node.name), "not active", "take instances"));
     }
-    if events.is_empty() && !wanted.placement.allows(&node.labels) {
+    if !is_bound && !wanted.placement.allows(&node.labels) {
         return Err(conflict(
             format!("node {}", node.name),
             "without a required label",
@@ -157,6 +163,11 @@ pub(crate) fn place(state: &State, placement: Placement<'_>) -> Result<Vec<Event
     }
     let cap = state.first_cap(instance, env, process, wanted);
     let memory = with_overhead(cap, wanted.microvm(state.required_microvm(env)));
+    let source = match state.runs.get(instance) {
+        Some(_) => MemorySource::of_run(manifest),
+        None => MemorySource::of_replica(manifest, process),
+    };
+    let memory = state.memory_cost(node_id, env, memory, source);
     if node.free() < memory {
         let node_name = node.name.to_string();
         return Err(Rejection::NoMemory { node: node_name, free: node.free(), wanted: memory });

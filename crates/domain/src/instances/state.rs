@@ -23,6 +23,7 @@ use holdfast_types::{
     microvm::{MicroVm, with_overhead},
     network::replica_name,
     plan::{Change, Reason},
+    sleep::WhenIdle,
 };
 use serde::{Deserialize, Serialize};
 use std::{collections::BTreeSet, net::Ipv6Addr, sync::Arc};
@@ -130,6 +131,8 @@ pub struct Instance {
     pub cap: ByteSize,
     /// The first plan that has this cap; zero if the instance was placed with it.
     pub cap_planned: Generation,
+    /// What happens to it while its environment gets no requests.
+    pub when_idle: WhenIdle,
     /// The processor share it asks for.
     pub cpu: MilliCpu,
     pub state: InstanceState,
@@ -249,10 +252,16 @@ impl State {
         let (microvm, cap, cpu) = wanted.map_or_else(Default::default, |it| {
             (it.microvm(required), self.first_cap(instance, env, &process, it), it.cpu)
         });
+        let is_run = self.runs.get(instance).is_some();
+        let when_idle = match self.releases.get(&release).map(|it| it.manifest.when_idle(&process)) {
+            Some(WhenIdle::StaysAwake) if is_run => WhenIdle::Sleeps,
+            declared => declared.unwrap_or_default(),
+        };
         let made = Instance {
             env,
             process,
-            is_run: self.runs.get(instance).is_some(),
+            is_run,
+            when_idle,
             release,
             deploy,
             node,
@@ -292,7 +301,9 @@ impl State {
         self.note_past_host(envelope, env, node);
         self.touch_closed_routes(envelope, env);
         self.touch_node(envelope, node);
-        self.charge(node, self.memory_of(instance), cpu, Charge::Take);
+        let made = Arc::clone(&self.instances[&instance]);
+        self.charge_for(&made, self.memory_of(instance), cpu, Charge::Take);
+        self.note_liveness(envelope, &made);
         self.touch_env(env, envelope);
     }
 
@@ -442,6 +453,7 @@ impl State {
         if !found.may_go(to) {
             return;
         }
+        let ends = (found.is_live() && matches!(to, Draining | Failed)).then(|| Arc::clone(found));
         let was_target = found.state == Ready;
         let changes_start = !found.is_run && (found.state == Booting) != (to == Booting);
         let env = found.env;
@@ -452,6 +464,9 @@ impl State {
         }
         if was_target != (to == Ready) || changes_start {
             self.touch_remote(envelope, env, node);
+        }
+        if let Some(ending) = ends {
+            self.note_liveness(envelope, &ending);
         }
         let routed = self.edge_generation;
         let Some(found) = self.instances.get_mut(&id) else { return };
@@ -469,6 +484,14 @@ impl State {
             self.touch_node(envelope, node);
         }
         self.touch_env(env, envelope);
+    }
+
+    /// Notes that a live instance comes or goes. That decides whether its environment may sleep, and which agents wake it.
+    fn note_liveness(&mut self, envelope: &Envelope, instance: &Instance) {
+        self.touch_sleepers(envelope, instance.env);
+        if instance.is_woken_by_edges() && self.is_routed(instance.env, &instance.process) {
+            self.edge_generation = self.generation_of(envelope.id);
+        }
     }
 
     /// Failures were in a row until one became ready.
@@ -493,13 +516,12 @@ impl State {
         if !found.holds_memory() {
             return;
         }
-        let node = found.node;
         let memory = self.memory_freed_by(id, found);
         let cpu = found.cpu;
         self.step_instance(envelope, id, Draining);
         self.step_instance(envelope, id, Stopped);
-        if self.instances.get(&id).is_some_and(|found| !found.holds_memory()) {
-            self.charge(node, memory, cpu, Charge::Give);
+        if let Some(stopped) = self.instances.get(&id).filter(|found| !found.holds_memory()).cloned() {
+            self.charge_for(&stopped, memory, cpu, Charge::Give);
             self.end_waits(envelope, id);
         }
     }
@@ -531,6 +553,7 @@ impl State {
             self.remove_hosted(envelope, gone.env, gone.node);
             self.touch_closed_routes(envelope, gone.env);
             self.touch_node(envelope, gone.node);
+            self.touch_sleepers(envelope, gone.env);
             self.touch_env(gone.env, envelope);
             self.forget_env(gone.env);
         }

@@ -12,6 +12,7 @@ use crate::{
     event::{Envelope, Event},
     microvms,
     nodes::NodeHealth,
+    sleep::MemorySource,
     state::{Instance, InstanceState, NodeState, Release, State},
     volumes::{self, VolumeEvent, VolumeRefusal},
 };
@@ -109,16 +110,24 @@ impl<'a> ReplicaSlot<'a> {
                 bare.min_by_key(|(_, other)| (other.node != node, other.state == InstanceState::Ready));
             awaited.extend(best.map(|(id, _)| id));
         }
-        let is_free = |id: &&InstanceId| state.instances[*id].node == node && state.sharer(**id).is_none();
+        let is_free = |id: &&InstanceId| {
+            let other = &state.instances[*id];
+            other.node == node && self.memory_source().is_shared_with(other) && state.sharer(**id).is_none()
+        };
         let memory_of = awaited.iter().filter(is_free).max_by_key(|id| state.instances[*id].memory).copied();
         Predecessors { awaited, memory_of }
     }
 
+    pub(crate) fn memory_source(self) -> MemorySource {
+        MemorySource::of_replica(self.manifest, self.process)
+    }
+
     /// What an instance adds to the memory that its node is charged for.
-    pub(crate) fn charge(self, state: &State, predecessors: &Predecessors) -> ByteSize {
+    pub(crate) fn charge(self, state: &State, predecessors: &Predecessors, node: NodeId) -> ByteSize {
         let credit = predecessors.memory_of.map_or(0, |id| state.instances[&id].memory.bytes());
         let memory = state.replica_memory(self.env, self.process, &self.manifest.processes[self.process]);
-        ByteSize::from_bytes(memory.bytes().saturating_sub(credit))
+        let more = ByteSize::from_bytes(memory.bytes().saturating_sub(credit));
+        state.memory_cost(node, self.env, more, self.memory_source())
     }
 
     /// Rejects volumes that it cannot mount: shared ones that cannot be used, or those of a guest for a container.
@@ -341,7 +350,7 @@ pub(super) fn allocate(
     }
     let predecessors = replica_slot.predecessors(state, &blockers, node);
     let free = state.nodes[&node].free();
-    let wanted = replica_slot.charge(state, &predecessors);
+    let wanted = replica_slot.charge(state, &predecessors, node);
     if free < wanted {
         return Err(Rejection::NoMemory { node: state.node_name(node), free, wanted });
     }

@@ -6,9 +6,10 @@ use crate::{
     decide::{Context, applied},
     event::Event,
     instances::volume_handover::ReplicaSlot,
-    state::State,
+    sleep::{MemorySource, Pool},
+    state::{Instance, State},
 };
-use holdfast_types::{ByteSize, EnvId, Name, NodeId, manifest::Strategy};
+use holdfast_types::{ByteSize, EnvId, InstanceId, Name, NodeId, manifest::Strategy};
 use std::{cmp::Reverse, collections::BTreeMap};
 
 /// An instance for which no host has enough memory.
@@ -31,11 +32,14 @@ pub enum ShortageKind {
 
 /// The first instance of an environment's target that finds no room, when its present instances have made way.
 pub fn shortage(state: &State, env: EnvId) -> Option<Shortage> {
+    shortage_if_replacing(state, env, |_| true)
+}
+
+/// The [`shortage`] if only some processes need the extra instance of a rolling deploy.
+fn shortage_if_replacing(state: &State, env: EnvId, is_replaced: impl Fn(&Name) -> bool) -> Option<Shortage> {
     let demand = state.demands(env).pop()?;
-    let mut free = free_memory(state);
-    for (id, instance) in state.instances_of(env) {
-        *free.entry(instance.node).or_default() += state.memory_of(id).bytes();
-    }
+    let mut room = Room::of(state);
+    state.instances_of(env).for_each(|(id, _)| room.give_back(id));
     let mut slots = Vec::new();
     for (process, count) in &demand.counts {
         let mut homes = state.replicas_of(env).filter(|(_, it)| it.is_live() && it.process == *process);
@@ -50,11 +54,11 @@ pub fn shortage(state: &State, env: EnvId) -> Option<Shortage> {
         memory: memory(state, slot),
         kind,
     };
-    if let Some((slot, _)) = slots.iter().find(|(slot, home)| !take(state, &mut free, *slot, *home)) {
+    if let Some((slot, _)) = slots.iter().find(|(slot, home)| !room.take(*slot, *home)) {
         return Some(short(*slot, ShortageKind::Replica));
     }
     let mut rolling = slots.iter().map(|(slot, _)| *slot).filter(|slot| slot.replica == 0 && rolls(*slot));
-    let slot = rolling.find(|slot| !take(state, &mut free.clone(), *slot, None))?;
+    let slot = rolling.find(|slot| is_replaced(slot.process) && !room.clone().take(*slot, None))?;
     Some(short(slot, ShortageKind::RollingDeploy))
 }
 
@@ -76,7 +80,11 @@ pub fn waiting_for_room(state: &State, id: EnvId) -> Option<Shortage> {
     if env.rolling.is_none() && live().count() >= state.wanted(env).values().sum::<u32>() as usize {
         return None;
     }
-    shortage(state, id).filter(|it| it.kind == ShortageKind::Replica)
+    let is_old = |it: &Instance| env.rolling.is_some_and(|deploy| !state.is_as_of(it, deploy));
+    let is_rolling = state.strategy(env) == Strategy::Rolling;
+    shortage_if_replacing(state, id, |process| {
+        is_rolling && live().any(|it| it.process == *process && is_old(it))
+    })
 }
 
 /// Whether there is room to replace, one by one, the instances of a process that lack its cap.
@@ -87,29 +95,25 @@ pub(super) fn can_replace_outdated(state: &State, env: EnvId, process: &Name) ->
     let wanted = demand.counts.get(process).copied().unwrap_or(0) as usize;
     // The replacements of these are placed already.
     let mut replaced = (outdated.len() + current.len()).saturating_sub(wanted);
-    let mut free = free_memory(state);
+    let mut room = Room::of(state);
     // Instances that are stopping, as in a hand-over, make way by themselves.
-    for (id, stopping) in state.replicas_of(env).filter(|(_, it)| !it.is_live() && it.process == *process) {
-        *free.entry(stopping.node).or_default() += state.memory_of(id).bytes();
+    for (id, _) in state.replicas_of(env).filter(|(_, it)| !it.is_live() && it.process == *process) {
+        room.give_back(id);
     }
-    for (id, old) in outdated {
+    for (id, _) in outdated {
         let replica = state.replica_of(id).unwrap_or(0);
         let slot = ReplicaSlot { env, manifest: demand.manifest, process, replica };
         let starts_first = replaced == 0 && rolls(slot);
-        if starts_first && !take(state, &mut free, slot, None) {
+        if starts_first && !room.take(slot, None) {
             return false;
         }
-        *free.entry(old.node).or_default() += state.memory_of(id).bytes();
-        if replaced == 0 && !starts_first && !take(state, &mut free, slot, None) {
+        room.give_back(id);
+        if replaced == 0 && !starts_first && !room.take(slot, None) {
             return false;
         }
         replaced = replaced.saturating_sub(1);
     }
     true
-}
-
-fn free_memory(state: &State) -> BTreeMap<NodeId, u64> {
-    state.nodes.iter().map(|(id, node)| (*id, node.free().bytes())).collect()
 }
 
 fn memory(state: &State, slot: ReplicaSlot<'_>) -> ByteSize {
@@ -123,24 +127,57 @@ fn rolls(ReplicaSlot { manifest, process, .. }: ReplicaSlot<'_>) -> bool {
         && manifest.volumes_of(process).next().is_none()
 }
 
-/// Takes the memory of a replica, at its `home` if it fits there. Returns false if it lacks nothing but memory.
-fn take(
-    state: &State,
-    free: &mut BTreeMap<NodeId, u64>,
-    slot: ReplicaSlot<'_>,
-    home: Option<NodeId>,
-) -> bool {
-    let wanted = memory(state, slot).bytes();
-    let bound = slot.affinity(state).ok().and_then(|affinity| affinity.node);
-    let allowed = free.iter_mut().filter(|(id, _)| match bound {
-        Some(bound) => bound == **id,
-        None => {
-            state.nodes.get(*id).is_some_and(|it| it.takes_instances() && slot.rules().allows(&it.labels))
+/// The memory of all hosts, while instances are imagined to come and go.
+#[derive(Clone)]
+struct Room<'a> {
+    state: &'a State,
+    free: BTreeMap<NodeId, u64>,
+    /// The pools that were needed so far.
+    pools: BTreeMap<NodeId, Pool>,
+}
+
+impl<'a> Room<'a> {
+    fn of(state: &'a State) -> Self {
+        let free = state.nodes.iter().map(|(id, node)| (*id, node.free().bytes())).collect();
+        Self { state, free, pools: BTreeMap::new() }
+    }
+
+    fn pool(&mut self, node: NodeId) -> &mut Pool {
+        self.pools.entry(node).or_insert_with(|| self.state.pool(node))
+    }
+
+    fn give_back(&mut self, id: InstanceId) {
+        let instance = &self.state.instances[&id];
+        let mut freed = self.state.memory_of(id);
+        if instance.may_sleep() {
+            freed = self.pool(instance.node).give_back(instance.env, freed);
         }
-    });
-    let best = allowed.max_by_key(|(id, left)| (**left >= wanted && home == Some(**id), **left));
-    let Some((_, left)) = best else { return true };
-    let fits = *left >= wanted;
-    *left = left.saturating_sub(wanted);
-    fits
+        *self.free.entry(instance.node).or_default() += freed.bytes();
+    }
+
+    /// Takes the memory of a replica, at its `home` if it fits there. Returns false if it lacks nothing but memory.
+    fn take(&mut self, slot: ReplicaSlot<'_>, home: Option<NodeId>) -> bool {
+        let state = self.state;
+        let wanted = memory(state, slot);
+        let source = slot.memory_source();
+        let bound = slot.affinity(state).ok().and_then(|affinity| affinity.node);
+        let allowed = state.nodes.iter().filter(|(id, node)| match bound {
+            Some(bound) => bound == **id,
+            None => node.takes_instances() && slot.rules().allows(&node.labels),
+        });
+        let choices = allowed.map(|(id, _)| {
+            let cost = match source {
+                MemorySource::Node => wanted,
+                _ => self.pool(*id).clone().take(state, slot.env, wanted, source),
+            };
+            (*id, self.free[id].checked_sub(cost.bytes()))
+        });
+        let best = choices.max_by_key(|(id, left)| (left.is_some() && home == Some(*id), *left));
+        let Some((node, left)) = best else { return true };
+        if source != MemorySource::Node {
+            self.pool(node).take(state, slot.env, wanted, source);
+        }
+        self.free.insert(node, left.unwrap_or(0));
+        left.is_some()
+    }
 }

@@ -106,7 +106,9 @@ impl State {
         let held = self
             .sharer(id)
             .map_or(instance.memory, |other| instance.memory.max(self.instances[&other].memory));
-        if resize == Resize::Replace || cap.bytes() > held.bytes() + free {
+        let more = ByteSize::from_bytes(cap.bytes().saturating_sub(held.bytes()));
+        let cost = self.memory_cost(instance.node, instance.env, more, instance.memory_source());
+        if resize == Resize::Replace || cost.bytes() > free {
             return;
         }
         self.reserve(id, cap.max(instance.memory));
@@ -127,9 +129,11 @@ impl State {
     /// Changes what a placed instance reserves. The two instances of a hand-over still count once.
     fn reserve(&mut self, id: InstanceId, memory: ByteSize) {
         let before = Arc::clone(&self.instances[&id]);
-        let after = Instance { memory, ..Instance::clone(&before) };
-        self.charge(before.node, self.memory_freed_by(id, &before), MilliCpu::new(0), Charge::Give);
-        self.charge(before.node, self.memory_freed_by(id, &after), MilliCpu::new(0), Charge::Take);
-        self.instances.insert(id, Arc::new(after));
+        let after = Arc::new(Instance { memory, ..Instance::clone(&before) });
+        let change =
+            self.memory_freed_by(id, &before).bytes().abs_diff(self.memory_freed_by(id, &after).bytes());
+        let charge = if memory > before.memory { Charge::Take } else { Charge::Give };
+        self.instances.insert(id, Arc::clone(&after));
+        self.charge_for(&after, ByteSize::from_bytes(change), MilliCpu::new(0), charge);
     }
 }

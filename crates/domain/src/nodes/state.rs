@@ -50,8 +50,10 @@ pub struct Node {
     pub labels: Labels,
     /// How many instances move at a time while it is drained.
     pub drain_parallel: u32,
-    /// Memory caps placed on it.
+    /// Memory caps placed on it. Instances that may sleep count only through `pool`.
     pub used: ByteSize,
+    /// The part of `used` that is reserved for waking environments.
+    pub pool: ByteSize,
     /// Processor shares placed on it.
     pub cpu_used: MilliCpu,
     /// The /64 its instances' addresses come from.
@@ -105,6 +107,7 @@ impl State {
                 labels: Labels::new(),
                 drain_parallel: DRAIN_PARALLEL,
                 used: ByteSize::default(),
+                pool: ByteSize::default(),
                 cpu_used: MilliCpu::default(),
                 prefix,
                 ipv4: None,

@@ -14,12 +14,14 @@
 //!
 //! An [`Ask`] costs one scan of an array of the nodes, and a heap operation for each instance.
 
+mod one_host;
 pub(crate) mod spare_host;
 
 use crate::{
     nodes::NodeHealth,
     observed::{Observed, RoleStatus, container_obstacle, fresh, microvm_obstacle},
     short_list::distinct_obstacles,
+    sleep::MemorySource,
     state::{Instance, Node, NodeState, State},
 };
 use holdfast_types::{
@@ -43,6 +45,8 @@ pub struct Ask {
     pub microvm: Option<MicroVm>,
     /// The memory that each instance takes of its node.
     pub memory: ByteSize,
+    /// Where that memory comes from.
+    pub source: MemorySource,
     /// The share of each.
     pub cpu: MilliCpu,
     /// The rules of the process.
@@ -61,6 +65,7 @@ impl Ask {
             process: name.clone(),
             microvm: process.microvm(required),
             memory: state.replica_memory(env, name, process),
+            source: MemorySource::Node,
             cpu: process.cpu,
             rules: process.placement.clone(),
             kept: Vec::new(),
@@ -240,6 +245,8 @@ pub struct Fleet {
     refusals: BTreeMap<NodeId, String>,
     /// Those among them that still take instances whose volumes they have.
     bound_only: BTreeMap<NodeId, Slot>,
+    /// The hosts that were chosen for environments that may sleep.
+    homes: BTreeMap<EnvId, NodeId>,
 }
 
 impl Fleet {
@@ -274,11 +281,11 @@ impl Fleet {
         fleet
     }
 
-    /// The nodes that take instances according to the log, with nothing on them.
+    /// The nodes that take instances according to the log, with nothing on them but their pools.
     pub(crate) fn empty(state: &State) -> Self {
         let mut fleet = Self::default();
         for (id, node) in state.nodes.iter().filter(|(_, node)| node.takes_instances()) {
-            fleet.add(*id, node).set(node.capacity.memory.bytes(), 0);
+            fleet.add(*id, node).set(node.capacity.memory.bytes().saturating_sub(node.pool.bytes()), 0);
         }
         fleet
     }
@@ -345,18 +352,35 @@ impl Fleet {
         ask: &Ask,
         node: NodeId,
     ) -> (Vec<NodeId>, Option<String>) {
-        let name = state.node_name(node);
-        let ask = Ask { rules: Placement::default(), ..ask.clone() };
+        let (nodes, why) = self.fill(state, ask, node);
+        (nodes, why.map(|why| format!("{} {why}", state.node_name(node))))
+    }
+
+    /// The same, with a reason that does not name the node.
+    fn fill(&mut self, state: &State, ask: &Ask, node: NodeId) -> (Vec<NodeId>, Option<String>) {
         let Some(slot) = self.any_slot(node) else {
             let why = self.refusals.get(&node).map_or("has no agent", String::as_str);
-            return (Vec::new(), Some(format!("{name} {why}")));
+            return (Vec::new(), Some(why.to_owned()));
         };
         let mut nodes = Vec::new();
-        while nodes.len() < ask.count as usize {
-            if let Some(why) = slot.obstacle_text(&ask, 0) {
-                return (nodes, Some(format!("{name} {why}")));
+        let mut taken = 0;
+        for count in 1..=u64::from(ask.count) {
+            let cost = state.memory_cost(
+                node,
+                ask.env,
+                ByteSize::from_bytes(ask.memory.bytes() * count),
+                ask.source,
+            );
+            let one = Ask {
+                rules: Placement::default(),
+                memory: ByteSize::from_bytes(cost.bytes() - taken),
+                ..ask.clone()
+            };
+            if let Some(why) = slot.obstacle_text(&one, 0) {
+                return (nodes, Some(why));
             }
-            slot.take(&ask);
+            slot.take(&one);
+            taken = cost.bytes();
             nodes.push(node);
         }
         (nodes, None)

@@ -107,11 +107,11 @@ pub(crate) fn shortfalls(
     let others: Vec<_> = others.filter_map(|id| Some((*id, demand_of(state, *id)?))).collect();
     for (env, Demand { manifest, counts }) in others.into_iter().chain(changed) {
         let count = |name| counts.get(name).copied().unwrap_or(0);
+        let sleeping = manifest.sleeping_processes();
         // The log does not know which nodes run microVMs.
-        asks.extend(manifest.processes.iter().map(|(name, process)| Ask {
-            microvm: None,
-            ..Ask::new(state, env, name, process, count(name))
-        }));
+        asks.extend(manifest.processes.iter().filter(|(name, _)| !sleeping.contains(name)).map(
+            |(name, process)| Ask { microvm: None, ..Ask::new(state, env, name, process, count(name)) },
+        ));
     }
     let mut fleet = Fleet::empty(state);
     asks.iter_mut().for_each(|ask| keep_running(state, &mut fleet, ask));

@@ -12,6 +12,7 @@ use crate::{
     nodes::NodeHealth,
     placement::{Ask, Assignment, Fleet, Unplaced},
     routes::backends::served_routes,
+    sleep::Home,
     state::{Deploy, DeployState, Environment, Instance, InstanceState, NodeState, Release, State},
     volumes::mounts::mounted,
 };
@@ -369,9 +370,11 @@ impl<'a> Inventory<'a> {
         node.is_some_and(|node| node.health == NodeHealth::Reachable)
     }
 
-    /// Whether the node of an instance is being drained.
+    /// Whether the node of an instance is being drained. An environment that may sleep stays with its volumes.
     fn is_leaving(&self, instance: &Instance) -> bool {
         self.state.nodes.get(&instance.node).is_none_or(|node| node.state == NodeState::Draining)
+            && self.release.and_then(|it| self.state.home(self.env_id, &it.manifest))
+                != Some(Home::Fixed(instance.node))
     }
 
     /// The instance belongs to the deploy under way, or to the release that serves.

@@ -37,12 +37,13 @@ pub fn candidates(state: &State, env: EnvId, observed: &Observed, now: Timestamp
     let fleet = Fleet::new(state, observed, now);
     let mut rows = Vec::new();
     for (name, group) in &inventory.groups {
-        let Some(ask) = ask(&inventory, name, 1) else { continue };
+        let Some((ask, release)) = ask(&inventory, name, 1).zip(inventory.release) else { continue };
         let mut running = BTreeMap::<NodeId, Vec<InstanceId>>::new();
         for replica in group.keep.iter().chain(&group.old).chain(&group.stranded) {
             running.entry(replica.instance.node).or_default().push(replica.id);
         }
-        let mut verdicts: Vec<_> = fleet.verdicts(state, &ask).into_iter().zip(1..).collect();
+        let mut verdicts: Vec<_> =
+            fleet.verdicts_for(state, &release.manifest, &ask).into_iter().zip(1..).collect();
         verdicts.sort_by_key(|((id, _), _)| !running.contains_key(id));
         for ((id, obstacle), choice) in verdicts.into_iter().take(limits::EXPLAINED_NODES) {
             let node = &state.nodes[&id];

@@ -6,11 +6,7 @@
 
 use super::environment_inventory::{Group, Inventory, Mode};
 use crate::state::InstanceState;
-use holdfast_types::{DeployId, DurationMs, Name, Timestamp, wait::ProcessWait};
-
-/// How long a deploy waits for a dependency in `needs_only_started` that runs and is not ready. Most are ready by then,
-/// so their dependents do not use up the attempts of the deploy.
-const STARTED_DEPENDENCY_WAIT: DurationMs = DurationMs::from_secs(20);
+use holdfast_types::{DeployId, Name, Timestamp, limits::STARTED_DEPENDENCY_WAIT, wait::ProcessWait};
 
 impl Inventory<'_> {
     /// Notes in each group what it waits for.

@@ -25,6 +25,7 @@ use crate::{
     decide::Command,
     deploys::DeployFailure,
     placement::{Ask, Assignment, Fleet},
+    sleep::MemorySource,
     state::{Deploy, DeployState, RouteState, State},
 };
 use holdfast_types::{
@@ -306,9 +307,10 @@ impl Pass<'_, '_> {
             return;
         }
         let kept = group.keep.iter().chain(&group.old).map(|replica| replica.instance.node).collect();
-        let ask = Ask { kept, ..Ask::new(state, env, name, &manifest.processes[name], count) };
+        let source = MemorySource::of_replica(manifest, name);
+        let ask = Ask { kept, source, ..Ask::new(state, env, name, &manifest.processes[name], count) };
         let fleet = self.round.fleet.get_or_insert_with(|| Fleet::new(state, observed, now));
-        let Assignment { nodes, .. } = fleet.place(state, &ask);
+        let Assignment { nodes, .. } = fleet.place_without_volumes(state, manifest, &ask);
         for node in nodes {
             let allocate = InstanceCommand::Allocate { env, process: name.clone(), deploy, node };
             let why = format!("{wanted} of {name} serve until the tasks of the deploy have succeeded");
@@ -479,7 +481,12 @@ impl Pass<'_, '_> {
 /// The first instance of `count` to be placed of a process of the target.
 pub(super) fn ask(inventory: &Inventory<'_>, name: &Name, count: u32) -> Option<Ask> {
     let kept = inventory.groups.get(name)?.keep.iter().map(|replica| replica.instance.node).collect();
-    Some(Ask { kept, ..Ask::new(inventory.state, inventory.env_id, name, inventory.process(name)?, count) })
+    let source = MemorySource::of_replica(&inventory.release?.manifest, name);
+    Some(Ask {
+        kept,
+        source,
+        ..Ask::new(inventory.state, inventory.env_id, name, inventory.process(name)?, count)
+    })
 }
 
 fn failure_of(inventory: &Inventory<'_>, deploy: &Deploy) -> Option<DeployFailure> {
@@ -513,8 +520,10 @@ fn wake(inventory: &Inventory<'_>) -> Option<Timestamp> {
     if inventory.groups.values().any(|group| inventory.room(group) > 0) {
         times.extend(inventory.held_until());
     }
-    let lacks_node =
-        |group: &Group<'_>| (group.has_volumes || group.shares_volumes) && inventory.room(group) > 0;
+    let sleeps = inventory.release.is_some_and(|release| release.manifest.sleeps());
+    let lacks_node = |group: &Group<'_>| {
+        (sleeps || group.has_volumes || group.shares_volumes) && inventory.room(group) > 0
+    };
     if !inventory.misplaced.is_empty()
         || inventory
             .groups

@@ -12,6 +12,7 @@ use crate::{
         volume_handover::{VolumeAffinity, common_node, obstacle},
     },
     placement::{Ask, Assignment, Fleet, Unplaced},
+    sleep::MemorySource,
     state::State,
     volumes::{Rooms, VolumeCommand, decide::may_create},
 };
@@ -118,16 +119,17 @@ impl<'a> Inventory<'a> {
         let ask = users.ask(state);
         let spare = ask.memory.bytes();
         let ask = Ask { memory: ByteSize::default(), ..ask };
-        let mut verdicts = fleet.verdicts(state, &ask);
+        let mut verdicts = fleet.verdicts_for(state, manifest, &ask);
         let free = |fleet: &Fleet, node| fleet.find(node).map_or(0, |index| fleet.slots[index].free);
         verdicts.sort_by_cached_key(|(node, _)| {
-            free(fleet, *node) < users.memory(state, &replicas, *node) + spare
+            !manifest.sleeps() && free(fleet, *node) < users.memory(state, &replicas, *node) + spare
         });
         let mut reasons = Vec::new();
         for (node, excluded) in verdicts {
             let needed = users.memory(state, &replicas, node);
             let left = ByteSize::from_bytes(free(fleet, node));
-            let memory = ByteSize::from_bytes(needed);
+            let source = MemorySource::of_replica(manifest, &ask.process);
+            let memory = state.memory_cost(node, self.env_id, ByteSize::from_bytes(needed), source);
             reasons.push(match excluded {
                 Some(why) => why,
                 None if left < memory => {
@@ -138,6 +140,7 @@ impl<'a> Inventory<'a> {
                     Ok(()) => {
                         // So that what else is placed in this round leaves it to them.
                         fleet.place_on(state, &Ask { memory, ..ask }, node);
+                        fleet.note_home(self.env_id, manifest, node);
                         return Ok(node);
                     }
                 },
@@ -159,11 +162,11 @@ impl<'a> Inventory<'a> {
 
 impl Fleet {
     /// Places instances of a process or a task of this manifest: with shared volumes on their node, else as
-    /// [`Fleet::place`] does.
+    /// [`Fleet::place_without_volumes`] does.
     pub(crate) fn place_workload(&mut self, state: &State, manifest: &Manifest, ask: &Ask) -> Assignment {
         let sharer = Sharer { env: ask.env, manifest, name: &ask.process };
         if ask.count == 0 || manifest.shared_volumes_of(&ask.process).next().is_none() {
-            return self.place(state, ask);
+            return self.place_without_volumes(state, manifest, ask);
         }
         let (nodes, why) = match sharer.blockers(state).and_then(|_| sharer.node(state)) {
             Ok(node) => {

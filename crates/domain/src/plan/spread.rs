@@ -1,7 +1,10 @@
 //! Which running instances break a placement rule, and which go first so that the rest stay spread.
 
 use super::environment_inventory::{Group, Inventory, Replica};
-use crate::state::{InstanceState, State};
+use crate::{
+    sleep::Home,
+    state::{InstanceState, State},
+};
 use holdfast_types::{EnvId, InstanceId, Name, NodeId, ZONE_LABEL};
 use std::{
     cmp::Reverse,
@@ -10,11 +13,18 @@ use std::{
 
 impl State {
     /// The live instances of an environment that break a hard rule of its target: their node lacks a required label, or
-    /// has a better instance of a process with `one_per_host`. Instances with volumes stay where these are.
+    /// has a better instance of a process with `one_per_host`, or is not the one host of an environment that may sleep.
+    /// Instances with volumes stay where these are.
     pub fn misplaced(&self, env: EnvId) -> BTreeSet<InstanceId> {
         let mut misplaced = BTreeSet::new();
         let target = self.envs.get(&env).and_then(|env| self.placed_for(env));
         let Some((target, release)) = target.zip(self.release_of(target)) else { return misplaced };
+        if let Some(Home::Fixed(home) | Home::Current(home)) = self.home(env, &release.manifest) {
+            let away = self
+                .replicas_of(env)
+                .filter(|(id, it)| it.is_live() && it.node != home && !self.has_volumes(*id));
+            return away.map(|(id, _)| id).collect();
+        }
         for (name, process) in &release.manifest.processes {
             let rules = &process.placement;
             let stays = release.manifest.mounts_of(name).next().is_some();

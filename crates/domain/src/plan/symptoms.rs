@@ -13,11 +13,12 @@ use crate::{
     state::{NodeState, Route, State},
 };
 use holdfast_types::{
-    EnvHealth::{Degraded, Down, Unknown},
+    EnvHealth::{Degraded, Down, Healthy, Unknown},
     InstanceNote, Name, NodeId, NoteKind, Timestamp,
     env_fault::{EnvFault, Symptom, Unreachable, VolumeFault},
     limits,
     plan::NodeRole,
+    sleep::SleepState,
 };
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -227,6 +228,28 @@ pub(super) fn of_instances(inventory: &Inventory<'_>) -> Vec<Difference> {
         }
     }
     lines
+}
+
+/// Why an environment that may sleep does not wake, or does not sleep.
+pub(super) fn of_sleep(inventory: &Inventory<'_>) -> Option<Difference> {
+    let Inventory { state, env_id, observed, .. } = *inventory;
+    let sleepers = state.replicas_of(env_id).filter(|(_, it)| it.may_sleep() && it.is_live());
+    let (_, instance) = sleepers.max_by_key(|(_, it)| state.is_routed(env_id, &it.process))?;
+    let note = |health, symptom, detail: &str| {
+        inventory.note(
+            health,
+            EnvFault::Symptom { process: instance.process.clone(), symptom, detail: detail.to_owned() },
+        )
+    };
+    if observed.sleep_state(instance) == Some(SleepState::PoolFull) {
+        let detail = "when it was last needed, apps in use had all the memory for your org's sleeping apps. Requests get 503 \
+                      until one of those is idle. Lower memory caps let more apps be awake at once";
+        return Some(note(Degraded, Symptom::NoRoomToWake, detail));
+    }
+    let detail = "an app sleeps only while it runs on one host. If its volumes are on several hosts, bring them together \
+                  with holdfast volumes restore NAME --to HOST";
+    (inventory.env.rolling.is_none() && state.is_split(env_id))
+        .then(|| note(Healthy, Symptom::CannotSleep, detail))
 }
 
 /// The alerts of declared volumes, except those that are differences too.

@@ -15,6 +15,7 @@ use crate::{
     instances::volume_handover::obstacle,
     placement::{Ask, Fleet},
     runs::{Cause, Run, RunCommand, deploy_tasks::Migration, lent_volumes::Loan},
+    sleep::MemorySource,
     state::State,
 };
 use holdfast_types::{
@@ -251,8 +252,11 @@ fn choose_node(
         let node = VolumePlacer::new(observed).take(&inventory, fleet, loan.lender, &[])?;
         return loan.predecessors(state, node).map(|_| node).map_err(|rejection| rejection.to_string());
     }
-    let memory = workload.host_memory(state.required_microvm(run.of.env));
-    let ask = Ask { memory, ..Ask::new(state, run.of.env, &run.of.name, workload, 1) };
+    let ask = Ask {
+        memory: workload.host_memory(state.required_microvm(run.of.env)),
+        source: MemorySource::of_run(manifest),
+        ..Ask::new(state, run.of.env, &run.of.name, workload, 1)
+    };
     let placed = fleet.place_workload(state, manifest, &ask);
     placed.nodes.first().copied().ok_or_else(|| placed.unplaced.map(|it| it.to_string()).unwrap_or_default())
 }

@@ -73,6 +73,7 @@ impl<'a> Verdicts<'a> {
         reasons.extend(symptoms::of_volumes(&inventory));
         if let Some(network) = &self.network {
             reasons.extend(symptoms::of_instances(&inventory));
+            reasons.extend(symptoms::of_sleep(&inventory));
             reasons.extend(network.symptoms(&inventory, &reasons));
         } else {
             // Without leases every node seems silent.
@@ -91,6 +92,11 @@ impl<'a> Verdicts<'a> {
         reasons.sort_by_key(|reason| Reverse((reason.health, reason.severity)));
         let health = reasons.first().map_or(EnvHealth::Healthy, |worst| worst.health);
         let health = if is_stopped { health.max(EnvHealth::Stopped) } else { health };
+        let is_asleep = self
+            .state
+            .replicas_of(env)
+            .any(|(_, it)| it.is_live() && self.observed.sleep_state(it).is_some());
+        let health = if is_asleep { health.max(EnvHealth::Asleep) } else { health };
         Some(EnvVerdict { health, summary: summary(&inventory, health), reasons })
     }
 }
@@ -165,6 +171,9 @@ fn summary(inventory: &Inventory<'_>, health: EnvHealth) -> String {
         (EnvHealth::Healthy, None) => format!("{label} is healthy: nothing is deployed yet"),
         (EnvHealth::Healthy, Some(release)) => {
             format!("{label} is healthy: release {} is running", release.number)
+        }
+        (EnvHealth::Asleep, _) if inventory.state.routes_of(inventory.env_id).next().is_some() => {
+            format!("{label} is asleep: the next request wakes it")
         }
         (EnvHealth::Unknown, _) => format!("the health of {label} is unknown"),
         _ => format!("{label} is {health}"),

@@ -88,9 +88,12 @@ impl VolumePlacer {
         let ask = Ask { kept: kept.into_values().collect(), memory: ByteSize::default(), ..ask };
         let pending = PendingReplica { replica_slot, affinity: &affinity, blockers: &blockers };
         let mut reasons = Vec::new();
-        for (node, excluded) in fleet.verdicts(state, &ask) {
+        for (node, excluded) in fleet.verdicts_for(state, manifest, &ask) {
             match excluded.map_or_else(|| self.reserve_on(state, fleet, pending, node), Err) {
-                Ok(node) => return Ok(node),
+                Ok(node) => {
+                    fleet.note_home(env, manifest, node);
+                    return Ok(node);
+                }
                 Err(why) => reasons.push(why),
             }
         }
@@ -108,7 +111,7 @@ impl VolumePlacer {
         let PendingReplica { replica_slot, affinity, blockers } = pending;
         let slot = fleet.find(node);
         let found = &state.nodes[&node];
-        let memory = replica_slot.charge(state, &replica_slot.predecessors(state, blockers, node));
+        let memory = replica_slot.charge(state, &replica_slot.predecessors(state, blockers, node), node);
         let free = slot.map_or(found.free(), |slot| ByteSize::from_bytes(fleet.slots[slot].free));
         if free < memory {
             return Err(format!("has less than {memory} of memory left"));

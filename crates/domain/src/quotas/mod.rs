@@ -157,6 +157,7 @@ pub(crate) fn check(
     let after = applied(before, events, context);
     let Some(owner) = after.envs.get(&env).and_then(|env| after.apps.get(&env.app)) else { return Ok(()) };
     let adds_instances = events.iter().any(|event| adds_instances(before, event));
+    let sets_caps = events.iter().any(|event| matches!(event, Event::CapSet { .. }));
     for app in [Some(&owner.name), None] {
         for (resource, limit) in before.limits(owner.org, app) {
             if resource == Resource::ImageSpace {
@@ -170,7 +171,8 @@ pub(crate) fn check(
                 continue;
             }
             let [was, is] = [before, &after].map(|state| usage::total(state, owner.org, app, resource));
-            let grows = is.declared > was.declared;
+            // A higher cap counts at once, and a lower one of the same request only when its host has applied it.
+            let grows = is.declared > was.declared || (sets_caps && is.counted > was.counted);
             if grows && is.counted > limit {
                 let used = was.counted;
                 let needed = is.counted;

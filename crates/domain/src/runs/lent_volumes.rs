@@ -16,6 +16,7 @@ use crate::{
         volume_handover::{self, Predecessors, ReplicaSlot},
     },
     microvms,
+    sleep::MemorySource,
     state::State,
     volumes::VolumeEvent,
 };
@@ -74,11 +75,14 @@ impl<'a> Loan<'a> {
         blockers.sort();
         blockers.dedup();
         let memory_of = self.lender.predecessors(state, &blockers, node).memory_of;
-        let memory_of = memory_of.filter(|id| blockers.contains(id));
+        let source = MemorySource::of_run(manifest);
+        let memory_of =
+            memory_of.filter(|id| blockers.contains(id) && source.is_shared_with(&state.instances[id]));
         let credit = memory_of.map_or(0, |id| state.instances[&id].memory.bytes());
         let memory =
             manifest.workload(self.name).map_or(0, |it| it.host_memory(state.required_microvm(env)).bytes());
-        let wanted = ByteSize::from_bytes(memory.saturating_sub(credit));
+        let wanted =
+            state.memory_cost(node, env, ByteSize::from_bytes(memory.saturating_sub(credit)), source);
         let free = state.nodes[&node].free();
         if free < wanted {
             return Err(Rejection::NoMemory { node: state.node_name(node), free, wanted });

@@ -230,3 +230,24 @@ fn deploy_without_room_is_known_at_once_and_goes_on_after_a_fit() {
     fixture.change(fit(fixture.env, "web", 64));
     assert_eq!((fixture.used_mib(), shortage(&fixture.sim.state, blog)), (464, None));
 }
+
+#[test]
+fn rolling_deploy_that_has_lost_its_room_is_listed_as_waiting() {
+    let mut fixture = Fixture::with(web("shop", "1", 400));
+    fixture.deploy(web("blog", "1", 100));
+    fixture.sim.apply(web("shop", "2", 400)).expect("accepted");
+    assert_eq!(waiting_for_room(&fixture.sim.state, fixture.env), None);
+    fixture.sim.ok(set(fixture.sim.env("blog", "prod"), "web", Some(500)));
+    let waits_for = waiting_for_room(&fixture.sim.state, fixture.env).map(|it| it.kind);
+    assert_eq!(waits_for, Some(ShortageKind::RollingDeploy));
+}
+
+#[test]
+fn cap_that_is_not_applied_yet_frees_no_quota() {
+    let mut fixture = Fixture::with(manifest("shop", "1", &[("a", 1, 200), ("b", 1, 8)], None));
+    quotas::set(&mut fixture.sim, Resource::Memory, 210 * MIB);
+    let caps =
+        [("a", 8), ("b", 200)].map(|(process, mib)| (name(process), Some(ByteSize::from_mib(mib)))).into();
+    let swapped = fixture.sim.submit(Command::Cap(CapCommand::Set { env: fixture.env, caps }));
+    assert_eq!(swapped.expect_err("above the quota").code(), "quota_exceeded");
+}

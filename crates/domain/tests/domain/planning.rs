@@ -330,6 +330,7 @@ fn placement_spreads_evenly_within_memory() {
         process: name(process),
         microvm: None,
         memory: ByteSize::from_mib(mib),
+        source: holdfast_domain::MemorySource::Node,
         cpu: MilliCpu::new(250),
         rules: Default::default(),
         kept: Vec::new(),

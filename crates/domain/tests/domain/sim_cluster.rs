@@ -413,8 +413,8 @@ impl SimCluster {
 
     fn check(&self, before: &State, envelope: &Envelope) {
         for (id, node) in &self.state.nodes {
-            let held = self.state.instances_on(*id).filter(|(_, instance)| instance.holds_memory());
-            let sum: u64 = held.map(|(id, _)| self.state.memory_of(id).bytes()).sum();
+            let held = self.state.instances_on(*id).filter(|(_, it)| it.holds_memory() && !it.may_sleep());
+            let sum = node.pool.bytes() + held.map(|(id, _)| self.state.memory_of(id).bytes()).sum::<u64>();
             assert_eq!(sum, node.used.bytes(), "what {} holds is what was placed", node.name);
             assert!(sum <= node.capacity.memory.bytes(), "memory_is_never_oversubscribed on {}", node.name);
         }

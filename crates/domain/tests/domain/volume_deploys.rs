@@ -5,6 +5,7 @@ mod memory_caps;
 mod microvms;
 mod previews;
 mod shared;
+mod sleeping;
 
 use crate::sim_cluster::{SimCluster, crashed, decision, manifest, name, scale};
 use holdfast_domain::{

@@ -8,6 +8,7 @@ use crate::{
     route_counters::RouteCounters,
     routing_table::Route,
     target_ejection::Target,
+    waker::Hold,
 };
 use holdfast_types::{
     RouteId,
@@ -49,6 +50,8 @@ pub struct Exchange {
     pub bytes: u64,
     /// `None` if its route, its client or its environment had too many requests before it.
     pub shares: Option<Shares>,
+    /// Keeps its environment awake.
+    pub hold: Hold,
     route: RouteId,
     counters: Arc<RouteCounters>,
     status: Option<StatusCode>,
@@ -104,6 +107,7 @@ impl Exchange {
             buffer_holders: (route.options.buffer_requests && has_http1).then_some(holders),
             bytes: 0,
             shares: None,
+            hold: Hold::default(),
             route: route.id,
             counters: Arc::clone(&route.counters),
             status: None,

@@ -450,32 +450,40 @@ async fn expiry(options: &HttpOptions, upload: Option<&Mutex<Progress>>) -> Refu
 
 /// Gets a connection to an instance of the request's route. `version`: instead of the one that the instance declares.
 ///
-/// Holds the table until the request is counted as open: `acked_means_unused` depends on it.
+/// Holds the table until the request is counted as open: `acked_means_unused` depends on it. No table is held while
+/// the request waits for its environment to wake.
 async fn borrow(
     exchange: &mut Exchange,
     choice: &Choice,
     version: Option<HttpVersion>,
 ) -> Result<Borrowed, Refusal> {
     let client = Arc::clone(&exchange.request.client);
-    let table: Arc<Table> = client.shared.active.table();
     let affinity = exchange.rewrite.as_ref().and_then(|rewrite| rewrite.affinity);
-    let found = match table.by_id(exchange.route()) {
-        Some(route) => connection_of(&client.shared, route, choice, affinity, version).await,
-        None => None,
-    };
-    match (found, choice) {
-        (Some(connection), _) => {
+    loop {
+        let table: Arc<Table> = client.shared.active.table();
+        let route = table.by_id(exchange.route());
+        if !exchange.hold.take(route.and_then(|route| route.waker.as_ref())) {
+            drop(table);
+            let woken = Box::pin(exchange.hold.wait()).await;
+            woken.inspect_err(|error| exchange.report(error)).map_err(|_| Refusal::Unavailable)?;
+            continue;
+        }
+        if let Some(route) = route
+            && let Some(connection) = connection_of(&client.shared, route, choice, affinity, version).await
+        {
             exchange.open(&connection.target);
-            Ok(connection)
+            return Ok(connection);
         }
-        (None, Choice::Only(_)) => {
+        drop(table);
+        if matches!(choice, Choice::Only(_)) {
             exchange.report(&"the instance closed the connection without a response, and accepts no new one");
-            Err(Refusal::BadGateway)
+            return Err(Refusal::BadGateway);
         }
-        (None, _) => {
+        let Some(pause) = exchange.hold.retry_after() else {
             exchange.report(&"no instance accepts connections");
-            Err(Refusal::Unavailable)
-        }
+            return Err(Refusal::Unavailable);
+        };
+        Box::pin(tokio::time::sleep(pause)).await;
     }
 }
 

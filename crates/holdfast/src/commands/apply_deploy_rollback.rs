@@ -406,6 +406,7 @@ fn least_manifest(app: Name, name: Option<Name>, reference: String) -> Manifest 
     let process = Process::new(ByteSize::from_mib(256));
     Manifest {
         schema: SCHEMA,
+        sleep_after: None,
         app,
         image: Image { reference },
         processes: BTreeMap::from([(name.unwrap_or_else(|| "web".parse().expect("a valid name")), process)]),

@@ -139,7 +139,12 @@ fn print_processes(processes: &[ProcessStatus]) {
 
 /// What the instances of a process are doing. Those that drain are left out, because they are no longer in service.
 fn process_state(process: &ProcessStatus) -> String {
-    let counts = [(process.ready, "running"), (process.starting, "starting"), (process.failing, "failing")];
+    let counts = [
+        (process.ready.saturating_sub(process.asleep), "running"),
+        (process.asleep, "asleep"),
+        (process.starting, "starting"),
+        (process.failing, "failing"),
+    ];
     let parts: Vec<String> = counts
         .iter()
         .filter(|(count, _)| *count > 0)

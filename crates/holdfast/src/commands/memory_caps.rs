@@ -16,6 +16,7 @@ use holdfast_api::{
 };
 use holdfast_types::{
     ByteSize, DurationMs, Name,
+    limits::{MEMORY_MAX, MEMORY_MIN},
     memory_caps::{CapState, OBSERVATION_MIN, Resize},
 };
 use std::time::Duration;
@@ -44,7 +45,11 @@ pub struct CapArg(Option<ByteSize>);
 /// Parses a size or `default`.
 pub fn cap_of(text: &str) -> Result<CapArg, String> {
     let size = (text != "default").then(|| text.parse::<ByteSize>());
-    size.transpose().map(CapArg).map_err(|error| error.to_string())
+    let size = size.transpose().map_err(|error| error.to_string())?;
+    if size.is_some_and(|size| !(MEMORY_MIN..=MEMORY_MAX).contains(&size)) {
+        return Err(format!("expected {MEMORY_MIN} to {MEMORY_MAX}"));
+    }
+    Ok(CapArg(size))
 }
 
 /// Runs `memory`. Only typed flags select an app: the room for the app in this folder has to come from the others.
@@ -54,6 +59,10 @@ pub async fn run(context: &Context, verb: Option<MemoryVerb>) -> Result<(), Fail
         context.typed.app.as_ref().is_none_or(|app| *app == row.env.app)
             && context.typed.env.as_ref().is_none_or(|env| *env == row.env.env)
     });
+    if rows.is_empty() && context.typed.app.is_some() {
+        // This fails with the usual advice if a name is misspelt.
+        context.read(routes::ENV_MANIFEST, &context.environment()?.names()).await?;
+    }
     if let Some(MemoryVerb::Fit(yes)) = verb {
         return fit(context, rows, yes).await;
     }
@@ -88,9 +97,10 @@ async fn fit(context: &Context, rows: Vec<ProcessMemory>, yes: YesArgs) -> Resul
     if context.form.is_text() && !proposed.is_empty() {
         print_table(&proposed);
     }
-    proposed.iter().chain(&others).filter_map(remark).for_each(|line| context.form.note(&line));
+    others.iter().chain(&proposed).filter_map(remark).for_each(|line| context.form.note(&line));
     if proposed.is_empty() {
         context.form.result(&proposed, || "No default cap can be lowered now.".to_owned());
+        context.form.note("To choose a cap yourself, run: holdfast scale PROCESS --memory SIZE --app APP");
         return Ok(());
     }
     confirm(yes, &format!("Lower these caps, and free {}?", freed(&proposed)))?;
@@ -157,7 +167,13 @@ fn freed(rows: &[ProcessMemory]) -> String {
     let each = rows.iter().filter_map(|row| {
         Some(row.cap.bytes().saturating_sub(row.proposal?.bytes()) * u64::from(row.instances))
     });
-    rounded_size(ByteSize::from_bytes(each.sum()))
+    let size = rounded_size(ByteSize::from_bytes(each.sum()));
+    // An environment that is asleep has no memory to free.
+    if rows.iter().any(|row| row.may_sleep && row.proposal.is_some()) {
+        format!("up to {size}")
+    } else {
+        size
+    }
 }
 
 /// What a user should know about a process before caps are lowered.
@@ -170,7 +186,8 @@ fn remark(row: &ProcessMemory) -> Option<String> {
     if let Some(advice) = row.advice {
         return Some(format!("{name} keeps the {} that you chose, though {advice} would do.", row.cap));
     }
-    (row.instances > 0 && row.observed < OBSERVATION_MIN).then(|| {
+    let is_default = !row.is_declared && row.state != Some(CapState::Manual);
+    (is_default && row.instances > 0 && row.observed < OBSERVATION_MIN).then(|| {
         format!("{name} has been observed for {}, and a proposal needs {OBSERVATION_MIN}.", observed(row))
     })
 }
@@ -202,7 +219,7 @@ fn cells(row: &ProcessMemory) -> Vec<String> {
     vec![
         row.env.to_string(),
         row.process.to_string(),
-        row.reserved.to_string(),
+        format!("{}{}", row.reserved, if row.may_sleep { " if awake" } else { "" }),
         format!("{} ({origin})", row.cap),
         output::or_dash(row.peak.map(rounded_size)),
         observed(row),

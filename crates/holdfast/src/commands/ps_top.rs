@@ -15,6 +15,8 @@ pub async fn ps(context: &Context, all: bool) -> Result<(), Failure> {
 /// Lists what running instances use, the largest in memory first.
 pub async fn top(context: &Context) -> Result<(), Failure> {
     let mut rows = context.rows(routes::INSTANCES, &context.environment()?.names()).await?;
+    let is_asleep = rows.iter().any(|row| row.state == InstanceState::Asleep);
+    let if_empty = if is_asleep { "the app is asleep, and uses no memory" } else { "no running instances" };
     rows.retain(|row| row.usage.is_some() || row.state == InstanceState::Ready);
     rows.sort_by_key(|row| std::cmp::Reverse(row.usage.map(|usage| usage.memory_bytes)));
     let size = |bytes| rounded_size(ByteSize::from_bytes(bytes));
@@ -35,7 +37,7 @@ pub async fn top(context: &Context) -> Result<(), Failure> {
     let headings =
         ["INSTANCE", "PROCESS", "NODE", "CPU", "MEMORY", "OF LIMIT", "RECEIVED", "SENT", "SCRATCH"];
     let table: Vec<Vec<String>> = rows.iter().map(cells).collect();
-    context.form.print(&rows, || output::table(&headings, &table, "no running instances"));
+    context.form.print(&rows, || output::table(&headings, &table, if_empty));
     Ok(())
 }
 

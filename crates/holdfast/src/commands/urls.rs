@@ -63,7 +63,7 @@ pub async fn read(context: &Context, env: &EnvironmentName) -> Serving {
 fn concerns(context: &Context, status: &EnvStatus) -> Vec<String> {
     match status.verdict.health {
         _ if output::is_verbose() => verdict_lines(context, status),
-        EnvHealth::Healthy => Vec::new(),
+        EnvHealth::Healthy | EnvHealth::Asleep => Vec::new(),
         EnvHealth::Stopped => vec![context.advice_about(Some(&status.app), &status.verdict.summary)],
         EnvHealth::Deploying => {
             let lines = status.verdict.lines.iter();

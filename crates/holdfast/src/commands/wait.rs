@@ -7,7 +7,7 @@ use crate::{
     output::{self, Form, Progress},
 };
 use holdfast_api::{ClientError, Code, DeployState, EnvStatus, EventsQuery, Problem, routes};
-use holdfast_types::{DeployId, EnvHealth, EventId, env_fault::EnvFault, limits};
+use holdfast_types::{DeployId, EventId, env_fault::EnvFault, limits};
 
 /// Waits for what is named.
 pub async fn run(context: &Context, what: &str) -> Result<(), Failure> {
@@ -19,7 +19,7 @@ pub async fn run(context: &Context, what: &str) -> Result<(), Failure> {
     }
     match what {
         "converged" => wait_for_env(context, what, |status| status.converged).await,
-        "healthy" => wait_for_env(context, what, |status| status.verdict.health == EnvHealth::Healthy).await,
+        "healthy" => wait_for_env(context, what, |status| status.verdict.health.is_well()).await,
         "ready" => server_ready(context).await,
         _ => Err(Failure::usage(
             format!("unknown wait condition {what:?}"),

@@ -379,4 +379,6 @@ fn preview_takes_from_production_only_what_it_asks_for() {
     );
     assert_eq!(schedule(&asking), json!(["0 3 * * *", "Europe/Berlin"]));
     assert_eq!(json!(asking.routes[0].host), json!("pr.example"));
+    assert_eq!(json!(bare.sleep_after), json!("15m"));
+    assert!(bare.sleeps() && !preview("[environments.preview]\nsleep_after = false").sleeps());
 }

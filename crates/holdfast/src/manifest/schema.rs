@@ -18,6 +18,7 @@ pub fn file_schema() -> Value {
     keys["image"]["properties"]["build"] = build_schema();
     keys["image"]["required"] = json!([]);
     allow(&mut keys["image"], json!({ "type": "string" }), "A string is its `ref`.");
+    allow(&mut keys["sleep_after"], json!({ "const": false }), "`false` keeps it awake.");
     for kind in ["processes", "tasks"] {
         add_short_forms(&mut keys[kind]["additionalProperties"]["properties"]);
     }

@@ -65,6 +65,7 @@ async fn renew_lease(agent: NodeClient, volumes: Option<NodeVolumes>) {
         held: None,
         pressure: None,
         running: Vec::new(),
+        asleep: Default::default(),
         usage: Default::default(),
         unapplied_caps: Vec::new(),
         notes: Default::default(),

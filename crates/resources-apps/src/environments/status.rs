@@ -142,6 +142,7 @@ fn processes(
             stopped: env.record.stopped.contains(name),
             placed: count(&|instance| instance.state != InstanceState::Stopped && !is_given_up(instance)),
             ready: count(&is_ready),
+            asleep: count(&|instance| is_ready(instance) && observed.sleep_state(instance).is_some()),
             current: count(&|instance| is_ready(instance) && is_current(instance)),
             starting: count(&|instance| {
                 instance.is_live() && instance.state != InstanceState::Ready && !is_failing(instance)

@@ -256,6 +256,8 @@ pub(crate) fn warnings(
     if now.is_none_or(|now| now.manifest.routes != manifest.routes) {
         warnings.extend(range_warnings(&manifest.routes));
     }
+    let known = now.map(|now| now.manifest.sleep_warnings()).unwrap_or_default();
+    warnings.extend(manifest.sleep_warnings().into_iter().filter(|warning| !known.contains(warning)));
     let (Some(env), Some(now)) = (env, now) else { return warnings };
     warnings.extend(lost_protection_warnings(&now.manifest.routes, &manifest.routes));
     warnings.extend(filled_volumes::warnings(&now.manifest, manifest));

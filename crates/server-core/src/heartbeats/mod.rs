@@ -350,6 +350,14 @@ impl Heartbeats {
                 generation,
                 pressure: lease.pressure,
                 running: lease.running.iter().take(LEASE_INSTANCES_MAX).copied().collect(),
+                asleep: Arc::new(
+                    lease
+                        .asleep
+                        .iter()
+                        .take(LEASE_INSTANCES_MAX)
+                        .map(|(env, state)| (*env, *state))
+                        .collect(),
+                ),
                 notes: Arc::new(limit_notes(&lease.notes)),
                 unapplied_caps: lease.unapplied_caps.iter().take(LEASE_INSTANCES_MAX).copied().collect(),
                 near_cap: near_cap(lease),

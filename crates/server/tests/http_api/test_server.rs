@@ -593,6 +593,7 @@ pub fn lease(role: NodeRole, generation: Generation) -> Lease {
         held: None,
         pressure: None,
         running: Vec::new(),
+        asleep: Default::default(),
         usage: Default::default(),
         unapplied_caps: Vec::new(),
         notes: Default::default(),

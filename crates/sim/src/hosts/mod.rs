@@ -32,7 +32,7 @@ const FAULTS: DurationMs = DurationMs::from_secs(150);
 /// How long the cluster may take to converge after the last fault.
 const CONVERGENCE: DurationMs = DurationMs::from_secs(300);
 
-/// A deliberate bug of the control plane, which an invariant has to detect.
+/// A deliberate bug of the control plane or of agents, which an invariant has to detect.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Mistake {
     /// An instance gets the lowest free address of its node.
@@ -51,6 +51,8 @@ pub enum Mistake {
     RecreatedWhenOffline,
     /// A run whose host is silent is treated as failed, and so it is retried.
     UnknownIsFailed,
+    /// An agent starts an instance while sleepers still have the memory that was lent to them.
+    SmallerPoolIgnored,
 }
 
 tally! {
@@ -71,6 +73,8 @@ tally! {
     wrong_clocks,
     leader_changes,
     crashes,
+    /// Instances that were started after they had slept.
+    wakes,
     deploys_succeeded,
     deploys_failed,
     deletions,

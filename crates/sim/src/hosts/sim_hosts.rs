@@ -30,6 +30,8 @@ pub(super) struct SimHosts {
     pub random: SimRandom,
     /// Whether apps of this round have volumes.
     pub has_volumes: bool,
+    /// Whether most of their releases sleep.
+    pub has_sleepers: bool,
     /// Whether they have tasks.
     pub has_tasks: bool,
     /// Whether one of them runs in microVMs.
@@ -46,6 +48,7 @@ impl SimHosts {
         Self {
             control: Control::new(&random, mistake),
             machines: Vec::new(),
+            has_sleepers: seed % 5 >= 3,
             has_volumes: random.percent(60),
             has_tasks: random.percent(50),
             has_microvms: seed % 4 == 2,
@@ -67,6 +70,9 @@ impl SimHosts {
             if self.control.has_leader() && self.random.percent(changes) {
                 self.operate();
             }
+            self.machines
+                .iter_mut()
+                .for_each(|machine| machine.receive_requests(self.control.now, &self.random));
             self.tick()?;
         }
         let dead = self.repair();
@@ -180,7 +186,9 @@ impl SimHosts {
         if !machine.is_on(now) {
             return Ok(());
         }
+        machine.sleepers.ignores_smaller_pool = self.control.mistake == Some(Mistake::SmallerPoolIgnored);
         for id in machine.supervise(now, &self.random) {
+            self.control.tally.wakes += u64::from(self.machines[index].sleepers.ready.contains(&id));
             let is_stale = self.control.state.instances.get(&id).is_none_or(|found| !found.is_live());
             self.control.tally.stale_starts += u64::from(is_stale);
             self.control.starts.check(&self.machines, id)?;

@@ -102,12 +102,14 @@ impl SimHosts {
         if !self.control.has_leader() {
             return;
         }
-        // Shared volumes may tie all volumes of an environment to one host, which needs memory for a rolling deploy too.
+        // Sleep and shared volumes tie all volumes of an environment to one host, which needs memory for a rolling deploy too.
         let is_shared = |volume: &Volume| {
             let env = &state.envs[&volume.env];
             let releases =
                 [env.serving, env.rolling].into_iter().filter_map(|deploy| state.release_of(deploy));
-            releases.flat_map(|release| &release.manifest.volumes).any(manifest::Volume::is_shared)
+            releases
+                .map(|release| &release.manifest)
+                .any(|it| it.sleeps() || it.volumes.iter().any(manifest::Volume::is_shared))
         };
         let mut replicas = BTreeMap::<_, Vec<_>>::new();
         for (id, volume) in &state.volumes.all {

@@ -175,6 +175,9 @@ impl SimHosts {
         if self.has_volumes && app != APPS[0] {
             declare(&mut manifest, &self.random);
         }
+        if self.has_sleepers && self.random.percent(75) {
+            declare_sleep(&mut manifest, &self.random);
+        }
         if self.has_tasks {
             declare_tasks(&mut manifest, &self.random);
         }
@@ -192,6 +195,7 @@ impl SimHosts {
                 let Placement { require, one_per_host, spare_host, .. } = placement;
                 let rules = [
                     ("unique", *unique),
+                    ("sleeps", manifest.sleeping_processes().contains(name)),
                     ("ssd", !require.is_empty()),
                     ("apart", *one_per_host),
                     ("spare", *spare_host),
@@ -243,6 +247,7 @@ fn manifest(app: &str, random: &SimRandom) -> Manifest {
     let tag = if random.percent(10) { BROKEN.to_owned() } else { random.below(3).to_string() };
     Manifest {
         schema: SCHEMA,
+        sleep_after: None,
         app: name(app),
         image: Image { reference: format!("registry.test/{app}:{tag}") },
         processes,
@@ -258,5 +263,17 @@ fn manifest(app: &str, random: &SimRandom) -> Manifest {
             ..DeployPolicy::default()
         },
         network: Network { allow_from, ..Network::default() },
+    }
+}
+
+/// Lets an app sleep, with all of its processes or with some.
+fn declare_sleep(manifest: &mut Manifest, random: &SimRandom) {
+    manifest.sleep_after = Some(DurationMs::from_secs(1 + random.below(10)));
+    manifest.network.allow_from.clear();
+    for process in manifest.processes.values_mut() {
+        process.placement.one_per_host = false;
+        process.placement.spare_host = false;
+        process.replicas = process.replicas.min(2);
+        process.keep_awake = random.percent(15);
     }
 }

@@ -58,7 +58,10 @@ pub(crate) fn check(
         let name = &machine.name;
         ensure(state.nodes[&machine.id].health == NodeHealth::Reachable, || format!("{name} is offline"))?;
         let running = machine.processes.iter().map(|(id, process)| (*id, process.stage));
-        let declared = state.instances_on(machine.id).map(|(id, _)| (id, Stage::Ready));
+        let declared = state
+            .instances_on(machine.id)
+            .filter(|(id, it)| !it.may_sleep() || machine.processes.contains_key(id));
+        let declared = declared.map(|(id, _)| (id, Stage::Ready));
         ensure(running.eq(declared), || format!("{name} does not run what is placed there"))?;
         machine.roles.iter().try_for_each(|role| check_plan(state, machine, *role, log))?;
     }

@@ -27,12 +27,24 @@ pub(crate) fn check(state: &State, machines: &[Machine]) -> Result<(), Violation
                 ));
             }
         }
-        let held = state.instances_on(*id).filter(|(_, instance)| instance.holds_memory());
+        let held =
+            state.instances_on(*id).filter(|(_, instance)| instance.holds_memory() && !instance.may_sleep());
         let placed = held.map(|(id, _)| state.memory_of(id).bytes()).sum::<u64>();
         let used = state.nodes[id].used;
-        if placed != used.bytes() {
+        if placed + state.nodes[id].pool.bytes() != used.bytes() {
             return Err(Violation::new(NAME, format!("{name} is charged {used} for {placed} bytes")));
         }
     }
-    Ok(())
+    machines.iter().try_for_each(check_pool)
+}
+
+/// Checks that each environment that may sleep fits into its org's part of the pool.
+fn check_pool(Machine { name, plan, .. }: &Machine) -> Result<(), Violation> {
+    let Some(pool) = plan.as_ref().map(|plan| &plan.sleep) else { return Ok(()) };
+    match pool.envs.iter().find(|(_, env)| env.memory > pool.parts[&env.org]) {
+        Some((id, env)) => {
+            Err(Violation::new(NAME, format!("{id} needs {} on {name}, and can never wake", env.memory)))
+        }
+        None => Ok(()),
+    }
 }

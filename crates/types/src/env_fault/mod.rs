@@ -137,6 +137,10 @@ pub enum Symptom {
     ConnectionsNotAllowed,
     /// The process asks for a spare host and has none.
     NoSpareHost,
+    /// The process is asleep, and its host had no memory to wake it.
+    NoRoomToWake,
+    /// The process may sleep and does not, because its environment is on several hosts.
+    CannotSleep,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]

@@ -43,6 +43,8 @@ impl EnvFault {
             Self::Volume { .. } => "ready",
             Self::Symptom { symptom: Symptom::ConnectionsNotAllowed, .. } => "allowed",
             Self::Symptom { symptom: Symptom::NoSpareHost, .. } => "room for the loss of one host",
+            Self::Symptom { symptom: Symptom::NoRoomToWake, .. } => "room to wake",
+            Self::Symptom { symptom: Symptom::CannotSleep, .. } => "on one host",
             Self::Task { .. } => "succeeded",
             Self::RoutePending { .. } | Self::RouteClosed { .. } | Self::RouteUnreachable { .. } => "active",
             Self::LinkDown { .. } | Self::LinksUnknown => "up",
@@ -70,7 +72,8 @@ impl EnvFault {
             }
             Self::Process { ready, .. } => return format!("{ready} ready"),
             Self::Symptom { symptom: Symptom::ConnectionsNotAllowed, .. } => "refused",
-            Self::Symptom { symptom: Symptom::NoSpareHost, .. } => "not enough room",
+            Self::Symptom { symptom: Symptom::NoSpareHost | Symptom::NoRoomToWake, .. } => "not enough room",
+            Self::Symptom { symptom: Symptom::CannotSleep, .. } => "on several hosts",
             Self::Symptom { .. } => "failing",
             Self::Task { outcome, .. } => match outcome {
                 Outcome::Succeeded => "succeeded",
@@ -206,7 +209,8 @@ impl EnvFault {
                 Symptom::WorkersKilled => "raise `memory` in the manifest, or use fewer workers",
                 Symptom::ScratchFull => "delete files, or write them to a volume",
                 Symptom::WrongProtocol => "correct the manifest, then holdfast apply",
-                Symptom::ConnectionsNotAllowed | Symptom::NoSpareHost => return None,
+                Symptom::NoRoomToWake => "holdfast memory",
+                Symptom::ConnectionsNotAllowed | Symptom::NoSpareHost | Symptom::CannotSleep => return None,
             },
             Self::RouteUnreachable { cause: Unreachable::NoEdge, .. } => {
                 "holdfast nodes join-token --role edge"
@@ -250,6 +254,8 @@ impl Symptom {
             Self::WrongProtocol => "does not answer as its route expects",
             Self::ConnectionsNotAllowed => "was not allowed to connect",
             Self::NoSpareHost => "has no spare host",
+            Self::NoRoomToWake => "could not wake",
+            Self::CannotSleep => "stays awake",
         }
     }
 
@@ -260,6 +266,7 @@ impl Symptom {
             Self::WrongProtocol => "protocol",
             Self::ConnectionsNotAllowed => "connections",
             Self::NoSpareHost => "spare host",
+            Self::NoRoomToWake | Self::CannotSleep => "sleep",
         }
     }
 }

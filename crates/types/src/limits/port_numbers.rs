@@ -6,7 +6,9 @@ use crate::PortRange;
 /// collide.
 pub const ROUTE_PORTS: PortRange = PortRange::new(10_000, 29_999);
 /// The default ports of servers, members, edges and agents. No route may use them.
-pub const HOLDFAST_PORTS: [u16; 4] = [7070, 7071, 7072, 7073];
+pub const HOLDFAST_PORTS: [u16; 5] = [7070, 7071, 7072, 7073, WAKE_PORT];
+/// The TCP port in the overlay at which edges wake the environments of another host.
+pub const WAKE_PORT: u16 = 7074;
 /// The UDP ports of the resolver and of the overlay. No UDP route may use them either.
 pub const HOLDFAST_UDP_PORTS: [u16; 2] = [53, OVERLAY_PORT];
 /// The default UDP port of WireGuard.

@@ -94,6 +94,7 @@ impl Manifest {
         self.check_tmpfs_over_volumes(&mut errors);
         self.check_files(&mut errors);
         self.check_secrets(&mut errors);
+        self.check_sleep(&mut errors);
         let named: BTreeSet<&NamespacePath> = self.config.namespaces.iter().collect();
         if named.len() < self.config.namespaces.len() || named.len() > NAMESPACES {
             let problem = format!("expected at most {} namespaces, each once", NAMESPACES);

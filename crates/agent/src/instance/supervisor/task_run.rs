@@ -132,6 +132,9 @@ impl Supervisor {
                 self.report(Change::Stopped);
                 return None;
             }
+            if !self.wait_for_memory().await {
+                continue;
+            }
             match self.start(&spec).await {
                 Started::Running(run) => return Some(*run),
                 Started::GoalChanged => {}

@@ -285,6 +285,12 @@ impl Runtime for MicroVms {
         self.containers.remove(id).await
     }
 
+    async fn keep_scratch(&self, id: InstanceId) {
+        if self.containers.started_with(id).is_some_and(|run| run.spec.microvm.is_none()) {
+            self.containers.keep_scratch(id).await;
+        }
+    }
+
     async fn exec(&self, id: InstanceId, exec: Exec<'_>) -> io::Result<Box<dyn Execution>> {
         let Some(status) = self.status(id) else { return self.containers.exec(id, exec).await };
         let (process, link) = self.link(id, &status)?;
@@ -327,6 +333,10 @@ impl Runtime for MicroVms {
         let [memory, scratch] = [sample.memory, sample.scratch.used].map(ByteSize::from_bytes);
         let needed_memory = ByteSize::from_bytes(sample.needed_memory);
         Usage { memory, needed_memory, scratch, oom_kills: sample.oom_kills, ..of_host }
+    }
+
+    fn memory_limit(&self, id: InstanceId) -> Option<ByteSize> {
+        self.containers.memory_limit(id)
     }
 
     fn set_memory_limit(&self, id: InstanceId, limit: ByteSize) -> io::Result<()> {

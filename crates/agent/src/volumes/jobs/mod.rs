@@ -18,7 +18,7 @@ mod store;
 mod verify;
 
 pub(crate) use restore::restore;
-pub(crate) use snapshots_and_commands::snapshot_before_release;
+pub(crate) use snapshots_and_commands::{prepare_for_sleep, snapshot_before_release};
 
 use super::{Record, RecordError, Volume, error_text};
 use crate::metrics::NamedCount;
@@ -36,7 +36,7 @@ use serde::{Deserialize, Serialize};
 use std::{
     sync::{
         Arc, LazyLock,
-        atomic::{AtomicU64, Ordering::Relaxed},
+        atomic::{AtomicBool, AtomicU64, Ordering::Relaxed},
     },
     time::Duration,
 };
@@ -89,6 +89,8 @@ pub(crate) struct JobState {
     snapshots: Arc<Mutex<()>>,
     /// Notified after a hand-over's snapshot.
     snapshot_taken: Notify,
+    /// Whether a writer that was ready has fallen asleep. Its files are complete although no writer is ready.
+    has_slept: AtomicBool,
 }
 
 /// What the jobs of all volumes share.
@@ -361,7 +363,7 @@ impl Planner {
     /// An app that is starting cannot run its snapshot commands, and at its first start its files are incomplete.
     fn waits_for_writer(&mut self, volume: &Volume, plan: &VolumePlan) -> bool {
         let has_commands = !plan.snapshot.before.is_empty() || !plan.snapshot.after.is_empty();
-        let is_first = volume.record().report.backups.is_empty();
+        let is_first = volume.record().report.backups.is_empty() && !volume.jobs.has_slept.load(Relaxed);
         let is_starting = !volume.is_writer_ready()
             && (snapshots_and_commands::writer(volume).is_some()
                 || is_first && (plan.writer.is_some() || !plan.sharers.is_empty()));

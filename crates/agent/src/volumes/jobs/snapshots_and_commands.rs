@@ -15,7 +15,7 @@ use holdfast_types::{
     volume::{Snapshot, Task, TaskResult},
 };
 use serde::{Deserialize, Serialize};
-use std::sync::Arc;
+use std::sync::{Arc, atomic::Ordering::Relaxed};
 use tokio::time::{sleep, timeout};
 use tokio_util::sync::CancellationToken;
 
@@ -32,6 +32,8 @@ pub(super) struct State {
     unfinished: Option<Purpose>,
     /// The `after` command that has yet to run, and where.
     owed: Option<(InstanceId, Vec<String>)>,
+    /// Why the `before` command failed when the writer last fell asleep.
+    failed_before_sleep: Option<String>,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Serialize, Deserialize)]
@@ -45,7 +47,7 @@ enum Purpose {
 pub(super) struct TakenSnapshot {
     /// The snapshot holds all that was written before this time.
     pub(super) at: Timestamp,
-    /// Why the `after` command failed. The snapshot is good all the same.
+    /// Why the `after` command failed, or the commands before a sleep. The snapshot is good all the same.
     pub(super) after: Option<Failed>,
     pool: holdfast_pool::SnapshotStats,
 }
@@ -103,6 +105,20 @@ pub(crate) async fn snapshot_before_release(volume: &Arc<Volume>, release: u32) 
 pub(super) async fn take_for_backup(volume: &Arc<Volume>) -> Result<TakenSnapshot, Failed> {
     let _lock = volume.jobs.snapshots.lock().await;
     with_commands(volume, holdfast_pool::Snapshot::Backup).await
+}
+
+/// Runs the commands of an instance that is about to sleep, if it is the one that runs them. The second follows at once, so
+/// that the app does not wake locked or in a maintenance mode.
+pub(crate) async fn prepare_for_sleep(volume: &Arc<Volume>, instance: InstanceId) {
+    let _lock = volume.jobs.snapshots.lock().await;
+    volume.jobs.has_slept.store(true, Relaxed);
+    if volume.plan.borrow().snapshot.before.is_empty() || writer(volume) != Some(instance) {
+        return;
+    }
+    let failure = between_commands(volume, instance, async { Ok(()) }).await.err().map(|error| error.text());
+    if let Err(error) = volume.update(|record| record.jobs.snapshots.failed_before_sleep = failure).await {
+        tracing::warn!(volume = %volume.id, %error, "cannot record the result of its snapshot commands");
+    }
 }
 
 /// The instance whose process has the volume, also if this agent has not adopted it yet. Of those that share it, the
@@ -234,20 +250,37 @@ async fn with_commands(
     which: holdfast_pool::Snapshot,
 ) -> Result<TakenSnapshot, Failed> {
     run_pending_after(volume).await;
-    let Some(writer) = writer(volume) else { return freeze(volume, which).await };
+    let Some(writer) = writer(volume) else {
+        // The files of a stopped app are consistent, but a dump among them is then out of date.
+        let has_command = !volume.plan.borrow().snapshot.before.is_empty();
+        let failure = volume.record().jobs.snapshots.failed_before_sleep.clone().filter(|_| has_command);
+        let after = failure.map(|why| format!("before the app fell asleep, {why}").into());
+        return Ok(TakenSnapshot { after, ..freeze(volume, which).await? });
+    };
+    let taken = between_commands(volume, writer, freeze(volume, which)).await;
+    let (taken, after) = taken.map_err(|error| format!("no snapshot was taken: {error}"))?;
+    Ok(TakenSnapshot { after, ..taken })
+}
+
+/// Does `work` if the `before` command succeeds. Also returns why the `after` command has failed.
+async fn between_commands<T>(
+    volume: &Arc<Volume>,
+    writer: InstanceId,
+    work: impl Future<Output = Result<T, Failed>>,
+) -> Result<(T, Option<Failed>), Failed> {
     let policy = volume.plan.borrow().snapshot.clone();
     if !policy.after.is_empty() {
         let owed = Some((writer, policy.after.clone()));
         volume.update(|record| record.jobs.snapshots.owed = owed).await?;
     }
     let taken = match command(volume, writer, "before", &policy.before).await {
-        Ok(()) => freeze(volume, which).await,
-        Err(error) => Err(format!("no snapshot was taken: {error}").into()),
+        Ok(()) => work.await,
+        Err(error) => Err(error),
     };
     let after = command(volume, writer, "after", &policy.after).await.err();
     clear_pending_after(volume).await;
     match (taken, after) {
-        (Ok(taken), after) => Ok(TakenSnapshot { after, ..taken }),
+        (Ok(taken), after) => Ok((taken, after)),
         (Err(error), None) => Err(error),
         (Err(error), Some(after)) => Err(format!("{error}; then {after}").into()),
     }
@@ -362,7 +395,7 @@ mod tests {
     fn recovered(purpose: Purpose, numbers: &[u32]) -> Record {
         let mut record = Record::default();
         adopt(&mut record, &[(1, Timestamp::ZERO), (2, Timestamp::ZERO)]);
-        record.jobs.snapshots = State { last: 3, unfinished: Some(purpose), owed: None };
+        record.jobs.snapshots = State { last: 3, unfinished: Some(purpose), ..State::default() };
         adopt(&mut record, &numbers.iter().map(|number| (*number, Timestamp::ZERO)).collect::<Vec<_>>());
         record
     }

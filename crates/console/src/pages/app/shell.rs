@@ -31,8 +31,8 @@ const PROTOCOL: &str = "holdfast-exec";
 /// The state of a task's run that can have a shell.
 const RUN: InstanceState = InstanceState::Running;
 /// The states of instances that can have a shell, the best last.
-const STATES: [InstanceState; 4] =
-    [RUN, InstanceState::Draining, InstanceState::Booting, InstanceState::Ready];
+const STATES: [InstanceState; 5] =
+    [RUN, InstanceState::Draining, InstanceState::Booting, InstanceState::Asleep, InstanceState::Ready];
 
 /// The form that opens a shell in this instance, or else in the best one. Nothing without the permission, or if the
 /// instance does not run.

@@ -212,6 +212,7 @@ pub fn manifest(app: &str, tag: &str, processes: &[(&str, u32, u64)], host: Opti
     };
     Manifest {
         schema: SCHEMA,
+        sleep_after: None,
         app: name(app),
         image: Image { reference: format!("registry.test/{app}:{tag}") },
         processes: processes.iter().map(|(text, count, mib)| (name(text), process(*count, *mib))).collect(),

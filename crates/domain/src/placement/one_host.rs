@@ -1,0 +1,103 @@
+//! Places all instances of an environment that may sleep on one host, whose agent can then wake it alone.
+
+use super::{Ask, Assignment, Fleet, Unplaced};
+use crate::{
+    sleep::{Home, MemorySource},
+    state::State,
+};
+use holdfast_types::{ByteSize, EnvId, NodeId, manifest::Manifest};
+
+impl Fleet {
+    /// The host of an environment, also if it was only chosen in this round.
+    fn home(&self, state: &State, env: EnvId, manifest: &Manifest) -> Option<Home> {
+        self.homes.get(&env).copied().map(Home::Fixed).or_else(|| state.home(env, manifest))
+    }
+
+    /// Notes that an environment has got an instance or a volume on a node, so that the rest of the round follows.
+    pub(crate) fn note_home(&mut self, env: EnvId, manifest: &Manifest, node: NodeId) {
+        if manifest.sleeps() {
+            self.homes.insert(env, node);
+        }
+    }
+
+    /// [`Fleet::verdicts`] for an instance of this manifest. If the environment may sleep, its host comes first, and then the
+    /// hosts that have memory for all of it.
+    pub(crate) fn verdicts_for(
+        &self,
+        state: &State,
+        manifest: &Manifest,
+        ask: &Ask,
+    ) -> Vec<(NodeId, Option<String>)> {
+        if !manifest.sleeps() {
+            return self.verdicts(state, ask);
+        }
+        let required = state.required_microvm(ask.env);
+        let microvm = manifest.workloads().find_map(|(_, workload)| workload.microvm(required));
+        let ask =
+            Ask { rules: manifest.common_placement(), memory: ByteSize::default(), microvm, ..ask.clone() };
+        let mut verdicts = self.verdicts(state, &ask);
+        let fits = |node: NodeId| self.has_room_for_all(state, ask.env, manifest, node);
+        match self.home(state, ask.env, manifest) {
+            Some(Home::Fixed(home)) => verdicts.retain(|(node, _)| *node == home),
+            Some(Home::Current(home)) => {
+                verdicts.retain(|(node, _)| *node == home || fits(*node));
+                verdicts.sort_by_key(|(node, _)| *node != home);
+            }
+            None => verdicts.sort_by_cached_key(|(node, _)| !fits(*node)),
+        }
+        verdicts
+    }
+
+    fn has_room_for_all(&self, state: &State, env: EnvId, manifest: &Manifest, node: NodeId) -> bool {
+        let counts = state.envs.get(&env).map(|env| state.wanted(env)).unwrap_or_default();
+        let sleeping = manifest.sleeping_processes();
+        let mut asleep = 0;
+        let mut awake = 0;
+        for (name, process) in &manifest.processes {
+            let Ask { memory, count, .. } =
+                Ask::new(state, env, name, process, counts.get(name).copied().unwrap_or(0));
+            let sum = if sleeping.contains(name) { &mut asleep } else { &mut awake };
+            *sum += memory.bytes() * u64::from(count);
+        }
+        let cost =
+            state.memory_cost(node, env, ByteSize::from_bytes(asleep), MemorySource::Pool).bytes() + awake;
+        self.find(node).is_some_and(|index| self.slots[index].free >= cost)
+    }
+
+    /// [`Fleet::place`] for instances of this manifest. If the environment may sleep, they go to its host, or to another that
+    /// can become its host.
+    pub(crate) fn place_without_volumes(
+        &mut self,
+        state: &State,
+        manifest: &Manifest,
+        ask: &Ask,
+    ) -> Assignment {
+        if ask.count == 0 || !manifest.sleeps() {
+            return self.place(state, ask);
+        }
+        let hosts = match self.home(state, ask.env, manifest) {
+            Some(Home::Fixed(node)) => vec![(node, None)],
+            Some(Home::Current(node)) if ask.source == MemorySource::PoolForRun => vec![(node, None)],
+            _ => self.verdicts_for(state, manifest, ask),
+        };
+        let mut reasons = Vec::new();
+        for (node, excluded) in hosts {
+            let (nodes, why) =
+                excluded.map_or_else(|| self.fill(state, ask, node), |why| (Vec::new(), Some(why)));
+            if !nodes.is_empty() {
+                self.note_home(ask.env, manifest, node);
+                return Assignment { nodes, unplaced: why.map(|why| self.on_one_host(vec![why])) };
+            }
+            reasons.extend(why);
+        }
+        Assignment { nodes: Vec::new(), unplaced: Some(self.on_one_host(reasons)) }
+    }
+
+    fn on_one_host(&self, reasons: Vec<String>) -> Unplaced {
+        let mut unplaced = Unplaced::of(reasons);
+        if self.slots.len() > 1 {
+            unplaced.reasons.push("an app with sleep_after runs on one host".to_owned());
+        }
+        unplaced
+    }
+}

@@ -1,0 +1,227 @@
+//! Wakes the environment of a route, and keeps it awake while it has requests ([`holdfast_types::sleep`]).
+//!
+//! All requests of an environment share one connection to its agent, which stays open a moment after the last of them. A
+//! request is sent only after the agent has answered *awake* on that connection, so it meets no instance that is stopping.
+//!
+//! While no agent answers, nothing stops an instance either. Requests are then tried, and served if the app is running.
+
+use crate::{backend_connect::dial, target_ejection::Host};
+use futures_util::future::join_all;
+use holdfast_types::{
+    DurationMs, EnvId,
+    limits::WAKE_PORT,
+    sleep::{WAKE_TIMEOUT, WakeAnswer, wake_socket},
+};
+use parking_lot::Mutex;
+use socket2::{SockRef, TcpKeepalive};
+use std::{io, sync::Arc, time::Duration};
+use tokio::{
+    io::{AsyncRead, AsyncReadExt as _, AsyncWrite, AsyncWriteExt as _},
+    net::UnixStream,
+    sync::Notify,
+    time::{Instant, sleep, timeout, timeout_at},
+};
+
+/// The connection to the agent is closed when a whole interval of this length has passed without a request.
+const IDLE_INTERVAL: Duration = Duration::from_millis(250);
+/// How long a request waits before it accepts that the pool is full. That answer may have been meant for an earlier request,
+/// and the agent learns only after two such intervals that another environment has become idle.
+const REFUSAL_DELAY: DurationMs = DurationMs::from_secs(1);
+/// How long an agent may take to accept a connection, and to give its first answer.
+const AGENT_TIMEOUT: Duration = Duration::from_secs(2);
+/// The wait before an agent, or the instances of a route, are tried again.
+const RETRY_INTERVAL: Duration = Duration::from_millis(100);
+/// How long the instances of an environment that is awake are tried. One that has crashed while it woke is in the route again
+/// only with the next plan.
+const AWAKE_RETRY_TIME: DurationMs = DurationMs::from_secs(3);
+/// How long they are tried while no agent answers on a host that is up. An agent restarts in less.
+const NO_AGENT_RETRY_TIME: DurationMs = DurationMs::from_secs(30);
+/// A host that has rebooted resets the connection within a second.
+const KEEPALIVE: TcpKeepalive = TcpKeepalive::new()
+    .with_time(Duration::from_secs(1))
+    .with_interval(Duration::from_secs(1))
+    .with_retries(10);
+
+/// Why a request has found its environment asleep.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
+pub enum WakeError {
+    #[error("the app is asleep, and its host has no memory to wake it now")]
+    PoolFull,
+    #[error("the app has not woken within {WAKE_TIMEOUT}")]
+    TimedOut,
+}
+
+/// What is known of an environment on one host. Of several hosts, the first in this order counts.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+enum Status {
+    Awake,
+    Waking,
+    PoolFull,
+    NoAgent,
+}
+
+/// Wakes one environment.
+#[derive(Debug)]
+pub struct Waker {
+    env: EnvId,
+    /// There is one host, except while the environment moves.
+    hosts: Vec<Arc<Host>>,
+    usage: Mutex<Usage>,
+    changed: Notify,
+}
+
+#[derive(Debug, Default)]
+struct Usage {
+    /// The requests and connections that are open.
+    open: usize,
+    /// Whether one has ended in the current [`IDLE_INTERVAL`].
+    was_used: bool,
+    /// The status on each host; empty while no task keeps the environment awake.
+    statuses: Vec<Status>,
+}
+
+impl Usage {
+    fn status(&self) -> Status {
+        self.statuses.iter().copied().min().unwrap_or(Status::Waking)
+    }
+}
+
+impl Waker {
+    pub fn new(env: EnvId, hosts: Vec<Arc<Host>>) -> Self {
+        Self { env, hosts, usage: Mutex::default(), changed: Notify::new() }
+    }
+
+    /// Counts a request.
+    fn enter(self: &Arc<Self>) -> Status {
+        let mut usage = self.usage.lock();
+        usage.open += 1;
+        if usage.statuses.is_empty() {
+            usage.statuses = vec![Status::Waking; self.hosts.len()];
+            tokio::spawn(Arc::clone(self).keep_awake());
+        }
+        usage.status()
+    }
+
+    fn leave(&self) {
+        let mut usage = self.usage.lock();
+        usage.open -= 1;
+        usage.was_used = true;
+    }
+
+    fn status(&self) -> Status {
+        self.usage.lock().status()
+    }
+
+    async fn keep_awake(self: Arc<Self>) {
+        tokio::select! {
+            _ = join_all((0..self.hosts.len()).map(|index| self.hold_on(index))) => {}
+            () = self.idle() => {}
+        }
+    }
+
+    /// Waits until there are no more requests. The next one starts another task.
+    async fn idle(&self) {
+        loop {
+            sleep(IDLE_INTERVAL).await;
+            let mut usage = self.usage.lock();
+            if !std::mem::take(&mut usage.was_used) && usage.open == 0 {
+                return usage.statuses.clear();
+            }
+        }
+    }
+
+    /// Keeps a connection to the agent of one host.
+    async fn hold_on(&self, index: usize) {
+        while let Err(error) = self.connect(index).await {
+            tracing::debug!(env = %self.env, %error, "the agent of a sleeping app does not answer");
+            self.set_status(index, Status::NoAgent);
+            sleep(RETRY_INTERVAL).await;
+        }
+    }
+
+    async fn connect(&self, index: usize) -> io::Result<()> {
+        let host = &self.hosts[index];
+        if !host.is_remote() {
+            return self.follow(index, UnixStream::connect(wake_socket(host.prefix)).await?).await;
+        }
+        let agent = timeout(AGENT_TIMEOUT, dial((host.address(), WAKE_PORT).into(), true)).await??;
+        SockRef::from(&agent).set_tcp_keepalive(&KEEPALIVE)?;
+        self.follow(index, agent).await
+    }
+
+    /// Names the environment, and notes the answers until the connection fails.
+    async fn follow(&self, index: usize, mut agent: impl AsyncRead + AsyncWrite + Unpin) -> io::Result<()> {
+        agent.write_u128(self.env.as_u128()).await?;
+        let mut byte = timeout(AGENT_TIMEOUT, agent.read_u8()).await??;
+        loop {
+            let status = match WakeAnswer::from_byte(byte).ok_or(io::ErrorKind::InvalidData)? {
+                WakeAnswer::Awake => Status::Awake,
+                WakeAnswer::Waking => Status::Waking,
+                WakeAnswer::PoolFull => Status::PoolFull,
+            };
+            self.set_status(index, status);
+            byte = agent.read_u8().await?;
+        }
+    }
+
+    fn set_status(&self, index: usize, status: Status) {
+        if std::mem::replace(&mut self.usage.lock().statuses[index], status) != status {
+            self.changed.notify_waiters();
+        }
+    }
+}
+
+/// What one request or connection has of the [`Waker`] of its route. It keeps the environment awake until it is dropped.
+#[derive(Debug, Default)]
+pub struct Hold {
+    waker: Option<Arc<Waker>>,
+    /// When it first waited for the environment.
+    waiting_since: Option<Instant>,
+    /// Since when no instance has accepted it.
+    failing_since: Option<Instant>,
+}
+
+impl Hold {
+    /// Holds the waker that the route has now. Returns whether instances may be tried; otherwise call [`Hold::wait`].
+    pub fn take(&mut self, waker: Option<&Arc<Waker>>) -> bool {
+        let status = waker.map(Waker::enter);
+        if let Some(before) = std::mem::replace(&mut self.waker, waker.cloned()) {
+            before.leave();
+        }
+        matches!(status, None | Some(Status::Awake | Status::NoAgent))
+    }
+
+    /// Waits until instances may be tried.
+    pub async fn wait(&mut self) -> Result<(), WakeError> {
+        let Some(waker) = &self.waker else { return Ok(()) };
+        let since = *self.waiting_since.get_or_insert_with(Instant::now);
+        self.failing_since = None;
+        loop {
+            let changed = waker.changed.notified();
+            let (limit, error) = match waker.status() {
+                Status::Awake | Status::NoAgent => return Ok(()),
+                Status::PoolFull => (REFUSAL_DELAY, WakeError::PoolFull),
+                Status::Waking => (WAKE_TIMEOUT, WakeError::TimedOut),
+            };
+            timeout_at(since + Duration::from(limit), changed).await.map_err(|_| error)?;
+        }
+    }
+
+    /// Notes that no instance has accepted a connection. Returns how long to wait before another try, if there is to be one.
+    pub fn retry_after(&mut self) -> Option<Duration> {
+        let waker = self.waker.as_ref()?;
+        let limit = match waker.status() {
+            _ if waker.hosts.iter().all(|host| host.is_silent()) => return None,
+            Status::Awake => AWAKE_RETRY_TIME,
+            _ => NO_AGENT_RETRY_TIME,
+        };
+        (self.failing_since.get_or_insert_with(Instant::now).elapsed() < Duration::from(limit))
+            .then_some(RETRY_INTERVAL)
+    }
+}
+
+impl Drop for Hold {
+    fn drop(&mut self) {
+        self.take(None);
+    }
+}

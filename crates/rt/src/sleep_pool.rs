@@ -1,0 +1,468 @@
+//! Decides which environments of a node are awake, within the pool that its plan gives them. Pure: agents and the simulator
+//! pass the time, and start and stop the instances.
+//!
+//! ```text
+//!   asleep ── needed, and there is room ──▶ awake ── idle, or its room is needed ──▶ stopping ── no process ──▶ asleep
+//! ```
+//! Invariants:
+//! - An environment is charged from before its first instance starts until its last has ended.
+//! - Memory is granted only within the part of the environment's org, and within the sum of all parts.
+//! - An environment stops early only for one of its own org, or because a plan has made the org's part smaller.
+//! - An environment that is in use stops only in that last case, and never while it has a run.
+//! - Memory that a plan takes from an org is free after [`RETURN_WAIT`], however slowly its programs stop.
+
+use holdfast_types::{
+    ByteSize, DurationMs, EnvId, InstanceId, Name, Timestamp,
+    sleep::{SleepPlan, SleepState, SleepingEnv},
+};
+use std::collections::{BTreeMap, BTreeSet};
+
+/// How long requests wait for another environment to become idle, before they are refused. Environments in use get as long
+/// to become idle when the pool has become smaller.
+const ROOM_WAIT: DurationMs = DurationMs::from_secs(3);
+/// How long an org may keep memory that a plan has taken from its part. This leaves the default `stop_grace` to an
+/// environment that was in use.
+pub const RETURN_WAIT: DurationMs = DurationMs::from_secs(20);
+/// How long an environment that cannot start leaves the pool to others, once it had to make room.
+const FAILING_PAUSE: DurationMs = DurationMs::from_secs(60);
+/// How long a refusal is reported, unless the environment wakes.
+const REFUSAL_SHOWN: DurationMs = DurationMs::from_secs(600);
+
+/// What the agent sees of an environment.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct Activity {
+    /// An edge has requests for it, or a user has a session in it.
+    pub is_held: bool,
+    /// One of its instances has never been ready, and has not failed either.
+    pub has_new_instance: bool,
+    /// One of its instances has failed, and is tried again.
+    pub is_failing: bool,
+    /// One of its instances is on the way to being ready.
+    pub is_starting: bool,
+    /// One of its instances may use memory.
+    pub has_processes: bool,
+}
+
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub enum Phase {
+    #[default]
+    Asleep,
+    Awake,
+    Stopping,
+}
+
+/// What the instances of an environment may do.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct Grant {
+    pub phase: Phase,
+    /// The instances that may run. An instance that a plan adds is here once the pool has room for it too.
+    pub admitted: BTreeSet<InstanceId>,
+    /// The environment waits for memory, and none is about to become free.
+    pub is_refused: bool,
+    /// The environment is stopping and has kept memory of others for too long, so its instances are killed.
+    pub is_overdue: bool,
+    /// What it takes of the pool.
+    pub memory: ByteSize,
+}
+
+#[derive(Clone, Debug, Default)]
+struct Entry {
+    grant: Grant,
+    activity: Activity,
+    /// Since when it is not needed; none while it is.
+    idle_since: Option<Timestamp>,
+    /// Since when it waits for memory, which is its place in the queue.
+    waiting_since: Option<Timestamp>,
+    /// Since when no memory has been on the way for it.
+    blocked_since: Option<Timestamp>,
+    refused_at: Option<Timestamp>,
+    /// Until then its failing instances do not wake it.
+    paused_until: Timestamp,
+}
+
+/// The pool of one node.
+#[derive(Clone, Debug, Default)]
+pub struct SleepPool {
+    envs: BTreeMap<EnvId, Entry>,
+    /// Since when each org has taken more than its part allows.
+    over_since: BTreeMap<Name, Timestamp>,
+}
+
+impl SleepPool {
+    /// Charges an instance that already runs. Call it before the first [`SleepPool::step`].
+    pub fn adopt(&mut self, env: EnvId, instance: InstanceId, memory: ByteSize) {
+        let grant = &mut self.envs.entry(env).or_default().grant;
+        grant.phase = Phase::Awake;
+        if grant.admitted.insert(instance) {
+            grant.memory = ByteSize::from_bytes(grant.memory.bytes() + memory.bytes());
+        }
+    }
+
+    /// What the instances of an environment may do; none if the last plan has no such environment.
+    pub fn grant(&self, env: EnvId) -> Option<&Grant> {
+        self.envs.get(&env).map(|entry| &entry.grant)
+    }
+
+    /// What all environments take of the pool.
+    pub fn used(&self) -> ByteSize {
+        ByteSize::from_bytes(self.envs.values().map(Entry::charged).sum())
+    }
+
+    /// Whether the environments have left all memory that is not in the pool of this plan. Until then no other instance
+    /// may take more memory.
+    pub fn fits(&self, plan: &SleepPlan) -> bool {
+        self.used().bytes() <= size(plan)
+    }
+
+    /// Whether an instance of an environment may get the higher cap that the plan of the last step gives it.
+    pub fn may_grow(&self, plan: &SleepPlan, env: EnvId, instance: InstanceId) -> bool {
+        let Some(planned) = plan.envs.get(&env).filter(|it| it.instances.contains_key(&instance)) else {
+            return self.fits(plan);
+        };
+        self.grant(env).is_some_and(|grant| grant.phase == Phase::Asleep || grant.memory >= planned.memory)
+    }
+
+    /// The environments that are asleep.
+    pub fn asleep(&self, now: Timestamp) -> BTreeMap<EnvId, SleepState> {
+        let state = |entry: &Entry| match entry.refused_at {
+            Some(at) if entry.grant.is_refused || now < at.plus(REFUSAL_SHOWN) => SleepState::PoolFull,
+            _ => SleepState::Asleep,
+        };
+        let asleep = self.envs.iter().filter(|(_, entry)| entry.grant.phase == Phase::Asleep);
+        asleep.map(|(id, entry)| (*id, state(entry))).collect()
+    }
+
+    /// Decides again, after the plan or an activity has changed. `now` must never run back. Returns when time alone will
+    /// change a decision.
+    pub fn step(
+        &mut self,
+        plan: &SleepPlan,
+        activity: impl Fn(EnvId) -> Activity,
+        now: Timestamp,
+    ) -> Option<Timestamp> {
+        self.envs.retain(|id, _| plan.envs.contains_key(id));
+        let mut active = BTreeMap::<&Name, Vec<EnvId>>::new();
+        for (id, planned) in &plan.envs {
+            let entry = self.envs.entry(*id).or_default();
+            entry.observe(planned, activity(*id), now);
+            if entry.grant.phase != Phase::Asleep || entry.waiting_since.is_some() {
+                active.entry(&planned.org).or_default().push(*id);
+            }
+        }
+        self.over_since.retain(|org, _| active.contains_key(org));
+        for (org, envs) in &active {
+            let part =
+                Part { plan, org, envs, bytes: plan.parts.get(*org).map_or(0, |part| part.bytes()), now };
+            self.shrink(&part);
+            self.admit(&part);
+        }
+        let of_envs = self.envs.iter().flat_map(|(id, entry)| entry.deadlines(&plan.envs[id]));
+        let of_orgs =
+            self.over_since.values().flat_map(|since| [ROOM_WAIT, RETURN_WAIT].map(|wait| since.plus(wait)));
+        of_envs.chain(of_orgs).filter(|at| *at > now).min()
+    }
+
+    /// What the environments of an org take that are in this phase.
+    fn charged(&self, part: &Part<'_>, phase: Phase) -> u64 {
+        let entries = part.envs.iter().map(|id| &self.envs[id]);
+        entries.filter(|entry| entry.grant.phase == phase).map(Entry::charged).sum()
+    }
+
+    /// The awake environments of an org that `may_stop` accepts, the longest idle first.
+    fn candidates(&self, part: &Part<'_>, may_stop: impl Fn(EnvId, &Entry) -> bool) -> Vec<EnvId> {
+        let mut found = part.envs.to_vec();
+        found.retain(|id| {
+            let entry = &self.envs[id];
+            entry.grant.phase == Phase::Awake && !part.plan.envs[id].has_run && may_stop(*id, entry)
+        });
+        found.sort_by_key(|id| {
+            let entry = &self.envs[id];
+            (entry.activity.is_held, entry.idle_since.is_none(), entry.idle_since)
+        });
+        found
+    }
+
+    /// Stops as many of these environments as it takes to free so many bytes.
+    fn stop(&mut self, envs: Vec<EnvId>, mut bytes: u64, now: Timestamp) {
+        for id in envs {
+            let Some(entry) = self.envs.get_mut(&id).filter(|_| bytes > 0) else { return };
+            bytes = bytes.saturating_sub(entry.charged());
+            entry.stop(now);
+        }
+    }
+
+    /// Gives back what a new plan has taken from the part of an org.
+    fn shrink(&mut self, part: &Part<'_>) {
+        let awake = self.charged(part, Phase::Awake);
+        if awake + self.charged(part, Phase::Stopping) <= part.bytes {
+            self.over_since.remove(part.org);
+            return;
+        }
+        let waited = part.now.since(*self.over_since.entry(part.org.clone()).or_insert(part.now));
+        let candidates = self.candidates(part, |_, entry| waited >= ROOM_WAIT || entry.idle_since.is_some());
+        self.stop(candidates, awake.saturating_sub(part.bytes), part.now);
+        for id in part.envs.iter().filter(|_| waited >= RETURN_WAIT) {
+            self.envs
+                .entry(*id)
+                .and_modify(|entry| entry.grant.is_overdue = entry.grant.phase == Phase::Stopping);
+        }
+    }
+
+    /// Gives memory to the environments of an org that wait for it, in their order.
+    fn admit(&mut self, part: &Part<'_>) {
+        let waiting = part.envs.iter().filter_map(|id| Some((self.envs[id].waiting_since?, *id)));
+        let queue: BTreeSet<(Timestamp, EnvId)> = waiting.collect();
+        let is_any_starting = part.envs.iter().any(|id| self.envs[id].activity.is_starting);
+        // The memory that earlier ones in the queue will get when others have stopped.
+        let mut promised = 0;
+        for (since, id) in queue {
+            if self.envs[&id].grant.phase == Phase::Stopping {
+                continue;
+            }
+            let planned = &part.plan.envs[&id];
+            let more = planned.memory.bytes().saturating_sub(self.envs[&id].charged());
+            let missing = (self.charged(part, Phase::Awake) + promised + more).saturating_sub(part.bytes);
+            // Two deploys that each wait for more memory would wait for ever, so the later one gives way.
+            let candidates = self.candidates(part, |other, entry| {
+                let is_behind =
+                    entry.waiting_since.is_some_and(|at| planned.has_run || (at, other) > (since, id));
+                other != id && (entry.idle_since.is_some() || (is_behind && !entry.activity.is_held))
+            });
+            let can_free = candidates.iter().map(|other| self.envs[other].charged()).sum::<u64>() >= missing;
+            if can_free {
+                self.stop(candidates, missing, part.now);
+            }
+            let taken = self.charged(part, Phase::Awake) + self.charged(part, Phase::Stopping) + promised;
+            let fits = taken + more <= part.bytes && self.used().bytes() + more <= size(part.plan);
+            let entry = self.envs.get_mut(&id).expect("it is in the queue");
+            if fits {
+                entry.admit(planned);
+                continue;
+            }
+            promised += if can_free { more } else { 0 };
+            // An environment that is starting has usually answered its requests a moment later.
+            let is_blocked = promised == 0 && !is_any_starting;
+            entry.blocked_since = is_blocked.then(|| entry.blocked_since.unwrap_or(part.now));
+            entry.grant.is_refused =
+                entry.blocked_since.is_some_and(|since| part.now >= since.plus(ROOM_WAIT));
+            if entry.grant.is_refused {
+                entry.refused_at = Some(part.now);
+            }
+        }
+    }
+}
+
+/// The part of one org during a step.
+struct Part<'a> {
+    plan: &'a SleepPlan,
+    org: &'a Name,
+    /// The org's environments that have memory or wait for some.
+    envs: &'a [EnvId],
+    bytes: u64,
+    now: Timestamp,
+}
+
+fn size(plan: &SleepPlan) -> u64 {
+    plan.parts.values().map(|part| part.bytes()).sum()
+}
+
+impl Entry {
+    const fn charged(&self) -> u64 {
+        self.grant.memory.bytes()
+    }
+
+    /// Does all that depends on no other environment.
+    fn observe(&mut self, planned: &SleepingEnv, activity: Activity, now: Timestamp) {
+        self.activity = activity;
+        let is_needed = activity.is_held || activity.has_new_instance || planned.after.is_none();
+        self.idle_since = (!is_needed).then(|| self.idle_since.unwrap_or(now));
+        // A plan asks for less only when the node has reported that it uses less.
+        self.grant.memory = self.grant.memory.min(planned.memory);
+        let is_due = self.sleeps_at(planned).is_some_and(|at| now >= at);
+        match self.grant.phase {
+            Phase::Awake if is_due && !activity.is_failing && !activity.is_starting => self.stop(now),
+            Phase::Awake if self.grant.memory == planned.memory => self.admit(planned),
+            Phase::Stopping if !activity.has_processes => self.grant = Grant::default(),
+            _ => {}
+        }
+        let is_wanted = is_needed || (activity.is_failing && now >= self.paused_until);
+        let waits = match self.grant.phase {
+            Phase::Awake => self.grant.memory < planned.memory,
+            Phase::Asleep | Phase::Stopping => is_wanted,
+        };
+        if waits {
+            self.waiting_since.get_or_insert(now);
+        } else {
+            self.leave_queue();
+        }
+    }
+
+    fn sleeps_at(&self, planned: &SleepingEnv) -> Option<Timestamp> {
+        Some(self.idle_since?.plus(planned.after?))
+    }
+
+    fn admit(&mut self, planned: &SleepingEnv) {
+        self.grant.phase = Phase::Awake;
+        self.grant.memory = planned.memory;
+        self.grant.admitted = planned.instances.keys().copied().collect();
+        self.refused_at = None;
+        self.leave_queue();
+    }
+
+    const fn leave_queue(&mut self) {
+        self.waiting_since = None;
+        self.blocked_since = None;
+        self.grant.is_refused = false;
+    }
+
+    fn stop(&mut self, now: Timestamp) {
+        self.paused_until = now.plus(FAILING_PAUSE);
+        self.grant = if self.activity.has_processes {
+            Grant { phase: Phase::Stopping, memory: self.grant.memory, ..Grant::default() }
+        } else {
+            Grant::default()
+        };
+    }
+
+    fn deadlines(&self, planned: &SleepingEnv) -> impl Iterator<Item = Timestamp> + use<> {
+        let sleeps = self.sleeps_at(planned).filter(|_| self.grant.phase == Phase::Awake);
+        let retries = self.activity.is_failing.then_some(self.paused_until);
+        [sleeps, retries, self.blocked_since.map(|since| since.plus(ROOM_WAIT))].into_iter().flatten()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::{Phase::*, *};
+
+    /// Environments of 100 MiB each, which sleep after ten seconds. Those from 10 on belong to another org.
+    struct Fixture {
+        plan: SleepPlan,
+        pool: SleepPool,
+        activity: BTreeMap<EnvId, Activity>,
+    }
+
+    fn org(number: u128) -> Name {
+        if number < 10 { "acme" } else { "other" }.parse().expect("a name")
+    }
+
+    impl Fixture {
+        fn new(part_mib: u64) -> Self {
+            let mut plan = SleepPlan::default();
+            for number in [1, 2, 3, 10] {
+                plan.parts.insert(org(number), ByteSize::from_mib(if number < 10 { part_mib } else { 100 }));
+                let env = SleepingEnv {
+                    org: org(number),
+                    after: Some(DurationMs::from_secs(10)),
+                    memory: ByteSize::from_mib(100),
+                    has_run: false,
+                    instances: [(InstanceId::from_u128(number), Default::default())].into(),
+                };
+                plan.envs.insert(EnvId::from_u128(number), env);
+            }
+            Self { plan, pool: SleepPool::default(), activity: BTreeMap::new() }
+        }
+
+        fn planned(&mut self, number: u128) -> &mut SleepingEnv {
+            self.plan.envs.get_mut(&EnvId::from_u128(number)).expect("it is planned")
+        }
+
+        /// Decides while these environments are held. Then the awake ones start, and the others end.
+        fn step(&mut self, second: u64, held: &[u128]) -> Vec<Phase> {
+            for id in self.plan.envs.keys() {
+                self.activity.entry(*id).or_default().is_held = held.contains(&id.as_u128());
+            }
+            self.pool.step(&self.plan, |id| self.activity[&id], Timestamp::from_ms(second * 1000));
+            for (id, activity) in &mut self.activity {
+                activity.has_processes = self.pool.envs[id].grant.phase == Awake;
+            }
+            self.pool.envs.values().map(|entry| entry.grant.phase).collect()
+        }
+    }
+
+    #[test]
+    fn sleeps_when_the_last_hold_is_long_enough_ago() {
+        let mut fixture = Fixture::new(100);
+        assert_eq!(fixture.step(0, &[])[0], Asleep);
+        assert_eq!(fixture.step(1, &[1])[0], Awake);
+        assert_eq!(fixture.step(100, &[])[0], Awake);
+        assert_eq!(fixture.step(109, &[])[0], Awake);
+        assert_eq!(fixture.step(110, &[])[0], Stopping);
+        assert_eq!(fixture.step(111, &[])[0], Asleep);
+    }
+
+    #[test]
+    fn longest_idle_environment_of_the_same_org_makes_room() {
+        let mut fixture = Fixture::new(200);
+        fixture.step(0, &[1, 2, 10]);
+        fixture.step(1, &[1, 2]);
+        fixture.step(2, &[1]);
+        assert_eq!(fixture.step(3, &[3]), [Awake, Stopping, Asleep, Awake]);
+        assert_eq!(fixture.step(4, &[3]), [Awake, Asleep, Awake, Awake]);
+    }
+
+    #[test]
+    fn full_part_refuses_although_another_org_has_room() {
+        let mut fixture = Fixture::new(100);
+        fixture.step(0, &[1, 2]);
+        assert_eq!(fixture.step(3, &[1, 2]), [Awake, Asleep, Asleep, Asleep]);
+        fixture.step(4, &[1]);
+        let state =
+            |second: u64| fixture.pool.asleep(Timestamp::from_ms(second * 1000))[&EnvId::from_u128(2)];
+        assert_eq!([state(5), state(1000)], [SleepState::PoolFull, SleepState::Asleep]);
+    }
+
+    #[test]
+    fn smaller_pool_stops_busy_environments_but_no_run() {
+        let mut fixture = Fixture::new(200);
+        fixture.planned(1).has_run = true;
+        fixture.step(0, &[1, 2, 10]);
+        fixture.plan.parts.insert(org(1), ByteSize::from_mib(100));
+        assert_eq!(fixture.step(1, &[1, 2, 10])[..2], [Awake, Awake]);
+        assert_eq!(fixture.step(4, &[1, 2, 10])[..2], [Awake, Stopping]);
+        assert!(!fixture.pool.fits(&fixture.plan));
+        assert_eq!(fixture.step(5, &[1, 2, 10]), [Awake, Asleep, Asleep, Awake]);
+        assert!(fixture.pool.fits(&fixture.plan));
+    }
+
+    #[test]
+    fn slow_stop_is_cut_short_only_in_memory_of_others() {
+        let mut fixture = Fixture::new(200);
+        fixture.step(0, &[1, 2]);
+        let overdue_at = |fixture: &mut Fixture, second: u64| {
+            fixture.activity.entry(EnvId::from_u128(2)).or_default().has_processes = true;
+            fixture.step(second, &[1]);
+            [1, 2].map(|number| fixture.pool.envs[&EnvId::from_u128(number)].grant.is_overdue)
+        };
+        assert_eq!([1, 11, 99].map(|second| overdue_at(&mut fixture, second)), [[false; 2]; 3]);
+        fixture.plan.parts.insert(org(1), ByteSize::from_mib(100));
+        assert_eq!([100, 119].map(|second| overdue_at(&mut fixture, second)), [[false; 2]; 2]);
+        assert_eq!(overdue_at(&mut fixture, 120), [false, true]);
+    }
+
+    #[test]
+    fn deploys_that_both_need_more_memory_take_turns() {
+        let mut fixture = Fixture::new(200);
+        fixture.step(0, &[1, 2]);
+        for number in [1, 2] {
+            fixture.planned(number).after = None;
+            fixture.planned(number).memory = ByteSize::from_mib(200);
+        }
+        assert_eq!(fixture.step(1, &[])[..2], [Awake, Stopping]);
+        assert_eq!(fixture.step(2, &[])[..2], [Awake, Asleep]);
+        assert_eq!(fixture.pool.used(), ByteSize::from_mib(200));
+    }
+
+    #[test]
+    fn failing_environment_does_not_keep_the_pool() {
+        let mut fixture = Fixture::new(100);
+        fixture.activity.entry(EnvId::from_u128(1)).or_default().is_failing = true;
+        fixture.step(0, &[]);
+        assert_eq!(fixture.step(20, &[])[..2], [Awake, Asleep]);
+        fixture.step(21, &[2]);
+        fixture.step(22, &[2]);
+        assert_eq!(fixture.step(23, &[])[..2], [Asleep, Awake]);
+        fixture.step(81, &[]);
+        assert_eq!(fixture.step(82, &[])[..2], [Awake, Asleep]);
+    }
+}
