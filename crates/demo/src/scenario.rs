@@ -6,6 +6,7 @@ mod database;
 pub mod dependencies;
 mod https;
 mod microvms;
+mod sleeping;
 
 use crate::summary::{START_S, Summary};
 use configuration::Expected;
@@ -127,6 +128,7 @@ impl Scenario {
         self.cut_power()?;
         self.rebuild_views()?;
         self.publish_another()?;
+        self.sleep_without_server()?;
         self.explain()
     }
 

@@ -21,6 +21,7 @@ mod restore;
 mod roles;
 mod runbooks;
 mod single_host;
+mod sleep;
 mod stacks;
 mod support;
 mod tasks;
