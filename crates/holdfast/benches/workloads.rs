@@ -313,7 +313,8 @@ fn main() {
         let more = format!(
             "[processes.client]\ncommand = [\"sleep\", \"1d\"]\n[[routes]]\nhost = \"{SITE}\"\nprocess = \"web\"\n"
         );
-        platform.run_with_input(&["apply", "-f", "-", "--yes"], &(manifest("site", &image, 1) + &more));
+        let site = format!("sleep_after = \"1h\"\n{}{more}", manifest("site", &image, 1));
+        platform.run_with_input(&["apply", "-f", "-", "--yes"], &site);
         let mut add = |name: &str, row: &dyn Fn() -> Value| {
             report.extend(is_selected(name).then(|| (name.into(), row())));
         };
