@@ -3,7 +3,7 @@
 use super::{Fixture, STACK_MIB, add, count, get};
 use crate::support::{eventually, wait_until};
 use holdfast_rt::SimRandom;
-use holdfast_testkit::Role;
+use holdfast_testkit::{Programs, Role};
 use std::{thread, time::Duration};
 
 /// The requests that one client of a stack sends between two pauses, at most.
@@ -119,11 +119,15 @@ fn stack_that_fails_to_wake_is_down_and_says_why() {
 #[test]
 fn slow_stop_delays_a_higher_cap_but_is_killed_in_borrowed_memory() {
     let mut fixture = Fixture::new(256);
-    let layout = fixture.dir.path().join("image").display().to_string();
+    let layout = fixture.dir.path().join("shell");
+    Programs { programs: &["/usr/bin/sleep"], data: &[], files: &[], config: &[] }
+        .build(&layout, "1")
+        .expect("an image");
+    let layout = layout.display();
     let manifest = |app: &str, sleep_after: &str, memory: &str, stop_grace: &str| {
         format!(
             r#"app = "{app}"
-            image = "oci:{layout}:postgres"
+            image = "oci:{layout}:1"
             sleep_after = {sleep_after}
             deploy.stable = "200ms"
             [processes.web]

@@ -187,11 +187,12 @@ fn backup_and_wrong_password_wake_nothing() {
         "only for this test",
     );
     let rest = r#"snapshot.before = ["sh", "-c", "psql -Atc 'select text from seen' >$PGDATA/dump"]
-backup = { every = "1d", verify = ["grep", "saved", "/var/lib/postgresql/data/dump"] }
+backup = { every = "1d", keep = 2, verify = ["grep", "saved", "/var/lib/postgresql/data/dump"] }
 
 [[routes]]
 process = "web"
-host = "guarded.localhost"
+host = "guarded.example"
+http.redirect = false
 basic_auth = { user = "admin", secret = "PASSWORD" }
 
 [secrets]
@@ -205,7 +206,8 @@ generate = ["PASSWORD"]
         page.lines().find(|line| line.starts_with("holdfast_agent_wakes_total")).map(str::to_owned)
     };
     let before = eventually("the stack to sleep", wakes_while_asleep);
-    assert_eq!(get(platform.http_port(), "guarded", "stranger").status, 401);
+    let to_stranger = get_from_host(platform.http_port(), "guarded.example", "/", REQUEST_TIMEOUT);
+    assert_eq!(to_stranger.expect("an answer").status, 401);
     platform.run(&["volumes", "backup", "data", "--app", "shop"]);
     platform.run(&["volumes", "verify", "data", "--app", "shop"]);
     assert_eq!(wakes_while_asleep(), Some(before));
