@@ -246,7 +246,7 @@ fn more_stacks_than_fit_are_deployed_at_once_and_answer() {
         for app in batch {
             fixture
                 .platform
-                .apply_with(&fixture.stack(app, "1h"), &["--no-wait"])
+                .apply_with(&fixture.stack(app, "5s"), &["--no-wait"])
                 .expect("holdfast starts")
                 .success();
         }
