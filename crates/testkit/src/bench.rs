@@ -1,19 +1,16 @@
 //! Shared helpers for the benchmarks of the `holdfast` program.
 
-use std::{
-    env, fs,
-    os::unix::process::{CommandExt as _, parent_id},
-    path::PathBuf,
-    process::Command,
-};
+use std::{env, fs, os::unix::process::CommandExt as _, path::PathBuf, process::Command};
 
 /// Starts this program again in namespaces of its own, where `/proc` shows no other Holdfast. Returns only there.
 ///
 /// # Panics
 /// It cannot be started.
 pub fn isolate() {
-    if parent_id() != 1 {
+    const ISOLATED: &str = "HOLDFAST_BENCH_ISOLATED";
+    if env::var_os(ISOLATED).is_none() {
         let mut isolated = Command::new(concat!(env!("CARGO_MANIFEST_DIR"), "/../../scripts/isolate.sh"));
+        isolated.env(ISOLATED, "1");
         panic!("{}", isolated.arg(env::current_exe().expect("a program")).args(env::args().skip(1)).exec());
     }
 }
