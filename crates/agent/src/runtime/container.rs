@@ -381,9 +381,9 @@ impl Containers {
     }
 
     /// Records for a while which processes still run when the first process ends.
-    fn watch_survivors(&self, id: InstanceId, pid: i32) -> Survivors {
+    async fn watch_survivors(&self, id: InstanceId, pid: i32) -> Survivors {
         let cgroups = self.cgroups.clone();
-        orphans::watch(pid, move || cgroups.processes(id))
+        orphans::watch(pid, move || cgroups.processes(id)).await
     }
 
     /// How to stop a running instance: with the signal of its manifest, of its image, or of its program, in this order.
@@ -436,10 +436,13 @@ impl Runtime for Containers {
             container.await_client();
             return Ok(());
         }
-        let survivors = spec.microvm.is_none().then(|| self.watch_survivors(id, container.process.pid()));
+        let survivors = match spec.microvm {
+            None => self.watch_survivors(id, container.process.pid()).await,
+            Some(_) => Survivors::default(),
+        };
         let started = self.run_program(&container).await;
         started.map_err(|error| StartError::new(Reason::RuntimeFailed, &error))?;
-        container.started.get_or_init(|| (Instant::now(), survivors.unwrap_or_default()));
+        container.started.get_or_init(|| (Instant::now(), survivors));
         Ok(())
     }
 
@@ -468,7 +471,7 @@ impl Runtime for Containers {
         let container = self.get(id).ok()?;
         let process = &container.process;
         let Stop { signal, grace, programs } = self.stop_settings(id, programs::of(process.pid()));
-        let survivors = self.watch_survivors(id, process.pid());
+        let survivors = self.watch_survivors(id, process.pid()).await;
         container.is_stopped.store(true, Relaxed);
         process.signal(signal);
         if tokio::time::timeout(Duration::from(grace), process.ended()).await.is_err() {

@@ -4,29 +4,48 @@
 //! their first process exits with 0, and the server is killed. To distinguish this from a program that was finished,
 //! process 1 is stopped for a moment when it exits (`PTRACE_O_TRACEEXIT` of `ptrace(2)`), but only shortly after its start.
 //! If tracing is not permitted, this information is missing. If the agent ends, the kernel detaches the process.
+//!
+//! A process can make a call of its tracer wait. So each has threads of its own, and nothing waits long for those.
 
 use holdfast_guest::shared::programs::{is_at_fault, name};
 use holdfast_types::DurationMs;
+use parking_lot::Mutex;
 use std::{
+    collections::VecDeque,
     io,
     sync::{
-        Arc, OnceLock,
-        mpsc::{RecvTimeoutError, SyncSender},
+        Arc, OnceLock, Weak,
+        mpsc::{RecvTimeoutError, SyncSender, sync_channel},
     },
     time::{Duration, Instant},
 };
+use tokio::{sync::oneshot, time::timeout};
 
 /// How long after its start an instance is watched for daemonizing.
 pub(super) const DAEMONIZE_DETECTION_WINDOW: DurationMs = DurationMs::from_secs(30);
+/// With more traced processes than this, the window of the oldest ends early. Each thread of the agent makes its forks
+/// slower, so without a limit each start of a large deploy would cost more than the last.
+const TRACED_MAX: usize = 24;
+/// The window of a process also ends after so many signals, because the agent has to pass on each of them.
+const SIGNALS_MAX: usize = 1000;
+/// How long a start or a stop waits for the tracer.
+const ATTACH_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// The names of these processes, set when the first one has ended. Not set if there were none.
 pub(crate) type Survivors = Arc<OnceLock<Vec<String>>>;
 
-/// Watches process 1 of an instance that is not started yet. `others` lists the processes of the instance.
-pub(crate) fn watch(pid: i32, others: impl Fn() -> Vec<i32> + Send + 'static) -> Survivors {
+/// What a tracer waits for.
+enum Event {
+    /// Its process has stopped with this status.
+    Stopped(i32),
+    WindowEnded,
+}
+
+/// Watches process 1 of an instance that is about to be started or stopped. `others` lists the processes of the instance.
+pub(crate) async fn watch(pid: i32, others: impl Fn() -> Vec<i32> + Send + 'static) -> Survivors {
     let found = Survivors::default();
     let names = Arc::clone(&found);
-    let (ready, attached) = std::sync::mpsc::sync_channel(1);
+    let (ready, attached) = oneshot::channel();
     // All calls about a traced process must come from one thread.
     let spawned = thread().spawn(move || {
         let attached = call(libc::PTRACE_SEIZE, pid, libc::PTRACE_O_TRACEEXIT);
@@ -45,7 +64,7 @@ pub(crate) fn watch(pid: i32, others: impl Fn() -> Vec<i32> + Send + 'static) ->
         }
     });
     if spawned.is_ok() {
-        let _ = attached.recv();
+        let _ = timeout(ATTACH_TIMEOUT, attached).await;
     }
     found
 }
@@ -58,45 +77,71 @@ fn call(request: libc::c_uint, pid: i32, data: i32) -> io::Result<()> {
     }
 }
 
-/// Calls `on_exit` while the process exits, if that happens within [`DAEMONIZE_DETECTION_WINDOW`].
+/// Calls `on_exit` while the process exits, if that happens within its window.
 fn trace(pid: i32, on_exit: impl FnOnce()) -> io::Result<()> {
-    let until = Instant::now() + Duration::from(DAEMONIZE_DETECTION_WINDOW);
+    let mut until = Some(Instant::now() + Duration::from(DAEMONIZE_DETECTION_WINDOW));
+    // There is room for one event of each kind.
+    let (sender, events) = sync_channel(2);
+    let sender = Arc::new(sender);
+    displace_oldest(&sender);
     // `waitpid` has no timeout, so another thread calls it.
-    let (sender, events) = std::sync::mpsc::sync_channel(1);
     thread().spawn(move || send_events(pid, &sender))?;
-    let mut is_interrupted = false;
+    let mut signals = 0;
     loop {
-        let left =
-            if is_interrupted { Duration::MAX } else { until.saturating_duration_since(Instant::now()) };
-        match events.recv_timeout(left) {
+        let left = until.map_or(Duration::MAX, |until| until.saturating_duration_since(Instant::now()));
+        let has_ended = match events.recv_timeout(left) {
             Err(RecvTimeoutError::Disconnected) => return Ok(()),
-            Err(RecvTimeoutError::Timeout) => {
-                call(libc::PTRACE_INTERRUPT, pid, 0)?;
-                is_interrupted = true;
-            }
-            Ok(status) => match status >> 16 {
+            Err(RecvTimeoutError::Timeout) | Ok(Event::WindowEnded) => true,
+            Ok(Event::Stopped(status)) => match status >> 16 {
                 libc::PTRACE_EVENT_EXIT => {
                     on_exit();
                     return call(libc::PTRACE_DETACH, pid, 0);
                 }
                 0 if is_at_fault(status) => return call(libc::PTRACE_DETACH, pid, libc::WSTOPSIG(status)),
-                0 => call(libc::PTRACE_CONT, pid, libc::WSTOPSIG(status))?,
+                0 => {
+                    call(libc::PTRACE_CONT, pid, libc::WSTOPSIG(status))?;
+                    signals += 1;
+                    // The stop for a signal may have taken the place of an interruption.
+                    signals >= SIGNALS_MAX || until.is_none()
+                }
                 // The interruption, or a stop by another program.
                 _ => return call(libc::PTRACE_DETACH, pid, 0),
             },
+        };
+        if has_ended {
+            call(libc::PTRACE_INTERRUPT, pid, 0)?;
+            until = None;
         }
     }
 }
 
+/// Counts a new tracer, and ends the window of the oldest if there are too many.
+fn displace_oldest(new: &Arc<SyncSender<Event>>) {
+    static TRACERS: Mutex<VecDeque<Weak<SyncSender<Event>>>> = Mutex::new(VecDeque::new());
+    let mut tracers = TRACERS.lock();
+    tracers.retain(|tracer| tracer.strong_count() > 0);
+    tracers.push_back(Arc::downgrade(new));
+    if tracers.len() > TRACED_MAX
+        && let Some(oldest) = tracers.pop_front().and_then(|tracer| tracer.upgrade())
+    {
+        let _has_left = oldest.try_send(Event::WindowEnded);
+    }
+}
+
 /// Sends the status of each stop of a traced process, up to the first after which the tracer leaves.
-fn send_events(pid: i32, events: &SyncSender<i32>) {
+fn send_events(pid: i32, events: &SyncSender<Event>) {
     let mut status = 0;
     loop {
         // SAFETY: `status` outlives the call.
         match unsafe { libc::waitpid(pid, &raw mut status, libc::__WALL) } {
             -1 if io::Error::last_os_error().kind() == io::ErrorKind::Interrupted => {}
             -1 => return,
-            _ if !libc::WIFSTOPPED(status) || events.send(status).is_err() || status >> 16 != 0 => return,
+            _ if !libc::WIFSTOPPED(status)
+                || events.send(Event::Stopped(status)).is_err()
+                || status >> 16 != 0 =>
+            {
+                return;
+            }
             _ if is_at_fault(status) => return,
             _ => {}
         }
@@ -105,4 +150,24 @@ fn send_events(pid: i32, events: &SyncSender<i32>) {
 
 fn thread() -> std::thread::Builder {
     std::thread::Builder::new().name("survivors".into()).stack_size(256 << 10)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_the_oldest_of_too_many_tracers_is_told_to_leave() {
+        let add = |_| {
+            let (sender, events) = sync_channel(2);
+            let sender = Arc::new(sender);
+            displace_oldest(&sender);
+            (sender, events)
+        };
+        let mut tracers: Vec<_> = (0..TRACED_MAX).map(add).collect();
+        tracers.pop();
+        tracers.extend((0..2).map(add));
+        let told: Vec<usize> = (0..tracers.len()).filter(|nth| tracers[*nth].1.try_recv().is_ok()).collect();
+        assert_eq!(told, [0]);
+    }
 }

@@ -47,6 +47,8 @@ writev
 
 /// The flags of `clone` that create namespaces. User namespaces need no capability and would allow all others.
 const NEW_NAMESPACES: u64 = 0x7E02_0000;
+/// `clone` is refused with these flags. The agent traces only the first process of a container.
+const REFUSED_CLONE_FLAGS: u64 = NEW_NAMESPACES | libc::CLONE_PTRACE as u64;
 /// `AF_VSOCK` is not restricted by network namespaces.
 const AF_VSOCK: u64 = 40;
 
@@ -72,7 +74,7 @@ pub(crate) fn profile() -> Value {
         "syscalls": [
             {"names": names, "action": "SCMP_ACT_ALLOW"},
             {"names": ["clone"], "action": "SCMP_ACT_ALLOW",
-             "args": [{"index": 0, "value": NEW_NAMESPACES, "valueTwo": 0, "op": "SCMP_CMP_MASKED_EQ"}]},
+             "args": [{"index": 0, "value": REFUSED_CLONE_FLAGS, "valueTwo": 0, "op": "SCMP_CMP_MASKED_EQ"}]},
             // A filter cannot read its flags, which are in memory. ENOSYS makes C libraries use `clone`.
             {"names": ["clone3"], "action": "SCMP_ACT_ERRNO", "errnoRet": libc::ENOSYS},
             {"names": ["socket"], "action": "SCMP_ACT_ALLOW",
