@@ -65,26 +65,30 @@ pub(crate) fn plan(desired: Option<&NodePlan>, observed: &Observed) -> Vec<Step>
     let ids: BTreeSet<InstanceId> = desired.instances.keys().chain(observed.keys()).copied().collect();
     let step = |id: InstanceId| {
         let planned = desired.instances.get(&id);
-        let goal = match planned {
-            Some(planned) if planned.desired == Desired::Running => Goal::Run(Arc::new(planned.spec.clone())),
-            _ => Goal::Stop,
-        };
-        next_step(id, goal, planned.is_some(), observed.get(&id).unwrap_or(&absent))
+        let wanted = planned.filter(|it| it.desired == Desired::Running).map(|it| &it.spec);
+        next_step(id, wanted, planned.is_some(), observed.get(&id).unwrap_or(&absent))
     };
     ids.into_iter().filter_map(step).collect()
 }
 
-fn next_step(id: InstanceId, goal: Goal, is_planned: bool, state: &InstanceState) -> Option<Step> {
+/// `wanted` is what the instance is to run with, unless it is to stop.
+fn next_step(
+    id: InstanceId,
+    wanted: Option<&InstanceSpec>,
+    is_planned: bool,
+    state: &InstanceState,
+) -> Option<Step> {
+    let goal = || wanted.map_or(Goal::Stop, |spec| Goal::Run(Arc::new(spec.clone())));
     match &state.goal {
-        Some(current) if *current == goal => return None,
+        Some(Goal::Run(current)) if wanted == Some(current) => return None,
         // A stop is always completed. Then the instance can be started again.
         Some(Goal::Stop) => return None,
-        Some(Goal::Run(_)) => return Some(Step::Update { id, goal }),
+        Some(Goal::Run(_)) => return Some(Step::Update { id, goal: goal() }),
         None => {}
     }
     // Nothing is left of it, and its removal does not have to be reported.
     let is_gone = state.presence == Presence::Absent && (state.collected || !is_planned);
-    (goal != Goal::Stop || !is_gone).then_some(Step::Supervise { id, presence: state.presence, goal })
+    (wanted.is_some() || !is_gone).then(|| Step::Supervise { id, presence: state.presence, goal: goal() })
 }
 
 #[cfg(test)]

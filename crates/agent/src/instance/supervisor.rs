@@ -97,18 +97,20 @@ enum Watched {
 
 impl Supervisor {
     /// Pursues the goal until that is *stop* and the instance is removed.
+    ///
+    /// The futures of its steps are boxed, so that a sleeping instance does not take their room.
     pub(crate) async fn run(mut self, presence: Presence) {
         if self.is_once() {
             Box::pin(self.run_once(presence)).await;
-            return self.remove().await;
+            return Box::pin(self.remove()).await;
         }
         let mut backoff = Backoff::restart();
-        let run = self.adopt(presence, &mut backoff).await.then(|| {
+        let run = Box::pin(self.adopt(presence, &mut backoff)).await.then(|| {
             let started = self.shared.started_with(self.id);
             let volumes = started.map(|started| self.shared.volumes.adopt(self.id, &started.spec));
             Run { volumes, _image: None }
         });
-        let mut run = self.resume_sleeper(run).await;
+        let mut run = Box::pin(self.resume_sleeper(run)).await;
         let mut has_worked = false;
         loop {
             let goal = self.goal.borrow_and_update().clone();
@@ -122,21 +124,14 @@ impl Supervisor {
                 self.goal_changed().await;
                 continue;
             }
-            if let (Some(_), Some(started)) = (&run, self.shared.started_with(self.id))
-                && (InstanceSpec {
-                    restricted_pull: spec.restricted_pull,
-                    memory: spec.memory,
-                    ..started.spec
-                }) != *spec
-            {
+            if run.is_some() && self.was_started_otherwise(&spec) {
                 tracing::info!(instance = %self.id, "instance spec changed; restarting it");
-                self.stop(run.take()).await;
+                Box::pin(self.stop(run.take())).await;
             }
             let is_adopted = run.is_some();
             let active = match run.take() {
                 Some(active) => active,
                 None if !self.wait_for_memory().await => continue,
-                // The large futures are boxed, so that a sleeping instance does not take their room.
                 None => match Box::pin(self.start(&spec)).await {
                     Started::Running(active) => *active,
                     Started::GoalChanged => continue,
@@ -151,8 +146,8 @@ impl Supervisor {
             match Box::pin(self.watch(&spec, &active, is_adopted)).await {
                 Watched::GoalChanged => run = Some(active),
                 Watched::Revoked(why) => {
-                    self.stop(Some(active)).await;
-                    self.shared.discard(self.id).await;
+                    Box::pin(self.stop(Some(active))).await;
+                    Box::pin(self.shared.discard(self.id)).await;
                     if !self.has_new_goal() {
                         self.waits(why);
                     }
@@ -176,7 +171,7 @@ impl Supervisor {
                     if !self.is_waking() {
                         self.shared.forget_scratch(self.id);
                     }
-                    self.shared.discard(self.id).await;
+                    Box::pin(self.shared.discard(self.id)).await;
                     if lasted >= reset {
                         backoff.reset();
                     }
@@ -184,8 +179,16 @@ impl Supervisor {
                 }
             }
         }
-        self.stop(run).await;
-        self.remove().await;
+        Box::pin(self.stop(run)).await;
+        Box::pin(self.remove()).await;
+    }
+
+    /// Whether the current run differs from a specification in something that needs a restart.
+    fn was_started_otherwise(&self, spec: &InstanceSpec) -> bool {
+        self.shared.started_with(self.id).is_some_and(|started| {
+            InstanceSpec { restricted_pull: spec.restricted_pull, memory: spec.memory, ..started.spec }
+                != *spec
+        })
     }
 
     /// Removes an instance that has stopped.

@@ -3,7 +3,11 @@
 pub use holdfast_egress::error_chain;
 
 use crate::failure::Failure;
-use std::path::{Path, PathBuf};
+use std::{
+    cell::Cell,
+    path::{Path, PathBuf},
+    time::{Duration, Instant},
+};
 use tokio::signal::unix::{SignalKind, signal};
 use tokio_util::sync::CancellationToken;
 
@@ -13,6 +17,12 @@ pub const EXECUTABLE: &str = "/proc/self/exe";
 /// The log filter of roles. The consensus library logs every heartbeat that fails; this program logs once that a member
 /// is unreachable.
 pub const LOG_FILTER: &str = "info,openraft=error";
+
+/// How often a thread of a runtime returns its free memory to the kernel.
+const MEMORY_RETURN_INTERVAL: Duration = Duration::from_secs(10);
+/// How long a thread for blocking work waits for more. Such threads take turns, so with tokio's ten seconds a few regular
+/// checks keep dozens of them alive after a burst, each with its own free memory.
+const BLOCKING_THREAD_IDLE: Duration = Duration::from_millis(600);
 
 /// The runtime of a role.
 pub fn runtime() -> Result<tokio::runtime::Runtime, Failure> {
@@ -33,8 +43,20 @@ pub fn single_thread() -> Result<tokio::runtime::Runtime, Failure> {
 }
 
 fn build(mut builder: tokio::runtime::Builder) -> Result<tokio::runtime::Runtime, Failure> {
+    builder.thread_keep_alive(BLOCKING_THREAD_IDLE).on_thread_park(return_free_memory);
     let runtime = builder.enable_all().build();
     runtime.map_err(|error| Failure::cannot_start(format!("cannot start threads: {error}"), None))
+}
+
+/// Returns the free memory of this thread, and of threads that have ended, if that is due. By itself mimalloc does so only
+/// while a thread allocates, so a role that has become idle would keep what its last burst of work has needed.
+fn return_free_memory() {
+    thread_local!(static RETURNED: Cell<Instant> = Cell::new(Instant::now()));
+    if RETURNED.get().elapsed() >= MEMORY_RETURN_INTERVAL {
+        RETURNED.set(Instant::now());
+        // SAFETY: any thread may call this, and it frees nothing that is in use.
+        unsafe { libmimalloc_sys::mi_collect(true) };
+    }
 }
 
 /// Makes the C library return large buffers to the kernel as soon as they are freed. zstd takes its windows from that
