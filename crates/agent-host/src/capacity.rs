@@ -2,11 +2,7 @@
 
 use holdfast_types::{ByteSize, MilliCpu, plan::Capacity};
 
-/// Memory of a machine that is not given to instances: this much and a sixteenth of the whole.
-const MEMORY_HEADROOM: ByteSize = ByteSize::from_mib(256);
-
-/// The processors and the available memory: the total without [`MEMORY_HEADROOM`] and a sixteenth, which the system
-/// and the agent need.
+/// The processors, and the memory that the system and Holdfast do not need.
 pub fn capacity() -> Capacity {
     let known = std::fs::read_to_string("/proc/meminfo").unwrap_or_default();
     let cores = std::thread::available_parallelism().map_or(1, std::num::NonZero::get);
@@ -24,8 +20,7 @@ pub(crate) fn meminfo_bytes(meminfo: &str, field: &str) -> u64 {
 }
 
 fn available(total: u64) -> ByteSize {
-    let available = total.saturating_sub(total / 16).saturating_sub(MEMORY_HEADROOM.bytes());
-    ByteSize::from_mib(available >> 20)
+    Capacity::default_memory(ByteSize::from_bytes(total))
 }
 
 #[cfg(test)]

@@ -7,7 +7,7 @@ use crate::{
     pagination::{Cell, Column, Listed},
 };
 use holdfast_types::{
-    DeployId, DurationMs, InstanceId, Name, ReleaseId, SecretKey, Timestamp, named_enum,
+    ByteSize, DeployId, DurationMs, InstanceId, Name, ReleaseId, SecretKey, Timestamp, named_enum,
     plan::{PinnedImage, Reason},
     wait::DeployWait,
 };
@@ -246,6 +246,13 @@ pub enum DeployStep {
         /// The missing secrets.
         names: Vec<SecretKey>,
     },
+    /// The deploy goes on when a host has memory for a new instance.
+    WaitForRoom {
+        /// The process of that instance.
+        process: Name,
+        /// What the instance needs.
+        memory: ByteSize,
+    },
     /// Next, the first new instances are placed.
     Place,
     /// Next, routes switch to the new instances.
@@ -282,6 +289,9 @@ impl fmt::Display for DeployStep {
             Self::SetSecrets { names } => {
                 let names: Vec<&str> = names.iter().map(SecretKey::as_str).collect();
                 write!(f, "waits for: holdfast secrets set {}", names.join(" "))
+            }
+            Self::WaitForRoom { process, memory } => {
+                write!(f, "waits for {memory} of free memory for {process}")
             }
             Self::Place => f.write_str("next: place the first new instances"),
             Self::CutOver { stable } => {

@@ -28,6 +28,9 @@ pub struct EnvRow {
     pub desired: u32,
     /// The number of the environment's instances that are ready.
     pub ready: u32,
+    /// Whether the environment is asleep. Its instances count as ready meanwhile.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub is_asleep: bool,
     /// The time at which the environment is deleted, if it is a preview.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub expires: Option<Timestamp>,
@@ -211,7 +214,13 @@ impl Listed for EnvRow {
         ("Environment", |env, _| Cell::Environments(vec![(env.app.clone(), env.name.clone())])),
         ("Release", |env, _| Cell::maybe(env.release)),
         ("Deploy", |env, _| Cell::maybe(env.deploy)),
-        ("Ready", |env, _| Cell::text(format!("{}/{}", env.ready, env.desired))),
+        ("Ready", |env, _| {
+            if env.is_asleep {
+                Cell::text("asleep")
+            } else {
+                Cell::text(format!("{}/{}", env.ready, env.desired))
+            }
+        }),
         ("Expires", |env, _| env.expires.map_or(Cell::None, Cell::Time)),
     ];
 

@@ -168,7 +168,10 @@ impl Listed for InstanceRow {
         ("Memory", |instance, _| {
             Cell::maybe(instance.usage.map(|usage| rounded_size(ByteSize::from_bytes(usage.memory_bytes))))
         }),
-        ("Since", |instance, _| Cell::Ago(instance.since)),
+        // The log does not know when an instance has fallen asleep.
+        ("Since", |instance, _| {
+            if instance.state == InstanceState::Asleep { Cell::None } else { Cell::Ago(instance.since) }
+        }),
         ("Address", |instance, _| Cell::id(instance.address)),
         ("Why", |instance, _| match (&instance.reason, &instance.detail) {
             (Some(reason), Some(detail)) if !detail.is_empty() => Cell::text(format!("{reason}: {detail}")),

@@ -255,6 +255,9 @@ impl std::fmt::Display for LogEnding {
 /// The logs of an environment that are stored on nodes.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct LogList {
+    /// Whether the environment is asleep. Its programs are stopped then, and write nothing.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub is_asleep: bool,
     /// The logs, by instance.
     pub rows: Vec<LogRow>,
     /// The nodes that answered.

@@ -9,7 +9,8 @@ use crate::{
     pagination::{Cell, Column, Listed},
 };
 use holdfast_types::{
-    DurationMs, Epoch, EventId, Generation, InstanceId, Labels, Name, NodeId, Timestamp, limits,
+    ByteSize, DurationMs, Epoch, EventId, Generation, InstanceId, Labels, MilliCpu, Name, NodeId, Timestamp,
+    limits,
     microvm::Support,
     named_enum,
     plan::{Capacity, NoUserNamespaces, NodePlan, NodeRole, Reason, Transition},
@@ -155,7 +156,7 @@ impl std::fmt::Display for DrainStatus {
     }
 }
 
-/// Change the labels or the drain limit of a node. What is left out stays.
+/// Change the labels, the capacity or the drain limit of a node. What is left out stays.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
 pub struct NodeSettings {
@@ -168,6 +169,12 @@ pub struct NodeSettings {
     /// How many instances move at a time when the node is drained.
     #[serde(default)]
     pub drain_parallel: Option<u32>,
+    /// The memory that the node offers to instances. It is at least what they reserve there, and less than the machine has.
+    #[serde(default)]
+    pub memory: Option<ByteSize>,
+    /// The processor time that the node offers to instances.
+    #[serde(default)]
+    pub cpu: Option<MilliCpu>,
 }
 
 /// Create a join token. The response's `result.secret` enrols one node, once.

@@ -202,6 +202,7 @@ proptest! {
             id: EnvId::from_u128(seed.bits), app: seed.name.clone(), name: seed.name.clone(),
             release: seed.maybe(seed.n), deploy: seed.maybe(DeployState::Rolling),
             desired: seed.small(), ready: seed.small(), expires: seed.maybe(Timestamp::from_ms(seed.n)),
+            is_asleep: true,
         });
         same(EnvStatus {
             id: EnvId::from_u128(seed.bits), org: seed.name.clone(), app: seed.name.clone(), env: seed.name.clone(),
@@ -287,7 +288,7 @@ proptest! {
             node: seed.maybe(NodeId::from_u128(seed.bits)), began: Timestamp::from_ms(seed.n), runs: seed.small(),
             running: seed.some, gone: seed.some, ended: since, how: seed.maybe(LogEnding::Failed(seed.text.clone())),
         };
-        same(LogList { rows: vec![row], nodes: vec![seed.name.clone()], silent: vec![seed.name.clone()] });
+        same(LogList { is_asleep: true, rows: vec![row], nodes: vec![seed.name.clone()], silent: vec![seed.name.clone()] });
         same(LogLine {
             is_refusal: seed.some,
             at: seed.n, stream: LogStream::Stdout, text: seed.text.clone(), bytes: seed.maybe(seed.text.clone()),

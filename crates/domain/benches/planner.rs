@@ -83,7 +83,7 @@ impl Cluster {
         self.write(Event::NodeActivated { node });
         let labels = [format!("zone={}", nth % 3), format!("disk={}", ["ssd", "hdd"][nth as usize % 2])];
         let labels = labels.iter().map(|text| holdfast_types::parse_label(text).expect("a label")).collect();
-        self.write(Event::NodeConfigured { node, labels, drain_parallel: 1 });
+        self.write(Event::NodeConfigured { node, labels, drain_parallel: 1, capacity });
         let seen = RoleStatus { last: NOW, ..RoleStatus::default() };
         let status =
             NodeStatus { edge: is_edge.then(|| seen.clone()), agent: Some(seen), ..NodeStatus::default() };

@@ -488,11 +488,12 @@ pub enum Event {
     },
     /// An event of certificates.
     Certificate(CertificateEvent),
-    /// A node got these labels, and this limit of instances that a drain moves at a time.
+    /// A node got these labels, this limit of instances that a drain moves at a time, and this capacity.
     NodeConfigured {
         node: NodeId,
         labels: Labels,
         drain_parallel: u32,
+        capacity: Capacity,
     },
     /// An event of the overlay network.
     Overlay(crate::network::overlay::OverlayEvent),

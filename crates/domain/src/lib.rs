@@ -96,7 +96,7 @@ pub use network::prefixes::{Addressing, RangeRefusal};
 pub use network::{hosts, overlay};
 pub use node_loss::{SchedulerCommand, SchedulerEvent};
 pub use nodes::{
-    NodeCommand, NodeHealth,
+    NodeChanges, NodeCommand, NodeHealth,
     access::{JoinLimits, NodeEvent},
     decide::PARTIAL_VIEW_REMOVES_NOTHING,
 };

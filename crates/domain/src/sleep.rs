@@ -60,6 +60,7 @@ pub(crate) enum Home {
 struct Need {
     bytes: u64,
     has_run: bool,
+    is_preview: bool,
 }
 
 /// The environments in the pool of one node, by org.
@@ -68,8 +69,9 @@ pub(crate) struct Pool(BTreeMap<OrgId, BTreeMap<EnvId, Need>>);
 
 impl Pool {
     /// Adds memory to an environment.
-    pub(crate) fn add(&mut self, org: OrgId, env: EnvId, memory: ByteSize, source: MemorySource) {
+    fn add(&mut self, state: &State, org: OrgId, env: EnvId, memory: ByteSize, source: MemorySource) {
         let need = self.0.entry(org).or_default().entry(env).or_default();
+        need.is_preview = state.is_preview(env);
         need.bytes += memory.bytes();
         need.has_run |= source == MemorySource::PoolForRun;
     }
@@ -84,7 +86,7 @@ impl Pool {
     ) -> ByteSize {
         let Some(org) = state.org_of(env).filter(|_| source != MemorySource::Node) else { return memory };
         let before = self.reserved();
-        self.add(org, env, memory, source);
+        self.add(state, org, env, memory, source);
         ByteSize::from_bytes(self.reserved().bytes() - before.bytes())
     }
 
@@ -121,10 +123,14 @@ impl Pool {
 }
 
 /// The bytes that are reserved for an org: for its largest environment, or for all that have runs if that is more. An agent
-/// can stop any other environment when the pool becomes smaller.
+/// can stop any other environment when the pool becomes smaller. The runs of previews come on top of any environment that
+/// is no preview, so that they cannot keep production from waking.
 fn reserved_for(envs: &BTreeMap<EnvId, Need>) -> u64 {
-    let largest = envs.values().map(|need| need.bytes).max().unwrap_or(0);
-    largest.max(envs.values().filter(|need| need.has_run).map(|need| need.bytes).sum())
+    let bytes = |counts: fn(&&Need) -> bool| envs.values().filter(counts).map(|need| need.bytes);
+    let largest = bytes(|_| true).max().unwrap_or(0);
+    let largest_permanent = bytes(|it| !it.is_preview).max().unwrap_or(0);
+    let preview_runs: u64 = bytes(|it| it.has_run && it.is_preview).sum();
+    largest.max(bytes(|it| it.has_run).sum()).max(largest_permanent + preview_runs)
 }
 
 impl Instance {
@@ -153,6 +159,11 @@ impl Observed {
         let agent = self.agent(instance.node).filter(|_| instance.may_sleep())?;
         agent.asleep.get(&instance.env).copied()
     }
+
+    /// Whether the instances of an environment that may sleep are asleep.
+    pub fn is_asleep(&self, state: &State, env: EnvId) -> bool {
+        state.replicas_of(env).any(|(_, it)| it.is_live() && self.sleep_state(it).is_some())
+    }
 }
 
 impl State {
@@ -160,7 +171,7 @@ impl State {
         let mut pool = Pool::default();
         for (id, instance) in self.instances_on(node).filter(|(_, it)| it.may_sleep() && it.holds_memory()) {
             if let Some(org) = self.org_of(instance.env) {
-                pool.add(org, instance.env, self.memory_of(id), instance.memory_source());
+                pool.add(self, org, instance.env, self.memory_of(id), instance.memory_source());
             }
         }
         pool
@@ -286,6 +297,7 @@ pub(crate) fn planned(state: &State, node: NodeId) -> SleepPlan {
                 after: state.sleep_after(*env),
                 memory: ByteSize::from_bytes(need.bytes),
                 has_run: need.has_run,
+                is_preview: need.is_preview,
                 instances: own.map(|(id, instance)| (id, state.wake_order(instance))).collect(),
             };
             plan.envs.insert(*env, planned);

@@ -3,6 +3,7 @@
 use holdfast_api::{DeployKind as ApiKind, DeployRow, DeployStep, Deployed, FailedInstance, Page};
 use holdfast_domain::{
     DeployFailure, DeployKind, State,
+    memory_caps::waiting_for_room,
     plan::{self, Observed},
     runs::Cause,
     state::{Deploy, DeployState, Instance, InstanceState},
@@ -240,6 +241,10 @@ fn steps(state: &State, id: DeployId, deploy: &Deploy) -> Vec<DeployStep> {
         steps.push(DeployStep::Draining { count: draining });
     }
     steps.extend(handovers(state, id, deploy));
+    if matches!(deploy.state, DeployState::Started | DeployState::Rolling) {
+        let shortage = waiting_for_room(state, deploy.env);
+        steps.extend(shortage.map(|it| DeployStep::WaitForRoom { process: it.process, memory: it.memory }));
+    }
     let missing = state.missing_secrets(deploy);
     steps.push(match deploy.state {
         _ if !missing.is_empty() => DeployStep::SetSecrets { names: missing.into_iter().collect() },

@@ -150,7 +150,8 @@ pub(crate) async fn list(
     let (own, others) = tokio::join!(join_all(requests), lists_of_other_members(&http, parts));
     // An instance may have been placed while the agents answered.
     let state = http.core.state();
-    let mut list = LogList::default();
+    let (observed, _) = http.core.observed();
+    let mut list = LogList { is_asleep: observed.is_asleep(&state, env), ..LogList::default() };
     let found: Vec<_> = silent.clone().into_iter().zip(own).collect();
     for ((node, name), rows) in found.into_iter().filter_map(|(node, rows)| Some((node, rows?))) {
         silent.remove(&node);

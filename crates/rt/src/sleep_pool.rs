@@ -8,7 +8,8 @@
 //! - An environment is charged from before its first instance starts until its last has ended.
 //! - Memory is granted only within the part of the environment's org, and within the sum of all parts.
 //! - An environment stops early only for one of its own org, or because a plan has made the org's part smaller.
-//! - An environment that is in use stops only in that last case, and never while it has a run.
+//! - An environment that is in use stops only in that last case, or if it is a preview and the other is not. It never stops
+//!   while it has a run.
 //! - Memory that a plan takes from an org is free after [`RETURN_WAIT`], however slowly its programs stop.
 
 use holdfast_types::{
@@ -20,8 +21,8 @@ use std::collections::{BTreeMap, BTreeSet};
 /// How long requests wait for another environment to become idle, before they are refused. Environments in use get as long
 /// to become idle when the pool has become smaller.
 const ROOM_WAIT: DurationMs = DurationMs::from_secs(3);
-/// How long an org may keep memory that a plan has taken from its part. This leaves the default `stop_grace` to an
-/// environment that was in use.
+/// How long an org may keep memory that a plan has taken from its part, and a preview memory that another environment
+/// waits for. This leaves the default `stop_grace` to an environment that was in use.
 pub const RETURN_WAIT: DurationMs = DurationMs::from_secs(20);
 /// How long an environment that cannot start leaves the pool to others, once it had to make room.
 const FAILING_PAUSE: DurationMs = DurationMs::from_secs(60);
@@ -201,32 +202,48 @@ impl SleepPool {
         let waited = part.now.since(*self.over_since.entry(part.org.clone()).or_insert(part.now));
         let candidates = self.candidates(part, |_, entry| waited >= ROOM_WAIT || entry.idle_since.is_some());
         self.stop(candidates, awake.saturating_sub(part.bytes), part.now);
-        for id in part.envs.iter().filter(|_| waited >= RETURN_WAIT) {
+        if waited >= RETURN_WAIT {
+            self.kill_stopping(part.envs.iter());
+        }
+    }
+
+    /// Marks those of these environments as overdue that are stopping.
+    fn kill_stopping<'a>(&mut self, envs: impl Iterator<Item = &'a EnvId>) {
+        for id in envs {
             self.envs
                 .entry(*id)
                 .and_modify(|entry| entry.grant.is_overdue = entry.grant.phase == Phase::Stopping);
         }
     }
 
-    /// Gives memory to the environments of an org that wait for it, in their order.
+    /// Gives memory to the environments of an org that wait for it, in their order. Previews come last, unless they have
+    /// a run, for which memory is reserved.
     fn admit(&mut self, part: &Part<'_>) {
         let waiting = part.envs.iter().filter_map(|id| Some((self.envs[id].waiting_since?, *id)));
-        let queue: BTreeSet<(Timestamp, EnvId)> = waiting.collect();
+        let place = |since: Timestamp, id: EnvId| {
+            let planned = &part.plan.envs[&id];
+            (planned.is_preview && !planned.has_run, since, id)
+        };
+        let queue: BTreeSet<_> = waiting.map(|(since, id)| place(since, id)).collect();
         let is_any_starting = part.envs.iter().any(|id| self.envs[id].activity.is_starting);
         // The memory that earlier ones in the queue will get when others have stopped.
         let mut promised = 0;
-        for (since, id) in queue {
+        for (_, since, id) in queue {
             if self.envs[&id].grant.phase == Phase::Stopping {
                 continue;
             }
             let planned = &part.plan.envs[&id];
             let more = planned.memory.bytes().saturating_sub(self.envs[&id].charged());
             let missing = (self.charged(part, Phase::Awake) + promised + more).saturating_sub(part.bytes);
+            let displaces_previews = !planned.is_preview && part.now >= since.plus(ROOM_WAIT);
             // Two deploys that each wait for more memory would wait for ever, so the later one gives way.
             let candidates = self.candidates(part, |other, entry| {
-                let is_behind =
-                    entry.waiting_since.is_some_and(|at| planned.has_run || (at, other) > (since, id));
-                other != id && (entry.idle_since.is_some() || (is_behind && !entry.activity.is_held))
+                let is_behind = entry
+                    .waiting_since
+                    .is_some_and(|at| planned.has_run || place(at, other) > place(since, id));
+                let is_displaced = displaces_previews && part.plan.envs[&other].is_preview;
+                other != id
+                    && (entry.idle_since.is_some() || is_displaced || (is_behind && !entry.activity.is_held))
             });
             let can_free = candidates.iter().map(|other| self.envs[other].charged()).sum::<u64>() >= missing;
             if can_free {
@@ -234,11 +251,14 @@ impl SleepPool {
             }
             let taken = self.charged(part, Phase::Awake) + self.charged(part, Phase::Stopping) + promised;
             let fits = taken + more <= part.bytes && self.used().bytes() + more <= size(part.plan);
-            let entry = self.envs.get_mut(&id).expect("it is in the queue");
             if fits {
-                entry.admit(planned);
+                self.envs.entry(id).and_modify(|entry| entry.admit(planned));
                 continue;
             }
+            if !planned.is_preview && part.now >= since.plus(RETURN_WAIT) {
+                self.kill_stopping(part.envs.iter().filter(|other| part.plan.envs[other].is_preview));
+            }
+            let entry = self.envs.get_mut(&id).expect("it is in the queue");
             promised += if can_free { more } else { 0 };
             // An environment that is starting has usually answered its requests a moment later.
             let is_blocked = promised == 0 && !is_any_starting;
@@ -327,7 +347,9 @@ impl Entry {
     fn deadlines(&self, planned: &SleepingEnv) -> impl Iterator<Item = Timestamp> + use<> {
         let sleeps = self.sleeps_at(planned).filter(|_| self.grant.phase == Phase::Awake);
         let retries = self.activity.is_failing.then_some(self.paused_until);
-        [sleeps, retries, self.blocked_since.map(|since| since.plus(ROOM_WAIT))].into_iter().flatten()
+        let waits = [self.waiting_since, self.blocked_since].map(|since| Some(since?.plus(ROOM_WAIT)));
+        let kills = self.waiting_since.map(|since| since.plus(RETURN_WAIT));
+        [sleeps, retries, kills].into_iter().chain(waits).flatten()
     }
 }
 
@@ -356,6 +378,7 @@ mod tests {
                     after: Some(DurationMs::from_secs(10)),
                     memory: ByteSize::from_mib(100),
                     has_run: false,
+                    is_preview: false,
                     instances: [(InstanceId::from_u128(number), Default::default())].into(),
                 };
                 plan.envs.insert(EnvId::from_u128(number), env);
@@ -410,6 +433,24 @@ mod tests {
         let state =
             |second: u64| fixture.pool.asleep(Timestamp::from_ms(second * 1000))[&EnvId::from_u128(2)];
         assert_eq!([state(5), state(1000)], [SleepState::PoolFull, SleepState::Asleep]);
+    }
+
+    #[test]
+    fn busy_preview_makes_room_for_production_and_for_no_other_preview() {
+        let mut fixture = Fixture::new(100);
+        for number in [1, 2] {
+            fixture.planned(number).is_preview = true;
+        }
+        fixture.step(0, &[1, 2]);
+        assert_eq!(fixture.step(10, &[1, 2, 3])[..3], [Awake, Asleep, Asleep]);
+        assert_eq!(fixture.step(13, &[1, 2, 3])[..3], [Stopping, Asleep, Asleep]);
+        assert!(!fixture.pool.envs[&EnvId::from_u128(3)].grant.is_refused);
+        fixture.activity.entry(EnvId::from_u128(1)).or_default().has_processes = true;
+        fixture.step(30, &[1, 2, 3]);
+        assert!(fixture.pool.envs[&EnvId::from_u128(1)].grant.is_overdue, "its slow stop is cut short");
+        for second in [31, 99] {
+            assert_eq!(fixture.step(second, &[1, 2, 3])[..3], [Asleep, Asleep, Awake]);
+        }
     }
 
     #[test]

@@ -507,6 +507,14 @@ pub struct Capacity {
     pub cpu: MilliCpu,
 }
 
+impl Capacity {
+    /// What a machine with so much memory offers by default. The system and Holdfast keep 256 MiB and a sixteenth.
+    pub const fn default_memory(machine: ByteSize) -> ByteSize {
+        let mib = (machine.bytes() - machine.bytes() / 16) >> 20;
+        ByteSize::from_mib(mib.saturating_sub(256))
+    }
+}
+
 /// The parts a node plays.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "snake_case")]

@@ -43,6 +43,9 @@ pub struct SleepingEnv {
     /// Whether one of the instances is a run, which nothing interrupts.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub has_run: bool,
+    /// A preview makes room for its org's other environments, even while it is in use.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub is_preview: bool,
     /// The instances whose memory comes from the pool.
     pub instances: BTreeMap<InstanceId, WakeOrder>,
 }

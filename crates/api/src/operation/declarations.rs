@@ -281,7 +281,7 @@ operations! {
         get("/v1/nodes/{node}/graphs", May(ReadServer)).query(&["range"]).by_leader_first();
     /// Drain a node
     NODE_DRAIN: Order = order("/v1/nodes/{node}/drain", Operate);
-    /// Change the labels or the drain limit of a node
+    /// Change the labels, the capacity or the drain limit of a node
     NODE_SETTINGS: Write<NodeSettings> = write("/v1/nodes/{node}/settings", Operate);
     /// Activate a node
     NODE_ACTIVATE: Order = order("/v1/nodes/{node}/activate", Operate);

@@ -11,7 +11,7 @@ use crate::{
     DrainStatus, Durability, NodeRow, NodeState, Problem, Ready, VolumeProblem, memory_caps::MemoryFault,
 };
 use holdfast_types::{
-    BackupStep, DurationMs, EnvHealth, Epoch, EventId, HostPattern, Name,
+    BackupStep, ByteSize, DurationMs, EnvHealth, Epoch, EventId, HostPattern, Name,
     env_fault::{DeployFault, EnvFault},
     manifest::EnvLabel,
     microvm::Support,
@@ -332,6 +332,20 @@ pub enum NodeFault {
     EmulatesMicrovms,
     /// The node cannot put containers into user namespaces.
     NoUserNamespaces(NoUserNamespaces),
+    /// The node offers more memory than its machine has.
+    OffersTooMuch {
+        /// The memory that the node offers to instances.
+        offered: ByteSize,
+        /// The whole memory of its machine.
+        machine: ByteSize,
+    },
+    /// The node is nearly full, and its machine has memory that it does not offer.
+    CouldOfferMore {
+        /// The memory that the node offers to instances.
+        offered: ByteSize,
+        /// The whole memory of its machine.
+        machine: ByteSize,
+    },
 }
 
 /// What is wrong with a certificate.
@@ -494,6 +508,7 @@ impl Fault {
                     NodeFault::OutsideOverlay
                     | NodeFault::ConnectionsRefused { .. }
                     | NodeFault::EmulatesMicrovms
+                    | NodeFault::CouldOfferMore { .. }
                     | NodeFault::NoUserNamespaces(NoUserNamespaces { is_allowed: true, .. }),
                 ..
             } => Severity::Advice,

@@ -43,6 +43,8 @@ fn cluster_faults() -> Vec<Value> {
         { "drain_stuck": { "left": 1, "parallel": 4, "stuck": ["DETAIL"] } }, { "unknown_volumes": "DETAIL" },
         "outside_overlay", { "no_overlay": "DETAIL" }, { "link_down": { "peer": "b", "detail": "DETAIL" } },
         { "connections_refused": connections }, { "connections_limited": connections }, "emulates_microvms",
+        { "offers_too_much": { "offered": "3Gi", "machine": "2Gi" } },
+        { "could_offer_more": { "offered": "3Gi", "machine": "8Gi" } },
         { "no_user_namespaces": { "why": "WHY", "is_allowed": false } },
         { "no_user_namespaces": { "why": "WHY", "is_allowed": true } }]);
     add("host", "a", hosts);

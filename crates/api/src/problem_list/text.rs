@@ -8,7 +8,7 @@ use holdfast_types::{
     env_fault::{DeployFault, EnvFault},
     manifest::EnvLabel,
     microvm::Support,
-    plan::NodeRole,
+    plan::{Capacity, NodeRole},
 };
 use std::fmt;
 
@@ -203,6 +203,10 @@ fn of_host(name: &Name, state: &NodeFault) -> FaultText {
         NodeFault::EmulatesMicrovms => {
             text("no KVM").with_next("holdfast agent without --emulate-microvms, on a host with KVM")
         }
+        NodeFault::OffersTooMuch { machine, .. } | NodeFault::CouldOfferMore { machine, .. } => text(
+            "memory",
+        )
+        .with_next(format!("holdfast nodes set {name} --memory {}", Capacity::default_memory(*machine))),
         NodeFault::NoUserNamespaces(missing) => {
             let next = "mend that on the host; or, if all its apps are trusted, start Holdfast there with \
                         --allow-without-user-namespaces";
@@ -279,6 +283,14 @@ impl fmt::Display for NodeFault {
             }
             Self::EmulatesMicrovms => f.write_str("emulated, which is slow and promises no isolation"),
             Self::NoUserNamespaces(missing) => write!(f, "it {missing}"),
+            Self::OffersTooMuch { offered, machine } => {
+                write!(f, "it offers {offered} to apps, but its machine has only {machine}")
+            }
+            Self::CouldOfferMore { offered, machine } => write!(
+                f,
+                "the {offered} that it offers to apps are nearly all reserved. Its machine has {machine}, so it can offer more \
+                 unless other programs need that"
+            ),
         }
     }
 }

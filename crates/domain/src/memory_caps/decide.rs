@@ -51,7 +51,13 @@ fn set<'a>(
     for (name, size) in sizes {
         check_process(manifest, name)?;
         let process = &manifest.expect("the manifest has the process").processes[name];
-        let cap = size.map(|size| Cap { size, state: to, since: context.now, replaces: process.cap() });
+        let cap = size.map(|size| Cap {
+            size,
+            state: to,
+            since: context.now,
+            replaces: process.cap(),
+            replaces_declared: process.memory.is_some(),
+        });
         cap.iter().try_for_each(|cap| check_cap(env, name, process, cap))?;
         let size = size.unwrap_or_else(|| process.cap());
         if env.own_cap(name, process).map(|it| (it.size, it.state)) == cap.map(|it| (it.size, it.state)) {

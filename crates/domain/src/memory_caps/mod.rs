@@ -47,12 +47,14 @@ pub struct Cap {
     pub since: Timestamp,
     /// The cap of the manifest that it stands in for.
     pub replaces: ByteSize,
+    /// Whether that cap is declared, and not a default.
+    pub replaces_declared: bool,
 }
 
 impl Cap {
-    /// Whether it holds for a process. A changed cap in the manifest wins, and a declared cap is never fitted.
+    /// Whether it holds for a process. A changed cap in the manifest wins, and so does one that is newly declared.
     pub fn applies_to(&self, process: &Process) -> bool {
-        self.replaces == process.cap() && (self.state == CapState::Manual || process.memory.is_none())
+        self.replaces == process.cap() && self.replaces_declared == process.memory.is_some()
     }
 
     /// The alert that channels get when a process is given this cap.

@@ -6,7 +6,7 @@ use crate::{
     decide::{Context, Decision, Rejection, conflict, done, missing},
     event::{Event, Role},
     network::prefixes::{self, Addressing},
-    nodes::labels_and_drain_limit::{DRAIN_PARALLEL, configure, configured},
+    nodes::settings::{DRAIN_PARALLEL, configure, configured},
     state::{Node, NodeState, State},
     tokens::{create, usable},
 };
@@ -28,13 +28,11 @@ pub(crate) fn decide(state: &State, command: &NodeCommand, context: &Context) ->
             let mut decision = enrol(state, *join, new, addressing, context)?;
             let labels = state.node_access.admit(*join, roles, labels)?;
             if let Some(node) = decision.done.node.filter(|_| !labels.is_empty()) {
-                decision.events.push(configured(node, labels, DRAIN_PARALLEL)?);
+                decision.events.push(configured(node, labels, DRAIN_PARALLEL, *capacity)?);
             }
             Ok(decision)
         }
-        NodeCommand::Configure { node, set, remove, drain_parallel } => {
-            configure(state, *node, set, remove, *drain_parallel)
-        }
+        NodeCommand::Configure { node, changes } => configure(state, *node, changes),
         NodeCommand::Drain { node } => drain(state, *node),
         NodeCommand::Activate { node } => activate(state, *node),
         NodeCommand::Disable { node, shown, confirmed } => disable(state, *node, shown, confirmed),

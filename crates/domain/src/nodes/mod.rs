@@ -2,8 +2,8 @@
 
 pub(crate) mod access;
 pub(crate) mod decide;
-mod labels_and_drain_limit;
 mod removal_preview;
+mod settings;
 pub(crate) mod state;
 
 use self::access::JoinLimits;
@@ -12,7 +12,7 @@ use crate::{
     tokens::NewToken,
 };
 use holdfast_types::{
-    Labels, Name, NodeId, TokenId,
+    ByteSize, Labels, MilliCpu, Name, NodeId, TokenId,
     plan::{Capacity, NodeRole},
 };
 use serde::{Deserialize, Serialize};
@@ -26,6 +26,19 @@ pub enum NodeHealth {
     Reachable,
     /// The lease of the node ran out a while ago.
     Offline,
+}
+
+/// Changes to the settings of a node. What is absent stays.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct NodeChanges {
+    pub labels: Labels,
+    pub remove_labels: BTreeSet<Name>,
+    /// How many instances move at a time when the node is drained.
+    pub drain_parallel: Option<u32>,
+    /// The memory that the node offers to instances.
+    pub memory: Option<ByteSize>,
+    /// The processor time that it offers to them.
+    pub cpu: Option<MilliCpu>,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -44,8 +57,8 @@ pub enum NodeCommand {
         addressing: crate::Addressing,
         credential: [u8; 32],
     },
-    /// Sets and removes labels, and sets how many instances move at a time when the node is drained.
-    Configure { node: NodeId, set: Labels, remove: BTreeSet<Name>, drain_parallel: Option<u32> },
+    /// Changes the settings of a node.
+    Configure { node: NodeId, changes: NodeChanges },
     /// The node takes no new instances, and the present ones move away.
     Drain { node: NodeId },
     /// The node takes instances again.

@@ -4,7 +4,7 @@
 use super::NodeHealth;
 use crate::{
     event::{Envelope, Event},
-    nodes::labels_and_drain_limit::DRAIN_PARALLEL,
+    nodes::settings::DRAIN_PARALLEL,
     state::{InstanceState, State},
 };
 use holdfast_types::{
@@ -130,7 +130,11 @@ impl State {
         match envelope.event {
             Event::NodeActivated { .. } => node.go(NodeState::Active),
             Event::NodeDraining { .. } => node.go(NodeState::Draining),
-            Event::NodeConfigured { ref labels, drain_parallel, .. } => {
+            Event::NodeConfigured { ref labels, drain_parallel, capacity, .. } => {
+                // The parts of the pool in its plan follow the free memory.
+                if std::mem::replace(&mut node.capacity, capacity) != capacity {
+                    node.generation = generation;
+                }
                 node.labels = labels.clone();
                 node.drain_parallel = drain_parallel;
             }

@@ -23,6 +23,7 @@ use holdfast_types::{
         ClosureCause, DeployFault, EnvFault, HostFault, RouteClosure, RoutePhase, SecretsInUse,
         SecretsRollout, Symptom,
     },
+    plan::Reason,
     plan::{NodeRole, RouteMatch},
     wait::{self, ProcessWait},
 };
@@ -357,7 +358,12 @@ fn crash_text(replica: &Replica<'_>, crash: &Crash) -> String {
         if crash.in_a_row > 1 { format!("{} times in a row", crash.in_a_row) } else { "once".to_owned() };
     let id = replica.id.short();
     let last = crash.reason.predicate(&crash.detail);
-    format!("{id} stopped unexpectedly {times}, when it {last}, and is ready again")
+    let cap = if crash.reason == Reason::OomKilled {
+        format!(" with a cap of {}", replica.instance.cap)
+    } else {
+        String::new()
+    };
+    format!("{id} stopped unexpectedly {times}, when it {last}, and is ready again{cap}")
 }
 
 fn route_line(inventory: &Inventory<'_>, route: &Route) -> Option<Difference> {

@@ -92,10 +92,7 @@ impl<'a> Verdicts<'a> {
         reasons.sort_by_key(|reason| Reverse((reason.health, reason.severity)));
         let health = reasons.first().map_or(EnvHealth::Healthy, |worst| worst.health);
         let health = if is_stopped { health.max(EnvHealth::Stopped) } else { health };
-        let is_asleep = self
-            .state
-            .replicas_of(env)
-            .any(|(_, it)| it.is_live() && self.observed.sleep_state(it).is_some());
+        let is_asleep = self.observed.is_asleep(self.state, env);
         let health = if is_asleep { health.max(EnvHealth::Asleep) } else { health };
         Some(EnvVerdict { health, summary: summary(&inventory, health), reasons })
     }

@@ -5,7 +5,7 @@ use crate::{
     sim_cluster::{SimCluster, crashed, manifest, name},
 };
 use holdfast_domain::{
-    Command, Event, Rejection,
+    Command, Event, NodeChanges, NodeCommand, Rejection,
     memory_caps::{Cap, CapCommand, ShortageKind, shortage, waiting_for_room},
 };
 use holdfast_types::{
@@ -19,7 +19,13 @@ use holdfast_types::{
 /// The events of memory caps.
 pub fn events() -> Vec<Event> {
     let [size, replaces] = [64, 512].map(ByteSize::from_mib);
-    let cap = Some(Cap { size, state: CapState::Fitted, since: Timestamp::from_ms(1), replaces });
+    let cap = Some(Cap {
+        size,
+        state: CapState::Fitted,
+        since: Timestamp::from_ms(1),
+        replaces,
+        replaces_declared: false,
+    });
     vec![
         Event::CapSet { env: EnvId::from_u128(4), process: name("web"), cap },
         Event::CapAcknowledged { instance: InstanceId::from_u128(7) },
@@ -250,4 +256,29 @@ fn cap_that_is_not_applied_yet_frees_no_quota() {
         [("a", 8), ("b", 200)].map(|(process, mib)| (name(process), Some(ByteSize::from_mib(mib)))).into();
     let swapped = fixture.sim.submit(Command::Cap(CapCommand::Set { env: fixture.env, caps }));
     assert_eq!(swapped.expect_err("above the quota").code(), "quota_exceeded");
+}
+
+#[test]
+fn declaring_the_size_of_the_default_ends_a_cap_set_by_hand() {
+    let mut fixture = Fixture::with(with_defaults(web("shop", "1", 512)));
+    fixture.change(set(fixture.env, "web", Some(128)));
+    assert_eq!(fixture.used_mib(), 128);
+    fixture.deploy(web("shop", "1", 512));
+    assert_eq!(fixture.used_mib(), 512);
+}
+
+#[test]
+fn larger_host_takes_a_waiting_deploy_and_cannot_shrink_below_it() {
+    let mut fixture = Fixture::with(web("shop", "1", 700));
+    fixture.deploy(web("blog", "1", 700));
+    assert_eq!(fixture.used_mib(), 700);
+    let node = fixture.node;
+    let offer = |mib| {
+        let changes = NodeChanges { memory: Some(ByteSize::from_mib(mib)), ..NodeChanges::default() };
+        Command::Node(NodeCommand::Configure { node, changes })
+    };
+    fixture.change(offer(2048));
+    assert_eq!(fixture.used_mib(), 1400);
+    assert!(matches!(fixture.sim.submit(offer(1399)), Err(Rejection::LifeCycle { .. })));
+    fixture.change(offer(1400));
 }

@@ -153,7 +153,8 @@ fn plan_lists_related_instances_and_changes_only_with_them() {
     let [a, b, c, d] = [("a", "x"), ("b", "x"), ("c", "y"), ("d", "z")].map(|(text, rack)| {
         let node = sim.add_agent(text, 1024);
         let set = [(name("rack"), rack.parse().expect("a value"))].into();
-        sim.ok(Command::Node(NodeCommand::Configure { node, set, remove: [].into(), drain_parallel: None }));
+        let changes = holdfast_domain::NodeChanges { labels: set, ..Default::default() };
+        sim.ok(Command::Node(NodeCommand::Configure { node, changes }));
         announce(&mut sim, node, text.parse().expect("one letter"), 51820).expect("announced");
         node
     });

@@ -17,7 +17,12 @@ use proptest::prelude::*;
 use std::collections::{BTreeMap, BTreeSet};
 
 pub fn events() -> Vec<Event> {
-    vec![Event::NodeConfigured { node: NodeId::from_u128(9), labels: labels("zone=a"), drain_parallel: 2 }]
+    vec![Event::NodeConfigured {
+        node: NodeId::from_u128(9),
+        labels: labels("zone=a"),
+        drain_parallel: 2,
+        capacity: Default::default(),
+    }]
 }
 
 fn labels(text: &str) -> Labels {
@@ -26,7 +31,13 @@ fn labels(text: &str) -> Labels {
 
 fn configure(node: NodeId, set: &str, remove: &[&str], drain_parallel: Option<u32>) -> Command {
     let remove = remove.iter().map(|text| name(text)).collect();
-    Command::Node(NodeCommand::Configure { node, set: labels(set), remove, drain_parallel })
+    let changes = holdfast_domain::NodeChanges {
+        labels: labels(set),
+        remove_labels: remove,
+        drain_parallel,
+        ..Default::default()
+    };
+    Command::Node(NodeCommand::Configure { node, changes })
 }
 
 fn join(sim: &mut SimCluster, node_name: &str, mib: u64, set: &str) -> NodeId {

@@ -36,7 +36,8 @@ fn cluster() -> (SimCluster, [NodeId; 3]) {
     let nodes = [("shop", 'a'), ("db", 'b'), ("blog", 'c')].map(|(text, key)| {
         let node = sim.add_agent(text, 1024);
         let set = [(name("app"), text.parse().expect("a value"))].into();
-        sim.ok(Command::Node(NodeCommand::Configure { node, set, remove: [].into(), drain_parallel: None }));
+        let changes = holdfast_domain::NodeChanges { labels: set, ..Default::default() };
+        sim.ok(Command::Node(NodeCommand::Configure { node, changes }));
         announce(&mut sim, node, key, 51820).expect("announced");
         node
     });

@@ -146,6 +146,9 @@ pub fn milestone(step: &DeployStep) -> Option<String> {
     match step {
         DeployStep::Task { task, state: RunState::Succeeded, .. } => Some(format!("task {task} succeeded")),
         DeployStep::HandedOver { .. } => Some(step.to_string()),
+        DeployStep::WaitForRoom { .. } => {
+            Some(format!("The deploy {step}. See how to make room with: holdfast doctor"))
+        }
         DeployStep::SetSecrets { names } => {
             let names: Vec<&str> = names.iter().map(SecretKey::as_str).collect();
             Some(format!(

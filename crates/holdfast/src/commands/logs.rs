@@ -308,6 +308,9 @@ async fn find(context: &Context, args: &LogsArgs) -> Result<Vec<Source>, Failure
     }
     if context.form.is_text() {
         silence.iter().for_each(|why| output::note(&format!("note: {why}")));
+        if list.is_asleep {
+            output::note(&format!("note: {env} was stopped because it was idle, and is asleep now"));
+        }
         explain(&list, &chosen, args, now);
     }
     Ok(chosen.into_iter().map(|row| source(args, since, row.instance, Some(row))).collect())

@@ -186,6 +186,11 @@ fn remark(row: &ProcessMemory) -> Option<String> {
     if let Some(advice) = row.advice {
         return Some(format!("{name} keeps the {} that you chose, though {advice} would do.", row.cap));
     }
+    if matches!(row.state, Some(CapState::Restored | CapState::Reached)) {
+        return Some(format!(
+            "{name} has outgrown a lowered cap, and gets no new proposal for a week after that."
+        ));
+    }
     let is_default = !row.is_declared && row.state != Some(CapState::Manual);
     (is_default && row.instances > 0 && row.observed < OBSERVATION_MIN).then(|| {
         format!("{name} has been observed for {}, and a proposal needs {OBSERVATION_MIN}.", observed(row))

@@ -13,6 +13,7 @@ use crate::{
 };
 use clap::Subcommand;
 use holdfast_api::{ActRequest, routes};
+use holdfast_types::{ByteSize, MilliCpu};
 
 #[derive(Debug, Subcommand)]
 pub enum NodesVerb {
@@ -33,13 +34,20 @@ pub enum NodesVerb {
         #[arg(required = true, value_name = "LABEL", value_parser = node_label_drain::label_change)]
         changes: Vec<node_label_drain::LabelChange>,
     },
-    /// Change a setting of a node
+    /// Change settings of a node, such as its memory after you have resized the machine
+    #[command(group(clap::ArgGroup::new("settings").required(true).multiple(true)))]
     Set {
         /// The name or id of the node
         node: String,
+        /// The memory for instances, as in 7Gi
+        #[arg(long, value_name = "SIZE", group = "settings")]
+        memory: Option<ByteSize>,
+        /// The CPU cores for instances, as in 2.5
+        #[arg(long, value_name = "CORES", group = "settings", value_parser = cores)]
+        cpu: Option<MilliCpu>,
         /// How many instances move at a time when the node is drained
-        #[arg(long, value_name = "COUNT")]
-        drain_parallel: u32,
+        #[arg(long, value_name = "COUNT", group = "settings")]
+        drain_parallel: Option<u32>,
     },
     /// Allow instances on a drained or disabled node again
     Activate {
@@ -74,6 +82,10 @@ pub enum NodesVerb {
     JoinToken(join_token::JoinTokenArgs),
 }
 
+fn cores(text: &str) -> Result<MilliCpu, &'static str> {
+    text.parse().ok().and_then(MilliCpu::from_cores).ok_or("expected a number of cores, as in 2.5")
+}
+
 /// Lists, drains, activates, or makes a join token.
 pub async fn run(context: &Context, verb: Option<NodesVerb>) -> Result<(), Failure> {
     let done = match verb.unwrap_or(NodesVerb::List) {
@@ -93,9 +105,8 @@ pub async fn run(context: &Context, verb: Option<NodesVerb>) -> Result<(), Failu
         NodesVerb::Label { node, changes } => {
             context.write(routes::NODE_SETTINGS, &[&node], &node_label_drain::settings(changes)).await?
         }
-        NodesVerb::Set { node, drain_parallel } => {
-            let settings =
-                holdfast_api::NodeSettings { drain_parallel: Some(drain_parallel), ..Default::default() };
+        NodesVerb::Set { node, memory, cpu, drain_parallel } => {
+            let settings = holdfast_api::NodeSettings { memory, cpu, drain_parallel, ..Default::default() };
             context.write(routes::NODE_SETTINGS, &[&node], &settings).await?
         }
         NodesVerb::Activate { node } => context.write(routes::NODE_ACTIVATE, &[&node], &()).await?,

@@ -10,7 +10,7 @@ use clap::{Subcommand, ValueEnum};
 use holdfast_api::{
     Code, Outcome, Problem, RunConfirmRequest, RunRequest, RunRow, RunState, TaskSelection, routes,
 };
-use holdfast_types::{EventId, InstanceId, Name, limits};
+use holdfast_types::{DurationMs, EventId, InstanceId, Name, limits};
 use tokio::time::Instant;
 
 #[derive(Debug, Subcommand)]
@@ -187,6 +187,9 @@ async fn finish(context: &Context, env: &EnvironmentName, done: Executed) -> Res
     Err(executed(Code::RunFailed, what, next))
 }
 
+/// How long a run may wait for a host before a command without live progress says why.
+const PENDING_TOLD: DurationMs = DurationMs::from_secs(5);
+
 /// Reads a run until it is as wanted.
 pub async fn until(
     context: &Context,
@@ -199,6 +202,8 @@ pub async fn until(
     let client = context.client.clone().at_least(at_least);
     let mut progress = Progress::new(context.form);
     let poll = async || client.read(routes::RUN, &[&env.org, &env.app, &env.env, &id]).await;
+    let mut tells_at =
+        (context.form.is_text() && !context.is_live).then(|| Instant::now() + PENDING_TOLD.into());
     let why = loop {
         let row = match write_progress::retry_until(&poll, deadline, &mut progress).await {
             Ok(row) if is_reached(&row) => return Ok(row),
@@ -208,6 +213,9 @@ pub async fn until(
         let state = row.detail.map_or(row.state.to_string(), |detail| format!("{}: {detail}", row.state));
         if Instant::now() + limits::WAIT_POLL.into() > deadline {
             break state;
+        }
+        if row.state == RunState::Pending && tells_at.take_if(|at| *at <= Instant::now()).is_some() {
+            progress.note(&format!("The run is still {state}"));
         }
         progress.show(&state);
         tokio::time::sleep(limits::WAIT_POLL.into()).await;

@@ -1,4 +1,5 @@
-//! How much of its memory a machine offers to instances. That is recorded once, when the machine becomes a node.
+//! How much of its memory a machine offers to instances. That is recorded when the machine becomes a node, and
+//! only an operator changes it later.
 
 use crate::failure::Failure;
 use clap::Args;

@@ -132,7 +132,8 @@ impl Up {
                 tracing::info!(node = %identity.node, "starting all roles; deployed apps need no server");
                 if self.args.memory.memory.or(self.args.memory.reserve_memory).is_some() {
                     output::note(
-                        "note: the memory for instances stays as it was at this machine's first start",
+                        "note: the memory for instances was set at this machine's first start. To change it, run: \
+                         holdfast nodes set NODE --memory SIZE",
                     );
                 }
                 children.push(Supervised::start(self.server(), FirstStart::Retried)?);

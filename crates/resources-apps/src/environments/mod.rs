@@ -11,6 +11,7 @@ use holdfast_api::{
 };
 use holdfast_domain::{
     Command, DeployCommand, State,
+    plan::Observed,
     secrets::{EarlierValues, SecretsCommand, Undo},
     state::Release,
 };
@@ -25,10 +26,14 @@ use holdfast_types::{EnvId, Name, ReleaseId, image::Pins, manifest::Manifest};
 pub(crate) async fn list(read: Read, app: AppRef) -> Result<Page<EnvRow>> {
     let of_app =
         read.state.env_names.iter().filter(|((of, _), id)| *of == app.id && read.shows(app.org, **id));
-    Ok(read.page(of_app.filter_map(|((_, name), id)| Some((name.to_string(), row(&read.state, *id, &app)?)))))
+    let (observed, _) = read.http.core.observed();
+    Ok(read.page(
+        of_app
+            .filter_map(|((_, name), id)| Some((name.to_string(), row(&read.state, &observed, *id, &app)?))),
+    ))
 }
 
-fn row(state: &State, id: EnvId, app: &AppRef) -> Option<EnvRow> {
+fn row(state: &State, observed: &Observed, id: EnvId, app: &AppRef) -> Option<EnvRow> {
     let env = state.envs.get(&id)?;
     let latest = env.latest.and_then(|deploy| state.deploys.get(&deploy));
     let ready = state.instances_of(id).filter(|(_, instance)| state.counts_as_ready(instance)).count();
@@ -40,6 +45,7 @@ fn row(state: &State, id: EnvId, app: &AppRef) -> Option<EnvRow> {
         deploy: latest.map(|deploy| deploys::state_to_api(deploy.state)),
         desired: state.wanted(env).values().sum(),
         ready: ready as u32,
+        is_asleep: observed.is_asleep(state, id),
         expires: state.expires(id),
     })
 }

@@ -14,7 +14,7 @@ use holdfast_api::{
     Problem,
 };
 use holdfast_domain::{
-    Actor, Command, NodeCommand, NodeHealth, Role, State as Decided,
+    Actor, Command, NodeChanges, NodeCommand, NodeHealth, Role, State as Decided,
     plan::{Contact, Observed, RoleStatus},
     state::{Node, NodeState},
 };
@@ -177,9 +177,18 @@ pub(crate) async fn drain(_: Write, node: NodeId) -> Result<Command> {
 
 /// `POST /v1/nodes/{node}/settings`
 pub(crate) async fn configure(write: Write<NodeSettings>, node: NodeId) -> Result<Command> {
-    let NodeSettings { labels: set, remove_labels, drain_parallel } = write.body;
-    let remove = remove_labels.into_iter().collect();
-    Ok(Command::Node(NodeCommand::Configure { node, set, remove, drain_parallel }))
+    let NodeSettings { labels, remove_labels, drain_parallel, memory, cpu } = write.body;
+    let name = write.state.nodes.get(&node).map(|it| &it.name);
+    if let Some((memory, name)) = memory.zip(name)
+        && let Some(machine) = write.http.core.heartbeats().machine_memory(node).filter(|all| memory >= *all)
+    {
+        let detail = format!("{name} has {machine} of memory in all, so it cannot offer {memory} to apps");
+        let hint = format!("holdfast nodes set {name} --memory {}", Capacity::default_memory(machine));
+        return Err(refused(Code::Conflict, detail).with_hint(hint));
+    }
+    let remove_labels = remove_labels.into_iter().collect();
+    let changes = NodeChanges { labels, remove_labels, drain_parallel, memory, cpu };
+    Ok(Command::Node(NodeCommand::Configure { node, changes }))
 }
 
 /// `POST /v1/nodes/{node}/activate`

@@ -11,7 +11,7 @@ use holdfast_server_http::{
     refused, submission,
 };
 use holdfast_types::{
-    HostPattern, InstanceId, limits,
+    ByteSize, HostPattern, InstanceId, limits,
     plan::{Change, Lease, NodeRole, Transition},
     run::RunEnd,
 };
@@ -36,6 +36,9 @@ pub(crate) async fn lease(
     http.core.heartbeats().record_lease(node, &lease, now, LogRef { state: &state, identity: &identity });
     // Measurements that cannot be read must not cost a node its lease.
     let measurements: Measurements = serde_json::from_slice(&request.body).unwrap_or_default();
+    if let Some(host) = measurements.host.filter(|host| host.memory_size_bytes > 0) {
+        http.core.heartbeats().record_machine_memory(node, ByteSize::from_mib(host.memory_size_bytes >> 20));
+    }
     http.graphs.record(&http.core, &state, node, &lease, &measurements);
     let generation = plans::newest(&state, node, lease.role).unwrap_or_default();
     let servers = http.api_addresses();

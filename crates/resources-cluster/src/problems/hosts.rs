@@ -4,7 +4,9 @@ use crate::nodes;
 use holdfast_api::{Fault, NodeFault, NodeRow, Passed, ProblemList};
 use holdfast_domain::{State, plan::Observed};
 use holdfast_server_http::Read;
-use holdfast_types::{Name, NodeId, NoteKind, env_fault::EnvFault, microvm::Support};
+use holdfast_types::{
+    ByteSize, Name, NodeId, NoteKind, env_fault::EnvFault, limits, microvm::Support, plan::Capacity,
+};
 use std::collections::BTreeSet;
 
 /// Notes about refused connections that are listed for one host.
@@ -32,6 +34,7 @@ pub(super) fn add(read: &Read, list: &mut ProblemList) {
         // What an offline host has reported is outdated.
         if !row.is_offline() {
             faults.extend(overlay_faults(row, &offline));
+            faults.extend(core.heartbeats().machine_memory(row.id).and_then(|all| size_fault(row, all)));
             faults.extend(firewall_faults(state, &observed, row.id));
         }
         faults.extend(row.no_user_namespaces.clone().map(NodeFault::NoUserNamespaces));
@@ -45,6 +48,18 @@ pub(super) fn add(read: &Read, list: &mut ProblemList) {
     let links = online.flat_map(|row| &row.links).filter(|link| !offline.contains(&link.peer)).count() as u32;
     list.passed.extend((links > 0).then_some(Passed::Overlay { links }));
     list.passed.extend(microvm_support(&rows));
+}
+
+/// A machine may have been resized since it became a node. Memory that it does not offer may be meant for other programs, so
+/// that is mentioned only once the node has no room for a default cap.
+fn size_fault(row: &NodeRow, machine: ByteSize) -> Option<NodeFault> {
+    let offered = row.capacity.memory;
+    if offered > machine {
+        return Some(NodeFault::OffersTooMuch { offered, machine });
+    }
+    let with_one_more = row.used.memory.bytes() + limits::MEMORY_DEFAULT.bytes();
+    (offered.bytes() < with_one_more && with_one_more <= Capacity::default_memory(machine).bytes())
+        .then_some(NodeFault::CouldOfferMore { offered, machine })
 }
 
 /// A link to an offline host is no problem of its own.

@@ -19,8 +19,8 @@ use holdfast_domain::{
     state::{ForeignReason, PlanOrigin},
 };
 use holdfast_types::{
-    DurationMs, EventId, Generation, HostName, InstanceId, InstanceNote, InstanceUsage, NodeId, NoteKind,
-    PortRange, Timestamp, limits,
+    ByteSize, DurationMs, EventId, Generation, HostName, InstanceId, InstanceNote, InstanceUsage, NodeId,
+    NoteKind, PortRange, Timestamp, limits,
     memory_caps::is_near,
     microvm::Support,
     plan::{HttpListeners, Lease, Listening, NoUserNamespaces, NodeRole, StoredImages},
@@ -72,6 +72,8 @@ struct Known {
     images: BTreeMap<NodeId, Arc<StoredImages>>,
     /// What instances use, by node.
     usage: BTreeMap<NodeId, BTreeMap<InstanceId, InstanceUsage>>,
+    /// The whole memory of the machine of each agent.
+    machine_memory: BTreeMap<NodeId, ByteSize>,
     /// The state of tunnels by node.
     tunnels: BTreeMap<NodeId, holdfast_api::OverlayReport>,
     /// Wall-clock and monotonic time of the last check for clock jumps.
@@ -209,6 +211,7 @@ impl Heartbeats {
             adopting: BTreeSet::new(),
             images: BTreeMap::new(),
             usage: BTreeMap::new(),
+            machine_memory: BTreeMap::new(),
             tunnels: BTreeMap::new(),
             last_clock: None,
         });
@@ -226,6 +229,7 @@ impl Heartbeats {
         known.observed.lost_servers.clear();
         known.images.clear();
         known.usage.clear();
+        known.machine_memory.clear();
         known.tunnels.clear();
         drop(known);
         self.clients.reset(now);
@@ -239,6 +243,7 @@ impl Heartbeats {
             known.observed.nodes.remove(id);
             known.images.remove(id);
             known.usage.remove(id);
+            known.machine_memory.remove(id);
             known.tunnels.remove(id);
             known.foreign.retain(|(node, _), _| node != id);
         }
@@ -402,6 +407,16 @@ impl Heartbeats {
     /// Disk usage of images by node.
     pub fn images(&self) -> BTreeMap<NodeId, Arc<StoredImages>> {
         self.known.lock().images.clone()
+    }
+
+    /// Records the whole memory of the machine of a node.
+    pub fn record_machine_memory(&self, node: NodeId, size: ByteSize) {
+        self.known.lock().machine_memory.insert(node, size);
+    }
+
+    /// The whole memory of the machine of a node, if its agent has reported that to this server.
+    pub fn machine_memory(&self, node: NodeId) -> Option<ByteSize> {
+        self.known.lock().machine_memory.get(&node).copied()
     }
 
     /// Records the state of a node's tunnel.

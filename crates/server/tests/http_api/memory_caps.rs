@@ -1,7 +1,12 @@
 //! Memory caps: proposals from what nodes report, and what a lack of room tells to whom.
 
 use crate::http_api::{scopes::secret_on, test_server::*};
-use holdfast_api::{Code, TokenRole, memory_caps::SetCapsRequest, routes};
+use holdfast_api::{
+    Code, NodeSettings, TokenRole,
+    graphs::{HostUsage, Measurements},
+    memory_caps::SetCapsRequest,
+    routes,
+};
 use holdfast_server::{Options, graphs::Graphs};
 use holdfast_types::{
     ByteSize, DurationMs, Generation, InstanceId, InstanceUsage, limits,
@@ -75,4 +80,35 @@ async fn lack_of_room_names_only_what_the_caller_may_read() {
     api.write(routes::APPLY, MAIN_ORG, &large).await.expect("applied");
     check(api.bare("GET", "/v1/orgs/main/problems"), "no_room").await;
     check(api.bare("GET", "/v1/orgs/main/memory"), r#""lacks_room":true"#).await;
+}
+
+#[tokio::test]
+async fn resized_machine_is_noticed_and_bounds_what_its_node_offers() {
+    let api = TestServer::start().await;
+    let problems_with_machine_of = async |mib: u64| {
+        let host = HostUsage { memory_bytes: 0, memory_size_bytes: mib << 20, cpu_millicores: 0, cores: 2 };
+        let measurements = Measurements { host: Some(host), traffic: None };
+        api.node(NODE_ONE)
+            .renew_with(&lease(NodeRole::Agent, Generation::ZERO), &measurements)
+            .await
+            .expect("renewed");
+        api.bare("GET", "/v1/orgs/main/problems")
+            .bearer_auth(OWNER)
+            .fetch()
+            .await
+            .text()
+            .await
+            .expect("an answer")
+    };
+    let offer = async |mib| {
+        let settings = NodeSettings { memory: Some(ByteSize::from_mib(mib)), ..NodeSettings::default() };
+        api.write(routes::NODE_SETTINGS, &[&"one"], &settings).await
+    };
+    assert!(problems_with_machine_of(512).await.contains("offers_too_much"));
+    assert_eq!(code(offer(512).await), Code::Conflict);
+    offer(224).await.expect("changed");
+    assert!(!problems_with_machine_of(512).await.contains("offer"));
+    assert!(problems_with_machine_of(4096).await.contains("could_offer_more"));
+    offer(2048).await.expect("changed");
+    assert!(!problems_with_machine_of(4096).await.contains("offer"));
 }

@@ -24,8 +24,11 @@ async fn labels_are_set_at_enrolment_and_editable() {
     let request: EnrolRequest = serde_json::from_value(request).expect("a request");
     NodeClient::enrol(&api.url(), api.id(), &request).await.expect("enrolled");
     assert_eq!(row(&api, "three").await.labels, labels("zone=a disk=hdd"));
-    let change =
-        NodeSettings { labels: labels("gpu=yes"), remove_labels: vec![name("disk")], drain_parallel: None };
+    let change = NodeSettings {
+        labels: labels("gpu=yes"),
+        remove_labels: vec![name("disk")],
+        ..NodeSettings::default()
+    };
     api.client(VIEWER)
         .write(routes::NODE_SETTINGS, &[&"three"], api.id(), &change)
         .await

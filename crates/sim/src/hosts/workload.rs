@@ -6,7 +6,7 @@ use crate::{
     workload::{begin, token},
 };
 use holdfast_domain::{
-    Addressing, AppCommand, Command, Content, DeployCommand, Event, NodeCommand, Ports,
+    Addressing, AppCommand, Command, Content, DeployCommand, Event, NodeChanges, NodeCommand, Ports,
     volumes::VolumeCommand,
 };
 use holdfast_rt::SimRandom;
@@ -130,9 +130,9 @@ impl SimHosts {
                 ("disable", NodeCommand::Disable { node, shown, confirmed })
             }
             5 => {
-                let set = labels(&[("disk", "hdd")]);
-                let remove = BTreeSet::new();
-                ("label disk=hdd", NodeCommand::Configure { node, set, remove, drain_parallel: Some(1) })
+                let labels = labels(&[("disk", "hdd")]);
+                let changes = NodeChanges { labels, drain_parallel: Some(1), ..NodeChanges::default() };
+                ("label disk=hdd", NodeCommand::Configure { node, changes })
             }
             _ => ("activate", NodeCommand::Activate { node }),
         };

@@ -9,6 +9,7 @@ use holdfast_domain::{
     Command, NodeCommand,
     memory_caps::{ShortageKind, shortage},
     node_plans,
+    runs::RunCommand,
     state::DeployState,
 };
 use holdfast_types::{
@@ -142,4 +143,22 @@ fn caps_and_forecasts_of_sleepers_go_by_the_pool() {
         assert_eq!((node.pool, node.used), (mib(pool), mib(600 + pool)));
     }
     assert_eq!(lacks(&fixture), Some(ShortageKind::RollingDeploy));
+}
+
+#[test]
+fn run_of_a_preview_leaves_production_its_room() {
+    let mut fixture = Fixture::with(1, stack("shop"));
+    let small = Manifest { sleep_after: AFTER, ..manifest("shop", "1", &[("web", 1, 50)], None) };
+    fixture.sim.ok(crate::previews::preview(&fixture.sim, "pr-1", small));
+    fixture.seconds(60);
+    let used = |fixture: &Fixture| fixture.sim.state.nodes[&fixture.nodes[0]].used;
+    assert_eq!(used(&fixture), mib(300));
+    let env = fixture.sim.env("shop", "pr-1");
+    assert!(fixture.plan(fixture.nodes[0]).sleep.envs[&env].is_preview);
+    let command = vec!["date".to_owned()];
+    let start =
+        RunCommand::Start { env, name: name("web"), command, timeout: None, attached: None, volumes: None };
+    fixture.sim.ok(Command::Run(start));
+    fixture.sim.plan();
+    assert_eq!(used(&fixture), mib(400));
 }
