@@ -58,6 +58,8 @@ pub struct Config {
     pub drain_wait: Duration,
     /// Whether the next edge of this node may start during that time. Then only the next one renews leases.
     pub successor: bool,
+    /// Runtimes with one thread each, which take new connections in turns. Without any, the edge's own runtime serves them.
+    pub workers: Vec<tokio::runtime::Handle>,
 }
 
 impl Config {
@@ -83,6 +85,7 @@ impl Config {
             buffer_bytes: HTTP_BUFFER_BYTES,
             drain_wait: limits::EDGE_DRAIN.into(),
             successor: false,
+            workers: Vec::new(),
         }
     }
 }

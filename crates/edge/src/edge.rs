@@ -32,7 +32,7 @@ use parking_lot::Mutex;
 use std::{
     io,
     net::SocketAddr,
-    sync::{Arc, OnceLock},
+    sync::{Arc, OnceLock, atomic::AtomicUsize},
     time::Duration,
 };
 use tokio::{net::TcpListener, sync::Notify, time::timeout};
@@ -104,6 +104,7 @@ impl Edge {
             streams: Streams::new(config.max_connections),
             bodies: Room::new(config.data_dir.clone(), config.buffer_bytes),
             connections: TaskTracker::new(),
+            turn: AtomicUsize::new(0),
             acceptors: TaskTracker::new(),
             abort: Signal::default(),
             ports: Ports::new(own, store.extra().clone()),
@@ -144,7 +145,9 @@ impl Edge {
             shared.acceptors.spawn(accept);
         }
         follower.open_ports();
-        tasks.spawn(stop.clone().run_until_cancelled_owned(tick()));
+        for runtime in shared.config.workers.iter().chain([&tokio::runtime::Handle::current()]) {
+            tasks.spawn_on(stop.clone().run_until_cancelled_owned(tick()), runtime);
+        }
         tasks.spawn(stop.clone().run_until_cancelled_owned(host_health::watch(Arc::clone(&shared))));
         if let Some((address, token)) = shared.config.metrics.zip(metrics_token) {
             tasks.spawn(metrics::serve(Arc::clone(&shared), address, token, stop.clone()));

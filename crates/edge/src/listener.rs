@@ -150,6 +150,7 @@ fn serve(shared: &Arc<EdgeState>, source: Source, socket: Socket, from: SocketAd
         shared.meter.ended(Outcome::OverBound);
         return Ok(());
     };
+    let _on_worker = shared.next_worker().map(tokio::runtime::Handle::enter);
     let stream = TcpStream::from_std(socket.into())?;
     let owned = Arc::clone(shared);
     shared.connections.spawn(async move {

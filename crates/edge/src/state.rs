@@ -9,7 +9,10 @@ use holdfast_rt::{ConnectionPool, SimRandom};
 use parking_lot::Mutex;
 use std::{
     net::SocketAddr,
-    sync::{Arc, OnceLock},
+    sync::{
+        Arc, OnceLock,
+        atomic::{AtomicUsize, Ordering::Relaxed},
+    },
 };
 use tokio_util::task::TaskTracker;
 
@@ -24,6 +27,8 @@ pub(crate) struct EdgeState {
     pub streams: Streams,
     pub bodies: Arc<Room>,
     pub connections: TaskTracker,
+    /// Counts connections, to choose the worker of each.
+    pub turn: AtomicUsize,
     /// The tasks that accept connections. Each may add connections until it has ended.
     pub acceptors: TaskTracker,
     /// Raised when the edge begins to stop.
@@ -44,4 +49,12 @@ pub(crate) struct EdgeState {
     /// Request ids must differ, and need not be secret.
     pub request_ids: SimRandom,
     pub access_log: AccessLog,
+}
+
+impl EdgeState {
+    /// The runtime for a new connection, if the edge has workers.
+    pub fn next_worker(&self) -> Option<&tokio::runtime::Handle> {
+        let workers = &self.config.workers;
+        workers.get(self.turn.fetch_add(1, Relaxed).checked_rem(workers.len())?)
+    }
 }

@@ -2,6 +2,8 @@
 //!
 //! An HTTP/1 connection leaves the pool for each request. An HTTP/2 connection stays and is shared. Idle connections do
 //! not count as open for draining, and are closed after [`HTTP_POOL_IDLE`].
+//!
+//! A request prefers a connection that its own thread has opened, because handing it to another thread costs more.
 
 use super::{app_socket::AppSocket, body::Upload, socket::Socket};
 use crate::{
@@ -25,6 +27,7 @@ use std::{
         Arc,
         atomic::{AtomicUsize, Ordering::Relaxed},
     },
+    thread::{self, ThreadId},
     time::Duration,
 };
 use tokio::{net::TcpStream, time::Instant};
@@ -58,10 +61,18 @@ impl KeptConnections for Pool {
 
 #[derive(Debug, Default)]
 struct Connections {
-    /// Each with the time of its last use; the newest are last.
-    all: Vec<(Sender, Instant)>,
+    /// The newest are last.
+    all: Vec<Kept>,
     /// Whether a task closes those that are idle for too long.
     is_swept: bool,
+}
+
+#[derive(Debug)]
+struct Kept {
+    sender: Sender,
+    /// The thread that has opened it.
+    thread: ThreadId,
+    used: Instant,
 }
 
 #[derive(Debug)]
@@ -95,6 +106,8 @@ impl Sender {
 #[derive(Debug)]
 pub struct Borrowed {
     sender: Option<Sender>,
+    /// The thread that has opened it.
+    thread: ThreadId,
     pub target: Arc<Target>,
     /// Whether it has carried a request before.
     pub is_reused: bool,
@@ -106,12 +119,14 @@ impl Borrowed {
     /// A connection from the pool of a target.
     pub fn pooled(target: &Arc<Target>, version: HttpVersion, now: Instant) -> Option<Self> {
         let all = &mut Pool::of(target).0.lock().all;
-        let is_usable =
-            |(sender, used): &(Sender, Instant)| is_fresh(*used, now) && sender.is_ready_for(version);
-        let index = all.iter().rposition(is_usable)?;
-        all[index].1 = now;
-        let sender = all[index].0.share().unwrap_or_else(|| all.remove(index).0);
-        Some(Self { sender: Some(sender), target: Arc::clone(target), is_reused: true, chosen: now })
+        let is_usable = |kept: &Kept| is_fresh(kept.used, now) && kept.sender.is_ready_for(version);
+        let here = thread::current().id();
+        let own = all.iter().rposition(|kept| kept.thread == here && is_usable(kept));
+        let index = own.or_else(|| all.iter().rposition(is_usable))?;
+        all[index].used = now;
+        let thread = all[index].thread;
+        let sender = all[index].sender.share().unwrap_or_else(|| all.remove(index).sender);
+        Some(Self { sender: Some(sender), thread, target: Arc::clone(target), is_reused: true, chosen: now })
     }
 
     /// Begins HTTP on a new connection.
@@ -150,11 +165,13 @@ impl Borrowed {
                 Sender::Http2(sender, streams)
             }
         };
+        let thread = thread::current().id();
         if let Some(shared) = sender.share() {
-            keep(target, shared);
+            keep(target, shared, thread);
         }
         Ok(Self {
             sender: Some(sender),
+            thread,
             target: Arc::clone(target),
             is_reused: false,
             chosen: Instant::now(),
@@ -194,7 +211,7 @@ impl Borrowed {
         if let Some(Sender::Http1(sender)) = self.sender.take()
             && !sender.is_closed()
         {
-            keep(&self.target, Sender::Http1(sender));
+            keep(&self.target, Sender::Http1(sender), self.thread);
         }
     }
 }
@@ -217,12 +234,12 @@ fn is_fresh(used: Instant, now: Instant) -> bool {
     now < used + Duration::from(HTTP_POOL_IDLE)
 }
 
-fn keep(target: &Arc<Target>, sender: Sender) {
+fn keep(target: &Arc<Target>, sender: Sender, thread: ThreadId) {
     let mut pool = Pool::of(target).0.lock();
     if pool.all.len() >= HTTP_POOL {
         pool.all.remove(0);
     }
-    pool.all.push((sender, Instant::now()));
+    pool.all.push(Kept { sender, thread, used: Instant::now() });
     if !std::mem::replace(&mut pool.is_swept, true) {
         tokio::spawn(sweep(Arc::clone(target)));
     }
@@ -234,7 +251,7 @@ async fn sweep(target: Arc<Target>) {
         tokio::time::sleep(Duration::from(HTTP_POOL_IDLE) / 4).await;
         let mut pool = Pool::of(&target).0.lock();
         let now = Instant::now();
-        pool.all.retain(|(_, used)| is_fresh(*used, now));
+        pool.all.retain(|kept| is_fresh(kept.used, now));
         if pool.all.is_empty() {
             pool.is_swept = false;
             return;

@@ -42,6 +42,7 @@ pub async fn run(args: EdgeArgs, global: Global) -> Result<(), Failure> {
         metrics: Some(args.routing.edge_metrics),
         successor: args.routing.drain_in_background,
         servers: server_ports(&identity.server, &client.learned().borrow()),
+        workers: process::edge_workers()?,
         ..Config::new(data_dir.clone())
     };
     let edge = Edge::start(config, Arc::new(holdfast_rt::RealDisk), Some(client.clone()))

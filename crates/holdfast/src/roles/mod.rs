@@ -81,7 +81,7 @@ pub fn run(role: Role, global: Global, command_line: &ArgMatches) -> Result<(), 
             ended
         }
         Role::Agent(args) => holdfast_rt::block_on(&process::runtime()?, agent::run(args, global)),
-        Role::Edge(args) => holdfast_rt::block_on(&process::edge_runtime()?, edge::run(args, global)),
+        Role::Edge(args) => holdfast_rt::block_on(&process::single_thread()?, edge::run(args, global)),
         Role::Resolver { directory } => helper(holdfast_agent::resolve(&directory)),
     }
 }

@@ -29,11 +29,19 @@ pub fn runtime() -> Result<tokio::runtime::Runtime, Failure> {
     build(tokio::runtime::Builder::new_multi_thread())
 }
 
-/// The same, but with one core a single thread, which need not look for the work of others.
-pub fn edge_runtime() -> Result<tokio::runtime::Runtime, Failure> {
+/// Starts a thread with a runtime of its own for each core, or none if there is only one core. A connection of the edge stays on
+/// one of them: threads that steal each other's tasks cost it more (docs/decisions/0161-a-host-at-rest.md).
+pub fn edge_workers() -> Result<Vec<tokio::runtime::Handle>, Failure> {
+    let start = |_| {
+        let runtime = single_thread()?;
+        let handle = runtime.handle().clone();
+        let thread = std::thread::Builder::new().name("edge worker".into());
+        thread.spawn(move || runtime.block_on(std::future::pending::<()>())).map_err(no_threads)?;
+        Ok(handle)
+    };
     match std::thread::available_parallelism().map_or(1, usize::from) {
-        1 => single_thread(),
-        _ => runtime(),
+        1 => Ok(Vec::new()),
+        cores => (0..cores).map(start).collect(),
     }
 }
 
@@ -44,8 +52,11 @@ pub fn single_thread() -> Result<tokio::runtime::Runtime, Failure> {
 
 fn build(mut builder: tokio::runtime::Builder) -> Result<tokio::runtime::Runtime, Failure> {
     builder.thread_keep_alive(BLOCKING_THREAD_IDLE).on_thread_park(return_free_memory);
-    let runtime = builder.enable_all().build();
-    runtime.map_err(|error| Failure::cannot_start(format!("cannot start threads: {error}"), None))
+    builder.enable_all().build().map_err(no_threads)
+}
+
+fn no_threads(error: impl std::fmt::Display) -> Failure {
+    Failure::cannot_start(format!("cannot start threads: {error}"), None)
 }
 
 /// Returns the free memory of this thread, and of threads that have ended, if that is due. By itself mimalloc does so only
