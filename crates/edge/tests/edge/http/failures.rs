@@ -318,3 +318,23 @@ async fn one_address_does_not_get_all_requests_of_a_route() {
     gate.add_permits(4);
     assert!(soon(read_head(&mut other)).await.expect("a response").starts_with("HTTP/1.1 200"));
 }
+
+#[tokio::test]
+async fn workers_take_clients_in_turns() {
+    let start = || tokio::runtime::Builder::new_multi_thread().worker_threads(1).enable_all().build();
+    let runtimes = [start(), start()].map(|runtime| runtime.expect("a runtime"));
+    let app = listen(1, |mut stream| async move {
+        while read_head(&mut stream).await.is_ok() && stream.write_all(OK).await.is_ok() {}
+    });
+    let workers = runtimes.iter().map(|runtime| runtime.handle().clone()).collect();
+    let site = Site::with(vec![route(HOST, &[&app.await])], |config| config.workers = workers).await;
+    let mut clients = site.clients().await;
+    for turn in 0..10 {
+        assert_eq!(clients[turn % 2].get("a.shop.test/").await.text, "ok");
+    }
+    for runtime in runtimes {
+        let tasks = runtime.metrics().num_alive_tasks();
+        runtime.shutdown_background();
+        assert!(tasks > 1, "a worker has a client besides its timer");
+    }
+}
