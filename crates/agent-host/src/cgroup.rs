@@ -7,6 +7,8 @@
 
 mod memory_limit;
 
+pub use memory_limit::MemoryNeed;
+
 use crate::{command::AGENT_COMMAND_TIMEOUT, preflight::PreflightError};
 use holdfast_guest::shared::counter;
 use holdfast_types::{ByteSize, InstanceId};

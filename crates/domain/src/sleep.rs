@@ -20,6 +20,12 @@ use std::{
     sync::Arc,
 };
 
+/// The instances that may sleep which one org can have on a host. They reserve next to no memory, but each is in the host's
+/// plan, and each of their environments holds one of its 4,864 ranges of user ids.
+const SLEEPERS_MAX: usize = 1500;
+/// So many of those are left to the deploys and runs of environments that are on the host already.
+const SLEEPERS_FOR_DEPLOYS: usize = 250;
+
 /// Where the memory of an instance comes from.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum MemorySource {
@@ -175,6 +181,17 @@ impl State {
             }
         }
         pool
+    }
+
+    /// Why an environment cannot have so many `more` instances that sleep on a node, in words that follow the node's name.
+    pub(crate) fn sleepers_obstacle(&self, node: NodeId, env: EnvId, more: usize) -> Option<String> {
+        let org = self.org_of(env);
+        let own =
+            self.instances_on(node).filter(|(_, it)| it.may_sleep() && self.org_of(it.env) == org).count();
+        let is_there = self.instances_of(env).any(|(_, it)| it.node == node);
+        let limit = if is_there { SLEEPERS_MAX } else { SLEEPERS_MAX - SLEEPERS_FOR_DEPLOYS };
+        (own + more > limit)
+            .then(|| format!("takes at most {limit} instances of your org's apps with sleep_after"))
     }
 
     /// How much of a node's free memory it takes to give an environment more `memory` there.

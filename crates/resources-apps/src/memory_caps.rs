@@ -13,7 +13,10 @@ use holdfast_api::{
 };
 use holdfast_domain::{
     Command, State,
-    memory_caps::{Cap, CapCommand, Shortage, ShortageKind, shortage, waiting_for_room},
+    memory_caps::{
+        Cap, CapCommand, Shortage, ShortageKind, run_waiting_for_room, shortage, waiting_for_room,
+    },
+    plan::Observed,
     state::{Instance, Release},
 };
 use holdfast_server_http::{Caller, Http, Read, Result, Write, lookup::EnvironmentRef, refused};
@@ -41,10 +44,11 @@ pub(crate) async fn report(read: Read, org: OrgId) -> Result<MemoryReport> {
     let needs = read.http.graphs.with_store(move |store| store.needs(&ids, now)).await;
     let needs = needs
         .map_err(|error| refused(Code::Unavailable, format!("the server cannot read its graphs: {error}")))?;
+    let (hosts, _) = read.http.core.observed();
     let mut processes = Vec::new();
     for (label, id) in envs {
         let Some(release) = manifest_diff::target(&read.state, &read.state.envs[&id]) else { continue };
-        processes.extend(rows(&read, &label, release, &needs));
+        processes.extend(rows(&read, &hosts, &label, release, &needs));
     }
     Ok(MemoryReport { processes })
 }
@@ -97,7 +101,8 @@ pub(crate) fn problems(read: &Read, org: OrgId) -> Vec<Fault> {
     let mut faults = Vec::new();
     let mut most_unused = None;
     for (env, id) in visible(&read.state, &read.caller, org) {
-        if let Some(Shortage { process, memory, .. }) = waiting_for_room(&read.state, id) {
+        let waiting = waiting_for_room(&read.state, id).or_else(|| run_waiting_for_room(&read.state, id));
+        if let Some(Shortage { process, memory, .. }) = waiting {
             let unused = most_unused.get_or_insert_with(|| unused(&read.http, &read.caller, org)).clone();
             faults.push(Fault::Memory {
                 env: env.clone(),
@@ -152,7 +157,13 @@ fn visible(state: &State, caller: &Caller, org: OrgId) -> BTreeMap<EnvLabel, Env
 }
 
 /// The processes of the release that an environment is to run.
-fn rows(read: &Read, label: &EnvLabel, release: &Release, needs: &Frame) -> Vec<ProcessMemory> {
+fn rows(
+    read: &Read,
+    hosts: &Observed,
+    label: &EnvLabel,
+    release: &Release,
+    needs: &Frame,
+) -> Vec<ProcessMemory> {
     let state = &read.state;
     let id = release.env;
     let env = &state.envs[&id];
@@ -167,12 +178,17 @@ fn rows(read: &Read, label: &EnvLabel, release: &Release, needs: &Frame) -> Vec<
         let cap = env.cap_of(name, process);
         let resize = release.resize(name, process.microvm(state.required_microvm(id)));
         let need = needs.get(&Key { owner: id.as_u128(), series: Series::Need(name.clone()) });
-        let peak = need.map(|row| ByteSize::from_bytes(row.peaks[0]));
+        // An instance that was killed at its cap has had no last measurement.
+        let reached = own.filter(|own| own.state == CapState::Reached).map(|own| own.size);
+        let peak = need.map(|row| ByteSize::from_bytes(row.peaks[0])).max(reached);
         let observed = DurationMs::from_ms(need.map_or(0, |row| row.samples) * GraphRange::Hour.step_ms());
         let is_known = observed >= OBSERVATION_MIN && !own.is_some_and(|own| was_outgrown(read, own));
         let lower = peak.map(|peak| fitted(peak, resize)).filter(|lower| is_known && *lower < cap);
         let is_chosen = process.memory.is_some() || own.is_some_and(|own| own.state == CapState::Manual);
         let is_starting = |it: &Instance| resize == Resize::Replace && it.is_live() && !it.was_ready;
+        let is_unapplied = state
+            .replicas_of(id)
+            .any(|(id, it)| it.process == *name && it.is_live() && hosts.applies_cap(id, it) == Some(false));
         rows.push(ProcessMemory {
             env: label.clone(),
             process: name.clone(),
@@ -187,7 +203,8 @@ fn rows(read: &Read, label: &EnvLabel, release: &Release, needs: &Frame) -> Vec<
             proposal: lower.filter(|_| !is_chosen && may_deploy),
             advice: lower.filter(|_| is_chosen),
             resize,
-            is_changing: placed.iter().any(|it| it.cap != cap || it.awaits_cap() || is_starting(it)),
+            is_changing: is_unapplied
+                || placed.iter().any(|it| it.cap != cap || it.awaits_cap() || is_starting(it)),
             lacks_room: shortage.as_ref().is_some_and(|it| it.process == *name),
         });
     }

@@ -42,6 +42,8 @@ pub struct Activity {
     pub is_starting: bool,
     /// One of its instances may use memory.
     pub has_processes: bool,
+    /// Its host is short of disk space for a start, so it sleeps only to make room.
+    pub might_not_wake: bool,
 }
 
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -77,8 +79,8 @@ struct Entry {
     /// Since when no memory has been on the way for it.
     blocked_since: Option<Timestamp>,
     refused_at: Option<Timestamp>,
-    /// Until then its failing instances do not wake it.
-    paused_until: Timestamp,
+    /// When it was last told to stop.
+    stopped_at: Option<Timestamp>,
 }
 
 /// The pool of one node.
@@ -169,7 +171,7 @@ impl SleepPool {
         entries.filter(|entry| entry.grant.phase == phase).map(Entry::charged).sum()
     }
 
-    /// The awake environments of an org that `may_stop` accepts, the longest idle first.
+    /// The awake environments of an org that `may_stop` accepts: the longest idle first, and then previews in use.
     fn candidates(&self, part: &Part<'_>, may_stop: impl Fn(EnvId, &Entry) -> bool) -> Vec<EnvId> {
         let mut found = part.envs.to_vec();
         found.retain(|id| {
@@ -178,7 +180,8 @@ impl SleepPool {
         });
         found.sort_by_key(|id| {
             let entry = &self.envs[id];
-            (entry.activity.is_held, entry.idle_since.is_none(), entry.idle_since)
+            let is_permanent_in_use = entry.idle_since.is_none() && !part.plan.envs[id].is_preview;
+            (is_permanent_in_use, entry.activity.is_held, entry.idle_since.is_none(), entry.idle_since)
         });
         found
     }
@@ -203,16 +206,17 @@ impl SleepPool {
         let candidates = self.candidates(part, |_, entry| waited >= ROOM_WAIT || entry.idle_since.is_some());
         self.stop(candidates, awake.saturating_sub(part.bytes), part.now);
         if waited >= RETURN_WAIT {
-            self.kill_stopping(part.envs.iter());
+            self.kill_stopping(part, |_, _| true);
         }
     }
 
-    /// Marks those of these environments as overdue that are stopping.
-    fn kill_stopping<'a>(&mut self, envs: impl Iterator<Item = &'a EnvId>) {
-        for id in envs {
-            self.envs
-                .entry(*id)
-                .and_modify(|entry| entry.grant.is_overdue = entry.grant.phase == Phase::Stopping);
+    /// Marks the stopping environments of an org that `is_overdue` accepts.
+    fn kill_stopping(&mut self, part: &Part<'_>, is_overdue: impl Fn(&SleepingEnv, &Entry) -> bool) {
+        for id in part.envs {
+            self.envs.entry(*id).and_modify(|entry| {
+                entry.grant.is_overdue |=
+                    entry.grant.phase == Phase::Stopping && is_overdue(&part.plan.envs[id], entry);
+            });
         }
     }
 
@@ -255,8 +259,10 @@ impl SleepPool {
                 self.envs.entry(id).and_modify(|entry| entry.admit(planned));
                 continue;
             }
-            if !planned.is_preview && part.now >= since.plus(RETURN_WAIT) {
-                self.kill_stopping(part.envs.iter().filter(|other| part.plan.envs[other].is_preview));
+            if !planned.is_preview {
+                self.kill_stopping(part, |other, entry| {
+                    other.is_preview && entry.after_stop(RETURN_WAIT) <= Some(part.now)
+                });
             }
             let entry = self.envs.get_mut(&id).expect("it is in the queue");
             promised += if can_free { more } else { 0 };
@@ -305,7 +311,7 @@ impl Entry {
             Phase::Stopping if !activity.has_processes => self.grant = Grant::default(),
             _ => {}
         }
-        let is_wanted = is_needed || (activity.is_failing && now >= self.paused_until);
+        let is_wanted = is_needed || (activity.is_failing && self.after_stop(FAILING_PAUSE) <= Some(now));
         let waits = match self.grant.phase {
             Phase::Awake => self.grant.memory < planned.memory,
             Phase::Asleep | Phase::Stopping => is_wanted,
@@ -317,8 +323,12 @@ impl Entry {
         }
     }
 
+    fn after_stop(&self, wait: DurationMs) -> Option<Timestamp> {
+        Some(self.stopped_at?.plus(wait))
+    }
+
     fn sleeps_at(&self, planned: &SleepingEnv) -> Option<Timestamp> {
-        Some(self.idle_since?.plus(planned.after?))
+        Some(self.idle_since?.plus(planned.after?)).filter(|_| !self.activity.might_not_wake)
     }
 
     fn admit(&mut self, planned: &SleepingEnv) {
@@ -336,7 +346,7 @@ impl Entry {
     }
 
     fn stop(&mut self, now: Timestamp) {
-        self.paused_until = now.plus(FAILING_PAUSE);
+        self.stopped_at = Some(now);
         self.grant = if self.activity.has_processes {
             Grant { phase: Phase::Stopping, memory: self.grant.memory, ..Grant::default() }
         } else {
@@ -346,9 +356,9 @@ impl Entry {
 
     fn deadlines(&self, planned: &SleepingEnv) -> impl Iterator<Item = Timestamp> + use<> {
         let sleeps = self.sleeps_at(planned).filter(|_| self.grant.phase == Phase::Awake);
-        let retries = self.activity.is_failing.then_some(self.paused_until);
+        let retries = self.after_stop(FAILING_PAUSE).filter(|_| self.activity.is_failing);
         let waits = [self.waiting_since, self.blocked_since].map(|since| Some(since?.plus(ROOM_WAIT)));
-        let kills = self.waiting_since.map(|since| since.plus(RETURN_WAIT));
+        let kills = self.after_stop(RETURN_WAIT).filter(|_| self.grant.phase == Phase::Stopping);
         [sleeps, retries, kills].into_iter().chain(waits).flatten()
     }
 }
@@ -445,12 +455,35 @@ mod tests {
         assert_eq!(fixture.step(10, &[1, 2, 3])[..3], [Awake, Asleep, Asleep]);
         assert_eq!(fixture.step(13, &[1, 2, 3])[..3], [Stopping, Asleep, Asleep]);
         assert!(!fixture.pool.envs[&EnvId::from_u128(3)].grant.is_refused);
-        fixture.activity.entry(EnvId::from_u128(1)).or_default().has_processes = true;
-        fixture.step(30, &[1, 2, 3]);
+        // The first request for production gives up, and another comes.
+        for (second, held) in [(20, &[1, 2][..]), (33, &[1, 2, 3])] {
+            fixture.activity.entry(EnvId::from_u128(1)).or_default().has_processes = true;
+            fixture.step(second, held);
+        }
         assert!(fixture.pool.envs[&EnvId::from_u128(1)].grant.is_overdue, "its slow stop is cut short");
-        for second in [31, 99] {
+        for second in [34, 99] {
             assert_eq!(fixture.step(second, &[1, 2, 3])[..3], [Asleep, Asleep, Awake]);
         }
+    }
+
+    #[test]
+    fn smaller_pool_stops_a_busy_preview_before_busy_production() {
+        let mut fixture = Fixture::new(200);
+        fixture.planned(2).is_preview = true;
+        fixture.step(0, &[1, 2]);
+        fixture.plan.parts.insert(org(1), ByteSize::from_mib(100));
+        fixture.step(1, &[1, 2]);
+        assert_eq!(fixture.step(4, &[1, 2])[..2], [Awake, Stopping]);
+    }
+
+    #[test]
+    fn environment_that_might_not_wake_sleeps_only_to_make_room() {
+        let mut fixture = Fixture::new(100);
+        fixture.activity.entry(EnvId::from_u128(1)).or_default().might_not_wake = true;
+        fixture.step(0, &[1]);
+        fixture.step(1, &[]);
+        assert_eq!(fixture.step(99, &[])[0], Awake);
+        assert_eq!(fixture.step(100, &[2])[0], Stopping);
     }
 
     #[test]

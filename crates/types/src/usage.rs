@@ -11,6 +11,8 @@ pub struct InstanceUsage {
     pub memory_bytes: u64,
     /// Without any cached files that the kernel can drop. The instance is killed when this reaches its limit.
     pub memory_needed_bytes: u64,
+    /// The most that the instance has needed since its start, also between two measurements.
+    pub memory_peak_bytes: u64,
     pub memory_limit_bytes: u64,
     /// Thousandths of a core, between the last two measurements.
     pub cpu_millicores: u64,

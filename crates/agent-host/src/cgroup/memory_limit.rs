@@ -5,17 +5,37 @@ use holdfast_guest::shared::counter;
 use holdfast_types::{ByteSize, InstanceId, memory_caps::is_near};
 use std::{fs, io};
 
+/// How much memory an instance cannot do without.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct MemoryNeed {
+    /// Its memory without the caches.
+    pub needed: ByteSize,
+    /// The caches that the kernel can drop. Files in a tmpfs are no such cache.
+    pub cached: ByteSize,
+    /// The most that it has had of both together; zero if the kernel does not tell, as version 2 before Linux 5.19.
+    pub high_water_mark: ByteSize,
+}
+
 impl Cgroups {
-    /// The memory of an instance without the caches that the kernel can drop. Files in a tmpfs are no such cache.
-    pub fn needed_memory(&self, id: InstanceId) -> ByteSize {
-        let (file, caches): (_, &[&str]) = if self.is_unified {
-            ("memory.current", &["inactive_file", "active_file", "slab_reclaimable"])
+    /// All zero for an instance without a group.
+    pub fn memory_need(&self, id: InstanceId) -> MemoryNeed {
+        let (files, caches): (_, &[&str]) = if self.is_unified {
+            (["memory.peak", "memory.current"], &["inactive_file", "active_file", "slab_reclaimable"])
         } else {
-            ("memory.usage_in_bytes", &["total_inactive_file", "total_active_file"])
+            (
+                ["memory.max_usage_in_bytes", "memory.usage_in_bytes"],
+                &["total_inactive_file", "total_active_file"],
+            )
         };
-        let all: u64 = self.read(id, "memory", file).trim().parse().unwrap_or(0);
+        let [mark, all]: [u64; 2] =
+            files.map(|file| self.read(id, "memory", file).trim().parse().unwrap_or(0));
         let stat = self.read(id, "memory", "memory.stat");
-        ByteSize::from_bytes(all.saturating_sub(caches.iter().map(|name| counter(&stat, name)).sum()))
+        let cached = caches.iter().map(|name| counter(&stat, name)).sum();
+        MemoryNeed {
+            needed: ByteSize::from_bytes(all.saturating_sub(cached)),
+            cached: ByteSize::from_bytes(cached),
+            high_water_mark: ByteSize::from_bytes(mark),
+        }
     }
 
     const fn limit_file(&self) -> &'static str {
@@ -40,7 +60,7 @@ impl Cgroups {
             text => text?.trim().parse().unwrap_or(u64::MAX),
         };
         // Version 2 would kill processes to get below the new limit.
-        if limit.bytes() < present && is_near(self.needed_memory(id).bytes(), limit.bytes()) {
+        if limit.bytes() < present && is_near(self.memory_need(id).needed.bytes(), limit.bytes()) {
             return Err(io::Error::other("the instance needs too much memory for this limit"));
         }
         // Version 1 has a limit of memory and swap together, which must never be the lower of the two.

@@ -205,6 +205,7 @@ impl AgentState {
             if found != before {
                 tracing::warn!(pressure = ?found, "free space of {}", dir.display());
                 self.pressure.send_replace(found);
+                self.shared.sleepers.set_pressure(found);
                 self.renew_lease.notify_one();
             }
             tokio::select! {

@@ -1,6 +1,7 @@
 //! The status of running instances, which is reported with the lease.
 
 use crate::runtime::Usage;
+use holdfast_agent_host::cgroup::MemoryNeed;
 use holdfast_types::{
     ByteSize, EnvId, HostPattern, InstanceNote, InstanceUsage, Name, NoteKind, limits, plan::InstanceSpec,
 };
@@ -40,6 +41,8 @@ pub(crate) struct InstanceStatus {
     pub(crate) lost_at_restart: Option<String>,
     /// What it uses, and when that was measured.
     pub(crate) usage: Option<(InstanceUsage, Instant)>,
+    /// The high-water mark of its memory at the last look.
+    pub(crate) high_water_mark: ByteSize,
 }
 
 impl InstanceStatus {
@@ -51,7 +54,8 @@ impl InstanceStatus {
         };
         let usage = InstanceUsage {
             memory_bytes: usage.memory.bytes(),
-            memory_needed_bytes: usage.needed_memory.bytes(),
+            memory_needed_bytes: usage.need.needed.bytes(),
+            memory_peak_bytes: self.update_peak(usage.need),
             memory_limit_bytes: memory_limit.bytes(),
             cpu_millicores: self.usage.map_or(0, rate),
             cpu_ms,
@@ -60,6 +64,14 @@ impl InstanceStatus {
             scratch_bytes: usage.scratch.bytes(),
         };
         self.usage = Some((usage, now));
+    }
+
+    /// Returns the most that the instance has needed so far, in bytes. The kernel's mark shows a spike between two measurements,
+    /// but includes caches. So it counts only when it has just risen, and the caches are still about those of that moment.
+    fn update_peak(&mut self, MemoryNeed { needed, cached, high_water_mark }: MemoryNeed) -> u64 {
+        let has_risen = std::mem::replace(&mut self.high_water_mark, high_water_mark) < high_water_mark;
+        let spike = if has_risen { high_water_mark.bytes().saturating_sub(cached.bytes()) } else { 0 };
+        self.usage.map_or(0, |(last, _)| last.memory_peak_bytes).max(needed.bytes()).max(spike)
     }
 
     /// Whether the last measurement still describes the instance, because it was idle then and has been since.
@@ -143,6 +155,21 @@ mod tests {
         assert_eq!(notes[1..], ["the previous instance was slow", "a note"].map(InstanceNote::info));
         status.oom_recent_until = Some(Instant::now());
         assert_eq!(status.notes(None)[0].kind, NoteKind::Info);
+    }
+
+    #[test]
+    fn peak_has_spikes_between_measurements_and_no_caches() {
+        let mut status = InstanceStatus::default();
+        let mut peak_mib = |mib: [u64; 3]| {
+            let [needed, cached, high_water_mark] = mib.map(ByteSize::from_mib);
+            let usage = Usage { need: MemoryNeed { needed, cached, high_water_mark }, ..Usage::default() };
+            status.update_usage(usage, ByteSize::from_mib(512), Instant::now());
+            status.usage.expect("it is measured").0.memory_peak_bytes >> 20
+        };
+        assert_eq!(peak_mib([10, 100, 110]), 10);
+        assert_eq!(peak_mib([10, 20, 110]), 10, "the kernel has dropped caches");
+        assert_eq!(peak_mib([10, 20, 180]), 160);
+        assert_eq!(peak_mib([10, 20, 180]), 160);
     }
 
     #[test]

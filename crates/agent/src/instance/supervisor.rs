@@ -279,7 +279,9 @@ impl Supervisor {
                     tracing::info!(instance = %self.id, "adopted");
                     add_one(&self.shared.counts.adoptions);
                     // The previous agent has counted these.
-                    self.status.lock().update_oom_kills(runtime.usage(self.id).oom_kills);
+                    let usage = runtime.usage(self.id);
+                    self.status.lock().update_oom_kills(usage.oom_kills);
+                    self.status.lock().high_water_mark = usage.need.high_water_mark;
                     self.running(Vec::new());
                     // The previous agent may have died before it reported the start.
                     if !was_running && is_wanted {

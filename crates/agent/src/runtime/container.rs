@@ -602,7 +602,7 @@ impl Runtime for Containers {
             self.get(id).map(|container| traffic(container.process.pid())).unwrap_or_default();
         Usage {
             memory: self.cgroups.memory(id),
-            needed_memory: self.cgroups.needed_memory(id),
+            need: self.cgroups.memory_need(id),
             cpu_time: self.cgroups.cpu_time(id),
             received,
             sent,

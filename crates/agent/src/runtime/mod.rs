@@ -49,6 +49,7 @@ use crate::runtime::secrets_file::SecretsFile;
 use async_trait::async_trait;
 use bind_mounts::{Access, Bind};
 use holdfast_agent_host::{
+    cgroup::MemoryNeed,
     command::{ToolError, detail},
     paths::InstancePaths,
 };
@@ -344,8 +345,7 @@ pub(crate) enum Transport {
 pub(crate) struct Usage {
     /// Without cached files that the kernel drops first, as `docker stats` counts.
     pub(crate) memory: ByteSize,
-    /// Without any cached files that the kernel can drop.
-    pub(crate) needed_memory: ByteSize,
+    pub(crate) need: MemoryNeed,
     pub(crate) cpu_time: Duration,
     /// From the network, without loopback.
     pub(crate) received: ByteSize,

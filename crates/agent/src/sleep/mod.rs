@@ -19,7 +19,7 @@ use holdfast_rt::{
 };
 use holdfast_types::{
     ByteSize, DurationMs, EnvId, InstanceId, Timestamp,
-    plan::{Change, Desired, NodePlan},
+    plan::{Change, Desired, NodePlan, Reason},
     sleep::{SleepState, WakeAnswer},
 };
 use parking_lot::Mutex;
@@ -51,6 +51,8 @@ struct State {
     /// When the pool has to decide again.
     due: Option<Timestamp>,
     counts: SleepCounts,
+    /// What the host is short of.
+    pressure: Option<Reason>,
 }
 
 /// The figures of the pool, for metrics.
@@ -70,7 +72,7 @@ struct Env {
 }
 
 impl Env {
-    fn activity(&self) -> Activity {
+    fn activity(&self, pressure: Option<Reason>) -> Activity {
         let any = |test: fn(&Member) -> bool| self.members.values().any(test);
         Activity {
             is_held: self.holds > 0,
@@ -78,6 +80,7 @@ impl Env {
             is_failing: any(|it| it.stage == Stage::Failing),
             is_starting: any(|it| it.has_memory && (it.stage == Stage::New || it.is_waking())),
             has_processes: any(|it| it.has_memory),
+            might_not_wake: pressure.is_some(),
         }
     }
 
@@ -170,6 +173,13 @@ impl Sleepers {
         self.decide(&mut state);
     }
 
+    /// Keeps idle environments awake while the host is under pressure.
+    pub(crate) fn set_pressure(&self, pressure: Option<Reason>) {
+        let mut state = self.state.lock();
+        state.pressure = pressure;
+        self.decide(&mut state);
+    }
+
     /// The handle for the supervisor of an instance; none if the instance does not sleep.
     pub(crate) fn sleeper(self: &Arc<Self>, id: InstanceId) -> Option<Sleeper> {
         let state = self.state.lock();
@@ -236,8 +246,8 @@ impl Sleepers {
     }
 
     fn decide(&self, state: &mut State) {
-        let State { plan: Some(plan), pool, envs, due, counts } = state else { return };
-        let mut next = pool.step(&plan.sleep, |id| envs[&id].borrow().activity(), now());
+        let State { plan: Some(plan), pool, envs, due, counts, pressure } = state else { return };
+        let mut next = pool.step(&plan.sleep, |id| envs[&id].borrow().activity(*pressure), now());
         envs.retain(|id, env| {
             let grant = pool.grant(*id);
             if env.borrow().grant.as_ref() != grant {

@@ -12,7 +12,7 @@ pub(crate) mod decide;
 mod room;
 mod state;
 
-pub use room::{Shortage, ShortageKind, shortage, shortage_after, waiting_for_room};
+pub use room::{Shortage, ShortageKind, run_waiting_for_room, shortage, shortage_after, waiting_for_room};
 
 use holdfast_types::{
     ByteSize, EnvId, Generation, InstanceId, Name, Timestamp, manifest::Process, memory_caps::CapState,

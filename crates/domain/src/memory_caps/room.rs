@@ -87,6 +87,18 @@ pub fn waiting_for_room(state: &State, id: EnvId) -> Option<Shortage> {
     })
 }
 
+/// A pending run of an environment for which no host has the memory.
+pub fn run_waiting_for_room(state: &State, env: EnvId) -> Option<Shortage> {
+    state.runs.of(env).filter(|(_, run)| run.is_pending()).find_map(|(_, run)| {
+        let memory = state.workload_of(run)?.host_memory(state.required_microvm(env));
+        let source = MemorySource::of_run(&state.releases.get(&run.of.release)?.manifest);
+        let hosts = state.nodes.iter().filter(|(_, node)| node.takes_instances());
+        let fits =
+            hosts.map(|(id, node)| state.memory_cost(*id, env, memory, source) <= node.free()).max()?;
+        (!fits).then(|| Shortage { process: run.of.name.clone(), memory, kind: ShortageKind::Replica })
+    })
+}
+
 /// Whether there is room to replace, one by one, the instances of a process that lack its cap.
 pub(super) fn can_replace_outdated(state: &State, env: EnvId, process: &Name) -> bool {
     let Some(demand) = state.demands(env).pop() else { return true };

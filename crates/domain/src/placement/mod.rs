@@ -362,6 +362,11 @@ impl Fleet {
             let why = self.refusals.get(&node).map_or("has no agent", String::as_str);
             return (Vec::new(), Some(why.to_owned()));
         };
+        if ask.source != MemorySource::Node
+            && let Some(why) = state.sleepers_obstacle(node, ask.env, ask.count as usize)
+        {
+            return (Vec::new(), Some(why));
+        }
         let mut nodes = Vec::new();
         let mut taken = 0;
         for count in 1..=u64::from(ask.count) {

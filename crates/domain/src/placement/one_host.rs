@@ -45,6 +45,9 @@ impl Fleet {
             }
             None => verdicts.sort_by_cached_key(|(node, _)| !fits(*node)),
         }
+        for (node, why) in verdicts.iter_mut().filter(|(_, why)| why.is_none()) {
+            *why = state.sleepers_obstacle(*node, ask.env, 1);
+        }
         verdicts
     }
 

@@ -9,13 +9,20 @@ use crate::{
 };
 use holdfast_types::{EnvId, InstanceId, Name, NoteKind, Timestamp, memory_caps::CapState, plan::Reason};
 
+impl Observed {
+    /// Whether the host of an instance applies its present cap; none if the host has not reported.
+    pub fn applies_cap(&self, id: InstanceId, instance: &Instance) -> Option<bool> {
+        let agent = self.agent(instance.node)?;
+        Some(agent.generation >= instance.cap_planned && !agent.unapplied_caps.contains(&id))
+    }
+}
+
 /// The caps to acknowledge and to restore.
 pub fn memory_caps(state: &State, observed: &Observed, now: Timestamp) -> Vec<Step> {
     let acknowledged =
         state.instances.iter().filter(|(_, it)| it.awaits_cap()).filter_map(|(id, instance)| {
             let agent = observed.agent(instance.node)?;
-            let is_applied = agent.generation >= instance.cap_planned && !agent.unapplied_caps.contains(id);
-            is_applied.then(|| Step {
+            observed.applies_cap(*id, instance)?.then(|| Step {
                 command: Command::Cap(CapCommand::Acknowledge {
                     instance: *id,
                     generation: agent.generation,

@@ -93,8 +93,14 @@ impl State {
     fn check_open_runs(&self, env: EnvId, name: &Name, task: Option<&Task>) -> Result<(), Rejection> {
         let open = || self.runs.of(env).filter(|(id, run)| self.is_open(*id, run));
         let same = open().find(|(_, run)| run.of.name == *name && run.of.command.is_empty());
-        if let Some((run, _)) = same.filter(|_| task.is_some_and(|task| !task.overlap)) {
-            return Err(RunRefusal::Overlap { task: name.clone(), run }.into());
+        if let Some((run, earlier)) = same.filter(|_| task.is_some_and(|task| !task.overlap)) {
+            let task = name.clone();
+            let refusal = if earlier.is_pending() {
+                RunRefusal::StillPending { task }
+            } else {
+                RunRefusal::Overlap { task, run }
+            };
+            return Err(refusal.into());
         }
         at_most("runs of one environment at a time", open().count() + 1, OPEN_RUNS_MAX)
     }

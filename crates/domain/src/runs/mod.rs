@@ -159,6 +159,8 @@ pub enum RunRefusal {
         "task {task} does not overlap, and its run {run} has not ended; wait, or: holdfast tasks stop {run}; if its host is off: holdfast nodes confirm-lost NODE"
     )]
     Overlap { task: Name, run: InstanceId },
+    #[error("an earlier run of task {task} still waits to start; see why with: holdfast tasks runs {task}")]
+    StillPending { task: Name },
     #[error(
         "the outcome of task {task} in an earlier deploy is unknown; check what it did, confirm that with holdfast tasks confirm {run} failed|succeeded, and apply again"
     )]

@@ -277,10 +277,13 @@ fn check_rest(sim: &SimCluster) {
         assert_eq!(env.rolling, None, "{}: every deploy has ended", sim.state.env_label(*id));
         let lines = sim.explain(*id);
         assert!(
-            lines
-                .iter()
-                .all(|line| line.fault.subject() == "deploy"
-                    || line.fault.why().ends_with("and is ready again")),
+            lines.iter().all(|line| line.fault.subject() == "deploy"
+                || line
+                    .fault
+                    .why()
+                    .rsplit("; ")
+                    .next()
+                    .is_some_and(|last| last.contains("and is ready again"))),
             "nothing to explain but a failed deploy and past crashes: {lines:?}"
         );
         let Some(serving) = env.serving.and_then(|id| sim.state.deploys.get(&id)) else { continue };

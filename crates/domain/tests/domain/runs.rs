@@ -450,7 +450,7 @@ fn waiting_command_does_not_get_a_later_release() {
 fn run_without_room_or_quota_fails_with_the_reason() {
     let mut it = Fixture::new(Task::new(Process::new(ByteSize::from_mib(2048))));
     it.sim.ok(it.start("job", &[]));
-    assert_rejected!(it.sim.submit(it.start("job", &[])), Rejection::Run(RunRefusal::Overlap { .. }));
+    assert_rejected!(it.sim.submit(it.start("job", &[])), Rejection::Run(RunRefusal::StillPending { .. }));
     it.sim.run(61);
     let detail = &it.runs()[0].1.end.as_ref().expect("it has ended").detail;
     assert_wording!("no room for a run", detail);
@@ -569,4 +569,12 @@ pub fn events() -> Vec<Event> {
     let failure = DeployFailure::Task { task: name("job"), run, end };
     let failed = Event::DeployFailed { deploy: DeployId::from_u128(6), failure };
     of_runs.into_iter().map(Event::Run).chain([ended, failed]).collect()
+}
+
+#[test]
+fn task_is_not_started_beside_its_placed_run() {
+    let mut it = Fixture::new(task());
+    it.sim.ok(it.start("job", &[]));
+    it.sim.run(5);
+    assert_rejected!(it.sim.submit(it.start("job", &[])), Rejection::Run(RunRefusal::Overlap { .. }));
 }

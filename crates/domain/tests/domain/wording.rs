@@ -117,6 +117,7 @@ fn of_apps() -> Vec<Rejection> {
         RunRefusal::NoCommand { name: name("web") }.into(),
         RunRefusal::VolumesUndecided { process: name("web") }.into(),
         RunRefusal::SeveralReplicas { process: name("web"), replicas: 2 }.into(),
+        RunRefusal::StillPending { task: name("report") }.into(),
         RunRefusal::Overlap { task: name("report"), run }.into(),
         RunRefusal::Unconfirmed { task: name("migrate"), run }.into(),
         RunRefusal::Unmigrated { task: name("migrate"), release: 2 }.into(),

@@ -17,7 +17,7 @@ use holdfast_api::{
 use holdfast_types::{
     ByteSize, DurationMs, Name,
     limits::{MEMORY_MAX, MEMORY_MIN},
-    memory_caps::{CapState, OBSERVATION_MIN, Resize},
+    memory_caps::{CapState, OBSERVATION_MIN, Resize, fitted, is_near},
 };
 use std::time::Duration;
 use tokio::time::{Instant, sleep};
@@ -89,7 +89,40 @@ pub async fn set(context: &Context, mut names: Vec<Name>, CapArg(size): CapArg) 
     let is_named = |row: &ProcessMemory| {
         row.env.app == env.app && row.env.env == env.env && names.contains(&row.process)
     };
+    if context.form.is_text() {
+        let rows = processes(context).await?;
+        rows.iter()
+            .filter(|row| is_named(row))
+            .filter_map(low_cap_warning)
+            .for_each(|line| context.form.note(&line));
+    }
     wait_for_caps(context, is_named).await.map(drop)
+}
+
+fn low_cap_warning(row: &ProcessMemory) -> Option<String> {
+    let peak = row.peak.filter(|peak| is_near(peak.bytes(), row.cap.bytes()))?;
+    Some(format!(
+        "warning: {} has needed up to {}, so it may be killed at this cap. {} would leave a margin.",
+        name_of(row),
+        rounded_size(peak),
+        fitted(peak, row.resize)
+    ))
+}
+
+/// What to do for room before there is a proposal. The example is the default cap that would free most.
+fn advice_without_proposal(rows: &[ProcessMemory]) -> String {
+    let defaults = rows.iter().filter(|row| !row.is_declared && row.state.is_none());
+    let lower = defaults
+        .filter_map(|row| Some((row, fitted(row.peak?, row.resize))))
+        .filter(|(row, size)| *size < row.cap);
+    match lower.max_by_key(|(row, size)| row.cap.bytes() - size.bytes()) {
+        Some((ProcessMemory { process, env, .. }, size)) => format!(
+            "To make room now, choose a cap yourself. By what it has needed so far, that could be: \
+             holdfast scale {process} --memory {size} --app {} --env {}",
+            env.app, env.env
+        ),
+        None => "To choose a cap yourself, run: holdfast scale PROCESS --memory SIZE --app APP".to_owned(),
+    }
 }
 
 async fn fit(context: &Context, rows: Vec<ProcessMemory>, yes: YesArgs) -> Result<(), Failure> {
@@ -100,7 +133,7 @@ async fn fit(context: &Context, rows: Vec<ProcessMemory>, yes: YesArgs) -> Resul
     others.iter().chain(&proposed).filter_map(remark).for_each(|line| context.form.note(&line));
     if proposed.is_empty() {
         context.form.result(&proposed, || "No default cap can be lowered now.".to_owned());
-        context.form.note("To choose a cap yourself, run: holdfast scale PROCESS --memory SIZE --app APP");
+        context.form.note(&advice_without_proposal(&others));
         return Ok(());
     }
     confirm(yes, &format!("Lower these caps, and free {}?", freed(&proposed)))?;
@@ -143,8 +176,10 @@ async fn wait_for_caps(
             return Ok(rows);
         }
         if Instant::now() >= deadline {
-            let what =
-                format!("stopped waiting for the new cap of {}; the change goes on", changing.join(", "));
+            let what = format!(
+                "stopped waiting for the new cap of {}. The change goes on, and a lower cap applies once the process fits into it",
+                changing.join(", ")
+            );
             return Err(Problem::new(Code::StillGoing, what)
                 .with_outcome(Outcome::Executed)
                 .with_hint("holdfast doctor")
@@ -193,7 +228,8 @@ fn remark(row: &ProcessMemory) -> Option<String> {
     }
     let is_default = !row.is_declared && row.state != Some(CapState::Manual);
     (is_default && row.instances > 0 && row.observed < OBSERVATION_MIN).then(|| {
-        format!("{name} has been observed for {}, and a proposal needs {OBSERVATION_MIN}.", observed(row))
+        let state = if row.may_sleep { "awake" } else { "observed" };
+        format!("{name} has been {state} for {}, and a proposal needs {OBSERVATION_MIN}.", observed(row))
     })
 }
 

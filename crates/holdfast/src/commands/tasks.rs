@@ -190,6 +190,16 @@ async fn finish(context: &Context, env: &EnvironmentName, done: Executed) -> Res
 /// How long a run may wait for a host before a command without live progress says why.
 const PENDING_TOLD: DurationMs = DurationMs::from_secs(5);
 
+/// Says why a run has no host, if that is still so after a moment. Never returns.
+pub async fn tell_if_pending<T>(context: &Context, env: &EnvironmentName, id: InstanceId) -> T {
+    tokio::time::sleep(PENDING_TOLD.into()).await;
+    let row = context.client.read(routes::RUN, &[&env.org, &env.app, &env.env, &id]).await;
+    if let Ok(RunRow { state: RunState::Pending, detail: Some(why), .. }) = row {
+        context.form.note(&format!("The run is still pending: {why}"));
+    }
+    std::future::pending().await
+}
+
 /// Reads a run until it is as wanted.
 pub async fn until(
     context: &Context,
@@ -203,7 +213,7 @@ pub async fn until(
     let mut progress = Progress::new(context.form);
     let poll = async || client.read(routes::RUN, &[&env.org, &env.app, &env.env, &id]).await;
     let mut tells_at =
-        (context.form.is_text() && !context.is_live).then(|| Instant::now() + PENDING_TOLD.into());
+        (context.form.is_text() && !output::is_interactive()).then(|| Instant::now() + PENDING_TOLD.into());
     let why = loop {
         let row = match write_progress::retry_until(&poll, deadline, &mut progress).await {
             Ok(row) if is_reached(&row) => return Ok(row),

@@ -183,6 +183,21 @@ fn cap_changes_without_a_restart_and_the_default_returns() -> Outcome {
         processes(&platform)[0].state.filter(|it| *it == CapState::Restored)
     })?;
     wait_for_limit(&platform, 512)?;
+
+    platform.run(&[
+        "exec",
+        "--app",
+        "shop",
+        "--",
+        "dd",
+        "if=/dev/zero",
+        "of=/dev/null",
+        "bs=200M",
+        "count=1",
+    ]);
+    wait_for("the short spike to count", TIMEOUT, || {
+        processes(&platform)[0].peak.filter(|peak| *peak > ByteSize::from_mib(190))
+    })?;
     platform.stop()
 }
 

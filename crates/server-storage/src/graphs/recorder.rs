@@ -92,7 +92,7 @@ fn usage(state: &State, node: NodeId, lease: &Lease, measurements: &Measurements
         add(instance.env.as_u128(), Series::Instance(id), &row);
         add(instance.env.as_u128(), Series::Process(instance.process.clone()), &row);
         if !instance.is_run && usage.memory_needed_bytes > 0 {
-            let need = Row::new([usage.memory_needed_bytes, 0], Vec::new());
+            let need = Row::new([usage.memory_needed_bytes.max(usage.memory_peak_bytes), 0], Vec::new());
             add(instance.env.as_u128(), Series::Need(instance.process.clone()), &need);
         }
     }

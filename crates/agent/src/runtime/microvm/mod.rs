@@ -18,6 +18,7 @@ use super::{
 };
 use async_trait::async_trait;
 use holdfast_agent_host::{
+    cgroup::MemoryNeed,
     command::{ToolError, detail},
     pidfd::Process,
     start_and_reconcile_limits::AGENT_STARTS,
@@ -331,8 +332,8 @@ impl Runtime for MicroVms {
         let of_host = self.containers.usage(id);
         let Some(Status { sample, .. }) = self.status(id) else { return of_host };
         let [memory, scratch] = [sample.memory, sample.scratch.used].map(ByteSize::from_bytes);
-        let needed_memory = ByteSize::from_bytes(sample.needed_memory);
-        Usage { memory, needed_memory, scratch, oom_kills: sample.oom_kills, ..of_host }
+        let need = MemoryNeed { needed: ByteSize::from_bytes(sample.needed_memory), ..MemoryNeed::default() };
+        Usage { memory, need, scratch, oom_kills: sample.oom_kills, ..of_host }
     }
 
     fn memory_limit(&self, id: InstanceId) -> Option<ByteSize> {

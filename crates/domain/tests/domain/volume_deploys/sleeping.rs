@@ -3,11 +3,11 @@
 use super::{Fixture, mib, volume};
 use crate::{
     memory_caps::set,
-    sim_cluster::{manifest, name},
+    sim_cluster::{SimCluster, manifest, name},
 };
 use holdfast_domain::{
-    Command, NodeCommand,
-    memory_caps::{ShortageKind, shortage},
+    Command, NodeChanges, NodeCommand,
+    memory_caps::{ShortageKind, run_waiting_for_room, shortage},
     node_plans,
     runs::RunCommand,
     state::DeployState,
@@ -158,7 +158,28 @@ fn run_of_a_preview_leaves_production_its_room() {
     let command = vec!["date".to_owned()];
     let start =
         RunCommand::Start { env, name: name("web"), command, timeout: None, attached: None, volumes: None };
-    fixture.sim.ok(Command::Run(start));
+    fixture.sim.ok(Command::Run(start.clone()));
+    assert_eq!(run_waiting_for_room(&fixture.sim.state, env), None);
     fixture.sim.plan();
     assert_eq!(used(&fixture), mib(400));
+
+    let changes = NodeChanges { memory: Some(mib(449)), ..NodeChanges::default() };
+    fixture.sim.ok(Command::Node(NodeCommand::Configure { node: fixture.nodes[0], changes }));
+    fixture.sim.ok(Command::Run(start));
+    fixture.sim.plan();
+    assert_eq!(run_waiting_for_room(&fixture.sim.state, env).map(|it| it.memory), Some(mib(50)));
+}
+
+#[test]
+fn org_has_a_limited_number_of_sleepers_on_a_host() {
+    let mut sim = SimCluster::new();
+    sim.add_host("a", 8192);
+    for (app, replicas) in [("shop", 625), ("wiki", 625), ("blog", 1)] {
+        sim.apply(Manifest { sleep_after: AFTER, ..manifest(app, "1", &[("web", replicas, 4)], None) })
+            .expect("accepted");
+        while sim.plan() > 0 {}
+    }
+    assert_eq!(sim.state.instances.len(), 1250);
+    let why = sim.explain(sim.env("blog", "prod"))[0].fault.why();
+    assert!(why.contains("at most 1250 instances"), "{why}");
 }

@@ -90,7 +90,11 @@ pub async fn run(context: &Context, args: RunArgs) -> Result<(), Failure> {
     }
     interrupt::clear_failure();
     let target = ShellArgs { process: None, instance: Some(IdArg::Whole(run)), no_tty };
-    attach(context, target, Action::Attach).await.map_err(|failure| match failure.problem.code {
+    let attached = tokio::select! {
+        attached = attach(context, target, Action::Attach) => attached,
+        never = super::tasks::tell_if_pending(context, &env, run) => never,
+    };
+    attached.map_err(|failure| match failure.problem.code {
         Code::UnknownOutcome | Code::Unavailable => failure.with_hint(format!(
             "the run may go on without its streams: holdfast tasks runs{0} shows its exit code, and holdfast tasks stop \
              {run}{0} ends it",
