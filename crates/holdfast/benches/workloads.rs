@@ -31,15 +31,6 @@ const SITE: &str = "site.test";
 const NGINX: &str = "daemon off; master_process off; user root; pid /tmp/pid; events {}
     http { access_log off; keepalive_requests 100000000; server { listen 0.0.0.0:8080; return 200 ok; } }";
 
-/// Makes HAProxy set what the edge sets besides `X-Forwarded-For`.
-const OTHER_HEADERS: &str = r#"
- http-request set-header Forwarded 'for=%[src];host="%[hdr(host)]";proto=https'
- http-request set-header X-Forwarded-Proto https
- http-request set-header X-Forwarded-Host %[hdr(host)]
- http-request set-header X-Forwarded-Port 443
- http-request set-header X-Request-Id %[rand]
-"#;
-
 /// What `edge/loads.rs` needs.
 mod proxies {
     pub const HOST: &str = "localhost";
@@ -140,19 +131,14 @@ fn address(platform: &Platform) -> String {
     output.split_whitespace().find(|word| word.contains('.')).expect("an address").to_owned()
 }
 
-/// CPU for an HTTPS request, beside HAProxy before the same instance. The target is about the first ratio.
+/// CPU for an HTTPS request, beside HAProxy before the same instance.
 fn requests(platform: &Platform, dir: &Path, authority: &Authority) -> Value {
-    let [plain, same] = ["", OTHER_HEADERS].map(|rules| ratio_to_haproxy(platform, dir, authority, rules));
-    json!({ "ratio to HAProxy": plain, "ratio to HAProxy that sets the same headers": same })
-}
-
-fn ratio_to_haproxy(platform: &Platform, dir: &Path, authority: &Authority, rules: &str) -> f64 {
     let [port] = free_ports().expect("a port");
     let both = ["cert.pem", "key.pem"].map(|name| fs::read_to_string(dir.join(name)).expect("a file"));
     fs::write(dir.join("both.pem"), both.concat()).expect("a file");
     let config = format!(
         "defaults\n timeout connect 2s\n timeout client 75s\n timeout server 75s\nlisten https\n mode http\n \
-         bind 127.0.0.1:{port} ssl crt both.pem\n http-reuse always\n option forwardfor\n{rules} server app {}:8080\n",
+         bind 127.0.0.1:{port} ssl crt both.pem\n http-reuse always\n option forwardfor\n server app {}:8080\n",
         address(platform)
     );
     fs::write(dir.join("haproxy.cfg"), config).expect("a file");
@@ -174,7 +160,7 @@ fn ratio_to_haproxy(platform: &Platform, dir: &Path, authority: &Authority, rule
         let [own, peer] = [0, 1].map(|nth| (after[nth] - before[nth]) / done[nth].0);
         own / peer
     };
-    median((0..ROUNDS).map(ratio).collect())
+    json!({ "ratio to HAProxy": median((0..ROUNDS).map(ratio).collect()) })
 }
 
 /// Requests per second from another instance through the service address, beside the instance's own address. Both
