@@ -9,7 +9,7 @@ mod automatic_failover;
 mod backups;
 mod client_clock_skew;
 mod clocks;
-mod config_consistency;
+pub mod config_consistency;
 mod config_rollouts;
 mod failover_crashes;
 pub mod faulty_disk;

@@ -1,6 +1,6 @@
 //! Runbooks about the disks of members: full, hung, corrupted, rolled back.
 
-use crate::cluster::faulty_disk::Disk;
+use crate::cluster::{config_consistency::write_much, faulty_disk::Disk};
 use crate::runbooks::{ALL, At, page::Page, send_denied, write_through};
 use crate::support::{copy_dir, eventually, flip_bit, log_segments, wait_until};
 use holdfast_testkit::cluster::ledger::{Reported, Writers, write};
@@ -29,6 +29,7 @@ fn runbook_full_disk() {
     disk.fill();
     let writers = Writers::eager(&cluster, &[1, 1, 1, 2, 2, 2, 0, 0]);
     let looked = wait_for("the full disk to be noticed", 3 * TIMEOUT, || {
+        write_much(&cluster, 1);
         Some(page.output("look", &At(&cluster, 0), &words)).filter(|output| output.contains("short of space"))
     });
     writers.stop();
