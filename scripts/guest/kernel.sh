@@ -1,5 +1,6 @@
 # In the guest of scripts/guest-test.sh. What depends on a full kernel: its own WireGuard between two hosts, NAT64
-# for an app on 0.0.0.0, the address of edges, exec, run and usage with control groups of version 2, and a volume that grows while it is mounted.
+# for an app on 0.0.0.0, the address of edges, exec, run, usage and a changed cap with control groups of version 2, a volume
+# that grows while it is mounted, and a wake through the edge of another host.
 set -x
 rm /usr/bin/wireguard-go
 two() { nsenter --net=/run/netns/two "$@"; }
@@ -64,3 +65,13 @@ holdfast volumes snapshot data --app web
 holdfast volumes backup data --app web
 holdfast volumes verify data --app web
 holdfast volumes show data --app web
+
+holdfast scale --app web --memory 32Mi
+expect "the lower cap" "$(holdfast exec --app web -- sh -c 'cat /sys/fs/cgroup/memory.max' </dev/null)" 33554432
+expect "the instance" "$(holdfast ps --app web)" "*$instance*ready*"
+eventually says '*"peak":"[1-9]*' holdfast memory --json
+
+sed -i '1a sleep_after = "5s"' /root/holdfast.toml
+holdfast apply -f /root/holdfast.toml --yes --timeout 300s
+eventually says '*asleep*' holdfast ps --app web
+expect "the first answer after a sleep" "$(who)" '*from 10.255.255.255*'
