@@ -157,7 +157,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn only_the_oldest_of_too_many_tracers_is_told_to_leave() {
+    fn only_the_oldest_of_too_many_tracers_is_ended() {
         let add = |_| {
             let (sender, events) = sync_channel(2);
             let sender = Arc::new(sender);
@@ -167,7 +167,7 @@ mod tests {
         let mut tracers: Vec<_> = (0..TRACED_MAX).map(add).collect();
         tracers.pop();
         tracers.extend((0..2).map(add));
-        let told: Vec<usize> = (0..tracers.len()).filter(|nth| tracers[*nth].1.try_recv().is_ok()).collect();
-        assert_eq!(told, [0]);
+        let ended: Vec<usize> = (0..tracers.len()).filter(|nth| tracers[*nth].1.try_recv().is_ok()).collect();
+        assert_eq!(ended, [0]);
     }
 }

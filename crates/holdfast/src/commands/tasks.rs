@@ -188,11 +188,11 @@ async fn finish(context: &Context, env: &EnvironmentName, done: Executed) -> Res
 }
 
 /// How long a run may wait for a host before a command without live progress says why.
-const PENDING_TOLD: DurationMs = DurationMs::from_secs(5);
+const PENDING_NOTE_DELAY: DurationMs = DurationMs::from_secs(5);
 
 /// Says why a run has no host, if that is still so after a moment. Never returns.
-pub async fn tell_if_pending<T>(context: &Context, env: &EnvironmentName, id: InstanceId) -> T {
-    tokio::time::sleep(PENDING_TOLD.into()).await;
+pub async fn report_if_pending<T>(context: &Context, env: &EnvironmentName, id: InstanceId) -> T {
+    tokio::time::sleep(PENDING_NOTE_DELAY.into()).await;
     let row = context.client.read(routes::RUN, &[&env.org, &env.app, &env.env, &id]).await;
     if let Ok(RunRow { state: RunState::Pending, detail: Some(why), .. }) = row {
         context.form.note(&format!("The run is still pending: {why}"));
@@ -212,8 +212,8 @@ pub async fn until(
     let client = context.client.clone().at_least(at_least);
     let mut progress = Progress::new(context.form);
     let poll = async || client.read(routes::RUN, &[&env.org, &env.app, &env.env, &id]).await;
-    let mut tells_at =
-        (context.form.is_text() && !output::is_interactive()).then(|| Instant::now() + PENDING_TOLD.into());
+    let mut note_due = (context.form.is_text() && !output::is_interactive())
+        .then(|| Instant::now() + PENDING_NOTE_DELAY.into());
     let why = loop {
         let row = match write_progress::retry_until(&poll, deadline, &mut progress).await {
             Ok(row) if is_reached(&row) => return Ok(row),
@@ -224,7 +224,7 @@ pub async fn until(
         if Instant::now() + limits::WAIT_POLL.into() > deadline {
             break state;
         }
-        if row.state == RunState::Pending && tells_at.take_if(|at| *at <= Instant::now()).is_some() {
+        if row.state == RunState::Pending && note_due.take_if(|at| *at <= Instant::now()).is_some() {
             progress.note(&format!("The run is still {state}"));
         }
         progress.show(&state);

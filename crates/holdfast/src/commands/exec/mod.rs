@@ -92,7 +92,7 @@ pub async fn run(context: &Context, args: RunArgs) -> Result<(), Failure> {
     let target = ShellArgs { process: None, instance: Some(IdArg::Whole(run)), no_tty };
     let attached = tokio::select! {
         attached = attach(context, target, Action::Attach) => attached,
-        never = super::tasks::tell_if_pending(context, &env, run) => never,
+        never = super::tasks::report_if_pending(context, &env, run) => never,
     };
     attached.map_err(|failure| match failure.problem.code {
         Code::UnknownOutcome | Code::Unavailable => failure.with_hint(format!(
