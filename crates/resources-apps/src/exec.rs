@@ -37,6 +37,8 @@ use tokio_websockets::Message;
 
 /// How long a client has to read why its session has ended.
 const LAST_FRAME_WAIT: DurationMs = DurationMs::from_secs(2);
+/// How long a session waits for an agent that is not connected, as just after its restart or that of a server.
+const RECONNECT_WAIT: DurationMs = DurationMs::from_secs(5);
 /// The header with the node for whose agent one server has another pass an ask on.
 const NODE: &str = "holdfast-node";
 
@@ -228,11 +230,16 @@ impl Session {
         let ask = relay.number();
         let (agent, _withdraw) = relay.offer_session(ask, node);
         let call = async {
-            if let Err(why) = relay.send(node, AgentRequest::Exec(Ask { ask, server: None })) {
+            let deadline = Instant::now() + RECONNECT_WAIT.into();
+            while let Err(why) = relay.send(node, AgentRequest::Exec(Ask { ask, server: None })) {
                 let mut parts = self.parts.clone();
                 let name = HeaderValue::from_str(&node.to_string()).expect("an id can stand in a header");
                 parts.headers.insert(NODE, name);
-                remote_agents::broadcast(&self.http, ask, parts, why).await?;
+                match remote_agents::broadcast(&self.http, ask, parts, why).await {
+                    Ok(()) => break,
+                    Err(why) if Instant::now() >= deadline => return Err(why.to_owned()),
+                    Err(_) => tokio::time::sleep(limits::WAIT_POLL.into()).await,
+                }
             }
             agent.await.map_err(|_| "gave no answer".to_owned())
         };
