@@ -60,6 +60,10 @@ impl AgentState {
                             Ok(NodeMessage::Exec(ask)) => self.answer_exec(ask, &sessions),
                             Err(error) => {
                                 self.link_failed("plan stream", &error);
+                                // A stream without a new plan has worked too, so earlier failures no longer count.
+                                if matches!(error, holdfast_api::ClientError::Unknown { .. }) {
+                                    backoff.reset();
+                                }
                                 break;
                             }
                         }
@@ -186,7 +190,7 @@ impl AgentState {
             let pause = match self.link.renew(&lease, host).await {
                 Ok(answer) => {
                     // After a cut the stream waits for timeouts, while instances may run that were replaced.
-                    if !backoff.is_new() && answer.generation > self.generation() {
+                    if !backoff.is_new() {
                         self.reopen_stream.notify_one();
                     }
                     backoff.reset();
