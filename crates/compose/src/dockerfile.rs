@@ -1,7 +1,9 @@
-//! A folder without a Compose file: its `Dockerfile`, and its `Procfile` if it has one.
+//! A folder without a Compose file: its own or a generated `Dockerfile`, and its `Procfile` if it has one.
 
 use crate::{
-    Entry, Input, Message, Translation, Translator, name_of,
+    Entry, Input, Message, Translation, Translator,
+    dockerfiles::{PORT, PROJECT_FILES, generate_dockerfile, with_exec},
+    name_of,
     passwords::has_word,
     toml_tree::{Key, Table, Toml},
     translated_service::Service,
@@ -9,8 +11,6 @@ use crate::{
 };
 use std::collections::BTreeMap;
 
-/// The port of an app that names none. It gets it in `PORT`.
-const DEFAULT_PORT: u16 = 8080;
 /// Lines of a Procfile that are read; more than a valid manifest has.
 const PROCESSES_MAX: usize = 256;
 
@@ -19,39 +19,43 @@ pub(crate) fn translate(input: &Input<'_>) -> Result<Translation, Vec<Message>> 
     let mut translator = Translator::new(input);
     translator.load();
     let app = translator.app(None);
-    let [dockerfile, procfile] = ["Dockerfile", "Procfile"].map(|name| {
-        let exists = !matches!(translator.read(name), Ok(Entry::Missing));
-        exists.then(|| translator.read_text(&At::new(name, ""), name)).flatten()
-    });
-    let at = At::new(if dockerfile.is_some() { "Dockerfile" } else { "Procfile" }, "");
-    if dockerfile.is_none() {
-        translator.note(
-            &at,
-            "a Procfile names no image: add a Dockerfile, or replace `image.build` by `image = \"NAME\"`",
-        );
+    let names = ["Dockerfile", "Containerfile"].iter().chain(PROJECT_FILES).chain(&["Procfile"]);
+    let name = names.copied().find(|name| translator.exists(name)).unwrap_or("Dockerfile");
+    let at = At::new(name, "");
+    let [dockerfile, procfile] =
+        [if name == "Containerfile" { name } else { "Dockerfile" }, "Procfile"].map(|name| {
+            translator.exists(name).then(|| translator.read_text(&At::new(name, ""), name)).flatten()
+        });
+    let generated =
+        if dockerfile.is_none() && translator.errors.is_empty() { translator.generate(&at) } else { None };
+    let exposed = dockerfile.as_deref().or(generated.as_deref()).and_then(exposed_port);
+    let port = exposed.unwrap_or(PORT);
+    let script = if generated.is_some() { with_exec } else { str::to_owned };
+    let mut services = procfile.as_ref().map(|text| translator.procfile(text, script)).unwrap_or_default();
+    if procfile.is_none() || (generated.is_some() && services.iter().all(|service| service.is_task)) {
+        services.insert(0, Service::new(name_of("web"), &at));
     }
-    let exposed = dockerfile.as_deref().and_then(exposed_port);
-    let port = exposed.unwrap_or(DEFAULT_PORT);
-    let mut services = match &procfile {
-        Some(text) => translator.procfile(text),
-        None => vec![Service::new(name_of("web"), &at)],
-    };
-    let mut routes = Vec::new();
+    let mut tables = Vec::new();
     for service in &mut services {
-        service.set("image.build", Toml::text("."), &at);
+        if generated.is_none() {
+            service.set("image.build", Toml::text("."), &at);
+        } else if service.name.as_str() == "web" {
+            // The image's own command is made from this line of the Procfile.
+            service.keys.retain(|key| key.name != "command");
+        }
         service
             .keys
             .push(Key::new("default_memory", Toml::text("512Mi"), &at).with("`memory` sets a fixed cap"));
         if service.name.as_str() == "web" {
             service.set("ports", Toml::List(vec![Toml::raw(port)]), &at);
-            if exposed.is_none() || procfile.is_some() {
+            if exposed.is_none() || procfile.is_some() || generated.is_some() {
                 service.env.push(Key::new("PORT", Toml::text(port), &at));
             }
             if exposed.is_none() {
                 translator.note(&at, format!("no port is exposed: web must listen on {port}, which it gets in PORT; EXPOSE names another"));
             }
             translator.note(&at, format!("port {port} of web becomes public"));
-            routes.push(Table::new("[[routes]]", vec![("process", Toml::text("web"))], &at));
+            tables.push(Table::new("[[routes]]", vec![("process", Toml::text("web"))], &at));
         }
     }
     if !translator.variables.of_files.is_empty() {
@@ -60,11 +64,38 @@ pub(crate) fn translate(input: &Input<'_>) -> Result<Translation, Vec<Message>> 
             "not used without a Compose file; put variables into `env` of a manifest",
         );
     }
-    translator.write(&app, &at, &services, &routes)
+    if let Some(text) = generated {
+        let keys = vec![("context", Toml::text(".")), ("dockerfile_inline", Toml::Text(text))];
+        tables.push(Table::new("[image.build]", keys, &at));
+    }
+    translator.write(&app, &at, &services, &tables)
 }
 
 impl Translator<'_> {
-    fn procfile(&mut self, text: &str) -> Vec<Service> {
+    fn exists(&mut self, name: &str) -> bool {
+        !matches!(self.read(name), Ok(Entry::Missing))
+    }
+
+    /// The text of a Dockerfile for the folder, if its project is recognised.
+    fn generate(&mut self, at: &At) -> Option<String> {
+        match generate_dockerfile(self.input.folder, "") {
+            Ok(generated) => {
+                self.note(at, format!("recognised {}", generated.description));
+                generated.notes.iter().for_each(|note| self.note(at, note));
+                return Some(generated.dockerfile);
+            }
+            // The processes of a Procfile are worth a manifest even without an image.
+            Err(problem) if self.exists("Procfile") => {
+                self.note(at, problem);
+                self.note(at, "a Procfile names no image: add a Dockerfile, or replace `image.build` by `image = \"NAME\"`");
+            }
+            Err(problem) => self.refuse(at, problem),
+        }
+        None
+    }
+
+    /// `script` turns the command of a line into the script for its shell.
+    fn procfile(&mut self, text: &str, script: fn(&str) -> String) -> Vec<Service> {
         let mut services = Vec::new();
         let lines = text
             .lines()
@@ -79,7 +110,7 @@ impl Translator<'_> {
                 continue;
             };
             let mut service = Service::new(name_of(name), &at);
-            service.set("command", Toml::Words(["sh", "-c", command.trim()].map(str::to_owned).into()), &at);
+            service.set("command", Toml::Words(vec!["sh".into(), "-c".into(), script(command.trim())]), &at);
             service.is_task = name == "release";
             if service.is_task {
                 service.set("when", Toml::text("deploy"), &at);

@@ -12,6 +12,7 @@
 //!   A route under `x-holdfast` is declared like one of a manifest, and needs no such agreement.
 
 mod dockerfile;
+mod dockerfiles;
 mod extension;
 mod manifest_text;
 mod mounts;
@@ -26,6 +27,9 @@ mod variables;
 mod volumes;
 mod yaml;
 
+pub use dockerfiles::{
+    DEFAULT_IGNORE, GENERATED_HEADER, Generated, PROJECT_FILES, declare_build_args, generate_dockerfile,
+};
 pub use pasted::{Pasted, translate_pasted};
 
 use holdfast_types::{Name, SecretKey};
@@ -192,6 +196,7 @@ impl fmt::Display for Message {
 }
 
 /// Translates the Compose files or, without any, the folder's `Dockerfile` and `Procfile`.
+/// A folder without a `Dockerfile` gets one from [`generate_dockerfile`].
 ///
 /// The parser of manifests may still refuse the text: see [`Translation::message_at`].
 ///

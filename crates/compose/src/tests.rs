@@ -1,16 +1,15 @@
 use super::*;
 
 /// Files by their paths. One whose name begins with `$` is a variable of the shell.
-struct Files<'a>(&'a [(&'a str, &'a str)]);
+pub(crate) struct Files<'a>(pub &'a [(&'a str, &'a str)]);
 
 impl Folder for Files<'_> {
     fn read(&self, path: &str) -> Result<Entry, String> {
-        let below = self
-            .0
-            .iter()
-            .filter_map(|(name, _)| name.strip_prefix(path)?.strip_prefix('/')?.split('/').next());
+        let prefix = if path == "." { String::new() } else { format!("{path}/") };
+        let below = self.0.iter().filter_map(|(name, _)| name.strip_prefix(&prefix)?.split('/').next());
         let names: BTreeSet<String> = below.map(str::to_owned).collect();
         Ok(match self.0.iter().find(|(name, _)| *name == path) {
+            Some((_, text)) if text.len() > FILE_BYTES => return Err("too large".into()),
             Some((_, text)) => Entry::File { bytes: text.as_bytes().to_vec(), is_executable: false },
             None if names.is_empty() => Entry::Missing,
             None => Entry::Directory(names.into_iter().collect()),
@@ -61,7 +60,7 @@ fn web(keys: &str) -> String {
 
 /// Each wanted text appears; one that begins with `!` does not.
 #[track_caller]
-fn check(output: &str, wanted: &[&str]) {
+pub(crate) fn check(output: &str, wanted: &[&str]) {
     for text in wanted {
         let is_right = text.strip_prefix('!').map_or(output.contains(text), |text| !output.contains(text));
         assert!(is_right, "{text}\n\n{output}");
@@ -393,6 +392,18 @@ fn dockerfile_and_procfile_give_a_routed_web_process() {
     for (files, wanted) in cases {
         check(&output(files, &[]), wanted);
     }
+}
+
+#[test]
+fn recognised_project_gets_one_inline_dockerfile() {
+    let files = [("package.json", "{}"), ("server.js", ""), ("Procfile", "release: migrate")];
+    let text = output(&files, &[]);
+    check(
+        &text,
+        &["[processes.web]", "env.PORT", "[[routes]]", "\"exec migrate\"", "recognised a Node.js app"],
+    );
+    assert_eq!(text.matches(GENERATED_HEADER).count(), 1);
+    check(&output(&files[..1], &[]), &["error: package.json"]);
 }
 
 #[test]

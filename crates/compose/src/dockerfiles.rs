@@ -1,0 +1,84 @@
+//! Recognises a project that has no Dockerfile, and writes a Dockerfile for it.
+//!
+//! - A value from the project reaches the text only as a number, a checked word or a JSON string.
+//! - The text has no heredocs, `--link` or bind mounts, so that Buildah 1.28 builds it correctly.
+//! - The source is copied as late as possible, because Buildah commits an image for each instruction after a change.
+
+mod source;
+mod syntax;
+mod versions;
+
+mod go;
+mod nginx;
+mod node;
+mod node_packages;
+mod python;
+
+pub use syntax::{GENERATED_HEADER, Generated, declare_build_args};
+pub(crate) use syntax::{PORT, with_exec};
+
+use crate::Folder;
+use source::Source;
+
+/// The names of files whose presence suggests a project for [`generate_dockerfile`].
+pub const PROJECT_FILES: &[&str] =
+    &["go.mod", "pyproject.toml", "requirements.txt", "Pipfile", "manage.py", "package.json", "index.html"];
+
+/// The `.dockerignore` for a generated Dockerfile. It keeps `dist` and `build`, where some projects have sources.
+pub const DEFAULT_IGNORE: &str = "\
+**/.git
+**/.env
+**/.env.*
+!.env.production
+**/node_modules
+**/.venv
+**/__pycache__
+venv
+db.sqlite3
+.astro
+.next
+.svelte-kit
+.pnp.*
+.yarn/cache
+.yarn/unplugged
+.yarn/install-state.gz
+.dockerignore
+Dockerfile
+holdfast.toml
+";
+
+/// Projects in these languages often have a `package.json` or an `index.html` too, which is not the app.
+const OTHER_LANGUAGES: &str =
+    "Gemfile composer.json index.php Cargo.toml mix.exs pom.xml build.gradle build.gradle.kts deno.json";
+
+/// Writes a Dockerfile for the project in `directory`, which is relative to the folder and may be empty.
+///
+/// # Errors
+/// The project is not recognised. The text says what was looked for, and the way on.
+pub fn generate_dockerfile(folder: &dyn Folder, directory: &str) -> Result<Generated, String> {
+    let source = Source::open(folder, directory)?;
+    if let Some(file) = source.present(OTHER_LANGUAGES).first() {
+        return Err(format!(
+            "Holdfast cannot generate a Dockerfile for a project with {file}; add a Dockerfile"
+        ));
+    }
+    let mut generated = match PROJECT_FILES.iter().copied().find(|name| source.has(name)) {
+        Some("package.json") => return node::generate(&source),
+        Some("index.html") => nginx::static_folder(&source),
+        Some("go.mod") => go::generate(&source)?,
+        Some(_) => python::generate(&source)?,
+        None => {
+            let names = PROJECT_FILES.join(", ");
+            return Err(format!(
+                "found no Dockerfile and none of {names}; use the app's folder, or add a Dockerfile"
+            ));
+        }
+    };
+    if source.has("package.json") {
+        generated.notes.push("package.json is not built; if the app needs it, run `holdfast init --dockerfile` and add a stage".into());
+    }
+    Ok(generated)
+}
+
+#[cfg(test)]
+mod tests;

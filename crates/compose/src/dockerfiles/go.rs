@@ -1,0 +1,75 @@
+//! Go: the main package in the module's root, and those in `cmd`.
+
+use super::{
+    source::{Source, lines},
+    syntax::{Generated, PORT, is_word, start},
+    versions::{numbers, tool_version},
+};
+
+/// The oldest Go 1.x that is used. It compiles an older module with the semantics that its `go.mod` declares.
+const MINOR_MIN: u32 = 26;
+
+pub(super) fn generate(source: &Source<'_>) -> Result<Generated, String> {
+    let module = source.text("go.mod")?;
+    let directive = |name| lines(&module).find_map(|line| line.strip_prefix(name));
+    let tool = tool_version(source, &["golang", "go"])?;
+    let declared = [directive("go "), directive("toolchain go"), tool.as_deref()];
+    let minor = declared.into_iter().filter_map(|it| numbers(it?).get(1).copied()).fold(MINOR_MIN, u32::max);
+
+    // Go names a program after the last part of its import path that is not a major version.
+    let is_name = |part: &&str| part.strip_prefix('v').is_none_or(|rest| rest.parse::<u32>().is_err());
+    let name =
+        directive("module ").and_then(|path| path.split_whitespace().next()?.rsplit('/').find(is_name));
+    let name =
+        name.filter(|name| is_word(name)).ok_or("go.mod names no valid module; correct its `module` line")?;
+    let mut packages = [vec![".".to_owned(), "./cmd".to_owned()], source.children("./cmd", "")].concat();
+    packages.retain(|package| is_main(source, package));
+    let programs: Vec<&str> =
+        packages.iter().map(|path| path.rsplit_once('/').map_or(name, |(_, last)| last)).collect();
+    let usual = [name, "server", "web", "api"].into_iter().find(|it| programs.contains(it));
+    let command = match (source.procfile_command.as_deref().or(usual), programs.as_slice()) {
+        (_, []) => return Err("found no `package main` beside go.mod or in cmd; add a Dockerfile".into()),
+        (Some(command), _) | (None, &[command]) => command,
+        (None, [first, ..]) => {
+            return Err(format!("cmd has several programs; name one in a Procfile, as in `web: {first}`"));
+        }
+    };
+
+    let download = if source.has("vendor") || module.contains("=> .") {
+        ""
+    } else {
+        "# The modules are downloaded again only when these files change.\nCOPY go.* ./\nRUN go mod download\n"
+    };
+    let cgo = u8::from(module.contains("github.com/mattn/go-sqlite3"));
+    let assets = source.present("templates views static public assets migrations");
+    let assets: String =
+        assets.into_iter().flat_map(|name| ["COPY --chown=app:app ", name, " ", name, "\n"]).collect();
+    let stages = format!(
+        "FROM docker.io/library/golang:1.{minor}-trixie AS build
+WORKDIR /src
+{download}COPY . .
+RUN --mount=type=cache,target=/root/.cache/go-build CGO_ENABLED={cgo} go build -trimpath -o /out/ {packages}
+
+FROM docker.io/library/debian:trixie-slim
+COPY --from=build /etc/ssl/certs/ca-certificates.crt /etc/ssl/certs/
+RUN useradd --uid 1000 --create-home --home-dir /app app
+USER app
+WORKDIR /app
+ENV PORT={PORT} PATH=/app/bin:$PATH
+{start}# Copy the files that the program reads at run time here.
+{assets}COPY --from=build /out/ bin/
+",
+        packages = packages.join(" "),
+        start = start(command),
+    );
+    Ok(Generated::new(format!("a Go program, built with Go 1.{minor}"), &stages, Vec::new()))
+}
+
+fn is_main(source: &Source<'_>, package: &str) -> bool {
+    let files = source.children(package, ".go");
+    let mut texts =
+        files.iter().filter(|path| !path.ends_with("_test.go")).filter_map(|path| source.text(path).ok());
+    // A file with a build constraint may be a generator beside a library.
+    let code = texts.find(|code| !code.contains("//go:build ")).unwrap_or_default();
+    lines(&code).any(|line| line.split_whitespace().take(2).eq(["package", "main"]))
+}

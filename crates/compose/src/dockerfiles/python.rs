@@ -1,0 +1,243 @@
+//! Python with uv or pip: Django, FastAPI, Flask, or the command of a Procfile.
+
+use super::{
+    source::{Source, lines, quoted_after},
+    syntax::{Generated, PORT, copy_for_install, is_word, start, system_packages, write_file},
+    versions::PYTHON,
+};
+use serde_json::Value;
+use std::collections::BTreeSet;
+
+/// The database drivers that need a library or a compiler.
+const SYSTEM_PACKAGES: [(&str, &str); 3] = [
+    ("psycopg2", "gcc libc6-dev libpq-dev"),
+    ("mysqlclient", "gcc libc6-dev libmariadb-dev pkg-config"),
+    ("psycopg", "libpq5"),
+];
+/// Gunicorn listens on `PORT` by itself.
+const GUNICORN: &str = "gunicorn --threads 4";
+const COPY_SOURCE: &str = "COPY --chown=app:app . .\n";
+
+/// What `startproject` leaves to do before a deploy. The edge passes on only the host names of the app's routes.
+const DJANGO_SETTINGS: &str = r#"import os
+if not globals().get("ALLOWED_HOSTS"):
+    ALLOWED_HOSTS = os.environ.get("ALLOWED_HOSTS", "*").split(",")
+    DEBUG = os.environ.get("DJANGO_DEBUG") == "1"
+if "SECRET_KEY" in os.environ:
+    SECRET_KEY = os.environ["SECRET_KEY"]
+if "LOGGING" not in globals():
+    LOGGING = {"version": 1, "disable_existing_loggers": False, "root": {"handlers": ["stderr"]},
+               "handlers": {"stderr": {"class": "logging.StreamHandler"}}}
+STATIC_ROOT = globals().get("STATIC_ROOT") or "/opt/python/static"
+if globals().get("STATIC_URL") and "whitenoise" not in str(MIDDLEWARE):
+    MIDDLEWARE = ["whitenoise.middleware.WhiteNoiseMiddleware", *MIDDLEWARE]
+    WHITENOISE_USE_FINDERS = True"#;
+
+#[derive(Default)]
+struct App {
+    framework: &'static str,
+    command: String,
+    /// The packages that it needs, whether or not the project lists them.
+    packages: Vec<&'static str>,
+    instructions: String,
+    notes: Vec<String>,
+}
+
+/// How the dependencies are installed.
+struct Installer {
+    program: &'static str,
+    /// The instructions that run as root.
+    setup: &'static str,
+    /// The instructions that install the listed dependencies.
+    install: String,
+    /// The command that installs further packages.
+    add: &'static str,
+    /// The instructions that follow the copy of the source.
+    finish: String,
+    listed: BTreeSet<String>,
+}
+
+pub(super) fn generate(source: &Source<'_>) -> Result<Generated, String> {
+    let pyproject: Value = toml::from_str(&source.text("pyproject.toml")?)
+        .map_err(|error| format!("pyproject.toml is not valid TOML: {}", error.message()))?;
+    let version = PYTHON.version(source, pyproject["project"]["requires-python"].as_str())?;
+    let Installer { program, setup, mut install, add, finish, listed } =
+        match source.present("uv.lock requirements.txt poetry.lock pdm.lock Pipfile").first().copied() {
+            Some("uv.lock") | None if pyproject["project"].is_object() => uv(source, &pyproject),
+            Some("requirements.txt") | None => pip(source)?,
+            Some(file) => {
+                return Err(format!(
+                    "Holdfast cannot install from {file}; export it to requirements.txt, or add a Dockerfile"
+                ));
+            }
+        };
+    let App { framework, command, mut packages, instructions, mut notes } = match &source.procfile_command {
+        _ if source.text("manage.py")?.contains("django") => django(source, &listed)?,
+        Some(command) => App { framework: "Python", command: command.clone(), ..App::default() },
+        None => find_app(source)?,
+    };
+    packages.extend(
+        ["gunicorn", "uvicorn"].into_iter().filter(|server| command.split(' ').any(|word| word == *server)),
+    );
+    packages.retain(|name| !listed.contains(*name));
+    if !packages.is_empty() {
+        install = format!("{install}RUN {add} {}\n", packages.join(" "));
+        notes.push(format!(
+            "the build also installs {}; to pin versions, list them in your dependencies",
+            packages.join(", ")
+        ));
+    }
+    let stages = format!(
+        "FROM {image} AS dependencies
+{system}{setup}RUN useradd --uid 1000 --create-home app && install -d -o app -g app /app /opt/venv /opt/python
+USER app
+WORKDIR /app
+ENV VIRTUAL_ENV=/opt/venv PATH=/opt/venv/bin:$PATH
+{install}
+FROM dependencies
+{instructions}# The server trusts the X-Forwarded headers, which the proxy in front of it sets.
+ENV PORT={PORT} FORWARDED_ALLOW_IPS=* PYTHONUNBUFFERED=1
+{start}{COPY_SOURCE}{finish}",
+        image = PYTHON.image(&version),
+        system = system_packages(&SYSTEM_PACKAGES, |name| listed.contains(name)),
+        start = start(&command),
+    );
+    Ok(Generated::new(format!("a {framework} app, built with {program} on Python {version}"), &stages, notes))
+}
+
+fn uv(source: &Source<'_>, pyproject: &Value) -> Installer {
+    let project = &pyproject["project"];
+    let settings = &pyproject["tool"]["uv"];
+    let needs_source =
+        [&project["dynamic"], &settings["workspace"], &settings["sources"]].iter().any(|it| !it.is_null());
+    let files = if needs_source { vec!["."] } else { source.present("pyproject.toml uv.lock uv.toml") };
+    let sync = format!("RUN uv sync --no-dev{}", if source.has("uv.lock") { " --locked" } else { "" });
+    let is_package = pyproject["build-system"].is_object() || settings["package"] == true;
+    Installer {
+        program: "uv",
+        setup: "RUN pip install --no-cache-dir 'uv==0.13.*'\n\
+                ENV UV_PROJECT_ENVIRONMENT=/opt/venv UV_PYTHON_DOWNLOADS=never UV_NO_CACHE=1 UV_NO_SYNC=1\n",
+        install: format!(
+            "{}{sync} --no-install-project --compile-bytecode\n",
+            copy_for_install("app", &files)
+        ),
+        add: "uv pip install --compile-bytecode",
+        finish: if is_package { format!("{sync} --inexact\n") } else { String::new() },
+        listed: project["dependencies"]
+            .as_array()
+            .into_iter()
+            .flatten()
+            .filter_map(Value::as_str)
+            .map(package_name)
+            .collect(),
+    }
+}
+
+fn pip(source: &Source<'_>) -> Result<Installer, String> {
+    let mut text = source.text("requirements.txt")?;
+    let is_local = |line: &str| {
+        [".", "-r", "-c", "-e", "--requirement", "--constraint", "--editable"]
+            .iter()
+            .any(|it| line.starts_with(it))
+    };
+    let files = if lines(&text).any(is_local) { "." } else { "requirements.txt" };
+    let included = lines(&text).find_map(|line| line.strip_prefix("-r ")).map(|path| source.text(path));
+    text = format!("{text}\n{}", included.transpose()?.unwrap_or_default());
+    let add = "pip install --no-cache-dir";
+    let mut install = "RUN python -m venv /opt/venv\n".to_owned();
+    if source.has("requirements.txt") {
+        install = format!("{install}{}RUN {add} -r requirements.txt\n", copy_for_install("app", &[files]));
+    }
+    let listed = lines(&text).map(package_name).collect();
+    Ok(Installer { program: "pip", setup: "", install, add, finish: String::new(), listed })
+}
+
+fn package_name(requirement: &str) -> String {
+    requirement
+        .to_lowercase()
+        .chars()
+        .take_while(|char| char.is_ascii_alphanumeric() || "._-".contains(*char))
+        .collect()
+}
+
+fn django(source: &Source<'_>, listed: &BTreeSet<String>) -> Result<App, String> {
+    // A formatter may have put the value on the line after its name.
+    let manage = source.text("manage.py")?.replace(",\n", ",");
+    let module = quoted_after(&manage, "DJANGO_SETTINGS_MODULE")
+        .filter(|module| is_word(module))
+        .ok_or("manage.py names no module in DJANGO_SETTINGS_MODULE; name one there, or add a Dockerfile")?;
+    let settings = source.text(&format!("{}.py", module.replace('.', "/")))?;
+    let package = module.split('.').next().unwrap_or(module);
+    let mut command = source.procfile_command.clone().unwrap_or_else(|| format!("{GUNICORN} {package}.wsgi"));
+    // Settings often need the app's secrets, which a build does not have.
+    if (listed.contains("whitenoise") || settings.contains("ManifestStatic"))
+        && !command.contains("collectstatic")
+    {
+        command = format!("python manage.py collectstatic --noinput && {command}");
+    }
+    let hints = [
+        (
+            "ALLOWED_HOSTS = []",
+            "ALLOWED_HOSTS is empty, so Django accepts the host names of all its routes, with DEBUG off and no welcome page",
+        ),
+        (
+            "django-insecure-",
+            "the settings have a SECRET_KEY for development; set the variable SECRET_KEY to replace it",
+        ),
+        ("backends.sqlite3", "an SQLite database is lost with each deploy unless it is in a volume"),
+    ];
+    let mut notes: Vec<String> =
+        hints.into_iter().filter(|(sign, _)| settings.contains(sign)).map(|(_, note)| note.into()).collect();
+    if !source.text("Procfile")?.contains("release:") {
+        notes.push("to run migrations, add `release: python manage.py migrate` to a Procfile".into());
+    }
+    let instructions = format!(
+        "# These settings add what production needs to those of the project.\n{}\
+         ENV PYTHONPATH=/opt/python DJANGO_SETTINGS_MODULE=holdfast_settings\n",
+        write_file(
+            "/opt/python/holdfast_settings.py && mkdir /opt/python/static",
+            &format!("from {module} import *\n{DJANGO_SETTINGS}")
+        ),
+    );
+    Ok(App { framework: "Django", command, packages: vec!["django", "whitenoise"], instructions, notes })
+}
+
+/// Looks for the object of a FastAPI or Flask app in the files where their tutorials put it.
+fn find_app(source: &Source<'_>) -> Result<App, String> {
+    let mut packages = source.children(".", "");
+    packages.retain(|path| !path.starts_with("./test") && source.has(&format!("{path}/__init__.py")));
+    let usual = [".", "./app", "./src"].map(str::to_owned);
+    for directory in usual.into_iter().chain(source.children("./src", "")).chain(packages) {
+        for name in ["main", "app", "server", "api", "wsgi", "__init__"] {
+            let path = format!("{directory}/{name}");
+            let code = source.text(&format!("{path}.py"))?;
+            let Some(framework) =
+                ["FastAPI", "Flask"].into_iter().find(|class| code.contains(&format!("{class}(")))
+            else {
+                continue;
+            };
+            let in_src = path.strip_prefix("./src/").filter(|_| !source.has("src/__init__.py"));
+            let module = in_src.unwrap_or(&path[2..]).trim_end_matches("/__init__").replace('/', ".");
+            let uvicorn = "uvicorn --host 0.0.0.0 --port $PORT";
+            let command = match (framework, app_variable(&code, framework)) {
+                ("Flask", Some(variable)) => format!("{GUNICORN} {module}:{variable}"),
+                (_, Some(variable)) => format!("{uvicorn} {module}:{variable}"),
+                _ if !code.contains("def create_app(") => continue,
+                ("Flask", None) => format!("{GUNICORN} '{module}:create_app()'"),
+                (_, None) => format!("{uvicorn} --factory {module}:create_app"),
+            };
+            let instructions = in_src.map_or("", |_| "ENV PYTHONPATH=/app/src\n").to_owned();
+            return Ok(App { framework, command, instructions, ..App::default() });
+        }
+    }
+    Err("found no manage.py, and no FastAPI or Flask app in a file such as main.py or app.py; name the command in a Procfile, as in `web: python serve.py`".into())
+}
+
+/// The global variable that holds an object of the class, as in `app: FastAPI = FastAPI()`.
+fn app_variable<'a>(code: &'a str, class: &str) -> Option<&'a str> {
+    code.lines().find_map(|line| {
+        let (target, value) = line.split_once('=')?;
+        let name = target.split(':').next()?.trim_end();
+        (is_word(name) && value.contains(&format!("{class}("))).then_some(name)
+    })
+}

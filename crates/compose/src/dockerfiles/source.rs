@@ -1,0 +1,83 @@
+//! The files of the project that a Dockerfile is written for.
+
+use super::syntax::is_word;
+use crate::{Entry, Folder, project::resolve};
+
+/// The entries of one directory that are searched for a program.
+const SEARCHED_MAX: usize = 64;
+
+pub(super) struct Source<'a> {
+    folder: &'a dyn Folder,
+    directory: &'a str,
+    /// The names in the directory. A lock file may be too large to read, but it is listed here.
+    names: Vec<String>,
+    /// The command of the Procfile's `web` or, without `web`, of its first process.
+    pub procfile_command: Option<String>,
+}
+
+impl<'a> Source<'a> {
+    pub fn open(folder: &'a dyn Folder, directory: &'a str) -> Result<Self, String> {
+        let path = resolve(directory, ".");
+        let Entry::Directory(names) = folder.read(&path)? else {
+            return Err(format!("there is no directory {path}"));
+        };
+        let source = Self { folder, directory, names, procfile_command: None };
+        let procfile = source.text("Procfile")?;
+        let processes = lines(&procfile).filter_map(|line| line.split_once(':'));
+        let main =
+            processes.filter(|(name, _)| *name != "release").min_by_key(|(name, _)| name.trim() != "web");
+        Ok(Self { procfile_command: main.map(|(_, command)| command.trim().to_owned()), ..source })
+    }
+
+    pub fn has(&self, path: &str) -> bool {
+        match path.rsplit_once('/') {
+            Some((parent, name)) => self.list(parent).iter().any(|it| it == name),
+            None => self.names.iter().any(|it| it == path),
+        }
+    }
+
+    /// The paths that exist, out of a list that is separated by spaces.
+    pub fn present<'p>(&self, paths: &'p str) -> Vec<&'p str> {
+        paths.split_whitespace().filter(|path| self.has(path)).collect()
+    }
+
+    /// The text of a file, which is empty if the file is missing.
+    pub fn text(&self, path: &str) -> Result<String, String> {
+        if !self.has(path) {
+            return Ok(String::new());
+        }
+        let path = resolve(self.directory, path);
+        match self.folder.read(&path).map_err(|why| format!("{path} cannot be read: {why}"))? {
+            // Windows tools write byte order marks, and `pip freeze` in PowerShell writes UTF-16.
+            Entry::File { bytes, .. } => {
+                Ok(String::from_utf8_lossy(&bytes).replace(['\0', '\u{feff}', '\u{fffd}'], ""))
+            }
+            Entry::Missing | Entry::Directory(_) => Ok(String::new()),
+        }
+    }
+
+    /// The paths in a directory that end with `suffix` and can stand in a Dockerfile.
+    pub fn children(&self, directory: &str, suffix: &str) -> Vec<String> {
+        let names = self.list(directory).into_iter().filter(|name| is_word(name) && name.ends_with(suffix));
+        names.take(SEARCHED_MAX).map(|name| format!("{directory}/{name}")).collect()
+    }
+
+    fn list(&self, path: &str) -> Vec<String> {
+        match self.folder.read(&resolve(self.directory, path)) {
+            Ok(Entry::Directory(names)) => names,
+            _ => Vec::new(),
+        }
+    }
+}
+
+/// The trimmed lines that are neither empty nor comments.
+pub(super) fn lines(text: &str) -> impl Iterator<Item = &str> {
+    text.lines()
+        .map(str::trim)
+        .filter(|line| !line.is_empty() && !line.starts_with('#') && !line.starts_with("//"))
+}
+
+/// The first quoted text that follows `key` on a line of code, as in `outDir: "site"`.
+pub(super) fn quoted_after<'a>(code: &'a str, key: &str) -> Option<&'a str> {
+    lines(code).find_map(|line| line.split_once(key)?.1.get(1..)?.split(['"', '\'']).nth(1))
+}

@@ -1,0 +1,128 @@
+use super::{versions::choose, *};
+use crate::tests::{Files, check};
+
+type Project<'a> = &'a [(&'a str, &'a str)];
+
+const PAGE: (&str, &str) = ("index.html", "");
+const LOCK: (&str, &str) = ("package-lock.json", "");
+const SERVER: (&str, &str) = ("package.json", r#"{"scripts":{"start":"node ./bin/www"}}"#);
+const VITE: (&str, &str) =
+    ("package.json", r#"{"scripts":{"build":"b","start":"vite"},"devDependencies":{"vite":"8"}}"#);
+const MANAGE: (&str, &str) =
+    ("manage.py", "import django\nsetdefault('DJANGO_SETTINGS_MODULE', 'shop.settings')");
+const MODULE: (&str, &str) = ("go.mod", "module example.com/shop/v2\ngo 1.27.1");
+
+fn output(files: Project<'_>) -> String {
+    generate_dockerfile(&Files(files), "").map_or_else(|error| format!("error: {error}"), |it| it.dockerfile)
+}
+
+fn package(dependencies: &str) -> String {
+    let entries: Vec<_> = dependencies.split(' ').map(|name| format!(r#""{name}":"1""#)).collect();
+    format!(r#"{{"scripts":{{"build":"b"}},"dependencies":{{{}}}}}"#, entries.join(","))
+}
+
+#[test]
+fn dockerfiles_match_golden_files() {
+    let pyproject = ("pyproject.toml", "[project]\nrequires-python = '>=3.11, <3.14'\n[build-system]");
+    let cases: [(_, Project<'_>); 6] = [
+        ("vite", &[VITE, PAGE, ("pnpm-lock.yaml", "")]),
+        ("next", &[("package.json", &package("next")), LOCK]),
+        ("express", &[SERVER, LOCK]),
+        ("django", &[MANAGE, ("requirements.txt", "Django==6.1")]),
+        ("fastapi", &[pyproject, ("uv.lock", ""), ("src/shop/main.py", "api = FastAPI()")]),
+        ("go", &[MODULE, ("cmd/shop/a.go", "package main"), ("cmd/seed/a.go", "package main")]),
+    ];
+    for (name, files) in cases {
+        let path = format!("{}/src/dockerfiles/golden/{name}.txt", env!("CARGO_MANIFEST_DIR"));
+        holdfast_golden::assert_file(path, &output(files));
+    }
+}
+
+#[test]
+fn adapters_decide_between_site_and_server() {
+    for (dependencies, wanted) in [
+        ("vite @sveltejs/kit @sveltejs/adapter-auto", r#"CMD ["node", "build"]"#),
+        ("@sveltejs/kit @sveltejs/adapter-static", "/app/build /srv/site"),
+        ("@sveltejs/kit @sveltejs/adapter-vercel", "error: SvelteKit's adapter"),
+        ("astro", "/app/dist /srv/site"),
+        ("astro @astrojs/node", "entry.mjs"),
+    ] {
+        check(&output(&[("package.json", &package(dependencies))]), &[wanted]);
+    }
+}
+
+#[test]
+fn declarations_are_followed() {
+    let large = " ".repeat(crate::FILE_BYTES + 1);
+    let factory = ("blog/__init__.py", "def create_app():\n  app = Flask(__name__)");
+    let cases: &[(Project<'_>, _)] = &[
+        (&[SERVER, (".nvmrc", "lts/jod")], "node:22-trixie-slim"),
+        (&[SERVER, (".tool-versions", "nodejs 20.1.0")], "node:20.1.0-slim"),
+        (&[SERVER, ("yarn.lock", &large)], "yarn install --frozen-lockfile"),
+        (&[SERVER, ("yarn.lock", "__metadata:")], "cli-dist@4"),
+        (&[SERVER, ("Procfile", "worker: a\nweb: npm start")], r#"["node", "./bin/www"]"#),
+        (&[("package.json", r#"{"packageManager":"pnpm@9.1.0+sha"}"#), ("app.js", "")], "pnpm@9.1.0 "),
+        (&[("package.json", r#"{"scripts":{"start":"tsx a"},"devDependencies":{"tsx":"4"}}"#)], "!--omit"),
+        (&[MANAGE, ("runtime.txt", "python-3.12.4")], "python:3.12.4-slim"),
+        (&[MANAGE, ("requirements.txt", "whitenoise")], "--noinput && exec gunicorn"),
+        (&[("requirements.txt", "flask"), factory], "'blog:create_app()'"),
+    ];
+    for (files, wanted) in cases {
+        check(&output(files), &[wanted]);
+    }
+    assert!(generate_dockerfile(&Files(&[("apps/web/index.html", "")]), "apps/web").is_ok());
+}
+
+#[test]
+fn refusals_name_the_way_on() {
+    let cases: &[(Project<'_>, _)] = &[
+        (&[("README", "")], "none of go.mod"),
+        (&[SERVER, ("Gemfile", "")], "add a Dockerfile"),
+        (&[SERVER, ("bun.lock", "")], "use npm"),
+        (&[("package.json", "[]")], "add a `start` script"),
+        (&[("requirements.txt", "")], "Procfile"),
+        (&[MANAGE, ("poetry.lock", "")], "export it"),
+        (&[MODULE, ("cmd/a/a.go", "package main"), ("cmd/b/b.go", "package main")], "`web: a`"),
+    ];
+    for (files, wanted) in cases {
+        check(&output(files), &["error: ", wanted]);
+    }
+}
+
+#[test]
+fn project_values_cannot_add_instructions() {
+    let cases: &[(Project<'_>, _)] = &[
+        (&[("package.json", r#"{"scripts":{"start":"a\"\nRUN b"}}"#)], r#""a\"\nRUN b"]"#),
+        (&[("package.json", r#"{"packageManager":"pnpm@9\nRUN b"}"#), ("app.js", "")], "error: "),
+        (&[SERVER, (".nvmrc", "22 AS b")], "error: "),
+        (&[VITE, PAGE, ("vite.config.js", "outDir: 'a $b'")], "error: "),
+        (&[MODULE, ("cmd/a;b/a.go", "package main")], "error: "),
+    ];
+    for (files, wanted) in cases {
+        check(&output(files), &[wanted, "!\nRUN b"]);
+    }
+    let declared = declare_build_args(&output(&[VITE, PAGE]), ["VITE_A", "a\nRUN b"]);
+    check(&declared, &["\nARG VITE_A\nCOPY", "!RUN b"]);
+}
+
+#[test]
+fn ranges_choose_the_preferred_line() {
+    for (range, wanted) in
+        [(">= 18", "24"), ("^20.19 || ^22.12", "22"), ("18.x", "18"), ("18 - 22", "22"), (">24", "26")]
+    {
+        assert_eq!(choose(range, "24 26 22").as_deref(), Some(wanted), "{range}");
+    }
+    for (range, wanted) in
+        [("~=3.11", "3.14"), ("~=3.11.2", "3.11"), ("==3.12.*", "3.12"), (">=3.9,<4", "3.14")]
+    {
+        assert_eq!(choose(range, "3.14 3.13").as_deref(), Some(wanted), "{range}");
+    }
+}
+
+#[test]
+fn last_command_replaces_the_shell() {
+    assert_eq!(with_exec("a && B=1 c"), "a && exec env B=1 c");
+    for script in ["a; b", "a | b", "exec a", "a 'b && c'", "(a)"] {
+        assert_eq!(with_exec(script), script);
+    }
+}

@@ -1,0 +1,118 @@
+//! Chooses the version of a runtime from what a project declares.
+
+use super::source::{Source, lines};
+
+pub(super) struct Runtime {
+    /// The name of the official image.
+    image: &'static str,
+    /// The names in `.tool-versions`.
+    tools: &'static [&'static str],
+    /// The files that hold only a version.
+    files: &'static str,
+    /// The release lines that have images of `variant`, with the preferred one first.
+    current: &'static str,
+    variant: &'static str,
+}
+
+pub(super) const NODE: Runtime = Runtime {
+    image: "node",
+    tools: &["nodejs", "node"],
+    files: ".nvmrc .node-version",
+    current: "24 26 22 20 25",
+    variant: "trixie-slim",
+};
+pub(super) const PYTHON: Runtime = Runtime {
+    image: "python",
+    tools: &["python"],
+    files: ".python-version runtime.txt",
+    current: "3.14 3.13 3.12 3.11 3.10 3.9",
+    variant: "slim-trixie",
+};
+
+/// The names that `.nvmrc` can have instead of a number.
+const ALIASES: [(&str, &str); 7] = [
+    ("lts/hydrogen", "18"),
+    ("lts/iron", "20"),
+    ("lts/jod", "22"),
+    ("lts/krypton", "24"),
+    ("lts/*", "*"),
+    ("node", "*"),
+    ("latest", "*"),
+];
+
+impl Runtime {
+    /// The version to use. A version file wins over the `range` of the project's own manifest.
+    pub fn version(&self, source: &Source<'_>, range: Option<&str>) -> Result<String, String> {
+        let file =
+            source.present(self.files).first().map(|name| source.text(name)).transpose()?.unwrap_or_default();
+        let tool = tool_version(source, self.tools)?;
+        let declared = lines(&file).next().or(tool.as_deref()).or(range).unwrap_or("*");
+        let range = ALIASES.iter().find(|(name, _)| *name == declared).map_or(declared, |(_, range)| range);
+        choose(range.trim_start_matches("python-"), self.current).ok_or_else(|| {
+            let file = self.files.split(' ').next().unwrap_or_default();
+            format!(
+                "no image of {} is known for the version {declared:?}; put a version number into {file}",
+                self.image
+            )
+        })
+    }
+
+    /// An exact or old version may predate the current Debian, so its tag names no distribution.
+    pub fn image(&self, version: &str) -> String {
+        let variant = if self.current.split(' ').any(|line| line == version) { self.variant } else { "slim" };
+        format!("docker.io/library/{}:{version}-{variant}", self.image)
+    }
+}
+
+pub(super) fn tool_version(source: &Source<'_>, names: &[&str]) -> Result<Option<String>, String> {
+    Ok(lines(&source.text(".tool-versions")?).find_map(|line| {
+        let mut words = line.split_whitespace();
+        words.next().filter(|name| names.contains(name)).and(words.next()).map(str::to_owned)
+    }))
+}
+
+/// The exact version that the range names, or else the first release line in it, or else the line at which it begins.
+pub(super) fn choose(range: &str, release_lines: &str) -> Option<String> {
+    let join = |numbers: &[u32]| numbers.iter().map(u32::to_string).collect::<Vec<_>>().join(".");
+    let named = numbers(range);
+    if named.len() == 3 && range.trim_start_matches(['=', 'v', ' ']) == join(&named) {
+        return Some(join(&named));
+    }
+    let lowest = named.get(..numbers(release_lines).len()).map(join);
+    let mut candidates = release_lines.split(' ').chain(lowest.as_deref());
+    candidates.find(|line| range.split("||").any(|part| allows(part, &numbers(line)))).map(str::to_owned)
+}
+
+/// The numbers of the first version in the text: 3 and 12 for `>=3.12.*`.
+pub(super) fn numbers(text: &str) -> Vec<u32> {
+    let mut words =
+        text.trim_start_matches(is_operator).split(|char: char| !char.is_ascii_digit() && char != '.');
+    words.next().unwrap_or_default().split('.').map_while(|number| number.parse().ok()).collect()
+}
+
+fn is_operator(char: char) -> bool {
+    "<>=!~^v ".contains(char)
+}
+
+/// Whether the newest release of a line is likely to meet all comparisons, in the syntax of npm or of Python.
+fn allows(comparisons: &str, line: &[u32]) -> bool {
+    let text = match comparisons.split_once(" - ") {
+        Some((low, high)) => format!(">={} <={high}", low.trim()),
+        None => comparisons.replace("= ", "=").replace("> ", ">").replace("< ", "<"),
+    };
+    text.split([' ', ',']).filter(|word| !matches!(*word, "" | "*" | "x")).all(|word| {
+        let bound = numbers(word);
+        let order = line.iter().take(bound.len()).cmp(bound.iter().take(line.len()));
+        let is_finer = bound.len() > line.len();
+        match word.split(|char| char == 'v' || !is_operator(char)).next().unwrap_or_default() {
+            _ if bound.is_empty() => false,
+            ">=" => order.is_ge(),
+            "~=" if !is_finer => order.is_ge(),
+            ">" => order.is_gt() || (order.is_eq() && is_finer),
+            "<=" => order.is_le(),
+            "<" => order.is_lt(),
+            "!=" => order.is_ne() || is_finer,
+            _ => order.is_eq(),
+        }
+    })
+}
