@@ -75,7 +75,9 @@ pub fn generate_dockerfile(folder: &dyn Folder, directory: &str) -> Result<Gener
         }
     };
     if source.has("package.json") {
-        generated.notes.push("package.json is not built; if the app needs it, run `holdfast init --dockerfile` and add a stage".into());
+        generated.notes.push(
+            "package.json is not built; to add a stage for it, run `holdfast init --dockerfile`".into(),
+        );
     }
     Ok(generated)
 }

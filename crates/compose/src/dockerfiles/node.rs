@@ -28,10 +28,16 @@ pub(super) fn generate(source: &Source<'_>) -> Result<Generated, String> {
         FRAMEWORKS.into_iter().find(|(name, _)| package.has(name)).unwrap_or(("", "a Node.js"));
     let has_build = package.script("build").is_some();
     let output = match output(source, &package, framework)? {
-        Some(Output::Site(_)) if !has_build => return Err("package.json has no `build` script; add one that builds the site".into()),
+        Some(Output::Site(_)) if !has_build => {
+            return Err("package.json has no `build` script; add one that builds the site".into());
+        }
         Some(output) => output,
         None if source.has("index.html") && !has_build => return Ok(nginx::static_folder(source)),
-        None => return Err("found no `start` script for production, server.js, index.js or known framework; add a `start` script to package.json, or a Dockerfile".into()),
+        None => {
+            return Err("found no `start` script for production, server.js, index.js or known framework; \
+                add a `start` script to package.json, or a Dockerfile"
+                .into());
+        }
     };
     let version = NODE.version(source, package.range("node"))?;
     let installer = Installer::detect(source, &package, &version)?;
@@ -47,6 +53,9 @@ pub(super) fn generate(source: &Source<'_>) -> Result<Generated, String> {
     }
     if source.has(".env.production") {
         notes.push(".env.production is part of the build, so keep secrets out of it".into());
+    }
+    if source.text(".npmrc")?.contains("_auth") {
+        notes.push(".npmrc is part of the build, so its credentials can end up in the image".into());
     }
     let kind = if matches!(output, Output::Site(_)) { "site" } else { "app" };
     let stages = format!(

@@ -105,7 +105,8 @@ impl Installer {
             _ => format!("{install} --prod"),
         };
         // The `prepare` script usually installs Git hooks, with a tool that production does not have.
-        let prepare = package.script("prepare").map_or("", |_| "npm pkg delete scripts.prepare && ");
+        // Without `--force`, npm refuses a project whose `devEngines` names another package manager.
+        let prepare = package.script("prepare").map_or("", |_| "npm pkg delete --force scripts.prepare && ");
         let run = |command| format!("RUN {prepare}{command} && rm -rf ~/.npm ~/.cache ~/.yarn\n");
         Ok(Self { program, lock_file, setup, install_all: run(install), install_production: run(production) })
     }

@@ -230,7 +230,9 @@ fn find_app(source: &Source<'_>) -> Result<App, String> {
             return Ok(App { framework, command, instructions, ..App::default() });
         }
     }
-    Err("found no manage.py, and no FastAPI or Flask app in a file such as main.py or app.py; name the command in a Procfile, as in `web: python serve.py`".into())
+    Err("found no manage.py, and no FastAPI or Flask app in a file such as main.py or app.py; \
+         name the command in a Procfile, as in `web: python serve.py`"
+        .into())
 }
 
 /// The global variable that holds an object of the class, as in `app: FastAPI = FastAPI()`.
