@@ -1,0 +1,156 @@
+#!/usr/bin/env bash
+# Tries generated Dockerfiles on projects that are fresh from their frameworks' generators. It is a long run, not for CI.
+#
+#   scripts/frameworks.sh projects DIR [NAME...]   makes each project that DIR does not have yet
+#   scripts/frameworks.sh bases DIR                makes stand-ins for the base images, for use without Docker Hub
+#   scripts/frameworks.sh deploy DIR [NAME...]     deploys each project to the current context, and requests its page
+#
+# `projects` needs micromamba. `bases` also needs root, npm, Buildah and mmdebstrap. HOLDFAST names the program for `deploy`.
+set -euo pipefail
+
+NODE=24 PYTHON=3.14 GO=1.26 NGINX=1.30
+PROJECTS=(static vite vite-pnpm next sveltekit astro astro-node express express-yarn express-berry django fastapi flask go)
+
+# Each of these functions fills the current directory. Where a framework has no generator, they follow its tutorial.
+lock() { npm install --package-lock-only; }
+project_static() { mkdir about && echo '<h1>Home</h1>' > index.html && echo '<h1>About</h1>' > about/index.html; }
+project_vite() { npx create-vite@latest . --template react-ts --no-interactive && lock; }
+project_vite-pnpm() { npx create-vite@latest . --template vue --no-interactive && npx pnpm@latest install --lockfile-only; }
+project_sveltekit() { npx sv@latest create . --template minimal --types ts --no-add-ons --no-install && lock; }
+express() { npx express-generator@latest --view ejs .; }
+project_express() { express && lock; }
+project_express-yarn() { express && npx yarn@1 install; }
+
+project_express-berry() {
+    express
+    npm pkg set "packageManager=yarn@$(npm view @yarnpkg/cli-dist version)"
+    npx --package @yarnpkg/cli-dist@latest yarn install
+}
+
+project_next() {
+    npx create-next-app@latest site --yes --use-npm --skip-install --disable-git
+    cp -a site/. . && rm -r site
+    if ! curl -sm 5 -o /dev/null https://fonts.googleapis.com; then
+        sed -i '/next\/font\/google/d; /^const geist/,/^});/d; s/${geist[A-Za-z]*.variable}//g' app/layout.tsx
+    fi
+    lock
+}
+
+project_astro() {
+    # The generator downloads its templates from GitHub. Without GitHub, this follows Astro's manual setup.
+    if curl -sm 5 -o /dev/null https://github.com; then
+        npx create-astro@latest . --template minimal --no-install --no-git --yes
+    else
+        echo '{ "name": "site", "type": "module", "scripts": { "dev": "astro dev", "build": "astro build" } }' > package.json
+        mkdir -p src/pages && echo '<h1>Astro</h1>' > src/pages/index.astro
+    fi
+    npm install --package-lock-only astro
+}
+
+project_astro-node() {
+    project_astro
+    npm ci
+    npx astro add node --yes
+    printf '%s\n' --- 'export const prerender = false;' --- '<h1>{Date.now()}</h1>' > src/pages/index.astro
+}
+
+project_django() { uvx --from django django-admin startproject mysite .; }
+
+project_fastapi() {
+    uv init --name shop --vcs none
+    uv add --no-sync fastapi
+    printf '%s\n' 'from fastapi import FastAPI' 'app = FastAPI()' '@app.get("/")' 'def home(): return "Hello"' > src/shop/main.py
+}
+
+project_flask() {
+    echo flask > requirements.txt
+    printf '%s\n' 'from flask import Flask' 'app = Flask(__name__)' '@app.get("/")' 'def home(): return "Hello"' > app.py
+}
+
+project_go() {
+    go mod init example.com/shop
+    mkdir -p cmd/shop
+    printf '%s\n' 'package main' 'import ("net/http"; "os")' 'func main() {' \
+        'http.HandleFunc("/", func(w http.ResponseWriter, _ *http.Request) { w.Write([]byte("Hello")) })' \
+        'panic(http.ListenAndServe(":"+os.Getenv("PORT"), nil)) }' > cmd/shop/main.go
+}
+
+projects() {
+    micromamba create -qy -p "$work/tools" -c conda-forge "nodejs=$NODE" "python=$PYTHON" "go-nocgo=$GO" pip
+    export PATH=$work/tools/bin:$PATH npm_config_yes=true npm_config_audit=false
+    YARN_NPM_REGISTRY_SERVER=$(npm config get registry)
+    export YARN_NPM_REGISTRY_SERVER
+    pip install -q uv
+    for name in "$@"; do
+        [[ ! -d $dir/$name ]] || continue
+        mkdir "$work/$name"
+        (cd "$work/$name" && "project_$name" < /dev/null)
+        mv "$work/$name" "$dir"
+    done
+}
+
+builder() { buildah --root "$work/storage" --runroot "$work/run" "$@"; }
+
+# Each of these functions adds to $root what the official image has beyond Debian.
+conda() { micromamba create -qy --always-copy -p "$work/$1" --relocate-prefix /usr/local -c conda-forge "${@:2}" && cp -a --remove-destination "$work/$1/." "$root/usr/local"; }
+base_debian() { :; }
+base_python() { conda python "python=$PYTHON" pip; }
+base_golang() { conda go "go-nocgo=$GO"; }
+
+base_node() {
+    conda node "nodejs=$NODE"
+    chroot "$root" useradd --uid 1000 --create-home node
+    # The official image has a Yarn that npm did not install, and does not replace without `--force`.
+    ln -s /opt/yarn/bin/yarn "$root/usr/local/bin/yarn"
+}
+
+base_nginx() {
+    chroot "$root" sh -c 'apt-get update -qq && apt-get install -qqy --no-install-recommends nginx && useradd --uid 101 nginx'
+}
+
+# The layout of `node:24-trixie-slim` is DIR/node, and its tag is `24-trixie-slim`.
+bases() {
+    local bundle=/etc/ssl/certs/ca-certificates.crt container root registry
+    registry=$(npm config get registry)
+    container=$(builder from scratch)
+    mmdebstrap --quiet --variant=minbase --include=ca-certificates trixie "$work/debian.tar"
+    builder add -q "$container" "$work/debian.tar" /
+    # Builds trust what this machine trusts, and use its npm registry.
+    builder copy -q "$container" "${SSL_CERT_FILE:-$bundle}" "$bundle"
+    builder config --env={SSL_CERT_FILE,NODE_EXTRA_CA_CERTS,PIP_CERT}="$bundle" \
+        --env={npm_config_registry,YARN_NPM_REGISTRY_SERVER}="$registry" \
+        --env PATH=/usr/local/sbin:/usr/local/bin:/usr/sbin:/usr/bin "$container"
+    builder commit -q --rm "$container" common
+    for image in debian:trixie-slim "node:$NODE-trixie-slim" "python:$PYTHON-slim-trixie" "golang:$GO-trixie" "nginx:$NGINX-alpine-slim"; do
+        container=$(builder from common)
+        root=$(builder mount "$container")
+        rm -f "$root/usr/local/man"
+        "base_${image%:*}"
+        builder commit -q --rm "$container" "oci:$dir/$image"
+    done
+}
+
+deploy() {
+    local status=0 url page
+    for name in "$@"; do
+        # Without DEBUG, a new Django project has no home page.
+        if [[ $name == django ]]; then page=admin/login/; else page=; fi
+        if (cd "$dir/$name" && "${HOLDFAST:-holdfast}" apply --remote --yes) &> "$work/log" &&
+            url=$(grep -Eo 'https?://[^ ]+' "$work/log" | tail -1) && curl -fsSL -m 30 -o /dev/null "${url%/}/$page"; then
+            echo "ok      $name $url"
+        else
+            echo "FAILED  $name"
+            tail -30 "$work/log"
+            status=1
+        fi
+    done
+    return $status
+}
+
+[[ $# -ge 2 && $1 =~ ^(projects|bases|deploy)$ ]] || { sed -n '4,6s/^# *//p' "$0" >&2; exit 2; }
+mkdir -p "$2"
+dir=$(realpath "$2")
+work=$(mktemp -d)
+trap 'rm -rf "$work"' EXIT
+[[ $# -gt 2 ]] || set -- "$@" "${PROJECTS[@]}"
+"$1" "${@:3}"
