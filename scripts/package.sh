@@ -1,7 +1,7 @@
 #!/usr/bin/env bash
-# Makes the Debian packages holdfast and, on amd64, holdfast-microvm: package.sh [VERSION]. With PROGRAM=path it takes
-# that program instead of building one. FAST=yes compresses less. Prints where they are, one on each line. Leaves the
-# program in target/package/holdfast.
+# Makes the Debian packages holdfast, holdfast-builder and, on amd64, holdfast-microvm: package.sh [VERSION].
+# With PROGRAM=path it takes that program instead of building one. FAST=yes compresses less. Prints where they are,
+# one on each line. Leaves the program in target/package/holdfast.
 set -euo pipefail
 umask 022
 
@@ -32,24 +32,30 @@ END
 
 package=$(cargo deb --quiet --no-build --no-dbgsym --no-strip ${FAST:+--fast} -p holdfast ${1:+--deb-version "$1"})
 echo "$package"
-if [ "$(uname -m)" != x86_64 ]; then
+version=$(dpkg-deb --field "$package" Version)
+architecture=$(dpkg-deb --field "$package" Architecture)
+
+# Packs target/NAME as holdfast-NAME. The input lists the packages that it was made from.
+pack() {
+    local root=target/package/$1 prefix=${package%/*}/holdfast-$1
+    local docs=$root/usr/share/doc/holdfast-$1
+    mkdir -p "$root/DEBIAN" "$root/usr/lib/holdfast" "$docs"
+    cp -a "target/$1" "$root/usr/lib/holdfast/"
+    gzip -9n <target/package/changelog >"$docs/changelog.gz"
+    cat "packaging/$1/copyright" - >"$docs/copyright"
+    sed -e "s/@VERSION@/$version/" -e "s/@ARCHITECTURE@/$architecture/" -e "s/@SIZE@/$(du -sk "$root" | cut -f1)/" \
+        "packaging/$1/control" >"$root/DEBIAN/control"
+    rm -f "$prefix"_*.deb
+    dpkg-deb --root-owner-group ${FAST:+-Zgzip -z1} --build "$root" "${prefix}_${version}_$architecture.deb" >/dev/null
+    echo "${prefix}_${version}_$architecture.deb"
+}
+
+scripts/builder.sh >&2
+pack builder <target/builder/packages
+if [ "$architecture" != amd64 ]; then
     echo "package: no holdfast-microvm, which is for amd64 only" >&2
     exit 0
 fi
-
 scripts/microvm.sh >&2
-version=$(dpkg-deb --field "$package" Version)
-root=target/package/microvm
-docs=$root/usr/share/doc/holdfast-microvm
-mkdir -p "$root/DEBIAN" "$root/usr/lib/holdfast" "$docs"
-cp -r target/microvm "$root/usr/lib/holdfast/"
-gzip -9n <target/package/changelog >"$docs/changelog.gz"
-{
-    cat packaging/microvm/copyright target/microvm/kernel-package
-    dpkg-query --show --showformat '${Package} ${Version}\n' e2fsck-static tini libc6-dev
-} >"$docs/copyright"
-sed -e "s/@VERSION@/$version/" -e "s/@SIZE@/$(du -sk "$root" | cut -f1)/" packaging/microvm/control >"$root/DEBIAN/control"
-package=$(dirname "$package")/holdfast-microvm_${version}_amd64.deb
-rm -f "${package%/*}"/holdfast-microvm_*.deb
-dpkg-deb --root-owner-group ${FAST:+-Zgzip -z1} --build "$root" "$package" >/dev/null
-echo "$package"
+dpkg-query --show --showformat '${Package} ${Version}\n' e2fsck-static tini libc6-dev |
+    cat target/microvm/kernel-package - | pack microvm
