@@ -109,6 +109,14 @@ impl Cgroups {
         format!("/{}/{id}", self.parent)
     }
 
+    /// Lets an instance run only while no other wants the processor. Kernels before 5.15 ignore it.
+    pub fn set_idle(&self, id: InstanceId) {
+        if let Some(root) = self.root_of("cpu") {
+            let _keeps_its_weight =
+                std::fs::write(root.join(&self.parent).join(format!("{id}/cpu.idle")), "1");
+        }
+    }
+
     /// A file of an instance's group; empty if there is none.
     fn read(&self, id: InstanceId, controller: &str, file: &str) -> String {
         let root = if self.is_unified { self.root_of("memory") } else { self.root_of(controller) };

@@ -83,7 +83,7 @@ impl Origin {
             org: spec.org.clone(),
             app: spec.app.clone(),
             env: spec.env.clone(),
-            env_id: spec.env_id,
+            env_id: spec.builds_for().unwrap_or(spec.env_id),
             process: spec.process.clone(),
             release: spec.release,
             began,

@@ -35,6 +35,8 @@ pub struct Config {
     pub program: Option<PathBuf>,
     /// What happens to containers if the host has no user namespaces for them.
     pub without_user_namespaces: crate::WithoutUserNamespaces,
+    /// How images are built. `None`: this host builds none.
+    pub builds: Option<crate::BuildConfig>,
     /// How microVMs run.
     pub microvms: crate::MicroVmConfig,
 }

@@ -11,6 +11,7 @@
 //! Images, the network, logs and the host have crates of their own: `holdfast_agent_images` and its neighbours.
 
 mod agent;
+mod builds;
 mod config;
 mod config_files;
 mod control_link;
@@ -29,6 +30,7 @@ mod state;
 mod volumes;
 
 pub use agent::{Agent, StartError};
+pub use builds::BuildConfig;
 pub use config::Config;
 pub use control_link::ControlLink;
 pub use holdfast_agent_host::{

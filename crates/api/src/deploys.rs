@@ -38,6 +38,9 @@ pub struct ReleaseRow {
     /// The user or token that created it.
     #[serde(default)]
     pub author: String,
+    /// The commit that it was built from, if a push has deployed it.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub commit: Option<holdfast_types::git::Commit>,
     /// The point that the release has reached in its lifecycle.
     pub state: ReleaseState,
     /// Why a deploy of it has failed, if one has since it last served.
@@ -494,13 +497,17 @@ impl Listed for ReleaseRow {
         ("New images", |release, _| {
             Cell::text(release.changed_images.iter().map(Name::as_str).collect::<Vec<_>>().join(", "))
         }),
+        ("Commit", |release, _| Cell::maybe(release.commit.as_ref())),
     ];
 
     fn wide_columns(releases: &[Self]) -> &'static [&'static str] {
+        if releases.iter().any(|release| release.commit.is_some()) {
+            return &["By", "Image", "Digest", "Id", "New images"];
+        }
         // Of several images only the first would fit, and that is often the database's, which never changes.
         if releases.iter().any(|release| release.distinct_images().len() > 1) {
-            return &["Image", "Digest", "Id"];
+            return &["Image", "Digest", "Id", "Commit"];
         }
-        &["Id", "New images"]
+        &["Id", "New images", "Commit"]
     }
 }

@@ -21,6 +21,8 @@ pub const IMAGE_COPY_TIMEOUT: DurationMs = DurationMs::from_secs(900);
 pub struct PushedImages {
     /// The processor architecture of the cluster, as images name it: `amd64`, `arm64`.
     pub architecture: String,
+    /// False if no host builds images. A server that does not lead cannot know, and says true.
+    pub can_build: bool,
     /// What the app's images and uploads take on this server. Shared layers count once.
     pub used: ByteSize,
     /// The most that they may take.

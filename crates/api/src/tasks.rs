@@ -125,7 +125,7 @@ pub struct RunRow {
     pub instant: Option<Timestamp>,
     /// 1, or more for a retry.
     pub attempt: u32,
-    /// The number of the run's release.
+    /// The number of the run's release; 0 for a build, which has none.
     pub release: u64,
     /// What runs instead of the declared command.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
@@ -209,7 +209,7 @@ impl Listed for RunRow {
             1 => Cell::text(run.cause),
             attempt => Cell::text(format!("{}, attempt {attempt}", run.cause)),
         }),
-        ("Release", |run, _| Cell::text(run.release)),
+        ("Release", |run, _| Cell::maybe((run.release > 0).then_some(run.release))),
         ("Node", |run, _| Cell::maybe(run.node.as_ref())),
         ("State", |run, _| Cell::state(run.state)),
         ("Created", |run, _| Cell::Ago(run.created)),

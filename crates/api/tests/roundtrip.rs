@@ -56,6 +56,7 @@ impl Seed {
     }
     fn release(&self) -> ReleaseRow {
         ReleaseRow {
+            commit: None,
             id: ReleaseId::from_u128(self.bits),
             number: self.n,
             image: self.image(),

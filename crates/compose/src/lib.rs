@@ -62,6 +62,11 @@ pub trait Folder {
 
     /// The value of a variable of the shell.
     fn variable(&self, name: &str) -> Option<String>;
+
+    /// Whether it is a commit. That lacks the files of variables, and its variables are those of its environment.
+    fn is_commit(&self) -> bool {
+        false
+    }
 }
 
 /// What is at a path.
@@ -175,6 +180,8 @@ pub enum Topic {
     MissingVariable(String),
     /// A port stays private unless the user publishes it.
     PrivatePort,
+    /// A commit lacks a file of variables.
+    MissingEnvFile,
     Other,
 }
 
@@ -183,7 +190,7 @@ impl Message {
     pub fn missing_variable(&self) -> Option<&str> {
         match &self.topic {
             Topic::MissingVariable(name) => Some(name),
-            Topic::PrivatePort | Topic::Other => None,
+            Topic::PrivatePort | Topic::MissingEnvFile | Topic::Other => None,
         }
     }
 }

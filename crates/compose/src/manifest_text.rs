@@ -139,7 +139,7 @@ impl Translator<'_> {
             self.table(&table, &mut out);
         }
         out.extend(rest);
-        if !self.variables.of_shell.is_empty() {
+        if !self.variables.of_shell.is_empty() && !self.input.folder.is_commit() {
             let names = Vec::from_iter(self.variables.of_shell.iter().map(String::as_str)).join(", ");
             self.note(at, format!("taken from the variables of your shell: {names}"));
         }

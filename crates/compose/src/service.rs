@@ -1,7 +1,7 @@
 //! A service becomes a process or a task.
 
 use crate::{
-    Entry, Translator,
+    Entry, Message, Topic, Translator, add,
     extension::declares_task,
     name_of,
     passwords::{MARK, has_word},
@@ -275,6 +275,14 @@ impl Translator<'_> {
             if item.get("required").is_some_and(|it| !it.is_true())
                 && matches!(self.read(&path), Ok(Entry::Missing))
             {
+                continue;
+            }
+            if self.input.folder.is_commit() && matches!(self.read(&path), Ok(Entry::Missing)) {
+                let text = format!(
+                    "{path} is not in the repository, so {name} gets the values that you have set for it with \
+                     `holdfast secrets set --from {path}`; if the app has several images, add --process for each service"
+                );
+                add(&mut self.notes, Message { topic: Topic::MissingEnvFile, ..item.at.message(&text) });
                 continue;
             }
             let quoting = if item.text_of("format") == Some("raw") { Quoting::Raw } else { Quoting::Shell };

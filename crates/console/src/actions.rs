@@ -132,7 +132,10 @@ impl Action {
     /// Whether the form has input that is never shown again.
     pub(crate) fn has_secret(&self, form: &FormData) -> bool {
         form.is_secret()
-            || self.fields.iter().any(|field| matches!(field.kind, Kind::Password(_) | Kind::Secret))
+            || self
+                .fields
+                .iter()
+                .any(|field| matches!(field.kind, Kind::Password(_) | Kind::OptionalPassword | Kind::Secret))
     }
 
     /// The equivalent command for this input.
@@ -151,7 +154,7 @@ impl Action {
 }
 
 /// A template with each `{name}` replaced by that field; none if one of them is empty.
-fn filled(template: &str, form: &FormData) -> Option<String> {
+pub(crate) fn filled(template: &str, form: &FormData) -> Option<String> {
     let mut parts = template.split('{');
     let mut text = parts.next()?.to_owned();
     for part in parts {

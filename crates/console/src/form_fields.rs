@@ -23,14 +23,18 @@ impl Field {
     pub(crate) fn json(&self, form: &FormData) -> Option<(String, Value)> {
         let text = form.get(self.name);
         let value = match self.kind {
-            Kind::Optional | Kind::Scope | Kind::Choice(_) | Kind::DateTime if text.is_empty() => {
+            Kind::Optional | Kind::OptionalPassword | Kind::Scope | Kind::Choice(_) | Kind::DateTime
+                if text.is_empty() =>
+            {
                 return None;
             }
             Kind::Words => text.split_whitespace().collect(),
             Kind::Scope => json!([text]),
             Kind::Number => number(text),
             Kind::Lines | Kind::Secret | Kind::Password(_) => json!(form.exact(self.name)),
-            Kind::Text | Kind::Optional | Kind::Choice(_) | Kind::DateTime => json!(text),
+            Kind::Text | Kind::Optional | Kind::OptionalPassword | Kind::Choice(_) | Kind::DateTime => {
+                json!(text)
+            }
         };
         Some((self.name.to_owned(), value))
     }
@@ -55,6 +59,8 @@ pub(crate) enum Kind {
     DateTime,
     /// A password, with the value of `autocomplete` that tells browsers which.
     Password(&'static str),
+    /// A token of another service, which can be empty.
+    OptionalPassword,
     /// One of these values, each with its label, and of those that the page adds.
     Choice(&'static [(&'static str, &'static str)]),
 }

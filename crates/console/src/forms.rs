@@ -57,7 +57,8 @@ impl Forms {
         self
     }
 
-    /// Leads to another page once the action is executed. Without this, the user stays on the form's page.
+    /// Leads to another page once the action is executed. Without this, the user stays on the form's page. `{name}` in
+    /// the URL stands for the value of that field.
     pub(crate) fn then(self, url: impl ToString) -> Self {
         self.hidden(NEXT_PAGE, url)
     }
@@ -210,6 +211,7 @@ impl Forms {
                     Kind::Password(which) => {
                         input id=(id) name=(name) type="password" required autocomplete=(which);
                     }
+                    Kind::OptionalPassword => { input id=(id) name=(name) type="password" autocomplete="new-password"; }
                     Kind::Choice(_) => {
                         select id=(id) name=(name) required[self.options(field).first() == Some(&("", CHOOSE))] {
                             @for (option, label) in self.options(field) {

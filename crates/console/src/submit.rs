@@ -153,7 +153,8 @@ async fn call(
     let result = if body.is_empty() { Value::Null } else { parse(&body)? };
     // A guarded action has left its page for the explanation, and may have removed what that shows.
     if !action.is_guarded() {
-        let to = form.get(if form.has(forms::NEXT_PAGE) { forms::NEXT_PAGE } else { forms::PAGE });
+        let next = crate::actions::filled(form.get(forms::NEXT_PAGE), form).filter(|url| !url.is_empty());
+        let to = next.as_deref().unwrap_or(form.get(forms::PAGE));
         let again = page.render_again(to, Answer::Done(submit_results::notice(action, form, &result)));
         if let Ok(Some(response)) = tokio::time::timeout(RENDER_AGAIN_TIMEOUT, again).await {
             return Ok(response);

@@ -13,6 +13,7 @@ use crate::{
     decide::{Context, Rejection, applied},
     deploys::stops::StopEvent,
     event::{Actor, DeployKind, Envelope, Event},
+    git::{GitChange, GitEvent},
     images::{ImageEvent, PRODUCTION},
     runs::RunEvent,
     secret_versions::{SecretEvent, VersionDetails},
@@ -315,8 +316,8 @@ fn charge(
 ) -> Vec<Exhausted> {
     let Some((kind, payer)) = classify(state, event, actor) else { return Vec::new() };
     let Some((org, holders)) = holders(state, payer, actor) else { return Vec::new() };
-    // A release is counted with the deploy that follows it.
-    let count = u64::from(!matches!(event, Event::ReleaseCreated { .. }));
+    // A release, and the manifest of a push, are counted with the deploy that follows them.
+    let count = u64::from(kind != Kind::Releases || matches!(event, Event::DeployStarted { .. }));
     let amount = Amount { count, bytes: charged_bytes(state, event) };
     let mut exceeded = Vec::new();
     for holder in holders {
@@ -347,6 +348,13 @@ fn classify<'a>(state: &State, event: &'a Event, actor: Actor) -> Option<(Kind, 
         }
         Event::Secrets(SecretEvent::VersionMade { env, .. }) => (Kind::Secrets, Payer::Env(*env)),
         Event::Run(RunEvent::Created { new, .. }) => (Kind::Runs, Payer::Env(new.env)),
+        Event::Git(GitEvent { env, change: GitChange::Pushed { pull, .. } }) => {
+            // Anyone can push to a fork, and must not use up what the branch needs.
+            (if pull.is_some() { Kind::Other } else { Kind::Runs }, Payer::Env(*env))
+        }
+        Event::Git(GitEvent { env, change: GitChange::Built { push, .. } }) => {
+            (Kind::Releases, Payer::Env(state.git.get(env)?.pushes.get(push)?.run?.1))
+        }
         Event::Volume(VolumeEvent::Created { env, .. }) => (Kind::Volumes, Payer::Env(*env)),
         Event::Volume(VolumeEvent::RestoreStarted { restore, .. }) => {
             (Kind::Volumes, Payer::Env(restore.env))

@@ -565,6 +565,8 @@ pub enum Event {
     CapAcknowledged {
         instance: InstanceId,
     },
+    /// Something has happened to an environment's connection to a branch.
+    Git(crate::git::GitEvent),
 }
 
 impl Event {
@@ -652,6 +654,7 @@ impl Event {
             Self::RolesSet { holder, .. } => ("roles.set", holder.subject()),
             Self::Grant(event) => event.describe(),
             Self::Run(event) => event.describe(),
+            Self::Git(event) => event.describe(),
             Self::Stop(event) => event.describe(),
             Self::Image(event) => event.describe(),
             Self::Certificate(event) => (event.kind(), event.subject()),

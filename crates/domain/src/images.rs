@@ -49,6 +49,8 @@ pub struct Push {
     pub children: Vec<Digest>,
     /// The tag of the image, and where the pusher may deploy.
     pub tag: Option<(String, Vec<RoleScope>)>,
+    /// Whether the build of a preview has pushed it. Such a build has the rights of a role on only previews.
+    pub is_for_preview: bool,
 }
 
 /// Events of pushed images. Stored: see [`crate::Event`].
@@ -205,11 +207,19 @@ pub(crate) fn decide(
                     .iter()
                     .filter(|(of, _)| of.org == repository.org)
                     .map(|(_, it)| it.images.len());
-                let part = state.image_share(context.actor, repository) as usize;
+                let part = if push.is_for_preview {
+                    2
+                } else {
+                    state.image_share(context.actor, repository) as usize
+                };
                 at_most("images of an app", known.images.len() + 1, IMAGES / part)?;
                 at_most("images of an org", of_org.sum::<usize>() + 1, IMAGES_OF_ORG / part)?;
             }
-            let pullable = state.pullable_images(context.actor, repository);
+            let pullable = if push.is_for_preview {
+                state.images_of_previews(repository)
+            } else {
+                state.pullable_images(context.actor, repository)
+            };
             let is_usable = |child: &Digest| known.images.contains_key(child) && pullable.contains(child);
             if let Some(child) = push.children.iter().find(|child| !is_usable(child)) {
                 return Err(missing(format!("manifest {child}")));
@@ -348,6 +358,11 @@ impl State {
         if !self.deploys_only_previews(actor, &repository.scope()) {
             return Pullable::All;
         }
+        self.images_of_previews(repository)
+    }
+
+    /// The pushed images of an app that a role on only previews may pull.
+    pub fn images_of_previews(&self, repository: &Repository) -> Pullable {
         let mut digests = BTreeSet::new();
         let Some(known) = self.images.get(repository) else { return Pullable::Only(digests) };
         digests.extend(
@@ -481,11 +496,14 @@ impl State {
         let by = envelope.actor;
         let at = envelope.at;
         let org = match event.clone() {
-            ImageEvent::Pushed { org, push: Push { digest, size, children, tag }, .. } => {
+            ImageEvent::Pushed {
+                org, push: Push { digest, size, children, tag, is_for_preview }, ..
+            } => {
                 known
                     .tags
                     .extend(tag.map(|(name, scopes)| (name, Tag { digest: digest.clone(), scopes, at })));
-                let is_of_previews = self.deploys_only_previews(by, &repository.scope())
+                let is_of_previews = is_for_preview
+                    || self.deploys_only_previews(by, &repository.scope())
                     || known.images.get(&digest).is_some_and(|image| image.is_of_previews);
                 known.images.insert(digest, Image { size, by, at, children, is_of_previews });
                 if known.tags.len() > TAGS {

@@ -43,6 +43,7 @@ mod environments;
 mod event;
 mod event_scopes;
 mod feature_gates;
+pub mod git;
 pub mod images;
 mod instances;
 mod log_backups;

@@ -9,7 +9,9 @@ use crate::{
 use holdfast_types::{
     Digest, EnvId, Generation, Name, NamespacePath, NodeId, OrgId, ReleaseId, limits,
     manifest::{EnvLabel, Process},
-    plan::{Backend, Desired, EdgePlan, EdgeRoute, InstancePlan, InstanceSpec, NodePlan, RouteMatch},
+    plan::{
+        Backend, Desired, EdgePlan, EdgeRoute, InstancePlan, InstanceSpec, NodePlan, PinnedImage, RouteMatch,
+    },
     plan_lineage::PlanVersion,
     volume::Mount,
 };
@@ -27,17 +29,26 @@ pub fn node_plan(state: &State, identity: &str, id: NodeId) -> Option<NodePlan> 
     let generation = state.plan_generation(id)?;
     let mut instances = BTreeMap::new();
     for (instance_id, instance) in state.instances_on(id) {
-        let Some(release) = state.releases.get(&instance.release) else { continue };
-        let Some(process) = release.manifest.workload(&instance.process) else { continue };
         let Some(env) = state.envs.get(&instance.env) else { continue };
         let Some(app) = state.apps.get(&env.app) else { continue };
         let Some(org) = state.orgs.get(&app.org) else { continue };
         let gone =
             instance.released || matches!(instance.state, InstanceState::Failed | InstanceState::Stopped);
         let names = EnvNames { org: org.name.clone(), app: app.name.clone(), env: env.name.clone() };
-        let delivery = state.delivery(release, &instance.process, instance.secrets);
-        let volumes = mounts(state, instance_id, &release.manifest);
-        let mut spec = specification(names, instance, release, process, volumes, &delivery);
+        let mut spec = if let Some(build) = state.build(instance_id) {
+            // The agent knows the builder's image.
+            let image = PinnedImage {
+                reference: "holdfast-builder".to_owned(),
+                digest: Digest::from_sha256([0; 32]),
+            };
+            of_process(names, instance, &build.workload(), image)
+        } else {
+            let Some(release) = state.releases.get(&instance.release) else { continue };
+            let Some(process) = release.manifest.workload(&instance.process) else { continue };
+            let delivery = state.delivery(release, &instance.process, instance.secrets);
+            let volumes = mounts(state, instance_id, &release.manifest);
+            specification(names, instance, release, process, volumes, &delivery)
+        };
         state.runs.get(instance_id).into_iter().for_each(|run| run.specify(&mut spec));
         let desired = if gone { Desired::Stopped } else { Desired::Running };
         instances.insert(instance_id, InstancePlan { desired, spec });
@@ -115,7 +126,6 @@ fn specification(
     volumes: Vec<Mount>,
     delivery: &Delivery,
 ) -> InstanceSpec {
-    let EnvNames { org, app, env } = names;
     let secret_names = delivery.names.as_ref();
     // A node replaces references and escapes itself if the instance has named secrets.
     let has_names = secret_names.is_some_and(|names| !names.is_empty());
@@ -125,27 +135,44 @@ fn specification(
         .extend(delivery.variables.iter().map(|name| (name.to_string(), format!("${{secrets.{name}}}"))));
     let has_no_probe = process.probe().is_none() && process.ports.is_empty();
     InstanceSpec {
+        variables,
+        secrets: instance.secrets.filter(|_| secret_names.is_none_or(|names| !names.is_empty())),
+        secret_names: secret_names.cloned().unwrap_or_default(),
+        config: release.manifest.config.namespaces.clone(),
+        release: Some(release.number),
+        stable: has_no_probe.then_some(release.manifest.deploy.settling()),
+        routed: routed(&release.manifest, &instance.process),
+        volumes,
+        restricted_pull: release.is_restricted(&instance.process),
+        ..of_process(names, instance, &process, release.image_of(&instance.process).clone())
+    }
+}
+
+/// The part of a specification that needs no release.
+fn of_process(names: EnvNames, instance: &Instance, process: &Process, image: PinnedImage) -> InstanceSpec {
+    let EnvNames { org, app, env } = names;
+    InstanceSpec {
         org,
         app,
         env,
         process: instance.process.clone(),
         env_id: instance.env,
-        image: release.image_of(&instance.process).clone(),
+        image,
         command: process.command.clone(),
         args: process.args.clone(),
-        variables,
+        variables: process.env.clone(),
         memory: instance.cap,
         cpu: process.cpu,
         address: instance.address,
         ports: process.ports.iter().map(|port| (port.name.clone(), port.port)).collect(),
         health: process.probe().cloned(),
         stop_grace: process.stop_grace,
-        secrets: instance.secrets.filter(|_| secret_names.is_none_or(|names| !names.is_empty())),
-        secret_names: secret_names.cloned().unwrap_or_default(),
+        secrets: None,
+        secret_names: BTreeSet::new(),
         files: process.files.clone(),
         folders: process.folders.clone(),
-        config: release.manifest.config.namespaces.clone(),
-        release: Some(release.number),
+        config: Vec::new(),
+        release: None,
         stop_signal: process.stop_signal,
         init: process.init,
         shm: process.shm,
@@ -158,10 +185,10 @@ fn specification(
         pids_limit: Some(process.pids_limit).filter(|limit| *limit != limits::INSTANCE_PIDS),
         restart: process.restart,
         max_restarts: process.max_restarts,
-        stable: has_no_probe.then_some(release.manifest.deploy.settling()),
-        routed: routed(&release.manifest, &instance.process),
-        volumes,
-        restricted_pull: release.is_restricted(&instance.process),
+        stable: None,
+        routed: BTreeMap::new(),
+        volumes: Vec::new(),
+        restricted_pull: false,
         run: None,
         microvm: instance.microvm,
     }

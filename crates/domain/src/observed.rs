@@ -81,6 +81,8 @@ pub struct RoleStatus {
     pub microvms: Option<Arc<Support>>,
     /// Present if it cannot put containers into user namespaces. Only new instances depend on it.
     pub no_user_namespaces: Option<Arc<NoUserNamespaces>>,
+    /// Present if it builds images.
+    pub builds: Option<holdfast_types::build::BuildLimits>,
 }
 
 /// Whether the leader hears from a role of a node.

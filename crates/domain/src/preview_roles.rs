@@ -11,7 +11,10 @@ use crate::{
     state::{State, WRITERS},
 };
 use holdfast_types::{
-    EnvId, OrgId, RoleScope, Timestamp, manifest::EnvLabel, plan::RouteMatch, registry::Repository,
+    EnvId, OrgId, RoleScope, Timestamp,
+    manifest::EnvLabel,
+    plan::RouteMatch,
+    registry::{Repository, login_name},
 };
 use std::collections::BTreeSet;
 
@@ -65,6 +68,40 @@ pub(crate) fn check(before: &State, decision: &Decision, context: &Context) -> R
         }
     }
     check_images(before, &after, events, actor)
+}
+
+/// Rejects a decision that gives the preview of a fork anything of other environments, whoever has connected them.
+pub(crate) fn check_fork(
+    before: &State,
+    decision: &Decision,
+    context: &Context,
+) -> Result<(), PreviewRefusal> {
+    let after = applied(before, &decision.events, context);
+    let Some(env) = decision.done.env.and_then(|env| describe(&after, env)) else { return Ok(()) };
+    let release = after.release_of(after.envs[&env.id].target());
+    let needs_login =
+        |reference: &str| login_name(reference).is_some_and(|it| before.logins.get(env.org, &it).is_some());
+    // What the app itself runs from a registry, such as its database, is no secret to those who read its repository.
+    let is_of_app = |reference: &str| {
+        let siblings = before.envs.values().filter(|it| it.app == after.envs[&env.id].app);
+        let mut serving = siblings.filter_map(|it| before.release_of(it.serving));
+        serving.any(|it| it.images.all().any(|image| image.pinned.reference == reference))
+    };
+    let mut images = release.iter().flat_map(|it| it.images.all()).map(|image| &image.pinned.reference);
+    let what = if check_name(before, &env, context.now).is_err() {
+        "a name that a role or another environment's allow_from refers to"
+    } else if check_routes(&after, env.id, &decision.events).is_err() {
+        "a host name or a port of its own"
+    } else if !after.allows(env.id).is_empty() {
+        "network.allow_from"
+    } else if release.is_some_and(|it| !it.manifest.config.namespaces.is_empty()) {
+        "config.namespaces"
+    } else if images.any(|image| needs_login(image) && !is_of_app(image)) {
+        "a new image from a registry at which the org is logged in"
+    } else {
+        return Ok(());
+    };
+    Err(PreviewRefusal::Fork(what))
 }
 
 /// The environments of a decision. What it creates is only in the later state, what it removes only in the earlier one.

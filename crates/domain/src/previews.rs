@@ -11,6 +11,7 @@ use crate::{
     deploys::DeployCommand,
     event::{Actor, Envelope, Event},
     plan::{PLAN_STEPS, Step},
+    runs::RunCommand,
     secrets::SecretsCommand,
     state::State,
 };
@@ -21,7 +22,8 @@ use std::{collections::BTreeMap, sync::Arc};
 /// Previews of one app.
 pub const PREVIEWS_MAX: usize = 50;
 const LIFETIME_MIN: DurationMs = DurationMs::from_secs(1);
-const LIFETIME_MAX: DurationMs = DurationMs::from_secs(30 * 86_400);
+/// The longest lifetime, which the previews of pull requests get with each push.
+pub const LIFETIME_MAX: DurationMs = DurationMs::from_secs(30 * 86_400);
 /// How often the time that is left is written to the log. A restart or an election delays an expiry by less than this.
 const CHECKPOINT_INTERVAL: DurationMs = DurationMs::from_secs(3600);
 /// The default environment. A forgotten `--env` must not make it expire.
@@ -88,6 +90,8 @@ pub enum PreviewRefusal {
          developer of the app deploy it to a preview"
     )]
     Image(String),
+    #[error("the preview of a pull request from a fork cannot have {0}")]
+    Fork(&'static str),
 }
 
 impl PreviewRefusal {
@@ -101,6 +105,7 @@ impl PreviewRefusal {
             | Self::Promised(_)
             | Self::Claim { .. }
             | Self::Grant
+            | Self::Fork(_)
             | Self::Image(_) => "forbidden",
         }
     }
@@ -118,12 +123,13 @@ pub(crate) fn decide(
     }
 }
 
-/// The org and the environment of a command that applies a manifest.
+/// The org and the environment of a command that applies a manifest, or builds for one.
 fn target(command: &Command) -> Option<(OrgId, EnvLabel)> {
     let deploy = match command {
         Command::Preview(PreviewCommand::Apply { apply, .. }) => return target(apply),
         Command::Secrets(SecretsCommand::Prepare(preparation)) => preparation.apply.as_ref()?,
         Command::Deploy(deploy) => deploy,
+        Command::Run(RunCommand::Build { org, label, .. }) => return Some((*org, label.clone())),
         _ => return None,
     };
     let DeployCommand::Apply { org, env, manifest, .. } = deploy else { return None };

@@ -127,6 +127,8 @@ pub struct State {
     pub scheduler: Scheduler,
     pub volumes: Volumes,
     pub runs: crate::runs::Runs,
+    /// The environments that follow a branch.
+    pub git: OrdMap<EnvId, Arc<crate::git::Connection>>,
     /// The limits of orgs, and of apps by name: deleting an app does not lift them.
     pub quotas: OrdMap<(OrgId, Option<Name>), holdfast_types::quota::Amounts>,
     /// What orgs, apps and environments have used of their allowances, by name.
@@ -162,9 +164,11 @@ impl State {
             Event::Grant(event) => self.apply_grant(envelope, event),
             Event::Volume(event) => self.apply_volume(envelope, event),
             Event::Run(event) => self.apply_run(envelope, event),
+            Event::Git(event) => self.apply_git(envelope, event),
             event => self.apply_to(event.subject(), envelope),
         }
         self.follow_runs(envelope);
+        self.follow_git(envelope);
         self.follow_volumes(envelope);
         self.apply_overlay(envelope);
     }
@@ -250,7 +254,7 @@ impl State {
         so_far.unwrap_or(0) + 1
     }
 
-    /// The instances of an environment, in order of id.
+    /// The instances of an environment, in order of id. Its builds are not among them.
     pub fn instances_of(&self, env: EnvId) -> impl Iterator<Item = (InstanceId, &Arc<Instance>)> {
         let range = (env, InstanceId::from_u128(0))..=(env, InstanceId::from_u128(u128::MAX));
         self.env_instances.range(range).filter_map(|(_, id)| Some((*id, self.instances.get(id)?)))

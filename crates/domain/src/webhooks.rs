@@ -17,6 +17,7 @@ use crate::{
     decide::{Context, Decision, Rejection, at_most, done, missing},
     deploys::DeployFailure,
     event::{Actor, Envelope, Event},
+    git::{GitChange, GitEvent},
     log_backups::BackupNote,
     node_loss::SchedulerEvent,
     nodes::NodeHealth,
@@ -25,7 +26,7 @@ use crate::{
     state::State,
     volumes::VolumeEvent,
 };
-use holdfast_types::{EventId, Name, NamespacePath, OrgId, Timestamp, WebhookId, limits};
+use holdfast_types::{EventId, Name, NamespacePath, OrgId, Timestamp, WebhookId, git::PushState, limits};
 use imbl::{OrdMap, OrdSet};
 use serde::{Deserialize, Serialize};
 use std::sync::Arc;
@@ -422,6 +423,11 @@ impl State {
                 (alert.name(), self.volumes.get(*volume).map(|volume| volume.org))
             }
             Event::Run(RunEvent::AlertRaised { env, alert, .. }) => (alert.name(), self.org_of(*env)),
+            Event::Git(GitEvent { env, change: GitChange::Ended { state, .. } })
+                if *state != PushState::Skipped =>
+            {
+                ("deploy.failed", self.org_of(*env))
+            }
             Event::CapSet { env, cap: Some(cap), .. } => {
                 let Some(alert) = cap.alert() else { return };
                 (alert, self.org_of(*env))

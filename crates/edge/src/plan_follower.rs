@@ -368,5 +368,6 @@ fn lease(shared: &EdgeState, [others, others_udp]: &[BTreeSet<u16>; 2]) -> Lease
         volumes: None,
         microvms: None,
         no_user_namespaces: None,
+        builds: None,
     }
 }

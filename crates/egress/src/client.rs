@@ -135,6 +135,24 @@ impl Client {
         self.look_up(url).await
     }
 
+    /// The allowed addresses of a URL's host, for a program that makes the connection itself.
+    ///
+    /// # Errors
+    /// See [`Refused`].
+    pub async fn addresses(&self, url: &Url) -> Result<Vec<IpAddr>, Refused> {
+        self.checker.check(url, None)?;
+        match address(url) {
+            Some(address) => Ok(vec![address]),
+            None => Ok(self
+                .checker
+                .resolve(url.domain().unwrap_or_default())
+                .await?
+                .iter()
+                .map(SocketAddr::ip)
+                .collect()),
+        }
+    }
+
     async fn look_up(&self, url: &Url) -> Result<(), Refused> {
         match url.domain() {
             Some(name) => self.checker.resolve(name).await.map(drop),

@@ -89,6 +89,11 @@ impl Registries {
         Self { cluster: Some(cluster), ..self }
     }
 
+    /// The settings as the text of a `registries.conf`, and their certificate authorities in PEM. Neither has a login.
+    pub fn for_buildah(&self) -> (String, String) {
+        self.settings.for_buildah()
+    }
+
     pub(crate) fn setting(&self, registry: &str) -> Setting {
         self.settings.of(&registry_name(registry))
     }

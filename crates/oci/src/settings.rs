@@ -12,6 +12,7 @@
 //! ```
 //! The certificate directories of Docker and Podman are used too: `/etc/docker/certs.d/HOST/*.crt`.
 
+use base64::{Engine as _, engine::general_purpose::STANDARD};
 use holdfast_egress::certificates;
 use holdfast_types::registry::registry_name;
 use reqwest::Url;
@@ -75,6 +76,27 @@ impl Settings {
             Ok((registry_name(&name), setting))
         });
         Ok(Self { registries: registries.collect::<Result<_, _>>()? })
+    }
+
+    /// See [`crate::Registries::for_buildah`].
+    pub(crate) fn for_buildah(&self) -> (String, String) {
+        let mut settings = "unqualified-search-registries = ['docker.io']\n".to_owned();
+        let mut authorities = String::new();
+        for name in self.registries.keys() {
+            let setting = self.of(name);
+            settings += &format!("[[registry]]\nlocation = {name:?}\ninsecure = {}\n", setting.http);
+            for mirror in &setting.mirrors {
+                let location = format!("{}{}", mirror.authority(), mirror.path().trim_end_matches('/'));
+                let insecure = mirror.scheme() == "http";
+                settings += &format!("[[registry.mirror]]\nlocation = {location:?}\ninsecure = {insecure}\n");
+            }
+            for certificate in &setting.authorities {
+                let encoded = STANDARD.encode(certificate);
+                authorities +=
+                    &format!("-----BEGIN CERTIFICATE-----\n{encoded}\n-----END CERTIFICATE-----\n");
+            }
+        }
+        (settings, authorities)
     }
 
     /// The settings of a registry, with the certificates of Docker and Podman.

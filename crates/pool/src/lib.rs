@@ -19,6 +19,7 @@
 //! [`Scratch`] is apart from the pool: a file system for what an instance writes outside of volumes.
 
 mod btrfs;
+pub mod cache_disk;
 mod error;
 mod ext4;
 mod fs_tools;

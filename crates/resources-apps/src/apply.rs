@@ -16,8 +16,8 @@ use holdfast_domain::{
     routes::ports::PortRefusal,
 };
 use holdfast_server_http::{
-    Caller, Http, Path, Query, RawRequest, Read, Result, Versioned, image_pinning, lookup::EnvironmentRef,
-    missing, submission, write,
+    Caller, Http, Path, Prepared, Query, RawRequest, Read, Result, Versioned, image_pinning,
+    lookup::EnvironmentRef, missing, submission, write,
 };
 use holdfast_types::{Name, OrgId};
 use std::{collections::BTreeSet, sync::Arc};
@@ -45,22 +45,32 @@ pub(crate) async fn apply(
         check(&request.manifest)?;
         let version = existing(&http.core.state(), org, &request).map(|env| env.changed);
         submission.precondition.check(version)?;
-        check_volumes(&http, org, &request)?;
-        let shown =
-            |name: Option<&Name>| name.map_or(request.digest.as_ref(), |it| request.digests.get(it)).cloned();
-        let images = image_pinning::pin(&http, &caller, org, &request.manifest, shown).await?;
-        check_volume_images(&http, &caller, org, &request, &images).await?;
-        volumes::uncovered::check(&http.core.state(), org, &request, &images)?;
-        let expires = request.expires;
-        let project = request.project.clone();
-        let given = request.secrets.clone();
-        let prepared =
-            secrets::with_generated(&http, &caller, command(&http, org, request, images).await, given).await;
-        prepared.map(|prepared| {
-            prepared.map(|apply| projects::with_project(previews::with_expiry(apply, expires), project))
-        })
+        prepare(&http, &caller, org, request).await
     });
     Ok(receipt.await?.into_response())
+}
+
+/// The command for an apply whose manifest is valid.
+pub(crate) async fn prepare(
+    http: &Http,
+    caller: &Caller,
+    org: OrgId,
+    request: ApplyRequest,
+) -> Result<Prepared> {
+    check_volumes(http, org, &request)?;
+    let shown =
+        |name: Option<&Name>| name.map_or(request.digest.as_ref(), |it| request.digests.get(it)).cloned();
+    let images = image_pinning::pin(http, caller, org, &request.manifest, shown).await?;
+    check_volume_images(http, caller, org, &request, &images).await?;
+    volumes::uncovered::check(&http.core.state(), org, &request, &images)?;
+    let expires = request.expires;
+    let project = request.project.clone();
+    let given = request.secrets.clone();
+    let prepared =
+        secrets::with_generated(http, caller, command(http, org, request, images).await, given).await;
+    prepared.map(|prepared| {
+        prepared.map(|apply| projects::with_project(previews::with_expiry(apply, expires), project))
+    })
 }
 
 /// `GET …/manifest`. It needs only read access, as the event that declared the release has it too.
@@ -70,7 +80,7 @@ pub(crate) async fn manifest(read: Read, env: EnvironmentRef) -> Result<ReleaseM
     Ok(ReleaseManifest { release: u64::from(release.number), manifest: release.declared().clone() })
 }
 
-async fn plan(
+pub(crate) async fn plan(
     http: &Http,
     caller: &Caller,
     org: OrgId,

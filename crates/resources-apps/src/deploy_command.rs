@@ -35,7 +35,7 @@ pub(crate) async fn check_volume_images(
 ) -> Result<()> {
     let state = http.core.state();
     let Some(env) = existing_id(&state, org, request) else { return Ok(()) };
-    if state.operates_cluster(caller.actor()) {
+    if caller.pulls_as_operator(&state) {
         let restricted = state.restricted_images(caller.actor(), env, images);
         return image_access::check_fallback(http, env, &request.manifest, images, &restricted).await;
     }

@@ -12,6 +12,7 @@ use axum::{
 use futures_util::{Sink, SinkExt as _, Stream, StreamExt as _};
 use holdfast_api::{
     Code,
+    builds::FILES_PORT,
     exec::{Action, Ask, Frame, Grant, Request},
 };
 use holdfast_domain::{
@@ -188,12 +189,30 @@ impl Session {
             self.await_run(request.instance.ok_or_else(|| missing("the run"))?).await?;
         }
         let state = self.http.core.state();
-        let (id, instance) = choose(&state, &self.env, request)?;
-        let release = state.releases.get(&instance.release).ok_or_else(|| missing("its release"))?;
-        instance_access::check(&self.http, &self.caller, self.env.id, Through::Instance(release)).await?;
+        let (id, instance) = match self.own_build(&state, request) {
+            Some(build) => build,
+            None => {
+                let (id, instance) = choose(&state, &self.env, request)?;
+                let release = state.releases.get(&instance.release).ok_or_else(|| missing("its release"))?;
+                instance_access::check(&self.http, &self.caller, self.env.id, Through::Instance(release))
+                    .await?;
+                (id, instance)
+            }
+        };
         let process = instance.process.clone();
         let user = self.caller.share_holder(&state).to_string();
         Ok((Grant { instance: id, process, user, action, terminal }, instance.node))
+    }
+
+    /// The build that this caller has started, if the request is to send its files. Nothing else reaches into a build.
+    fn own_build<'a>(
+        &self,
+        state: &'a Decided,
+        request: &Request,
+    ) -> Option<(InstanceId, &'a Arc<Instance>)> {
+        let id = request.instance.filter(|_| request.action == Action::Port(FILES_PORT))?;
+        state.build(id).filter(|build| build.push.is_none() && build.by == self.caller.actor())?;
+        Some((id, state.instances.get(&id).filter(|instance| instance.env == self.env.id)?))
     }
 
     /// Waits until the instance of a run is prepared. The planner ends a run that takes too long for that.

@@ -2,6 +2,7 @@
 
 mod apply;
 mod apps;
+mod builds;
 pub mod certificates;
 mod deploy_command;
 mod deploy_timeline;
@@ -9,6 +10,7 @@ mod deploys;
 mod dns;
 mod environments;
 mod exec;
+pub mod git;
 mod graphs;
 mod images;
 mod instance_state;
@@ -64,6 +66,12 @@ handlers! {
     TASKS: read(tasks::list),
     RUNS: read(tasks::runs),
     RUN_START: write(tasks::start),
+    BUILD_START: write(builds::start),
+    GIT: read(git::show),
+    GIT_CONNECT: write(git::connect::connect),
+    GIT_ACTION: write(git::act),
+    GIT_WEBHOOK: read(git::webhook),
+    GIT_NOTIFY: custom(git::notify),
     RUN: read(tasks::show),
     RUN_STOP: write(tasks::stop),
     RUN_CONFIRM: write(tasks::confirm),
@@ -120,6 +128,10 @@ handlers! {
     IMAGE_MANIFEST: custom(pushed_images::manifest),
     IMAGE_PUSH: custom(pushed_images::push),
     IMAGE_TAGS: custom(pushed_images::tags),
+    NODE_BUILD: custom(builds::of_node),
+    NODE_BUILD_BLOB: custom(pushed_images::has_blob),
+    NODE_BUILD_UPLOAD: custom(pushed_images::upload_whole),
+    NODE_BUILD_PUSH: custom(pushed_images::push),
     NODE_BLOB: custom(pushed_images::of_node),
     NODE_GRAPHS: read(graphs::of_node),
     NODE_REGISTRY: custom(registries::of_node),

@@ -18,10 +18,11 @@ use holdfast_domain::{
 use holdfast_oci::{ClusterImages as _, Platform, References, digest_of};
 use holdfast_server_cluster::Forwarded;
 use holdfast_server_http::{
-    ApiError, Caller, FromPath as _, Http, PathParams, Permission, Query, RawRequest, Read, Result, Write,
+    ApiError, Caller, Delegation, FromPath as _, Http, PathParams, Permission, Query, RawRequest, Read,
+    Result, Write,
     image_resolver::problem,
     layers::forwarding::{self, Dispatch},
-    lookup::parsed,
+    lookup::{NodeBuild, parsed},
     permissions::PermissionRoles as _,
     refused,
     response::{HOLDFAST_EVENT, RegistryContent},
@@ -58,7 +59,13 @@ impl FromRequestParts<Http> for RegistryRequest {
         let caller = Caller::from_request_parts(parts, http).await?;
         let path = PathParams::from_request_parts(parts, http).await?;
         let state = http.core.state();
-        let repository = Repository::find(&state, &caller, &path)?;
+        // A node uploads for a build, with the rights of that build's user.
+        let (caller, repository) = if caller.node().is_ok() {
+            let build = NodeBuild::find(&state, &caller, &path)?;
+            (build.owner, build.repository)
+        } else {
+            (caller, Repository::find(&state, &caller, &path)?)
+        };
         // This server might not know that a token was revoked.
         if forwarding::cut_off(http).is_some() {
             return Err(refused(Code::NoQuorum, "this server has no recent contact with a leader"));
@@ -110,6 +117,7 @@ pub(crate) async fn list(read: Read, repository: Repository) -> Result<holdfast_
     let Quota { app, org } = quota(state, &repository);
     Ok(holdfast_api::PushedImages {
         architecture: Platform::host().architecture,
+        can_build: read.http.can_build(),
         used: ByteSize::from_bytes(read.http.pushed_images()?.store.used(&repository)),
         quota: ByteSize::from_bytes(app.min(org)),
         images,
@@ -217,16 +225,7 @@ pub(crate) async fn upload(
         (Method::PATCH, _) => {
             Ok(call.progress(StatusCode::ACCEPTED, id, receive(upload, &headers, body).await?.length))
         }
-        (Method::PUT, Some(digest)) => {
-            let upload = receive(upload, &headers, body).await?;
-            let location = call.created("blobs", &digest);
-            let blob = digest.clone();
-            blocking(move || upload.finish(&blob)).await?;
-            if call.pullable() != Pullable::All {
-                call.images.with_store(&call.repository, &digest, Store::note_sent).await?;
-            }
-            Ok(location)
-        }
+        (Method::PUT, Some(digest)) => call.finish(receive(upload, &headers, body).await?, digest).await,
         (Method::PUT, None) => Err(refused(Code::InvalidRequest, "the query has no digest")),
         (Method::DELETE, _) => {
             blocking(move || upload.cancel()).await;
@@ -234,6 +233,21 @@ pub(crate) async fn upload(
         }
         _ => Ok(call.progress(StatusCode::NO_CONTENT, id, upload.length)),
     }
+}
+
+/// `GET /v1/node/builds/{run}/blobs/{digest}`
+pub(crate) async fn has_blob(call: RegistryRequest) -> Result<StatusCode> {
+    blob(Method::HEAD, call).await.map(|_| StatusCode::NO_CONTENT)
+}
+
+/// `PUT /v1/node/builds/{run}/blobs/{digest}`
+pub(crate) async fn upload_whole(call: RegistryRequest, body: Body) -> Result<Response> {
+    let digest = parsed::<Digest>(&call.path["digest"])?;
+    let id = call.own(&call.http.core.random().u128().to_string());
+    let lock = call.images.store.lock(&call.repository, &id).await;
+    let quota = call.quota();
+    let upload = blocking(move || lock.start(quota, 0)).await?;
+    call.finish(receive(upload, &HeaderMap::new(), body).await?, digest).await
 }
 
 /// Adds a body to an upload. Of a body that is cut, what has arrived is kept.
@@ -287,7 +301,8 @@ pub(crate) async fn push(call: RegistryRequest, RawRequest { parts, body }: RawR
     let tag = match (&call.path["reference"], call.path["reference"].parse::<Digest>()) {
         (_, Ok(wanted)) if wanted == digest => None,
         (_, Ok(wanted)) => return Err(StoreError::Mismatch { wanted, found: digest }.into()),
-        (tag, _) if holdfast_oci::is_tag(tag) => Some(tag.to_owned()),
+        // A build moves no tag.
+        (tag, _) if holdfast_oci::is_tag(tag) && call.path.get("run").is_none() => Some(tag.to_owned()),
         _ => return Err(refused(Code::InvalidRequest, "expected a tag or a SHA-256 digest")),
     };
     // The server that forwards it has done this.
@@ -320,6 +335,7 @@ pub(crate) async fn push(call: RegistryRequest, RawRequest { parts, body }: RawR
         size: ByteSize::from_bytes(references.blobs.iter().map(|blob| blob.size).sum()),
         children: references.manifests.into_iter().map(|child| child.digest).collect(),
         tag: tag.map(|tag| (tag, scopes)),
+        is_for_preview: call.is_for_preview(),
     };
     let command = Command::Image(ImageCommand::Push(repository.clone(), push));
     let event = submission::decide(http, caller.actor(), Some(caller.judged), command).await?;
@@ -360,8 +376,23 @@ pub(crate) async fn of_node(
 }
 
 impl RegistryRequest {
+    /// Stores a complete upload as a blob.
+    async fn finish(&self, upload: Upload, digest: Digest) -> Result<Response> {
+        let blob = digest.clone();
+        blocking(move || upload.finish(&blob)).await?;
+        if self.pullable() != Pullable::All {
+            self.images.with_store(&self.repository, &digest, Store::note_sent).await?;
+        }
+        Ok(self.created("blobs", &digest))
+    }
+
     fn pullable(&self) -> Pullable {
-        self.http.core.state().pullable_images(self.caller.actor(), &self.repository)
+        self.caller.pullable_images(&self.http.core.state(), &self.repository)
+    }
+
+    /// Whether the build of a preview sends it. Those may fill half of the space, as a token for previews may.
+    fn is_for_preview(&self) -> bool {
+        self.caller.delegation == Some(Delegation::Preview)
     }
 
     /// Those of some blobs that do not exist for this caller, even if the server has them.
@@ -372,7 +403,8 @@ impl RegistryRequest {
     fn quota(&self) -> Option<Quota> {
         let state = self.http.core.state();
         let Quota { app, org } = quota(&state, &self.repository);
-        let part = state.image_share(self.caller.actor(), &self.repository);
+        let part =
+            if self.is_for_preview() { 2 } else { state.image_share(self.caller.actor(), &self.repository) };
         Some(Quota { app: app / part, org: org / part })
     }
 

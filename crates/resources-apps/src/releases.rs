@@ -56,6 +56,7 @@ pub(crate) fn row(state: &State, env: &Environment, id: ReleaseId) -> Option<Rel
         has_only_own_images: !release.manifest.runs_app_image(),
         created: release.created,
         author: name_of(state, release.author),
+        commit: release.commit.clone(),
         state: release_state,
         failure: release.failure.as_ref().map(DeployFailure::description),
         current: target == Some(id),

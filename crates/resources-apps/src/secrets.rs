@@ -10,6 +10,7 @@ use base64::{Engine as _, engine::general_purpose::STANDARD};
 use holdfast_api::{
     Code, Difference, NodeSecrets, NodeSecretsQuery, Page, Problem, RevealRequest, SecretRow, SecretText,
     SecretsInstance, SecretsRequest, SecretsRollbackRequest, SecretsStatus, SecretsVersionRow, VariableRow,
+    git::VALUES_OF_PREVIEWS,
 };
 use holdfast_domain::{
     Command, DeployCommand, State as Decided,
@@ -103,6 +104,87 @@ async fn variable_rows(http: &Http, state: &Decided, org: OrgId, env: EnvId) -> 
     rows
 }
 
+/// The names of an environment's secrets and variables, with the values of the plain ones.
+pub(crate) async fn plain_values(
+    http: &Http,
+    state: &Decided,
+    env: &EnvironmentRef,
+) -> BTreeMap<SecretKey, Option<String>> {
+    let current = state.secrets.bundles.get(&env.id).and_then(|bundle| bundle.current());
+    let mut all: BTreeMap<_, _> =
+        current.iter().flat_map(|it| it.values.keys()).map(|name| (name.clone(), None)).collect();
+    all.extend(
+        variable_rows(http, state, env.org, env.id).await.into_iter().map(|row| (row.name, row.value)),
+    );
+    all
+}
+
+/// Copies the values of [`VALUES_OF_PREVIEWS`] to a preview, except those that the preview has got later.
+pub(crate) async fn give_to_preview(http: &Http, caller: &Caller, env: &EnvironmentRef) -> Result<()> {
+    let lock = http.core.keyring().map_err(Problem::from)?.lock().await;
+    let state = http.core.state();
+    let name = VALUES_OF_PREVIEWS.parse().expect("it is a valid name");
+    // An environment that merely has this name keeps its secrets.
+    let only_has_values = |id: &EnvId| !state.is_preview(*id) && state.envs[id].releases.is_empty();
+    let source = state.env_names.get(&(env.record.app, name)).copied().filter(only_has_values);
+    let Some((source, bundle)) = source.and_then(|id| Some((id, state.secrets.bundles.get(&id)?))) else {
+        return Ok(());
+    };
+    let key = opened(http, source, &bundle.key).await?;
+    let own = state.secrets.bundles.get(&env.id).and_then(|it| it.current());
+    let mut values = Values::new();
+    let mut variables = BTreeMap::new();
+    for (name, value) in bundle.current().iter().flat_map(|it| &it.values) {
+        if own.and_then(|it| it.values.get(name)).is_none_or(|known| known.at < value.at) {
+            values.insert(name.clone(), decrypt(&key, (env.org, source), name, value)?);
+            variables.extend(value.variable.clone().map(|variable| (name.clone(), variable)));
+        }
+    }
+    if values.is_empty() {
+        return Ok(());
+    }
+    let next = NextVersion::open(http, &state, env.org, Some(env.id)).await?;
+    let set = next.encrypt(http, values);
+    let details = VersionDetails::User { variables };
+    let change = SecretsCommand::Change {
+        env: env.id,
+        base: next.base,
+        key: next.new_key,
+        set,
+        unset: BTreeSet::new(),
+        details,
+    };
+    Prepared::from((Command::Secrets(change), lock)).decide(http, caller).await
+}
+
+/// The secrets that a build names.
+pub(crate) async fn of_build(
+    http: &Http,
+    state: &Decided,
+    env: &EnvironmentRef,
+    names: BTreeSet<SecretKey>,
+) -> Result<Values> {
+    let mut values = Values::new();
+    for name in names {
+        let found = state
+            .secrets
+            .bundles
+            .get(&env.id)
+            .and_then(|it| Some((&it.key, it.current()?.values.get(&name)?)));
+        let Some((key, value)) = found else {
+            let flags = format!("--app {} --env {}", env.app, env.record.name);
+            let detail =
+                format!("it needs the secret {name}; set it with: holdfast secrets set {name} {flags}");
+            return Err(refused(Code::NotFound, detail));
+        };
+        values.insert(
+            name.clone(),
+            decrypt(&opened(http, env.id, key).await?, (env.org, env.id), &name, value)?,
+        );
+    }
+    Ok(values)
+}
+
 /// `GET …/secrets/versions`, newest first.
 pub(crate) async fn versions(read: Read, env: EnvironmentRef) -> Result<Page<SecretsVersionRow>> {
     let state = &read.state;
@@ -169,6 +251,7 @@ pub(crate) async fn set(write: Write<SecretsRequest>, org: OrgId) -> Result<Prep
         });
     }
     variables.retain(|name, _| secrets.contains_key(name));
+    let warnings = variables::needs_build(&state, env, &variables);
     let set = next.encrypt(&http, secrets);
     let base = next.base;
     let command = if has_values && set.is_empty() && unset.is_empty() {
@@ -183,7 +266,7 @@ pub(crate) async fn set(write: Write<SecretsRequest>, org: OrgId) -> Result<Prep
             details: VersionDetails::User { variables },
         }
     };
-    Ok((Command::Secrets(command), lock).into())
+    Ok(Prepared::from((Command::Secrets(command), lock)).with_warnings(warnings))
 }
 
 /// Adds values to an apply: those of its request that differ, and random ones for the secrets that its manifest generates

@@ -51,12 +51,29 @@ pub(crate) fn choose(
             return Err(refused(Code::Conflict, detail).with_hint(format!("holdfast secrets set {name}")));
         }
         let earlier = known.and_then(|value| value.variable.as_ref());
-        let recipients = recipients(name, options, workloads, earlier)?;
+        let recipients = match recipients(name, options, workloads, earlier) {
+            // The Compose file in the repository may be the only place that uses it.
+            Err(_) if env.is_some_and(|env| state.git.contains_key(&env)) => {
+                Some(Recipients::Only(BTreeSet::new()))
+            }
+            chosen => chosen?,
+        };
         variables.extend(
             recipients.map(|recipients| (name.clone(), Variable { is_plain: options.plain, recipients })),
         );
     }
     Ok(variables)
+}
+
+/// The warning for new plain variables of an environment that is deployed from Git.
+pub(crate) fn needs_build(
+    state: &State,
+    env: EnvId,
+    variables: &BTreeMap<SecretKey, Variable>,
+) -> Vec<String> {
+    let is_built = state.git.contains_key(&env) && target(state, env).is_some();
+    let warning = "builds, and ${NAME} in a Compose file, get the new values with the next push, or with: holdfast git deploy";
+    Vec::from_iter((is_built && variables.values().any(|it| it.is_plain)).then(|| warning.to_owned()))
 }
 
 fn check_processes(workloads: Option<Workloads<'_>>, chosen: &BTreeSet<Name>) -> Result<()> {
@@ -124,12 +141,14 @@ pub(crate) fn warnings(state: &State, env: Option<EnvId>, manifest: &Manifest, i
             declared != earlier && declared.is_some_and(|text| *text != reference)
         };
         let overridden = list(recipients.iter().filter(is_overridden));
+        let may_be_interpolated = variable.is_plain && env.is_some_and(|env| state.git.contains_key(&env));
         if !overridden.is_empty() {
             warnings.push(format!(
                 "{name} was set with `holdfast {command} set` and overrides the manifest's value in {overridden}; to use \
                  the manifest's value: holdfast {command} unset {name}"
             ));
         } else if recipients.is_empty()
+            && !may_be_interpolated
             && !workloads.places(name)
             && !manifest.secrets.required.contains(name)
         {

@@ -348,6 +348,9 @@ pub(crate) fn data(event: &holdfast_domain::Event) -> serde_json::Value {
     if matches!(event, Secrets(_) | Registry(_) | Certificate(_) | Volume(_)) {
         unsealed(&mut fields);
     }
+    if let holdfast_domain::Event::Git(_) = event {
+        unsealed(&mut fields["change"]);
+    }
     if let Value::Object(fields) = &mut fields {
         if config.is_none() {
             fields.remove("hash");

@@ -90,6 +90,7 @@ pub fn empty_lease(role: NodeRole) -> Lease {
         volumes: None,
         microvms: None,
         no_user_namespaces: None,
+        builds: None,
     }
 }
 

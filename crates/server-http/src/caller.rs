@@ -8,9 +8,10 @@ use axum::{extract::FromRequestParts, http::request::Parts};
 use holdfast_api::Code;
 use holdfast_domain::{
     Actor, Role, State as Decided,
+    images::Pullable,
     state::{Holder, Scope},
 };
-use holdfast_types::{EventId, Name, NodeId, OrgId, PersonId, TokenId};
+use holdfast_types::{EnvId, EventId, Name, NodeId, OrgId, PersonId, TokenId, registry::Repository};
 use std::collections::BTreeSet;
 
 /// The SHA-256 of a session's cookie and CSRF token.
@@ -27,6 +28,16 @@ pub struct Caller {
     pub session: Option<SessionKey>,
     /// What the called operation needs.
     pub permission: Permission,
+    /// Set if the server acts with this caller's rights for code that others may have written.
+    pub delegation: Option<Delegation>,
+}
+
+/// For what a server builds and deploys with a user's rights. It never uses an operator's access to registries then.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Delegation {
+    Environment,
+    /// It gets only the pushed images that a role on previews gets.
+    Preview,
 }
 
 /// What authenticates a caller.
@@ -70,7 +81,44 @@ pub enum Principal {
 impl Caller {
     /// A caller that was authenticated against this state.
     pub const fn new(by: Credential, who: Principal, state: &Decided) -> Self {
-        Self { by, who, session: None, judged: state.head, permission: Permission::Own }
+        Self { by, who, session: None, judged: state.head, permission: Permission::Own, delegation: None }
+    }
+
+    /// A user or a token for whom the server deploys to `env` without a request. The log checks that it is still valid.
+    pub fn on_behalf_of(state: &Decided, actor: Actor, env: EnvId) -> Result<Self> {
+        let found = || match actor {
+            Actor::Person(person) => {
+                let user = state.people.get(&person).filter(|user| user.is_present())?;
+                Some((Credential::Session { person, proof: EventId::ZERO }, user.role, user.org))
+            }
+            Actor::Token(id) => {
+                let token = state.tokens.get(&id).filter(|token| token.lives(state.at))?;
+                Some((Credential::Token(id), token.role, token.org?))
+            }
+            Actor::System | Actor::Node(_) => None,
+        };
+        let (by, role, org) =
+            found().ok_or_else(|| refused(Code::Forbidden, "its user or token is no longer valid"))?;
+        let delegation =
+            Some(if state.is_preview(env) { Delegation::Preview } else { Delegation::Environment });
+        Ok(Self {
+            permission: Permission::Deploy,
+            delegation,
+            ..Self::new(by, Principal::Person { role, org }, state)
+        })
+    }
+
+    /// Whether the caller may use internal registries, and the logins and files of the cluster's machines.
+    pub fn pulls_as_operator(&self, state: &Decided) -> bool {
+        self.delegation.is_none() && state.operates_cluster(self.actor())
+    }
+
+    /// The pushed images of an app that the caller may pull, provided that it may deploy to some part of the app.
+    pub fn pullable_images(&self, state: &Decided, repository: &Repository) -> Pullable {
+        match self.delegation {
+            Some(Delegation::Preview) => state.images_of_previews(repository),
+            _ => state.pullable_images(self.actor(), repository),
+        }
     }
 
     /// The org that a path names. The authorization layer has checked the caller against it.

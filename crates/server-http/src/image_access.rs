@@ -28,7 +28,7 @@ pub async fn check_images(
     release: &Release,
     mut images: BTreeSet<&PinnedImage>,
 ) -> Result<()> {
-    if http.core.state().operates_cluster(caller.actor()) {
+    if caller.pulls_as_operator(&http.core.state()) {
         return Ok(());
     }
     images.retain(|image| !release.restricted.contains(image));

@@ -29,7 +29,7 @@ const CONCURRENT_QUERIES: usize = 8;
 /// Whether a registry may have an internal address: operators allow it for an org by deploying from it there.
 pub fn trust(http: &Http, caller: &Caller, org: OrgId, registry: &str) -> Trust {
     let state = http.core.state();
-    if state.operates_cluster(caller.actor()) || state.registries.contains(&(org, registry.to_owned())) {
+    if caller.pulls_as_operator(&state) || state.registries.contains(&(org, registry.to_owned())) {
         Trust::Trusted
     } else {
         Trust::Untrusted
@@ -119,11 +119,11 @@ pub async fn resolve(
                 format!("you have no role on {repository}, whose image this is"),
             ));
         }
-        let pullable = http.core.state().pullable_images(caller.actor(), &repository);
+        let pullable = caller.pullable_images(&http.core.state(), &repository);
         return pushed(http, &repository, &pullable, name, (reference, pinned)).await.map(Arc::new);
     }
     let trust = trust(http, caller, org, &registry_of(reference).unwrap_or_default());
-    let login = login(http, http.core.state().operates_cluster(caller.actor()), org, reference).await?;
+    let login = login(http, caller.pulls_as_operator(&http.core.state()), org, reference).await?;
     let has_login = matches!(login, Login::User(_));
     let image = ask(http, ImageQuery { reference: reference.to_owned(), pinned, trust, login }).await?;
     if has_login && is_closed_to_previews(http, caller, org, &image.pinned.digest) {
@@ -147,7 +147,7 @@ pub(crate) async fn source(http: &Http, caller: &Caller, org: OrgId, image: &Pin
         Source::new(&repository.reference(digest), &registries, Trust::Trusted, Login::None)
     } else {
         let trust = trust(http, caller, org, &registry_of(reference).unwrap_or_default());
-        let is_operator = http.core.state().operates_cluster(caller.actor());
+        let is_operator = caller.pulls_as_operator(&http.core.state());
         let login = login(http, is_operator, org, reference).await?;
         Source::new(reference, &http.registries, trust, login)
     };

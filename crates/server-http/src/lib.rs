@@ -18,6 +18,7 @@ mod caller;
 pub mod confirmation;
 mod cookies;
 mod extract;
+pub mod git_polls;
 pub mod guarded_action;
 pub mod image_access;
 pub mod image_files;
@@ -58,7 +59,7 @@ pub mod websocket;
 pub mod write;
 mod write_timeout;
 
-pub use caller::{Caller, Credential, Principal};
+pub use caller::{Caller, Credential, Delegation, Principal};
 pub use confirmation::{ActionPreview, Reason};
 pub use extract::{Path, PathParams, Query, RawRequest};
 pub use guarded_action::{Confirm, Finished, GuardedAction, bound, proof};

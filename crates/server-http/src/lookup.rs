@@ -7,7 +7,9 @@ use crate::{
 };
 use holdfast_api::Code;
 use holdfast_domain::{State, state::Environment};
-use holdfast_types::{AppId, EnvId, EventId, Name, NodeId, OrgId, TokenId, WebhookId, registry::Repository};
+use holdfast_types::{
+    AppId, EnvId, EventId, InstanceId, Name, NodeId, OrgId, TokenId, WebhookId, registry::Repository,
+};
 use std::sync::Arc;
 
 /// A resource that the path of an operation names.
@@ -80,6 +82,39 @@ impl FromPath for EnvironmentRef {
 
     fn version(&self) -> Option<EventId> {
         Some(self.record.changed)
+    }
+}
+
+/// `{run}`: a build that runs on the calling node, for a user who may still deploy its environment.
+pub struct NodeBuild {
+    pub run: InstanceId,
+    pub env: EnvironmentRef,
+    /// Where its images go.
+    pub repository: Repository,
+    /// That user.
+    pub owner: Caller,
+    /// See [`holdfast_domain::runs::Build::push`].
+    pub push: Option<(EnvId, u64)>,
+}
+
+impl FromPath for NodeBuild {
+    fn find(state: &State, caller: &Caller, path: &PathParams) -> Result<Self> {
+        let node = caller.node()?;
+        let found = || {
+            let run: InstanceId = path["run"].parse().ok()?;
+            let build = state.build(run)?;
+            let id = state.instances.get(&run).filter(|it| it.node == node && it.is_live())?.env;
+            let record = state.envs.get(&id).filter(|_| state.may_deploy(build.by, id))?.clone();
+            let app = state.apps.get(&record.app)?;
+            Some(Self {
+                run,
+                repository: Repository { org: state.orgs.get(&app.org)?.name.clone(), app: app.name.clone() },
+                env: EnvironmentRef { org: app.org, app: app.name.clone(), id, record },
+                owner: Caller::on_behalf_of(state, build.by, id).ok()?,
+                push: build.push,
+            })
+        };
+        found().ok_or_else(|| missing("such a build on this node"))
     }
 }
 

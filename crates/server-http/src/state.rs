@@ -3,6 +3,7 @@
 use crate::{
     agent_relay::LogRelay,
     confirmation,
+    git_polls::GitPolls,
     image_resolver::{self, Images, ResolvedImages},
     inflight_requests,
     metrics::HttpMetrics,
@@ -43,7 +44,7 @@ const OVERLAY_POLLS: usize = 4096;
 pub struct Options {
     /// Resolves image references to digests; by default the registries are asked.
     pub images: Option<Images>,
-    /// The addresses that login providers may have.
+    /// The addresses that login providers, repositories and forges may have.
     pub egress: Policy,
     /// The clients of registries.
     pub registries: Registries,
@@ -117,6 +118,7 @@ pub struct ApiState {
     pub graphs: Graphs,
     pub(crate) resolved_images: ResolvedImages,
     pub log_relay: LogRelay,
+    pub git: GitPolls,
     pub(crate) confirmations: confirmation::Confirmations,
     pub pin: Option<Fingerprint>,
     pub ranges: holdfast_types::network::Ranges,
@@ -165,6 +167,15 @@ impl ApiState {
         self.cluster.as_ref().map(|cluster| cluster.api_addresses(self.pin)).unwrap_or_default()
     }
 
+    /// False if every agent has said that it builds no images. Only the leader hears from agents.
+    pub fn can_build(&self) -> bool {
+        let (observed, _) = self.core.observed();
+        let state = self.core.state();
+        let mut agents = state.nodes.iter().filter(|(_, node)| node.takes_instances());
+        let reported = |id| observed.nodes.get(id)?.agent.as_ref();
+        !self.core.leads() || agents.any(|(id, _)| reported(id).is_none_or(|agent| agent.builds.is_some()))
+    }
+
     pub fn pushed_images(&self) -> Result<&PushedImages> {
         self.pushed_images
             .as_ref()
@@ -195,6 +206,7 @@ pub fn shared(core: Core, options: Options) -> Http {
         registries: options.registries,
         resolved_images: ResolvedImages::default(),
         log_relay: LogRelay::default(),
+        git: GitPolls::new(options.egress),
         rate_limiter: rate_limit::RateLimiter::new(options.requests_per_second, options.requests_burst),
         metrics: HttpMetrics::default(),
         log_sizes: LogSizes::default(),

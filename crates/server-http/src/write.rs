@@ -77,6 +77,12 @@ impl Prepared {
         Self { command: change(self.command), ..self }
     }
 
+    /// Has the log decide the command without a request.
+    pub async fn decide(self, http: &Http, caller: &Caller) -> Result<()> {
+        let Self { command, lock: _held, .. } = self;
+        crate::submission::decide(http, caller.actor(), Some(caller.judged), command).await.map(drop)
+    }
+
     /// Sets the warnings of the receipt.
     pub fn with_warnings(self, warnings: Vec<String>) -> Self {
         Self { warnings, ..self }

@@ -42,6 +42,8 @@ pub struct Acme {
     issuer: Option<Issuer>,
     public_addresses: Vec<IpAddr>,
     resolver: Option<SocketAddr>,
+    /// Whether names can be validated through DNS, and so without leading to an edge.
+    pub has_dns_command: bool,
     /// Failures that are not written (see [`is_repetition`]), each after the stored one that it continues.
     repeated: Arc<Mutex<BTreeMap<HostPattern, [Arc<Renewal>; 2]>>>,
 }
@@ -59,7 +61,14 @@ impl Acme {
     /// A setting cannot be used.
     pub fn new(config: Config, public_addresses: Vec<IpAddr>) -> Result<Self, ConfigError> {
         let resolver = config.resolver;
-        Ok(Self { issuer: Some(Issuer::new(config)?), public_addresses, resolver, repeated: Arc::default() })
+        let has_dns_command = config.dns_command.is_some();
+        Ok(Self {
+            issuer: Some(Issuer::new(config)?),
+            public_addresses,
+            resolver,
+            has_dns_command,
+            repeated: Arc::default(),
+        })
     }
 
     /// No client. `resolver` is still asked when names are checked.

@@ -308,7 +308,8 @@ impl Server {
             let host = self.config.console_host;
             let tls = certificates.clone();
             parts.spawn(console_host::run(core.clone(), host, tls, stop.clone()));
-            let router = crate::router::router(core.clone(), options);
+            let (router, http) = crate::router::with_state(core.clone(), options);
+            parts.spawn(holdfast_resources_apps::git::follow_all(http, stop.clone()));
             let backups = self.config.backups.map(Backups::new);
             if let Some(backups) = backups.clone() {
                 let log = Arc::new(cluster.log().clone());

@@ -22,6 +22,7 @@ const MAY_USE: &[(&str, &[&str])] = &[
     ("egress", &["types"]),
     // The server pins images, the agent fetches what was pinned.
     ("oci", &["types", "egress"]),
+    ("git", &["types", "api", "egress"]),
     ("acme", &["types", "egress"]),
     ("manifest", &["types", "api", "compose", "oci"]),
     ("formats", &["types", "api"]),
@@ -129,7 +130,7 @@ const MAY_USE: &[(&str, &[&str])] = &[
         "holdfast",
         &[
             "types", "domain", "api", "formats", "rt", "egress", "oci", "log", "backup", "server", "console",
-            "agent", "edge", "client", "acme", "archive", "compose", "manifest",
+            "agent", "edge", "client", "acme", "archive", "compose", "manifest", "git",
         ],
     ),
     ("sim", &["types", "domain", "api", "rt", "oci", "log", "backup", "server-core", "agent", "edge"]),
@@ -147,7 +148,9 @@ const BELOW_HANDLERS: &[&str] = &[
     "api",
     "formats",
     "rt",
+    "egress",
     "oci",
+    "git",
     "acme",
     "restic",
     "store",

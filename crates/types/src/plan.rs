@@ -575,6 +575,9 @@ pub struct Lease {
     /// Present if the host cannot put containers into user namespaces. Agents only.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub no_user_namespaces: Option<NoUserNamespaces>,
+    /// Present if the host builds images. Agents only.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub builds: Option<crate::build::BuildLimits>,
 }
 
 /// A host cannot put containers into user namespaces. Its text follows the name of the host.
@@ -706,6 +709,11 @@ impl InstanceSpec {
     /// The streams of an attached run; none for other instances.
     pub fn attached(&self) -> Option<Attached> {
         self.run?.attached
+    }
+
+    /// The environment that a build makes images for; none for other instances.
+    pub fn builds_for(&self) -> Option<EnvId> {
+        self.run?.builds_for
     }
 }
 

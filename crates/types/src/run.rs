@@ -1,6 +1,6 @@
 //! Runs: instances whose exit is their result.
 
-use crate::DurationMs;
+use crate::{DurationMs, EnvId};
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
@@ -14,6 +14,9 @@ pub struct RunSpec {
     /// The run's program is started by an exec session, and has the streams of that instead of a log.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub attached: Option<Attached>,
+    /// For a [build](crate::build): the environment that it builds for, and that has its log.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub builds_for: Option<EnvId>,
 }
 
 /// The streams of an attached run.

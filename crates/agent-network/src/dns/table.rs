@@ -87,7 +87,8 @@ impl Entry {
             id,
             org: spec.org.clone(),
             app: spec.app.clone(),
-            env: spec.env.clone(),
+            // A build is in no environment, so the names of that environment's processes mean nothing to it.
+            env: if spec.builds_for().is_some() { spec.process.clone() } else { spec.env.clone() },
             process: spec.process.clone(),
             addresses: [IpAddr::V6(spec.address)].into_iter().chain(ipv4.map(IpAddr::V4)).collect(),
             is_ready,

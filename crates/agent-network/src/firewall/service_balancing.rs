@@ -199,7 +199,8 @@ mod tests {
         };
         let mut plan = plans::plan(1, &[1, 2]);
         assert!(calls_itself(&plan), "an instance that is not ready");
-        let run = RunSpec { timeout: DurationMs::from_secs(1), may_start: true, attached: None };
+        let run =
+            RunSpec { timeout: DurationMs::from_secs(1), may_start: true, attached: None, builds_for: None };
         plan.instances.get_mut(&InstanceId::from_u128(2)).expect("planned").spec.run = Some(run);
         assert!(!calls_itself(&plan));
     }

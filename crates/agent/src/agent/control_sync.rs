@@ -238,6 +238,7 @@ impl AgentState {
             volumes: Some(self.shared.volumes.measured()),
             microvms: self.shared.volumes.context.one_offs.hypervisor.support(),
             no_user_namespaces: self.user_namespaces.missing(),
+            builds: self.shared.builds.limits().filter(|_| self.user_namespaces.missing().is_none()),
         }
     }
 

@@ -190,6 +190,7 @@ impl AgentState {
             let mut found = disk_pressure::evaluate(before, disk_pressure::space(dir));
             if found.is_some() || cleaned.elapsed() > Duration::from(IMAGE_GC_INTERVAL) {
                 cleaned = Instant::now();
+                self.shared.builds.evict(found).await;
                 self.evict_images(Evict::AsNeeded).await;
                 found = disk_pressure::evaluate(before, disk_pressure::space(dir));
             }

@@ -9,6 +9,7 @@ mod memory_caps;
 mod sleeping_envs;
 
 use crate::{
+    builds::Builds,
     config::Config,
     config_files::ConfigFiles,
     control_link::{ControlLink, Servers},
@@ -189,6 +190,12 @@ impl Agent {
             |role| Some(Helper { role, directory: paths.helper(role), program: config.program.clone()? });
         let shared = Subsystems {
             dns: ResolverSupervisor::new(helper("resolver"), network.addresses.gateway()),
+            builds: Builds::open(
+                &config.data_dir,
+                config.builds.clone(),
+                config.registries.clone(),
+                link.copies(),
+            ),
             changed: Notify::new(),
             caps: Default::default(),
             runtime: runtimes.instances,

@@ -24,6 +24,7 @@ pub(crate) struct Subsystems {
     pub(crate) paths: AgentPaths,
     pub(crate) tools: Tools,
     pub(crate) images: ImageStore,
+    pub(crate) builds: crate::builds::Builds,
     pub(crate) secrets: Arc<Secrets>,
     pub(crate) volumes: Arc<Volumes>,
     pub(crate) sleepers: Arc<Sleepers>,

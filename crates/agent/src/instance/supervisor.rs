@@ -29,6 +29,7 @@ use super::{
     status::InstanceStatus,
 };
 use crate::{
+    builds::Cache,
     instance::{
         prober::{Prober, Since},
         subsystems::Subsystems,
@@ -73,11 +74,14 @@ pub(crate) struct Supervisor {
 }
 
 /// One run of an instance.
+#[derive(Default)]
 struct Run {
     /// `None` if it was adopted and what it was started with is lost.
     volumes: Option<Attachment>,
     /// Holding the image keeps it from being evicted.
     _image: Option<Arc<UnpackedImage>>,
+    /// The cache of a build that this agent has started.
+    cache: Option<Cache>,
 }
 
 /// The result of starting an instance.
@@ -108,7 +112,7 @@ impl Supervisor {
         let run = Box::pin(self.adopt(presence, &mut backoff)).await.then(|| {
             let started = self.shared.started_with(self.id);
             let volumes = started.map(|started| self.shared.volumes.adopt(self.id, &started.spec));
-            Run { volumes, _image: None }
+            Run { volumes, ..Run::default() }
         });
         let mut run = Box::pin(self.resume_sleeper(run)).await;
         let mut has_worked = false;
@@ -398,6 +402,12 @@ impl Supervisor {
         if let (true, Some(reason)) = (is_new, *shared.pressure.borrow()) {
             return Err(StartError::new(reason, &"the host is too low on disk space for new instances"));
         }
+        if spec.builds_for().is_some() {
+            let (image, cache) = shared.builds.prepare(spec, &shared.images).await?;
+            shared.runtime.prepare(spec, &image).await?;
+            let volumes = shared.volumes.attach(self.id, spec, |_| {}).await?;
+            return Ok(Prepared { image, layers: Layers::new(), secrets: None, volumes, cache: Some(cache) });
+        }
         let images = shared.images.for_tenant(Tenant::of(spec));
         let login = shared.secrets.login(self.id, spec);
         let image = async {
@@ -422,7 +432,7 @@ impl Supervisor {
         let secrets = shared.secrets.ensure(self.id, spec).await?;
         shared.config_files.ready(spec).await?;
         let volumes = shared.volumes.attach(self.id, spec, |why| self.waits(why)).await?;
-        Ok(Prepared { image, layers, secrets, volumes })
+        Ok(Prepared { image, layers, secrets, volumes, cache: None })
     }
 
     /// Creates the instance, and starts its program when it is the writer of its volumes. `None` if the goal
@@ -470,7 +480,7 @@ impl Supervisor {
             shared.discard(self.id).await;
             return Err(error);
         }
-        Ok(Some(Run { volumes: Some(prepared.volumes), _image: Some(prepared.image) }))
+        Ok(Some(Run { volumes: Some(prepared.volumes), _image: Some(prepared.image), cache: prepared.cache }))
     }
 
     /// Waits until the instance is the writer of its volumes. `None` if the goal changes first.
@@ -496,7 +506,13 @@ impl Supervisor {
             image: Arc::clone(&prepared.image),
             layers: prepared.layers.clone(),
             secrets: prepared.secrets.clone(),
-            volumes: prepared.volumes.mount().await?,
+            volumes: prepared
+                .volumes
+                .mount()
+                .await?
+                .into_iter()
+                .chain(prepared.cache.iter().map(Cache::bind))
+                .collect(),
             access: prepared.volumes.access_to_prepare(),
         };
         let tenant = Tenant::of(spec);
@@ -547,7 +563,7 @@ impl Supervisor {
 
     /// Stops a running instance: sends its stop signal, and kills it after the grace period.
     async fn stop(&self, run: Option<Run>) {
-        let Some(Run { volumes, _image }) = run else { return };
+        let Some(Run { volumes, _image, .. }) = run else { return };
         volumes.iter().for_each(Attachment::stopping);
         let problem = self.stop_program().await;
         drop(volumes);
@@ -578,4 +594,5 @@ struct Prepared {
     layers: Layers,
     secrets: Option<SecretsFile>,
     volumes: Attachment,
+    cache: Option<Cache>,
 }

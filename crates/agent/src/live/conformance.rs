@@ -329,7 +329,8 @@ async fn assert_has_terminal(mut execution: Box<dyn Execution>, term: &str) {
 async fn attached_run_waits_for_its_client(fixture: Fixture) {
     let mut app = app(TERMINAL_SCRIPT);
     let attached = Some(Attached::Terminal);
-    app.spec.run = Some(RunSpec { timeout: DurationMs::from_secs(60), may_start: true, attached });
+    app.spec.run =
+        Some(RunSpec { timeout: DurationMs::from_secs(60), may_start: true, attached, builds_for: None });
     let id = fixture.start(&app).await;
     assert_eq!(fixture.runtime.list().await, Ok([(id, false)].into()));
     let size = Some(Size { rows: 11, columns: 77 });

@@ -380,6 +380,7 @@ impl Host {
             registries: holdfast_egress::Policy::default().into(),
             logs_to: Vec::new(),
             program: None,
+            builds: None,
             without_user_namespaces: self.without_user_namespaces,
             microvms: self.microvms.clone(),
         };

@@ -138,7 +138,7 @@ impl Host<'_> {
         written.and_then(|()| on_prepared(&own)).map_err(|error| StartError::io("its files", &error))?;
         let config = wrap(config, &identity)?.to_string();
         files::write_config(&own, spec, &config).map_err(|error| StartError::io("its files", &error))?;
-        Ok(Bundle { is_complete: sources.volumes.len() == spec.volumes.len(), namespace, ids })
+        Ok(Bundle { is_complete: sources.volumes.len() >= spec.volumes.len(), namespace, ids })
     }
 
     /// Replaces each source by a mount that serves a container in this namespace.

@@ -436,6 +436,9 @@ impl Runtime for Containers {
             container.await_client();
             return Ok(());
         }
+        if spec.builds_for().is_some() {
+            self.cgroups.set_idle(id);
+        }
         let survivors = match spec.microvm {
             None => self.watch_survivors(id, container.process.pid()).await,
             Some(_) => Survivors::default(),

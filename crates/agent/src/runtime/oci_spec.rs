@@ -218,6 +218,9 @@ pub(crate) fn render(input: &SpecInput<'_>) -> Result<Value, NoCommand> {
     });
     if let Some(namespace) = input.namespace {
         join(&mut config["linux"], namespace);
+        if input.spec.builds_for().is_some() {
+            config["linux"]["seccomp"] = seccomp::build_profile();
+        }
     }
     Ok(config)
 }

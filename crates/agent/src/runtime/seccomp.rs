@@ -59,6 +59,24 @@ const ARCHITECTURES: &[&str] = &["SCMP_ARCH_X86_64", "SCMP_ARCH_X86"];
 #[cfg(target_arch = "aarch64")]
 const ARCHITECTURES: &[&str] = &["SCMP_ARCH_AARCH64", "SCMP_ARCH_ARM"];
 
+/// What a build may call besides. Buildah makes a user namespace inside that of its container, and mounts only there.
+const ALLOWED_IN_BUILDS: &str =
+    "mount umount umount2 pivot_root open_tree move_mount mount_setattr fsopen fsconfig fsmount sethostname";
+/// A network namespace would open the kernel's firewall and routing code to a build, and it needs none.
+const REFUSED_IN_BUILDS: u64 = (libc::CLONE_NEWNET | libc::CLONE_NEWCGROUP | libc::CLONE_PTRACE) as u64;
+
+/// [`profile`] for a build in a user namespace.
+pub(crate) fn build_profile() -> Value {
+    let mut profile = profile();
+    let names: Vec<&str> = ALLOWED_IN_BUILDS.split(' ').collect();
+    profile["syscalls"].as_array_mut().expect("it was made as one").extend([
+        json!({"names": names, "action": "SCMP_ACT_ALLOW"}),
+        json!({"names": ["clone", "unshare"], "action": "SCMP_ACT_ALLOW",
+               "args": [{"index": 0, "value": REFUSED_IN_BUILDS, "valueTwo": 0, "op": "SCMP_CMP_MASKED_EQ"}]}),
+    ]);
+    profile
+}
+
 /// The `linux.seccomp` part of a runtime specification.
 pub(crate) fn profile() -> Value {
     let names: Vec<&str> = ALLOWED.split_whitespace().collect();

@@ -1,6 +1,7 @@
 //! The client of agents and edges. They repeat lost calls and reopen lost streams: reports have sequence numbers and
 //! plans have generations, so repetitions are harmless. `node_server_selector` chooses the server.
 
+mod builds;
 mod certificates;
 mod exec;
 mod overlay;

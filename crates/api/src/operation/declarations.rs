@@ -131,6 +131,18 @@ operations! {
     RUNS: List<crate::RunRow> = list("/v1/orgs/{org}/apps/{app}/envs/{env}/runs", Read).by_leader_first();
     /// Start a run of a task, or of another command
     RUN_START: Write<crate::RunRequest> = write("/v1/orgs/{org}/apps/{app}/envs/{env}/runs", Deploy);
+    /// Start a build whose files the caller sends; app and environment are created if they are new
+    BUILD_START: Write<crate::builds::BuildRequest> = write("/v1/orgs/{org}/apps/{app}/envs/{env}/builds", Deploy);
+    /// Get the Git connection of an environment, with its latest pushes
+    GIT: One<crate::git::GitStatus> = one("/v1/orgs/{org}/apps/{app}/envs/{env}/git").by_leader_first();
+    /// Connect an environment to a branch; app and environment are created if they are new
+    GIT_CONNECT: Write<crate::git::GitConnectRequest> = write("/v1/orgs/{org}/apps/{app}/envs/{env}/git", Deploy);
+    /// Pause, resume, approve, repeat or end deploys from Git
+    GIT_ACTION: Write<crate::git::GitAction> = write("/v1/orgs/{org}/apps/{app}/envs/{env}/git/actions", Deploy);
+    /// Get the URL and the secret for the webhook of a forge
+    GIT_WEBHOOK: One<crate::git::GitWebhook> = one("/v1/orgs/{org}/apps/{app}/envs/{env}/git/webhook").to(May(Deploy));
+    /// Take a signed webhook of a forge as a hint to poll now
+    GIT_NOTIFY: Operation = nothing("/v1/git/{id}", Open).bytes();
     /// Get a run
     RUN: One<crate::RunRow> = one("/v1/orgs/{org}/apps/{app}/envs/{env}/runs/{run}").by_leader_first();
     /// Stop a run
@@ -273,6 +285,14 @@ operations! {
     IMAGE_PUSH: Operation = registry("PUT", "/v2/{org}/{app}/manifests/{reference}");
     /// List the tags of an app's images
     IMAGE_TAGS: Operation = registry("GET", "/v2/{org}/{app}/tags/list");
+    /// Ask or report for a build on the node
+    NODE_BUILD: Operation<crate::builds::BuildCall, serde_json::Value> = post("/v1/node/builds/{run}", Node);
+    /// Ask whether the server has a blob of a build on the node
+    NODE_BUILD_BLOB: Operation = registry("GET", "/v1/node/builds/{run}/blobs/{digest}").to(Node);
+    /// Upload a blob of a build on the node
+    NODE_BUILD_UPLOAD: Operation = registry("PUT", "/v1/node/builds/{run}/blobs/{digest}").to(Node);
+    /// Push the manifest of an image of a build on the node
+    NODE_BUILD_PUSH: Operation = registry("PUT", "/v1/node/builds/{run}/manifests/{reference}").to(Node);
     /// A part of an image in the node's plan
     NODE_BLOB: Text =
         text("/v1/node/images/{org}/{app}/{digest}", Node, "application/octet-stream").query(&["from"]);

@@ -40,6 +40,7 @@ pub(crate) static ACTIONS: &[(&str, &[Action])] = &[
     ("/", app::settings::ACTIONS),
     ("/", app::tasks::ACTIONS),
     ("/", app::variables::ACTIONS),
+    ("/", app::git::ACTIONS),
     ("/", new_app::ACTIONS),
     ("/config", config::namespaces::LIST_ACTIONS),
     ("/config", config::namespaces::ACTIONS),
@@ -71,6 +72,7 @@ pub(crate) fn router() -> Router<Console> {
         .route("/apps/{app}/{env}/deploys", get(app::deploys::list))
         .route("/apps/{app}/{env}/deploys/{deploy}", get(app::deploys::show))
         .route("/apps/{app}/{env}/rollback", get(app::deploys::rollback))
+        .route("/apps/{app}/{env}/git", get(app::git::show))
         .route("/apps/{app}/{env}/graphs", get(graphs::of_app))
         .route("/apps/{app}/{env}/settings", get(app::settings::show))
         .route("/apps/{app}/{env}/tasks", get(app::tasks::list))

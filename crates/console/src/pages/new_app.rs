@@ -73,7 +73,10 @@ struct Plan {
 /// `GET /new`; with `?app=…&env=…` it has the manifest of that environment.
 pub(crate) async fn show(page: PageContext) -> Response {
     let content = initial_input(&page).await.map(|input| {
-        html! { h1 { (heading(&input)) } (input_forms(&input, &[])) }
+        html! {
+            h1 { (heading(&input)) } (input_forms(&input, &[]))
+            @if !input.has("text") && !input.has("image") { (super::app::git::new_app_card(&page)) }
+        }
     });
     page.render(TITLE, Refresh::Never, content)
 }

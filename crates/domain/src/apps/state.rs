@@ -72,7 +72,8 @@ impl State {
 
     /// Forgets an environment that was deleted and of which nothing runs.
     pub(crate) fn forget_env(&mut self, id: EnvId) {
-        if !self.is_deleted(id) || self.instances_of(id).next().is_some() {
+        let has_build = || self.runs.of(id).any(|(run, _)| self.instances.contains_key(&run));
+        if !self.is_deleted(id) || self.instances_of(id).next().is_some() || has_build() {
             return;
         }
         self.retire_service_addresses(id);

@@ -27,6 +27,7 @@ pub enum Command {
         apply: Box<Command>,
         project: holdfast_types::project::ProjectId,
     },
+    Git(crate::git::GitCommand),
     Grant(crate::routes::owners::GrantCommand),
     Image(crate::images::ImageCommand),
     Instance(InstanceCommand),

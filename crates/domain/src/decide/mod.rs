@@ -220,6 +220,7 @@ pub(crate) fn dispatch(state: &State, command: &Command, context: &Context) -> R
         Command::FromProject { apply, project } => {
             Ok(dispatch(state, apply, context)?.with_project(state, project))
         }
+        Command::Git(command) => crate::git::decide::decide(state, command, context),
         Command::Grant(command) => crate::routes::owners::decide(state, command),
         Command::Image(command) => crate::images::decide(state, command, context),
         Command::Instance(command) => instances::decide(state, command, context),

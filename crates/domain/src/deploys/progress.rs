@@ -140,7 +140,7 @@ impl State {
                     sequence: envelope.sequence,
                 };
                 self.deploys.insert(*deploy, Arc::new(made));
-                if self.operates_cluster(envelope.actor) {
+                if self.operates_cluster(envelope.actor) && !self.is_of_push(envelope, *env) {
                     self.name_registries(*release);
                 }
                 let mut forgotten = None;

@@ -52,6 +52,8 @@ pub struct Release {
     pub env: EnvId,
     /// 1, 2, 3, … within the environment.
     pub number: u32,
+    /// The newest commit that was deployed as this release.
+    pub commit: Option<holdfast_types::git::Commit>,
     /// What runs: the declared manifest, with what its images supply.
     #[serde(with = "as_text")]
     pub manifest: Box<Manifest>,
@@ -162,10 +164,15 @@ impl State {
         let mut made = Release {
             env,
             number,
+            commit: None,
             secret_names: manifest.secret_names(),
             manifest,
             declared,
-            restricted: self.restricted_images(envelope.actor, env, &images),
+            restricted: if self.is_of_push(envelope, env) {
+                images.all().map(|image| image.pinned.clone()).collect()
+            } else {
+                self.restricted_images(envelope.actor, env, &images)
+            },
             images,
             content,
             state: ReleaseState::Created,

@@ -248,8 +248,13 @@ impl State {
             return;
         };
         let wanted = self.releases.get(&release).and_then(|release| release.manifest.workload(&process));
+        let build = self.build(instance).map(|build| build.workload());
+        let secrets = match build {
+            Some(_) => self.secrets.bundles.get(&env).map(|bundle| bundle.newest()),
+            None => self.deploys.get(&deploy).and_then(|deploy| deploy.secrets),
+        };
         let required = self.required_microvm(env);
-        let (microvm, cap, cpu) = wanted.map_or_else(Default::default, |it| {
+        let (microvm, cap, cpu) = wanted.or(build.as_ref()).map_or_else(Default::default, |it| {
             (it.microvm(required), self.first_cap(instance, env, &process, it), it.cpu)
         });
         let is_run = self.runs.get(instance).is_some();
@@ -286,7 +291,7 @@ impl State {
             fell: None,
             changed: envelope.id,
             routed: Generation::ZERO,
-            secrets: self.deploys.get(&deploy).and_then(|deploy| deploy.secrets),
+            secrets,
             sequence: envelope.sequence,
         };
         self.note_exposure(&made);
@@ -295,9 +300,11 @@ impl State {
         if let Some(made) = self.instances.get_mut(&instance).map(Arc::make_mut) {
             made.host_name = host_name;
         }
-        self.env_instances.insert((env, instance));
         self.node_instances.insert((node, instance));
-        self.add_hosted(envelope, env, node);
+        if build.is_none() {
+            self.env_instances.insert((env, instance));
+            self.add_hosted(envelope, env, node);
+        }
         self.note_past_host(envelope, env, node);
         self.touch_closed_routes(envelope, env);
         self.touch_node(envelope, node);
@@ -546,11 +553,13 @@ impl State {
     pub(crate) fn forget_instance(&mut self, envelope: &Envelope, id: InstanceId) {
         if let Some(gone) = self.instances.remove(&id) {
             self.lose_run(envelope, id);
-            self.env_instances.remove(&(gone.env, id));
+            let was_listed = self.env_instances.remove(&(gone.env, id)).is_some();
             self.node_instances.remove(&(gone.node, id));
             self.follow_instance(envelope, id);
             self.end_waits(envelope, id);
-            self.remove_hosted(envelope, gone.env, gone.node);
+            if was_listed {
+                self.remove_hosted(envelope, gone.env, gone.node);
+            }
             self.touch_closed_routes(envelope, gone.env);
             self.touch_node(envelope, gone.node);
             self.touch_sleepers(envelope, gone.env);

@@ -206,11 +206,10 @@ impl State {
     /// Notes what the node of a new instance may fetch for it.
     pub(crate) fn note_exposure(&mut self, instance: &Instance) {
         let key = (instance.node, instance.env);
-        let (Some(org), Some(release)) = (self.org_of(instance.env), self.releases.get(&instance.release))
-        else {
-            return;
-        };
-        let registry = login_name(&release.image_of(&instance.process).reference);
+        let Some(org) = self.org_of(instance.env) else { return };
+        // A build has no release, and its node can ask for the environment's secrets too.
+        let release = self.releases.get(&instance.release);
+        let registry = release.and_then(|it| login_name(&it.image_of(&instance.process).reference));
         let known = self.node_access.exposures.get(&key);
         if known.is_some_and(|known| {
             (known.release == instance.release && known.secrets >= instance.secrets)
@@ -230,7 +229,7 @@ impl State {
         let mut exposure = known.map_or_else(first, |known| Exposure::clone(known));
         exposure.release = instance.release;
         exposure.secrets = exposure.secrets.max(instance.secrets);
-        exposure.namespaces.extend(release.manifest.config.namespaces.iter().cloned());
+        exposure.namespaces.extend(release.iter().flat_map(|it| &it.manifest.config.namespaces).cloned());
         exposure.registries.extend(registry);
         self.node_access.exposures.insert(key, Arc::new(exposure));
     }

@@ -20,6 +20,7 @@
 //! - bounded: one pass returns at most [`PLAN_STEPS`] steps.
 
 mod alerts;
+mod builds;
 pub mod closed_routes;
 mod config_rollouts;
 mod config_schedule;
@@ -47,6 +48,7 @@ mod waits;
 
 pub use crate::observed::{Contact, NodeStatus, Observed, RoleStatus};
 pub use alerts::{alert, alerts};
+pub use builds::NO_BUILDER;
 pub use config_rollouts::{ClientReport, ClientReports, staging};
 pub use config_schedule::publishing;
 pub use drain_wait::DRAIN_WAIT;

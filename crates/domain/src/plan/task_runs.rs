@@ -3,6 +3,7 @@
 
 use super::{
     Observed, PLACEMENT_RETRY, backoff,
+    builds::{BuildWait, choose_host},
     environment_inventory::{Inventory, Mode},
     node_liveness::is_offline,
     rollout::Pass,
@@ -141,6 +142,9 @@ impl<'a> Inventory<'a> {
 
     /// Why a run that has not started must not start any more.
     fn expiry(&self, id: InstanceId, run: &Run) -> Option<String> {
+        if run.of.build.is_some() {
+            return self.build_expiry(id, run);
+        }
         let Some((_, release)) = self.state.target_of(run) else {
             let why = match run.of.cause {
                 Cause::Deploy => "no deploy waits for it",
@@ -159,6 +163,26 @@ impl<'a> Inventory<'a> {
             Cause::Request if run.is_pending() => run.of.start_within.min(REQUEST_PLACEMENT_WAIT),
             _ => run.of.start_within,
         };
+        self.gives_up(id, run, wait)
+    }
+
+    /// A build waits long for its turn, but not for a host.
+    fn build_expiry(&self, id: InstanceId, run: &Run) -> Option<String> {
+        let Self { state, observed, now, .. } = *self;
+        if state.is_deleted(self.env_id) {
+            return Some("its environment is deleted".to_owned());
+        }
+        let lacks_host = run.is_pending()
+            && now >= observed.since.max(run.created).plus(REQUEST_PLACEMENT_WAIT)
+            && matches!(
+                choose_host(state, observed, &Fleet::new(state, observed, now), now, (id, run)),
+                Err(BuildWait::NoHost(_))
+            );
+        self.gives_up(id, run, if lacks_host { REQUEST_PLACEMENT_WAIT } else { run.of.start_within })
+    }
+
+    /// What a run has waited for, once it has waited this long.
+    fn gives_up(&self, id: InstanceId, run: &Run, wait: DurationMs) -> Option<String> {
         (self.now >= run.created.plus(wait)).then(|| {
             let why = run_wait(self.state, self.observed, self.now, id).map(|why| format!(": {why}"));
             format!("gave up after {}{}", wait.roughly(), why.unwrap_or_default())
@@ -183,7 +207,15 @@ impl Pass<'_, '_> {
             } else if run.is_pending() {
                 let fleet =
                     self.round.fleet.get_or_insert_with(|| Fleet::new(state, inventory.observed, now));
-                if let Ok(node) = choose_node(state, inventory.observed, fleet, now, id, run) {
+                if run.of.build.is_some() {
+                    if let Ok((node, limits)) = choose_host(state, inventory.observed, fleet, now, (id, run))
+                    {
+                        self.push_run(
+                            RunCommand::PlaceBuild { run: id, node, limits },
+                            "an image is to be built",
+                        );
+                    }
+                } else if let Ok(node) = choose_node(state, inventory.observed, fleet, now, id, run) {
                     self.push_run(RunCommand::Place { run: id, node }, format!("{} is to run", run.of.name));
                 }
             } else if is_due_for_hand_over(state, id) {
@@ -266,6 +298,11 @@ pub fn run_wait(state: &State, observed: &Observed, now: Timestamp, id: Instance
     let run = state.runs.get(id).filter(|run| run.started.is_none() && run.end.is_none())?;
     match state.instances.get(&id) {
         Some(instance) => instance.reason.as_ref().map(|(reason, detail)| format!("{reason}: {detail}")),
+        None if run.of.build.is_some() => {
+            choose_host(state, observed, &Fleet::new(state, observed, now), now, (id, run))
+                .err()
+                .map(|wait| wait.to_string())
+        }
         None => choose_node(state, observed, &mut Fleet::new(state, observed, now), now, id, run).err(),
     }
 }

@@ -165,7 +165,7 @@ fn summary(inventory: &Inventory<'_>, health: EnvHealth) -> String {
             let start = inventory.state.start_command(inventory.env_id, &[]);
             format!("{name} is stopped. Start it with: {start}")
         }
-        (EnvHealth::Healthy, None) => format!("{label} is healthy: nothing is deployed yet"),
+        (EnvHealth::Healthy, None) => format!("{label} has no release yet"),
         (EnvHealth::Healthy, Some(release)) => {
             format!("{label} is healthy: release {} is running", release.number)
         }

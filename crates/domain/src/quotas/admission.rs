@@ -69,8 +69,9 @@ fn check_room(after: &State, id: InstanceId) -> Result<(), QuotaRefusal> {
             }
             let cost = usage::cost_of(resource, instance.memory);
             let counted = usage::total(after, owner.org, app, resource).counted;
-            // The total has every run, but only those replicas that are declared.
-            let needed = if instance.is_run { counted } else { counted.saturating_add(cost) };
+            // The total has every run except builds, but only those replicas that are declared.
+            let is_counted = instance.is_run && after.build(id).is_none();
+            let needed = if is_counted { counted } else { counted.saturating_add(cost) };
             if needed > limit {
                 let used = needed.saturating_sub(cost);
                 return Err(QuotaRefusal::Exceeded { holder, resource, limit, used, needed });

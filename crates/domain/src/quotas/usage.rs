@@ -119,7 +119,8 @@ fn of_env(state: &State, id: EnvId, env: &Environment, resource: Resource) -> Us
     });
     let mut deploy_runs = 0;
     let mut other_runs = 0;
-    for (_, run) in runs {
+    // A build takes all that is left. If it counted, every deploy would be refused while it runs.
+    for (_, run) in runs.filter(|(_, run)| run.of.build.is_none()) {
         let total = if run.is_of_deploy() { &mut deploy_runs } else { &mut other_runs };
         *total += state.workload_of(run).map_or(0, |workload| cost(workload.host_memory(required)));
     }

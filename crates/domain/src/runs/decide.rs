@@ -1,8 +1,8 @@
 //! Decisions about runs.
 
 use super::{
-    Cause, NewRun, Run, RunCommand, RunEvent, RunRefusal, deploy_tasks::Migration, lent_volumes::Loan,
-    schedule::Due,
+    Cause, NewRun, Run, RunCommand, RunEvent, RunRefusal, builds, deploy_tasks::Migration,
+    lent_volumes::Loan, schedule::Due, withdrawn,
 };
 use crate::{
     decide::{Context, Decision, Rejection, at_most, check_quotas, conflict, done, missing},
@@ -28,6 +28,10 @@ pub(crate) fn decide(state: &State, command: &RunCommand, context: &Context) -> 
         RunCommand::Start { env, name, command, timeout, attached, volumes } => {
             let options = StartOptions { command, timeout: *timeout, attached: *attached, volumes: *volumes };
             return start(state, *env, name, options, context);
+        }
+        RunCommand::Build { org, label, push } => return builds::start(state, *org, label, *push, context),
+        RunCommand::PlaceBuild { run, node, limits } => {
+            builds::place(state, (*run, find(state, *run)?), *node, *limits, context)?
         }
         RunCommand::Stop { run, why } => return stop(state, *run, why),
         RunCommand::Confirm { run, outcome } => return confirm(state, *run, *outcome),
@@ -110,10 +114,6 @@ fn find(state: &State, id: InstanceId) -> Result<&Run, Rejection> {
     state.runs.get(id).ok_or_else(|| missing(format!("run {id}")))
 }
 
-fn withdrawn(run: InstanceId, why: &str) -> Event {
-    Event::Run(RunEvent::Withdrawn { run, why: why.chars().take(limits::DETAIL_CHARS).collect() })
-}
-
 /// The first attempt at a task or a process, as the release that serves this cause declares it.
 fn first<'a>(
     state: &'a State,
@@ -153,6 +153,7 @@ fn first<'a>(
             volumes: None,
             timeout,
             start_within,
+            build: None,
         },
         task,
     ))

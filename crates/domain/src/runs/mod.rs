@@ -11,6 +11,7 @@
 //! failure, and then only by `retries` or a new apply. The agent starts a run at most once. No two migrations (runs of
 //! tasks with `when = "deploy"`) of an environment run at once, nor two runs of a task without `overlap`.
 
+mod builds;
 pub(crate) mod decide;
 pub(crate) mod deploy_tasks;
 pub(crate) mod lent_volumes;
@@ -18,12 +19,19 @@ mod retention;
 pub(crate) mod schedule;
 mod state;
 
+pub use builds::Build;
 pub use retention::RUNS_KEPT;
 pub use state::{Run, Runs};
 
-use crate::{alert_kinds::Alert, event::Subject};
+use crate::{
+    alert_kinds::Alert,
+    event::{Event, Subject},
+};
 use holdfast_types::{
-    DeployId, DurationMs, EnvId, InstanceId, Name, NodeId, ReleaseId, Timestamp,
+    DeployId, DurationMs, EnvId, InstanceId, Name, NodeId, OrgId, ReleaseId, Timestamp,
+    build::BuildLimits,
+    limits,
+    manifest::EnvLabel,
     run::{Attached, Outcome, RunEnd, RunVolumes},
 };
 use serde::{Deserialize, Serialize};
@@ -62,6 +70,9 @@ pub struct NewRun {
     pub timeout: DurationMs,
     /// How long after its creation it may still start.
     pub start_within: DurationMs,
+    /// Present if it is a build, which has no release.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub build: Option<Build>,
 }
 
 /// Events of runs. Stored: see [`crate::Event`].
@@ -90,6 +101,12 @@ pub enum RunEvent {
     AlertRaised { env: EnvId, task: Name, alert: Alert, text: String },
     /// The task has succeeded since, or has no schedule any more.
     AlertCleared { env: EnvId, task: Name },
+    /// A build gets these limits on the node where it is placed next.
+    Limited { run: InstanceId, limits: BuildLimits },
+}
+
+fn withdrawn(run: InstanceId, why: &str) -> Event {
+    Event::Run(RunEvent::Withdrawn { run, why: why.chars().take(limits::DETAIL_CHARS).collect() })
 }
 
 impl RunEvent {
@@ -99,6 +116,7 @@ impl RunEvent {
             Self::Created { run, .. } => ("run.created", Subject::Instance(*run)),
             Self::Missed { run, .. } => ("run.missed", Subject::Instance(*run)),
             Self::Withdrawn { run, .. } => ("run.withdrawn", Subject::Instance(*run)),
+            Self::Limited { run, .. } => ("run.limited", Subject::Instance(*run)),
             Self::Judged { run, .. } => ("run.judged", Subject::Instance(*run)),
             Self::AlertRaised { env, .. } => ("alert.raised", Subject::Environment(*env)),
             Self::AlertCleared { env, .. } => ("alert.cleared", Subject::Environment(*env)),
@@ -118,6 +136,8 @@ pub enum RunCommand {
         /// A command needs this choice if the process has volumes of its own.
         volumes: Option<RunVolumes>,
     },
+    /// Starts a build; see [`Build::push`].
+    Build { org: OrgId, label: EnvLabel, push: Option<(EnvId, u64)> },
     /// Withdraws a run, and stops its program.
     Stop { run: InstanceId, why: String },
     /// A user has found out how an unknown run ended.
@@ -130,6 +150,8 @@ pub enum RunCommand {
     Schedule { env: EnvId, task: Name },
     /// Places a run on a node.
     Place { run: InstanceId, node: NodeId },
+    /// Places a build on a node that offers these limits.
+    PlaceBuild { run: InstanceId, node: NodeId, limits: BuildLimits },
     /// The run must not start any more.
     Withdraw { run: InstanceId, why: String },
     /// The run's host is silent, so the outcome is unknown until the host reports it.

@@ -21,7 +21,7 @@ impl State {
             if run.end.is_none() || run.is_unconfirmed() || self.instances.contains_key(&id) {
                 continue;
             }
-            if run.outcome() == Some(Outcome::Unknown) {
+            if run.outcome() == Some(Outcome::Unknown) && run.of.build.is_none() {
                 unknown += 1;
                 if unknown > UNKNOWN_RUNS_KEPT {
                     gone.push(id);

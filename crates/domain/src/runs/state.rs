@@ -15,6 +15,7 @@ use holdfast_types::{
 use imbl::{OrdMap, OrdSet};
 use serde::{Deserialize, Serialize};
 use std::{
+    borrow::Cow,
     collections::{BTreeMap, BTreeSet},
     sync::Arc,
 };
@@ -66,7 +67,11 @@ impl Run {
             timeout: self.of.timeout,
             may_start: self.may_start(),
             attached: self.of.attached,
+            builds_for: self.of.build.map(|_| self.of.env),
         });
+        if self.of.build.is_some() {
+            spec.env_id = holdfast_types::build::sandbox_of(self.of.env);
+        }
         (spec.ports, spec.routed, spec.health, spec.stable) = Default::default();
         if !self.of.command.is_empty() {
             let mut words = self.of.command.clone();
@@ -153,9 +158,12 @@ impl Runs {
 }
 
 impl State {
-    /// What a run's release declares under its name.
-    pub fn workload_of(&self, run: &Run) -> Option<&Process> {
-        self.releases.get(&run.of.release)?.manifest.workload(&run.of.name)
+    /// What a run's release declares under its name, or what stands for that in a build.
+    pub fn workload_of(&self, run: &Run) -> Option<Cow<'_, Process>> {
+        match &run.of.build {
+            Some(build) => Some(Cow::Owned(build.workload())),
+            None => self.releases.get(&run.of.release)?.manifest.workload(&run.of.name).map(Cow::Borrowed),
+        }
     }
 
     /// The task of a run; none if it runs another command.
@@ -204,6 +212,11 @@ impl State {
                     self.end_run(envelope, *id, RunEnd::new(Outcome::Failed, format!("not started: {why}")));
                 }
                 self.touch_run(envelope, *id);
+            }
+            RunEvent::Limited { run, limits } => {
+                let Some(run) = self.runs.edit(*run) else { return };
+                run.of.timeout = limits.timeout;
+                run.of.build.iter_mut().for_each(|build| build.memory = limits.memory);
             }
             RunEvent::Judged { run, end } => self.end_run(envelope, *run, end.clone()),
             RunEvent::AlertRaised { env, task, alert, .. } => {

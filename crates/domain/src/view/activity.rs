@@ -49,7 +49,12 @@ const OF_SYSTEM: [&str; 21] = [
     "webhook.suspended",
 ];
 /// Prefixes of kinds that only ever accompany what a user asked for.
-const STEPS: [&str; 7] = [
+const STEPS: [&str; 12] = [
+    "git.pushed",
+    "git.building",
+    "git.applied",
+    "git.held",
+    "git.ended",
     "environment.project_set",
     "request.",
     "instance.",

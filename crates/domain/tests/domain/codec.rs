@@ -499,6 +499,7 @@ fn every_event() -> Vec<Event> {
     events.extend(crate::previews::events());
     events.extend(crate::pushed_images::events());
     events.extend(crate::memory_caps::events());
+    events.extend(crate::git::events());
     events
 }
 

@@ -32,6 +32,7 @@ mod credential_origins;
 mod deletion;
 mod dependencies;
 mod generated_hosts;
+mod git;
 mod host_addresses;
 mod host_owners;
 mod http_routes;

@@ -34,7 +34,13 @@ fn shop() -> Repository {
 
 fn image(number: u8, tag: Option<(&str, &str)>) -> Push {
     let tag = tag.map(|(tag, scope)| (tag.to_owned(), vec![scope.parse().expect("a scope")]));
-    Push { digest: digest(number), size: ByteSize::from_mib(1), children: Vec::new(), tag }
+    Push {
+        digest: digest(number),
+        size: ByteSize::from_mib(1),
+        children: Vec::new(),
+        tag,
+        is_for_preview: false,
+    }
 }
 
 fn push(sim: &mut SimCluster, push: Push) -> Result<Vec<Event>, Rejection> {

@@ -543,6 +543,7 @@ pub fn events() -> Vec<Event> {
     let env = EnvId::from_u128(4);
     let at = Timestamp::from_ms(60_000);
     let new = NewRun {
+        build: None,
         env,
         name: name("job"),
         release: ReleaseId::from_u128(5),

@@ -31,6 +31,7 @@ pub struct Machine {
     /// What its leases say of microVMs.
     pub microvms: Option<Support>,
     pub no_user_namespaces: Option<holdfast_types::plan::NoUserNamespaces>,
+    pub builds: Option<holdfast_types::build::BuildLimits>,
     reports: BTreeMap<InstanceId, (u64, Life)>,
 }
 
@@ -180,6 +181,7 @@ impl SimCluster {
                 generation,
                 microvms: None,
                 no_user_namespaces: None,
+                builds: None,
                 reports: BTreeMap::new(),
             },
         );
@@ -202,8 +204,13 @@ impl SimCluster {
         let generation = self.state.plan_generation(id).unwrap_or_default();
         let microvms = machine.microvms.clone().map(Into::into);
         let no_user_namespaces = machine.no_user_namespaces.clone().map(Into::into);
-        let agent =
-            has(NodeRole::Agent).map(|seen| RoleStatus { generation, microvms, no_user_namespaces, ..seen });
+        let agent = has(NodeRole::Agent).map(|seen| RoleStatus {
+            generation,
+            microvms,
+            no_user_namespaces,
+            builds: machine.builds,
+            ..seen
+        });
         let seen = NodeStatus { agent, edge: has(NodeRole::Edge), apart: None };
         self.observed.nodes.insert(id, seen);
     }

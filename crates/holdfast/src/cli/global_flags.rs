@@ -23,7 +23,7 @@ const ENV: &str = "org app env";
 /// another mode of it. A command whose subcommand is optional is listed without it too.
 const USES: &[(&[&str], &str)] = &[
     (&[], "help, completion, manual, schema"),
-    (&[LOCAL], "server, resolver"),
+    (&[LOCAL], "server, resolver, builder"),
     (&[LOCAL, "app"], "init"),
     (&[LOCAL, "server"], "agent, edge"),
     (&[LOCAL, "context token timeout"], "up"),
@@ -43,6 +43,9 @@ const USES: &[(&[&str], &str)] = &[
     (&[READ, ENV], "status, explain, ps, top, logs, releases, wait, apply --plan"),
     (&["server context token json", ENV], "exec, shell, port-forward"),
     (&[WRITE, ENV], "run"),
+    (&[READ, ENV], "git, git show, git logs, git webhook"),
+    (&[WRITE, ENV, WAIT], "git connect, git deploy, git approve"),
+    (&[WRITE, ENV], "git pause, git resume, git disconnect"),
     (&[WRITE, ENV, WAIT], "apply, deploy, restart, rollback"),
     (&[WRITE, ENV, WAIT], "scale, stop, start"),
     (&[READ, ENV], "memory, memory list"),

@@ -24,7 +24,7 @@ use crate::{
 use clap::Args;
 use holdfast_api::{
     ApplyRequest, ClientError, Code, DeployRequest, DeployRow, Difference, PlanAnswer, ReleaseRow,
-    RollbackPlan, RollbackQuery, RollbackRequest, SecretText, routes, short_plan,
+    RollbackPlan, RollbackQuery, RollbackRequest, SecretText, builds::BuildRequest, routes, short_plan,
 };
 use holdfast_types::manifest::{DeployPolicy, Image, Manifest, Process, SCHEMA};
 use holdfast_types::{ByteSize, DurationMs, EventId, Name, SecretKey, plan::PinnedImage};
@@ -47,6 +47,9 @@ pub struct ApplyArgs {
     /// Only show what would change
     #[arg(long)]
     pub plan: bool,
+    /// Build on the cluster [default: only if this machine has no builder, or another architecture]
+    #[arg(long)]
+    pub remote: bool,
     /// Deploy --env as a preview, which is deleted with its volumes after this time, as in 3d. For an existing preview,
     /// this renews the time
     #[arg(long, value_name = "DURATION")]
@@ -117,7 +120,7 @@ pub async fn apply(context: &Context, global: &Global, args: ApplyArgs) -> Resul
         None => {
             let consent = Rc::new(Consent::new(files::parent(file), &grants));
             let loaded = manifest::read(file, target, &consent).map_err(Failure::from);
-            (settle_loaded(context, &consent, loaded)?, Secrets::new(), Notes::default())
+            (settle_loaded(context, &consent, loaded).await?, Secrets::new(), Notes::default())
         }
     };
     for name in args.secret {
@@ -134,9 +137,9 @@ pub async fn apply(context: &Context, global: &Global, args: ApplyArgs) -> Resul
         ));
     }
     // The manifest of a preview may need more than the first question has named.
-    let sources = Sources::find(context, &loaded)?;
+    let sources = Sources::find(context, &loaded).await?;
     settle(&loaded.consent)?;
-    let manifest = sources.send_all(context, loaded).await?;
+    let manifest = sources.send_all(context, loaded, &BuildRequest { expires: args.expires }).await?;
     let mode = if args.plan { ApplyMode::PlanOnly } else { ApplyMode::Apply(args.yes, naming) };
     let take_ports = args.take_port.into_iter().collect();
     let allow_ephemeral = args.allow_ephemeral.into_iter().collect();
@@ -512,6 +515,7 @@ mod tests {
         let digest = holdfast_types::Digest::from_sha256([0; 32]);
         let image = PinnedImage { reference: "postgres:17".into(), digest };
         let mut release = ReleaseRow {
+            commit: None,
             id: holdfast_types::ReleaseId::from_u128(1),
             number: 1,
             images: BTreeMap::from([(db.clone(), image.clone())]),

@@ -119,12 +119,15 @@ fn real_folder(folder: &Path) -> Result<PathBuf, Failure> {
 ///
 /// # Errors
 /// As for [`settle`], or the error of `loaded`.
-pub fn settle_loaded(
+pub async fn settle_loaded(
     context: &Context,
     consent: &Consent,
     loaded: Result<Loaded, Failure>,
 ) -> Result<Loaded, Failure> {
-    let found = loaded.and_then(|loaded| Sources::find(context, &loaded).map(|_| loaded));
+    let found = match loaded {
+        Ok(loaded) => Sources::find(context, &loaded).await.map(|_| loaded),
+        failed => failed,
+    };
     settle(consent)?;
     found
 }

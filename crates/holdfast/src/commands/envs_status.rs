@@ -49,6 +49,11 @@ pub async fn status(context: &Context) -> Result<(), Failure> {
     };
     let status = context.read(routes::ENV, &env.names()).await?;
     context.form.print(&status, || print_status(context, &status));
+    if context.form.is_text()
+        && let Ok(git) = context.client.read(routes::GIT, &env.names()).await
+    {
+        print_paragraph(context, &super::git::summary(&git));
+    }
     Ok(())
 }
 

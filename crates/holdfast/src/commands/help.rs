@@ -6,14 +6,14 @@ use holdfast_api::Code;
 
 /// The headings of `holdfast --help` with their commands. They must fit on one screen.
 pub const DAILY: [(&str, &str); 3] = [
-    ("Deploy an app", "init apply deploy releases rollback"),
+    ("Deploy an app", "init apply git deploy releases rollback"),
     ("Look at it", "status logs ps open exec run"),
     ("Change it", "vars secrets scale restart stop start"),
 ];
 
 /// The headings of `holdfast help --all` with their commands. Every visible command is in exactly one group.
 pub const GROUPS: [(&str, &str); 8] = [
-    ("Deploy apps", "init apply deploy releases rollback wait apps envs"),
+    ("Deploy apps", "init apply git deploy releases rollback wait apps envs"),
     ("Look at apps", "status explain logs ps top events open exec shell run port-forward"),
     ("Change apps", "vars secrets config scale memory restart stop start tasks"),
     ("Addresses and data", "routes domain dns certs volumes backups"),

@@ -6,7 +6,7 @@ use super::{
 };
 use crate::{
     args::Global,
-    consent::Grants,
+    consent::{Consent, Grants},
     context::Context,
     failure::Failure,
     manifest::{
@@ -56,6 +56,9 @@ pub struct InitArgs {
     /// Write no manifest, and print the values of its secrets for `holdfast secrets set --from -`
     #[arg(long)]
     print_secrets: bool,
+    /// Write no manifest, but the Dockerfile that Holdfast would build this project with, for you to edit
+    #[arg(long, conflicts_with_all = ["file", "print_secrets"])]
+    dockerfile: bool,
     #[command(flatten)]
     compose: ComposeArgs,
     #[command(flatten)]
@@ -94,13 +97,9 @@ pub async fn translated(
     }
     let project = open(files, args, grants)?;
     let mut input = input_of(&project, args, global);
-    if input.files.is_empty() && !project.home.join("Dockerfile").exists() {
-        let next = "add a Dockerfile; or run holdfast init, and name an image in holdfast.toml";
-        return Err(Failure::usage("a Procfile has only commands, and no image to run them in", next));
-    }
     // The errors of the files come before those of the server.
     let loaded = translate(&project, &input, target).map(|(_, loaded)| loaded);
-    let app = settle_loaded(context, &project.consent, loaded)?.manifest.app;
+    let app = settle_loaded(context, &project.consent, loaded).await?.manifest.app;
     let mut is_deployed = false;
     input.deployed = match context.client.read(routes::ENV, &[&context.org, &app, &context.env]).await {
         Ok(status) => {
@@ -160,7 +159,7 @@ pub fn is_named_by_folder(
 /// Says which file an apply without `-f` reads, if the user may expect another one.
 fn check_default_manifest(global: &Global) -> Result<(), Failure> {
     if Path::new(manifest::HERE).symlink_metadata().is_err() {
-        let what = "there is no holdfast.toml, compose.yaml or Dockerfile in this directory";
+        let what = compose::no_project();
         return Err(Failure::new(
             Code::InvalidManifest,
             what,
@@ -255,12 +254,13 @@ impl<'a> SecretsStep<'a> {
 
 /// Writes `holdfast.toml`. It needs no server, and asks one only which ports are public and which secrets are set already.
 pub fn init(args: &InitArgs, global: &Global) -> Result<(), Failure> {
+    if args.dockerfile {
+        return write_dockerfile(&Consent::new(Path::new("."), &args.allow.grants()), global);
+    }
     let project = open(&args.file, &args.compose, &args.allow.grants())?;
     let path = project.home.join(manifest::HERE);
-    let exists =
-        || Failure::usage(format!("{} exists; nothing was written", path.display()), "move it away first");
     if !args.print_secrets && path.symlink_metadata().is_ok() {
-        return Err(exists());
+        return Err(exists(&path));
     }
     let consent = if args.print_secrets { PortConsent::FlagsOnly } else { PortConsent::Ask };
     let mut input = input_of(&project, &args.compose, global);
@@ -277,12 +277,7 @@ pub fn init(args: &InitArgs, global: &Global) -> Result<(), Failure> {
         ));
         return Ok(());
     }
-    let written =
-        std::fs::File::create_new(&path).and_then(|mut file| file.write_all(translation.text.as_bytes()));
-    written.map_err(|error| match error.kind() {
-        ErrorKind::AlreadyExists => exists(),
-        _ => Failure::local(format!("{}: {error}", path.display())),
-    })?;
+    write_new(&path, &translation.text)?;
     Notes::new(&project.home, translation.notes.clone()).show_all(global.form());
     let names: Vec<&str> = translation.secrets.keys().map(SecretKey::as_str).collect();
     let notes: Vec<String> = translation.notes.iter().map(ToString::to_string).collect();
@@ -301,6 +296,36 @@ pub fn init(args: &InitArgs, global: &Global) -> Result<(), Failure> {
             output::line("Deploy it with: holdfast apply");
         },
     );
+    Ok(())
+}
+
+fn exists(path: &Path) -> Failure {
+    Failure::usage(format!("{} exists; nothing was written", path.display()), "move it away first")
+}
+
+fn write_new(path: &Path, text: &str) -> Result<(), Failure> {
+    let written = std::fs::File::create_new(path).and_then(|mut file| file.write_all(text.as_bytes()));
+    written.map_err(|error| match error.kind() {
+        ErrorKind::AlreadyExists => exists(path),
+        _ => Failure::local(format!("{}: {error}", path.display())),
+    })
+}
+
+/// Saves the generated Dockerfile, and its ignore file unless the project has one.
+fn write_dockerfile(consent: &Consent, global: &Global) -> Result<(), Failure> {
+    let generated = holdfast_compose::generate_dockerfile(consent, "");
+    settle(consent)?;
+    let generated = generated.map_err(|why| Failure::of_manifest(vec![why]))?;
+    write_new(Path::new("Dockerfile"), &generated.dockerfile)?;
+    let mut paths = vec!["Dockerfile"];
+    if Path::new(".dockerignore").symlink_metadata().is_err() {
+        write_new(Path::new(".dockerignore"), holdfast_compose::DEFAULT_IGNORE)?;
+        paths.push(".dockerignore");
+    }
+    generated.notes.iter().for_each(|note| global.form().note(&format!("note: {note}")));
+    global.form().result(&serde_json::json!({ "paths": paths, "notes": generated.notes }), || {
+        format!("Wrote {} for {}", paths.join(" and "), generated.description)
+    });
     Ok(())
 }
 

@@ -122,6 +122,9 @@ pub struct LogsArgs {
     /// Print the time of each line
     #[arg(long, short)]
     pub timestamps: bool,
+    /// The environment of `instance`, if that is not the selected one.
+    #[arg(skip)]
+    pub in_env: Option<EnvironmentName>,
 }
 
 /// Prints the last lines and, with `--follow`, new ones.
@@ -258,6 +261,7 @@ pub(super) fn silence(list: &LogList) -> Option<String> {
 pub(super) fn has_failed(row: &LogRow) -> bool {
     row.ended.is_some()
         && !row.is_one_off
+        && row.process.as_str() != holdfast_types::build::RUN_NAME
         && !matches!(row.how, Some(LogEnding::Stopped | LogEnding::Succeeded))
 }
 
@@ -271,7 +275,7 @@ fn ending(row: &LogRow, now: Timestamp) -> String {
 
 /// Finds the selected logs.
 async fn find(context: &Context, args: &LogsArgs) -> Result<Vec<Source>, Failure> {
-    let env = match (args.instance, context.environment()) {
+    let env = match (args.instance, args.in_env.clone().map_or_else(|| context.environment(), Ok)) {
         // The id of an existing instance is enough.
         (Some(instance), Err(_)) => return Ok(vec![source(args, None, instance, None)]),
         (_, env) => env?,

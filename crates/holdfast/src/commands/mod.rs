@@ -28,6 +28,7 @@ mod envs_status;
 mod events;
 mod exec;
 mod explain;
+mod git;
 pub mod help;
 mod images;
 mod init_from_compose;
@@ -94,6 +95,8 @@ pub enum Daily {
     Apply(Box<apply_deploy_rollback::ApplyArgs>),
     /// Deploy a container image, as a new app or as a new release of an app
     Deploy(apply_deploy_rollback::DeployArgs),
+    /// Deploy each push to a branch of a Git repository
+    Git(OptionalVerb<git::GitVerb>),
     /// Show how your app is doing, or all apps if this folder has none
     Status,
     /// Print the address of an app, and open it in a browser
@@ -331,6 +334,7 @@ async fn with_context(command: Daily, global: &Global) -> Result<(), Failure> {
         command,
         Daily::Apply(_)
             | Daily::Deploy(_)
+            | Daily::Git(_)
             | Daily::Rollback(_)
             | Daily::Restart { .. }
             | Daily::Scale { .. }
@@ -341,6 +345,7 @@ async fn with_context(command: Daily, global: &Global) -> Result<(), Failure> {
             | Daily::Wait { .. }
     );
     context.is_live = deploys && context.form.is_text() && !global.verbose && output::is_interactive();
+    context.builds_remotely = matches!(&command, Daily::Apply(args) if args.remote);
     // A refused login means a wrong password, not a missing token.
     let has_password = matches!(command, Daily::Login(_));
     let lists = next_step::lists(&command);
@@ -374,6 +379,7 @@ async fn dispatch(command: Daily, context: &Context, global: &Global) -> Result<
     match command {
         Daily::Apply(args) => apply_deploy_rollback::apply(context, global, *args).await,
         Daily::Deploy(args) => apply_deploy_rollback::deploy(context, args).await,
+        Daily::Git(OptionalVerb { verb }) => git::run(context, verb).await,
         Daily::Status => envs_status::status(context).await,
         Daily::Open { process } => open_browser::open(context, process).await,
         Daily::Explain { what } => explain::run(context, what.as_deref()).await,

@@ -59,6 +59,8 @@ pub struct Context {
     pub form: Form,
     /// Whether a person watches a deploy: it is shown live, and ids only where the next step needs them.
     pub is_live: bool,
+    /// Whether images are built on the cluster even if this machine could build them.
+    pub builds_remotely: bool,
     /// Whether to wait until an operation has completed.
     pub wait: bool,
     /// `--wait` was given. A drain is waited for only then: it may have no end.
@@ -196,6 +198,7 @@ impl Context {
             typed: global.typed.clone(),
             form: global.form(),
             is_live: false,
+            builds_remotely: false,
             wait: !global.no_wait,
             is_wait_explicit: global.wait,
             timeout: global.timeout,

@@ -1,9 +1,10 @@
 //! The copy of a build's context that the builder gets. The copy has only what the project may read, so it lacks `.git`.
 //!
 //! An ignore file would not be enough: Buildah shows ignored files to `RUN --mount=type=bind`. Files are hard links where
-//! that is possible, and what the project's ignore file plainly excludes is not copied.
+//! that is possible, and what the project's ignore file excludes is not copied.
 
 use crate::consent::{Consent, Thing};
+use globset::{GlobBuilder, GlobMatcher};
 use std::{
     fs, io,
     path::{Path, PathBuf},
@@ -32,11 +33,12 @@ pub(super) fn copy(context: &Path, to: &Path, ignored: &str, consent: &Consent) 
             let path = entry.path();
             let below = folder.join(entry.file_name());
             let is_ignore_file = IGNORE_FILES.iter().any(|name| below == Path::new(name));
-            let is_needed = is_ignore_file || !ignored.excludes(&below);
+            let kind = entry.file_type()?;
+            let excludes = if kind.is_dir() { Ignored::excludes_folder } else { Ignored::excludes_file };
+            let is_needed = is_ignore_file || !excludes(&ignored, &below);
             if !is_needed || path == scratch || !consent.allows(&Thing::Path(path.clone())) {
                 continue;
             }
-            let kind = entry.file_type()?;
             let target = to.join(&below);
             if kind.is_dir() {
                 fs::create_dir(&target)?;
@@ -65,62 +67,51 @@ fn at(path: &Path, error: &io::Error) -> io::Error {
     io::Error::new(error.kind(), format!("{}: {error}", path.display()))
 }
 
-/// The patterns of an ignore file, each split at its slashes. They only save work: in doubt a file is copied, and the
-/// builder decides.
-#[derive(Default)]
-struct Ignored<'a> {
-    patterns: Vec<Vec<&'a str>>,
-    /// The patterns with `!`.
-    exceptions: Vec<Vec<&'a str>>,
+/// The rules of an ignore file, in order. As in Docker, the last one that matches a path or a folder above it decides.
+struct Ignored(Vec<Rule>);
+
+struct Rule {
+    /// Whether it begins with `!`.
+    is_exception: bool,
+    glob: GlobMatcher,
+    /// The names before its first wildcard.
+    start: PathBuf,
 }
 
-impl<'a> Ignored<'a> {
-    fn parse(text: &'a str) -> Self {
-        let mut ignored = Self::default();
-        for line in text.lines().map(str::trim).filter(|line| !line.starts_with('#')) {
-            let (list, pattern) = match line.strip_prefix('!') {
-                Some(pattern) => (&mut ignored.exceptions, pattern.trim()),
-                None => (&mut ignored.patterns, line),
-            };
-            list.push(pattern.split('/').filter(|part| !matches!(*part, "" | ".")).collect());
-        }
-        ignored
+impl Ignored {
+    /// The builder reports a pattern that is not valid.
+    fn parse(text: &str) -> Self {
+        let lines = text.trim_start_matches('\u{feff}').lines().filter(|line| !line.starts_with('#'));
+        Self(lines.filter_map(|line| Rule::parse(line.trim())).collect())
     }
 
-    /// Whether the builder certainly ignores this path, and all that is below it.
-    fn excludes(&self, path: &Path) -> bool {
-        let Some(path) = path.to_str() else { return false };
-        let names: Vec<&str> = path.split('/').collect();
-        self.patterns.iter().any(|pattern| is_match(pattern, &names))
-            && !self.exceptions.iter().any(|exception| may_touch(exception, &names))
+    fn excludes_file(&self, path: &Path) -> bool {
+        let paths = || path.ancestors().filter(|it| !it.as_os_str().is_empty());
+        self.0
+            .iter()
+            .rfind(|rule| paths().any(|it| rule.glob.is_match(it)))
+            .is_some_and(|rule| !rule.is_exception)
+    }
+
+    /// Whether a folder is ignored, and no exception can bring back something in it.
+    fn excludes_folder(&self, path: &Path) -> bool {
+        let may_reach = |rule: &Rule| rule.start.starts_with(path) || path.starts_with(&rule.start);
+        self.excludes_file(path) && !self.0.iter().any(|rule| rule.is_exception && may_reach(rule))
     }
 }
 
-fn is_match(pattern: &[&str], names: &[&str]) -> bool {
-    let (pattern, names) = match pattern {
-        ["**", rest @ ..] => (rest, &names[names.len().saturating_sub(rest.len())..]),
-        _ => (pattern, names),
-    };
-    !pattern.is_empty()
-        && pattern.len() == names.len()
-        && pattern.iter().zip(names).all(|(part, name)| matches_name(part, name) == Some(true))
-}
-
-/// Whether an exception may apply to the path, to a folder above it, or to something below it.
-fn may_touch(exception: &[&str], names: &[&str]) -> bool {
-    exception.iter().any(|part| part.contains("**") || *part == "..")
-        || exception.iter().zip(names).all(|(part, name)| matches_name(part, name) != Some(false))
-}
-
-/// Whether one part of a pattern matches a name; none if the part has more wildcards than one `*`.
-fn matches_name(part: &str, name: &str) -> Option<bool> {
-    if part.contains(['?', '[', '\\']) || part.matches('*').count() > 1 {
-        return None;
+impl Rule {
+    fn parse(line: &str) -> Option<Self> {
+        let pattern = line.strip_prefix('!').unwrap_or(line).trim();
+        let names: Vec<&str> = pattern.split('/').filter(|name| !matches!(*name, "" | ".")).collect();
+        // For Docker, braces are ordinary characters, and `**.log` crosses folders too.
+        let glob = names.join("/").replace('{', "[{]").replace('}', "[}]").replace("**.", "**/*.");
+        Some(Self {
+            is_exception: line.starts_with('!'),
+            glob: GlobBuilder::new(&glob).literal_separator(true).build().ok()?.compile_matcher(),
+            start: names.iter().take_while(|name| !name.contains(['*', '?', '[', '\\'])).collect(),
+        })
     }
-    Some(match part.split_once('*') {
-        Some((start, end)) => name.strip_prefix(start).is_some_and(|rest| rest.ends_with(end)),
-        None => part == name,
-    })
 }
 
 #[cfg(test)]
@@ -162,7 +153,22 @@ mod tests {
             ("docs\n!**/*.md", "docs", false),
             ("\n# target\n", "target", false),
         ] {
-            assert_eq!(Ignored::parse(text).excludes(Path::new(path)), is_excluded, "{text:?} {path}");
+            assert_eq!(Ignored::parse(text).excludes_folder(Path::new(path)), is_excluded, "{text:?} {path}");
+        }
+    }
+
+    #[test]
+    fn last_matching_rule_decides_about_a_file() {
+        let ignored = Ignored::parse("**/*.py[co]\n*.env.*\ndocs\n!docs/*.md\ndocs/draft?.md");
+        for (path, is_excluded) in [
+            ("a/b.pyc", true),
+            ("a/b.py", false),
+            (".env.local", true),
+            ("docs/a.png", true),
+            ("docs/a.md", false),
+            ("docs/draft1.md", true),
+        ] {
+            assert_eq!(ignored.excludes_file(Path::new(path)), is_excluded, "{path}");
         }
     }
 }

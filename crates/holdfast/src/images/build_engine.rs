@@ -3,7 +3,7 @@
 //! The manifest may come from a stranger's repository. So a builder gets copies of the context and the Dockerfile, and
 //! what it would pass to a build by itself is turned off.
 
-use super::{base_images, build_context, build_inputs::Inputs, build_output, push::Target};
+use super::{base_images, build_inputs::Inputs, build_output, push::Target};
 use crate::{
     consent::{Consent, OWN_VARIABLES, Thing},
     failure::Failure,
@@ -27,7 +27,7 @@ const ENGINES: [Engine; 3] = [Engine("docker"), Engine("podman"), Engine::BUILDA
 /// Lines of a tool's output that an error repeats.
 const ERROR_LINES: usize = 20;
 /// What to do after a builder has failed.
-const AFTER_FAILURE: &str = "correct what its output says; nothing was deployed";
+pub(super) const AFTER_FAILURE: &str = "correct what its output says; nothing was deployed";
 /// The variables that builders pass to a build by themselves, in upper and in lower case. They often hold a password.
 const PROXY_VARIABLES: [&str; 5] = ["HTTP_PROXY", "HTTPS_PROXY", "FTP_PROXY", "ALL_PROXY", "NO_PROXY"];
 /// The ways in which `FROM` makes Podman and Buildah read an image from a path of this machine, or from Docker.
@@ -40,6 +40,11 @@ pub(super) struct Engine(&'static str);
 
 pub(super) fn failed(what: impl Into<String>, next: &str) -> Failure {
     Failure::new(Code::BuildFailed, what, next)
+}
+
+/// A failure inside a builder. Its user reads the text as the reason why the build failed.
+pub(super) fn failure(what: impl Into<String>) -> Failure {
+    holdfast_api::Problem::new(Code::BuildFailed, what).into()
 }
 
 impl Engine {
@@ -57,8 +62,13 @@ impl Engine {
         };
         Self::candidates()?.into_iter().find(works).ok_or_else(|| {
             let what = "no builder was found: image.build needs docker with buildx and a running daemon, podman or buildah";
-            failed(what, "install one of them, as with: sudo apt install buildah")
+            failed(what, "install one of them, as with: sudo apt install buildah; or install holdfast-builder on a host")
         })
+    }
+
+    /// Whether the user has named one.
+    pub(super) fn is_chosen() -> bool {
+        std::env::var_os(VARIABLE).is_some_and(|name| !name.is_empty())
     }
 
     /// The first one that has an image.
@@ -102,15 +112,7 @@ impl Engine {
         let started = Instant::now();
         let heading = format!("Building {name} with {}", self.0);
         remove_own_variables(&mut command);
-        if output::is_verbose() || !output::is_interactive() {
-            output::note(&heading);
-        }
-        let status = if output::is_verbose() {
-            command.stdin(Stdio::null()).stdout(std::io::stderr()).status()
-        } else {
-            build_output::follow(command, &heading)
-        };
-        let status = status.map_err(|error| self.cannot_run(&error))?;
+        let status = build_output::follow(command, heading).map_err(|error| self.cannot_run(&error))?;
         if !status.success() {
             let what = format!("{name} could not be built: {} build ended with {status}", self.0);
             return Err(failed(what, AFTER_FAILURE));
@@ -176,10 +178,11 @@ impl Engine {
         self,
         target: &Target<'_>,
         inputs: &Inputs,
+        secrets: &[String],
         consent: &Consent,
     ) -> Result<String, Failure> {
         let Inputs { build, context, .. } = inputs;
-        let form = target.context.form;
+        let form = target.form;
         // One name for each build, so that builds do not take each other's, and the engine keeps their cache.
         let key = holdfast_oci::digest_of(format!("{context:?} {build:?}").as_bytes());
         let name = format!("localhost/holdfast/{}:{}", target.repository.app, &key.hex()[..12]);
@@ -203,7 +206,7 @@ impl Engine {
                 .map(|()| path)
                 .map_err(|error| Failure::local(format!("cannot write a temporary file: {error}")))
         };
-        command.args(inputs.secrets.iter().map(|secret| format!("--secret={secret}")));
+        command.args(secrets.iter().map(|secret| format!("--secret={secret}")));
         if let Some(settings) = registry_settings().and_then(|settings| with_docker_hub(&settings)) {
             command.env(REGISTRIES, write("registries.conf", settings.as_bytes())?);
         }
@@ -217,12 +220,7 @@ impl Engine {
         if let Some(text) = &inputs.own_ignore_file {
             write("Dockerfile.dockerignore", text.as_bytes())?;
         }
-        let copy = scratch.path().join("context");
-        let ignored = inputs.own_ignore_file.as_ref().unwrap_or(&inputs.ignore_file);
-        build_context::copy(context, &copy, ignored, consent).map_err(|error| {
-            let what = format!("the context of the build cannot be copied: {error}");
-            failed(what, "name what the build does not need in .dockerignore, or set TMPDIR for more room")
-        })?;
+        let copy = inputs.copy_context(scratch.path(), consent)?;
         command.arg("--file").arg(dockerfile).arg(&copy);
         if output::is_verbose() {
             form.note(&format!(
@@ -231,8 +229,7 @@ impl Engine {
                 target.platform
             ));
         }
-        let folder = context.file_name().unwrap_or(context.as_os_str()).to_string_lossy();
-        self.run_build(command, form, &folder)
+        self.run_build(command, form, &inputs.name())
             .map(|()| name)
             .map_err(|failure| with_proxy_hint(failure, consent))
     }

@@ -1,6 +1,9 @@
 //! All that a build reads on this machine. The paths are resolved once, so the builder gets what the user was asked about.
 
-use super::build_context::IGNORE_FILES;
+use super::{
+    build_context::{self, IGNORE_FILES},
+    file_sync::Recipe,
+};
 use crate::{
     consent::{Consent, OWN_VARIABLES},
     failure::Failure,
@@ -8,7 +11,10 @@ use crate::{
     manifest::{Build, BuildSecret},
 };
 use holdfast_api::Code;
+use holdfast_compose::{DEFAULT_IGNORE, GENERATED_HEADER, declare_build_args, generate_dockerfile};
+use holdfast_types::SecretKey;
 use std::{
+    collections::BTreeMap,
     io,
     path::{Path, PathBuf},
 };
@@ -16,8 +22,11 @@ use std::{
 /// The largest Dockerfile or ignore file.
 const TEXT_BYTES_MAX: u64 = 1 << 20;
 
+/// The prefixes of the variables that frameworks write into the files for browsers while they build.
+const PUBLIC_PREFIXES: [&str; 4] = ["VITE_", "NEXT_PUBLIC_", "PUBLIC_", "REACT_APP_"];
+
 /// A build with its files.
-#[derive(Debug)]
+#[derive(Clone, Debug)]
 pub(super) struct Inputs {
     pub(super) build: Build,
     /// The real path of the context.
@@ -29,15 +38,13 @@ pub(super) struct Inputs {
     /// The text of the context's ignore file. It is empty unless there is exactly one, because builders differ in which
     /// they read.
     pub(super) ignore_file: String,
-    /// The value of `--secret` for each secret.
-    pub(super) secrets: Vec<String>,
 }
 
 impl Inputs {
-    /// Finds the files and variables of a build, and notes those that need consent.
+    /// Finds the files of a build, and notes those that need consent.
     ///
     /// # Errors
-    /// `build_failed`: a file or a variable is missing.
+    /// `build_failed`: a file is missing, or the project has no Dockerfile and is not recognised.
     pub(super) fn find(build: &Build, consent: &Consent) -> Result<Self, Failure> {
         let context = Path::new(&build.context);
         let context = consent.want_path(context).map_err(|error| unreadable(context, &error))?;
@@ -50,7 +57,14 @@ impl Inputs {
             let name =
                 build.dockerfile.as_deref().unwrap_or(if has_other { "Containerfile" } else { "Dockerfile" });
             own_ignore_file = optional(context.join(format!("{name}.dockerignore")))?;
-            read(&context.join(name), consent)?
+            if build.dockerfile.is_none() && context.join(name).symlink_metadata().is_err() {
+                let refused = |why| {
+                    Failure::new(Code::BuildFailed, format!("{}: {why}", context.display()), "check the path")
+                };
+                generate_dockerfile(consent, &build.context).map_err(refused)?.dockerfile
+            } else {
+                read(&context.join(name), consent)?
+            }
         };
         let mut ignore_files = Vec::new();
         for name in IGNORE_FILES {
@@ -60,11 +74,62 @@ impl Inputs {
             [only] => only.clone(),
             _ => String::new(),
         };
-        let mut secrets = Vec::new();
-        for (id, secret) in &build.secrets {
-            secrets.push(format!("id={id},{}", secret_source(id, secret, consent)?));
+        if ignore_files.is_empty() && dockerfile.starts_with(GENERATED_HEADER) {
+            own_ignore_file.get_or_insert_with(|| DEFAULT_IGNORE.to_owned());
         }
-        Ok(Self { build: build.clone(), context, dockerfile, own_ignore_file, ignore_file, secrets })
+        Ok(Self { build: build.clone(), context, dockerfile, own_ignore_file, ignore_file })
+    }
+
+    /// The value of `--secret` for each secret of a build on this machine. Notes those that need consent.
+    pub(super) fn local_secrets(&self, consent: &Consent) -> Result<Vec<String>, Failure> {
+        let secrets = self.build.secrets.iter();
+        secrets.map(|(id, secret)| Ok(format!("id={id},{}", secret_source(id, secret, consent)?))).collect()
+    }
+
+    /// Whether [`Self::with_variables`] can make a difference.
+    pub(super) fn takes_variables(&self) -> bool {
+        self.dockerfile.starts_with(GENERATED_HEADER)
+            || PUBLIC_PREFIXES.iter().any(|it| self.dockerfile.contains(it))
+    }
+
+    /// Adds the environment's plain variables for browsers to the arguments. A secret has no value in `variables`.
+    pub(super) fn with_variables(mut self, variables: &BTreeMap<SecretKey, Option<String>>) -> Self {
+        for (name, value) in variables {
+            let is_public = PUBLIC_PREFIXES.iter().any(|prefix| name.as_str().starts_with(prefix));
+            if let Some(value) = value.as_ref().filter(|_| is_public && self.takes_variables()) {
+                self.build.args.entry(name.to_string()).or_insert_with(|| value.clone());
+            }
+        }
+        self.dockerfile = declare_build_args(&self.dockerfile, self.build.args.keys().map(String::as_str));
+        self
+    }
+
+    /// The name of its folder.
+    pub(super) fn name(&self) -> String {
+        self.context.file_name().unwrap_or(self.context.as_os_str()).to_string_lossy().into_owned()
+    }
+
+    pub(super) fn recipe(&self) -> Recipe {
+        Recipe {
+            build: self.build.clone(),
+            dockerfile: self.dockerfile.clone(),
+            ignore_file: self.own_ignore_file.clone(),
+        }
+    }
+
+    /// Copies what the build may see into a temporary directory, and returns the path of that copy.
+    pub(super) fn copy_context(&self, scratch: &Path, consent: &Consent) -> Result<PathBuf, Failure> {
+        let copy = scratch.join("context");
+        let ignored = self.own_ignore_file.as_ref().unwrap_or(&self.ignore_file);
+        build_context::copy(&self.context, &copy, ignored, consent).map_err(|error| {
+            let what = format!("the context of the build cannot be copied: {error}");
+            Failure::new(
+                Code::BuildFailed,
+                what,
+                "name what the build does not need in .dockerignore, or set TMPDIR for more room",
+            )
+        })?;
+        Ok(copy)
     }
 }
 

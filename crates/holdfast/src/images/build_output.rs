@@ -12,48 +12,82 @@ const LINES_MAX: usize = 10_000;
 /// A longer line is split.
 const LINE_BYTES_MAX: u64 = 4096;
 
-/// Runs a build. A terminal shows the current step with its last line, and a pipe gets a line for each step. If the
-/// build fails, its whole output is printed.
-pub(super) fn follow(mut command: Command, heading: &str) -> io::Result<ExitStatus> {
+/// The output of a build. A terminal shows the current step with its last line, and a pipe gets a line for each step.
+pub(super) struct Steps {
+    form: Form,
+    heading: String,
+    progress: Progress,
+    step: String,
+    kept: VecDeque<String>,
+}
+
+impl Steps {
+    pub(super) fn new(form: Form, heading: String) -> Self {
+        if output::is_verbose() || !output::is_interactive() {
+            form.note(&heading);
+        }
+        Self { form, heading, progress: Progress::new(form), step: String::new(), kept: VecDeque::new() }
+    }
+
+    pub(super) fn add(&mut self, line: String) {
+        if output::is_verbose() {
+            return self.form.note(&line);
+        }
+        let is_new_step = is_step(&line) && line != self.step;
+        if is_new_step {
+            self.step.clone_from(&line);
+        }
+        if output::is_interactive() {
+            let last = if line == self.step { "" } else { line.as_str() };
+            self.progress.show_lines(&[
+                self.heading.clone(),
+                format!("  {}", self.step),
+                format!("  {last}"),
+            ]);
+        } else if is_new_step {
+            self.form.note(&format!("  {}", self.step));
+        }
+        if self.kept.len() == LINES_MAX {
+            self.kept.pop_front();
+        }
+        self.kept.push_back(line);
+    }
+
+    /// Prints the whole output of a build that has failed.
+    pub(super) fn print_all(mut self) {
+        self.progress.clear();
+        self.kept.iter().filter(|_| self.form.is_text()).for_each(|line| output::notes(line));
+    }
+}
+
+impl Drop for Steps {
+    fn drop(&mut self) {
+        self.progress.clear();
+    }
+}
+
+/// Runs a build on this machine, and shows its steps.
+pub(super) fn follow(mut command: Command, heading: String) -> io::Result<ExitStatus> {
+    let mut steps = Steps::new(Form::Text, heading);
+    if output::is_verbose() {
+        return command.stdin(Stdio::null()).stdout(io::stderr()).status();
+    }
     let (reader, writer) = io::pipe()?;
     let mut child = command.stdin(Stdio::null()).stdout(writer.try_clone()?).stderr(writer).spawn()?;
     // The command holds the writing ends, and the output ends only when all of them are closed.
     drop(command);
-    let is_interactive = output::is_interactive();
-    let mut progress = Progress::new(Form::Text);
     let mut reader = BufReader::new(reader);
-    let mut kept = VecDeque::new();
-    let mut step = String::new();
-    if is_interactive {
-        progress.show(heading);
+    if output::is_interactive() {
+        steps.progress.show(&steps.heading);
     }
-    loop {
-        let mut bytes = Vec::new();
-        let read = reader.by_ref().take(LINE_BYTES_MAX).read_until(b'\n', &mut bytes);
-        if !matches!(read, Ok(1..)) {
-            break;
-        }
-        let line = String::from_utf8_lossy(&bytes).trim_end().to_owned();
-        let is_new_step = is_step(&line) && line != step;
-        if is_new_step {
-            step.clone_from(&line);
-        }
-        if is_interactive {
-            let last = if line == step { "" } else { line.as_str() };
-            progress.show_lines(&[heading.to_owned(), format!("  {step}"), format!("  {last}")]);
-        } else if is_new_step {
-            output::note(&format!("  {step}"));
-        }
-        if kept.len() == LINES_MAX {
-            kept.pop_front();
-        }
-        kept.push_back(line);
+    let mut bytes = Vec::new();
+    while let Ok(1..) = reader.by_ref().take(LINE_BYTES_MAX).read_until(b'\n', &mut bytes) {
+        steps.add(String::from_utf8_lossy(&std::mem::take(&mut bytes)).trim_end().to_owned());
     }
     drop(reader);
-    progress.clear();
     let status = child.wait()?;
     if !status.success() {
-        kept.iter().for_each(|line| output::notes(line));
+        steps.print_all();
     }
     Ok(status)
 }

@@ -6,11 +6,9 @@
 use super::{
     layers::{CONFIG, compress, scratch},
     push::{Blob, Target},
-    target_of,
 };
 use crate::{
     consent::{Consent, Thing},
-    context::Context,
     failure::Failure,
     files::directory::Entry,
 };
@@ -18,9 +16,7 @@ use holdfast_oci::{Descriptor, ImageManifest, digest_of};
 use holdfast_types::{
     Digest, Name,
     manifest::{Folder, Manifest, Process},
-    registry::Repository,
 };
-use sha2::{Digest as _, Sha256};
 use std::{
     collections::BTreeMap,
     fs::{self, File},
@@ -64,18 +60,17 @@ impl Layers {
         Ok(Self(paths))
     }
 
+    pub(super) fn is_empty(&self) -> bool {
+        self.0.is_empty()
+    }
+
     /// Sends the folders, and replaces each `source` by the reference of its layer.
     pub(super) async fn send(
         &self,
-        context: &Context,
+        target: &Target<'_>,
         manifest: &mut Manifest,
         consent: &Consent,
     ) -> Result<(), Failure> {
-        if self.0.is_empty() {
-            return Ok(());
-        }
-        let repository = Repository { org: context.org.clone(), app: manifest.app.clone() };
-        let target = target_of(context, &repository).await?;
         let declared = manifest.clone();
         for (name, workload) in manifest.workloads_mut() {
             let process = workload.clone();
@@ -89,8 +84,8 @@ impl Layers {
                 let dir = scratch()?;
                 let packed = pack(root, &members, consent, &dir.path().join("layer.tar"));
                 let digest =
-                    push(&target, dir.path(), packed.map_err(|error| unsent(source, &error))?).await?;
-                folder.source = Some(repository.reference(&digest));
+                    push(target, dir.path(), packed.map_err(|error| unsent(source, &error))?).await?;
+                folder.source = Some(target.repository.reference(&digest));
             }
         }
         Ok(())
@@ -204,9 +199,7 @@ fn pack(root: &Path, members: &Members, consent: &Consent, to: &Path) -> io::Res
     if !consent.missing().is_empty() {
         return Err(io::Error::other("it has changed while it was read"));
     }
-    let mut hash = Sha256::new();
-    io::copy(&mut File::open(to)?, &mut hash)?;
-    Ok(Digest::from_sha256(hash.finalize().into()))
+    super::file_sync::digest_of_file(to)
 }
 
 /// Pushes `layer.tar` of a temporary directory as an image, and returns the digest of that image.

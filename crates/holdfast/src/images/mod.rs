@@ -5,33 +5,40 @@
 //!                      oci: ──┴─► a configuration and layers ─ what the cluster lacks ─► holdfast.internal/ORG/APP@sha256:…
 //! ```
 //!
+//! Without an engine, `remote` has the cluster build, where `builder` takes the same way.
+//!
 //! [`Sources::find`] comes first. It notes all that needs the user's consent, and neither builds nor sends.
 
+mod agent_link;
 mod base_images;
 mod build_context;
 mod build_engine;
 mod build_inputs;
 mod build_output;
+#[cfg(feature = "roles")]
+pub mod builder;
+mod file_sync;
 mod folder_layers;
 mod layers;
 mod push;
+mod remote;
 
 use crate::{
     consent::{Consent, Thing},
-    context::Context,
+    context::{Context, EnvironmentName},
     failure::Failure,
     manifest::{LOCAL, Loaded, absolute_reference},
 };
 use build_engine::Engine;
 use build_inputs::Inputs;
-use holdfast_api::{Code, routes};
+use holdfast_api::{Code, builds::BuildRequest, routes};
 use holdfast_oci::{FetchError, ImageConfig, Login, Platform, Reference, RegistryAccess, Trust};
 use holdfast_types::{
     Digest, Name,
     manifest::Manifest,
     registry::{CLUSTER_REGISTRY, Repository},
 };
-use push::{Blob, Target};
+use push::{Blob, Registry, Target};
 use std::{
     collections::BTreeMap,
     net::{IpAddr, UdpSocket},
@@ -53,11 +60,35 @@ enum Source {
     /// The cluster finds the image by this reference.
     Cluster(String),
     /// In an OCI layout on this machine.
-    Layout { reference: String, dir: PathBuf },
+    Layout {
+        reference: String,
+        dir: PathBuf,
+    },
     /// In the container engine, under this name.
     Engine(String),
-    /// The image is built, by this engine if one was found.
-    Build(Box<Inputs>, Result<Engine, Failure>),
+    Build(Box<Inputs>, Builder),
+}
+
+/// What builds an image.
+enum Builder {
+    /// This engine if one was found, with these values of `--secret`.
+    Local(Result<Engine, Failure>, Vec<String>),
+    Cluster,
+}
+
+/// The engine that builds on this machine, or why there is none. None if the cluster builds: because the user
+/// wants that, or because this machine has no engine or another architecture than the hosts.
+async fn local_engine(context: &Context, app: &Name) -> Option<Result<Engine, Failure>> {
+    let engine = (!context.builds_remotely).then(Engine::for_builds)?;
+    if Engine::is_chosen() {
+        return Some(engine);
+    }
+    // If this fails, so does sending the image, which says why.
+    let cluster = context.client.read(routes::PUSHED_IMAGES, &[&context.org, app]).await;
+    let is_better = cluster.is_ok_and(|it| {
+        it.can_build && (engine.is_err() || it.architecture != Platform::host().architecture)
+    });
+    (!is_better).then_some(engine)
 }
 
 impl Sources {
@@ -65,7 +96,7 @@ impl Sources {
     ///
     /// # Errors
     /// `build_failed`: a build lacks a file or a variable.
-    pub fn find(context: &Context, loaded: &Loaded) -> Result<Self, Failure> {
+    pub async fn find(context: &Context, loaded: &Loaded) -> Result<Self, Failure> {
         let consent: &Consent = &loaded.consent;
         let folders = folder_layers::Layers::find(&loaded.manifest, consent)?;
         let mut sources = Self { images: BTreeMap::new(), unsent: Vec::new(), folders };
@@ -75,11 +106,14 @@ impl Sources {
             }
             let source = if let Some(build) = loaded.builds.get(reference) {
                 let inputs = Inputs::find(build, consent)?;
-                let engine = Engine::for_builds();
-                if let Ok(engine) = &engine {
-                    engine.want_base_images(&inputs, consent);
-                }
-                Source::Build(Box::new(inputs), engine)
+                let builder = match local_engine(context, &loaded.manifest.app).await {
+                    Some(engine) => {
+                        engine.iter().for_each(|engine| engine.want_base_images(&inputs, consent));
+                        Builder::Local(engine, inputs.local_secrets(consent)?)
+                    }
+                    None => Builder::Cluster,
+                };
+                Source::Build(Box::new(inputs), builder)
             } else {
                 sources.with_consent(reference, Source::of(context, reference, &loaded.home), consent)
             };
@@ -119,7 +153,12 @@ impl Sources {
     ///
     /// # Panics
     /// The project lacks consent for something.
-    pub async fn send_all(&self, context: &Context, loaded: Loaded) -> Result<Manifest, Failure> {
+    pub async fn send_all(
+        &self,
+        context: &Context,
+        loaded: Loaded,
+        request: &BuildRequest,
+    ) -> Result<Manifest, Failure> {
         let Loaded { mut manifest, home, consent, .. } = loaded;
         assert!(consent.missing().is_empty(), "consent is settled before anything is built or sent");
         for layout in &self.unsent {
@@ -128,7 +167,7 @@ impl Sources {
         }
         let mut sent = BTreeMap::new();
         for (reference, source) in &self.images {
-            sent.insert(reference.clone(), source.send(context, &manifest.app, &consent).await?);
+            sent.insert(reference.clone(), source.send(context, &manifest.app, &consent, request).await?);
         }
         let own = |reference: &str| {
             sent.get(reference).cloned().unwrap_or_else(|| absolute_reference(reference, &home))
@@ -137,7 +176,10 @@ impl Sources {
         for image in manifest.workloads_mut().filter_map(|(_, workload)| workload.image.as_mut()) {
             *image = own(image);
         }
-        self.folders.send(context, &mut manifest, &consent).await?;
+        if !self.folders.is_empty() {
+            let repository = Repository { org: context.org.clone(), app: manifest.app.clone() };
+            self.folders.send(&target_of(context, &repository).await?, &mut manifest, &consent).await?;
+        }
         Ok(manifest)
     }
 }
@@ -147,7 +189,7 @@ impl Sources {
 pub async fn send_typed(context: &Context, app: &Name, reference: &str) -> Result<String, Failure> {
     let here = Path::new(".");
     let consent = Consent::new(here, &crate::consent::Grants::default());
-    Source::of(context, reference, here).send(context, app, &consent).await
+    Source::of(context, reference, here).send(context, app, &consent, &BuildRequest { expires: None }).await
 }
 
 impl Source {
@@ -169,7 +211,13 @@ impl Source {
     }
 
     /// The reference by which the cluster finds the image, which is built and sent first if it is on this machine.
-    async fn send(&self, context: &Context, app: &Name, consent: &Consent) -> Result<String, Failure> {
+    async fn send(
+        &self,
+        context: &Context,
+        app: &Name,
+        consent: &Consent,
+        request: &BuildRequest,
+    ) -> Result<String, Failure> {
         let repository = Repository { org: context.org.clone(), app: app.clone() };
         let digest = match self {
             Self::Cluster(reference) => return Ok(reference.clone()),
@@ -180,15 +228,36 @@ impl Source {
                 let target = target_of(context, &repository).await?;
                 layers::send(&target, Engine::with_image(name)?, name).await?
             }
-            Self::Build(inputs, engine) => {
-                let target = target_of(context, &repository).await?;
-                let engine = engine.clone()?;
-                let name = engine.build(&target, inputs, consent)?;
-                layers::send(&target, engine, &name).await?
+            Self::Build(inputs, builder) => {
+                let env =
+                    EnvironmentName { org: context.org.clone(), app: app.clone(), env: context.env.clone() };
+                let inputs = with_variables(context, &env, Inputs::clone(inputs)).await?;
+                match builder {
+                    Builder::Cluster => remote::build(context, &env, request, &inputs, consent).await?,
+                    Builder::Local(engine, secrets) => {
+                        let target = target_of(context, &repository).await?;
+                        let engine = engine.clone()?;
+                        let name = engine.build(&target, &inputs, secrets, consent)?;
+                        layers::send(&target, engine, &name).await?
+                    }
+                }
             }
         };
         Ok(repository.reference(&digest))
     }
+}
+
+/// Gives a build the variables of its environment that are meant for it.
+async fn with_variables(context: &Context, env: &EnvironmentName, inputs: Inputs) -> Result<Inputs, Failure> {
+    if !inputs.takes_variables() {
+        return Ok(inputs);
+    }
+    let rows = match context.client.read(routes::SECRETS, &env.names()).await {
+        // The apply creates it, or says which role is missing.
+        Err(error) if matches!(error.code(), Some(Code::NotFound | Code::Forbidden)) => Vec::new(),
+        status => status.map_err(Failure::of_read)?.variables,
+    };
+    Ok(inputs.with_variables(&rows.into_iter().map(|row| (row.name, row.value)).collect()))
 }
 
 /// Asks the server for the architecture of its hosts.
@@ -196,7 +265,12 @@ async fn target_of<'a>(context: &'a Context, repository: &Repository) -> Result<
     let pushed = context.client.read(routes::PUSHED_IMAGES, &[&repository.org, &repository.app]).await;
     let architecture = pushed.map_err(Failure::of_read)?.architecture;
     let platform = Platform { os: "linux".to_owned(), architecture };
-    Ok(Target { context, repository: repository.clone(), platform })
+    Ok(Target {
+        registry: Registry::Server(&context.client),
+        form: context.form,
+        repository: repository.clone(),
+        platform,
+    })
 }
 
 /// Whether the server's URL has an address of this machine.

@@ -1,13 +1,13 @@
 //! Uploads the blobs that the cluster lacks, then the manifest. An upload that is cut goes on where it ended, also in a
 //! later command.
 
+use super::agent_link::AgentLink;
 use crate::{
-    context::Context,
     failure::Failure,
-    output::{self, Progress},
+    output::{self, Form, Progress},
 };
 use futures_util::{StreamExt as _, TryStreamExt as _, stream};
-use holdfast_api::{ClientError, Code, UPLOAD_STALL};
+use holdfast_api::{Client, ClientError, Code, UPLOAD_STALL, builds::AgentCall};
 use holdfast_oci::{Descriptor, Platform, digest_of};
 use holdfast_types::{Digest, registry::Repository};
 use std::{
@@ -45,9 +45,18 @@ pub(super) struct Blob {
     pub(super) path: PathBuf,
 }
 
+/// The way to the cluster's registry.
+#[derive(Clone, Copy)]
+pub(super) enum Registry<'a> {
+    Server(&'a Client),
+    /// A builder has only its agent.
+    Agent(&'a AgentLink),
+}
+
 /// Where images go.
 pub(super) struct Target<'a> {
-    pub(super) context: &'a Context,
+    pub(super) registry: Registry<'a>,
+    pub(super) form: Form,
     pub(super) repository: Repository,
     /// That of the hosts.
     pub(super) platform: Platform,
@@ -60,8 +69,13 @@ impl Target<'_> {
         blobs: impl Iterator<Item = &Descriptor>,
     ) -> Result<BTreeSet<Digest>, Failure> {
         let ask = async |blob: &Descriptor| {
-            let has = self.context.client.has_blob(&self.repository, &blob.digest).await;
-            has.map(|has| (!has).then(|| blob.digest.clone())).map_err(Failure::of_read)
+            let has = match self.registry {
+                Registry::Server(client) => {
+                    client.has_blob(&self.repository, &blob.digest).await.map_err(Failure::of_read)
+                }
+                Registry::Agent(agent) => agent.call(AgentCall::HasBlob(blob.digest.clone())).await,
+            };
+            has.map(|has| (!has).then(|| blob.digest.clone()))
         };
         let answers: Vec<_> = stream::iter(blobs.map(ask)).buffered(QUERIES).try_collect().await?;
         Ok(answers.into_iter().flatten().collect())
@@ -77,12 +91,25 @@ impl Target<'_> {
             .collect();
         let total: u64 = uploads.iter().map(|(blob, _)| blob.descriptor.size).sum();
         let digest = digest_of(&manifest);
-        let mut progress = Progress::new(self.context.form);
+        let mut progress = Progress::new(self.form);
         let work = async {
             let all = stream::iter(uploads.iter().map(|(blob, sent)| self.upload(blob, sent)));
-            all.buffer_unordered(UPLOADS).try_collect::<()>().await?;
-            let pushed = self.context.client.push_manifest(&self.repository, &digest, manifest).await;
-            pushed.map_err(|error| if error.code().is_none() { cut(&error) } else { Failure::of_read(error) })
+            // The connection to an agent must not be left in the middle of a call.
+            let at_once = if let Registry::Agent(_) = self.registry { 1 } else { UPLOADS };
+            all.buffer_unordered(at_once).try_collect::<()>().await?;
+            match self.registry {
+                Registry::Server(client) => {
+                    let pushed = client.push_manifest(&self.repository, &digest, manifest).await;
+                    pushed.map_err(
+                        |error| if error.code().is_none() { cut(&error) } else { Failure::of_read(error) },
+                    )
+                }
+                Registry::Agent(agent) => {
+                    agent
+                        .call(AgentCall::Manifest(digest.clone(), String::from_utf8_lossy(&manifest).into()))
+                        .await
+                }
+            }
         };
         let show = async {
             loop {
@@ -94,7 +121,7 @@ impl Target<'_> {
         progress.clear();
         pushed?;
         if total > 0 {
-            self.context.form.note(&format!("Sent image {} ({} were new)", output::id(&digest), size(total)));
+            self.form.note(&format!("Sent image {} ({} were new)", output::id(&digest), size(total)));
         }
         Ok(digest)
     }
@@ -102,7 +129,12 @@ impl Target<'_> {
     /// `sent`: the bytes that are under way, or have arrived.
     async fn upload(&self, blob: &Blob, sent: &Arc<AtomicU64>) -> Result<(), Failure> {
         let Descriptor { digest, size, .. } = &blob.descriptor;
-        let client = &self.context.client;
+        let client = match self.registry {
+            Registry::Server(client) => client,
+            Registry::Agent(agent) => {
+                return agent.call_with(AgentCall::Blob(digest.clone(), *size), Some(&blob.path)).await;
+            }
+        };
         let unreadable =
             |error: io::Error| Failure::local(format!("cannot read {}: {error}", blob.path.display()));
         let mut failures = 0;
@@ -174,7 +206,7 @@ fn bar(sent: u64, total: u64) -> String {
     format!("sending [{}{}] {} of {}", "#".repeat(full), "-".repeat(BAR - full), size(sent), size(total))
 }
 
-fn size(bytes: u64) -> String {
+pub(super) fn size(bytes: u64) -> String {
     if bytes < 1_000_000 {
         format!("{} kB", bytes.div_ceil(1000))
     } else {

@@ -7,7 +7,7 @@ use crate::{
     consent::{Consent, Grants, Thing},
     files::{self, directory},
 };
-use holdfast_compose::{Entry, FILE_BYTES, FILE_NAMES, File, Folder, Input};
+use holdfast_compose::{Entry, FILE_BYTES, FILE_NAMES, File, Folder, Input, PROJECT_FILES};
 use holdfast_types::Name;
 use std::{
     io::{self, ErrorKind},
@@ -17,7 +17,15 @@ use std::{
 };
 
 /// What describes an app in a folder without a Compose file.
-const PLAIN_NAMES: [&str; 2] = ["Dockerfile", "Procfile"];
+fn plain_names() -> impl Iterator<Item = &'static &'static str> {
+    ["Dockerfile", "Containerfile", "Procfile"].iter().chain(PROJECT_FILES)
+}
+
+/// What was looked for in a folder that has no project.
+pub fn no_project() -> String {
+    let others = PROJECT_FILES.join(", ");
+    format!("there is no holdfast.toml, compose.yaml or Dockerfile in this directory, and none of {others}")
+}
 
 /// The setting of Compose that lists the files of a project.
 const COMPOSE_FILE: &str = "COMPOSE_FILE";
@@ -42,7 +50,7 @@ pub fn is_wanted(named: &[PathBuf]) -> bool {
     let is_yaml = |path: &PathBuf| path.extension().is_some_and(|ending| ending == "yaml" || ending == "yml");
     let exists = |name: &&str| Path::new(name).symlink_metadata().is_ok();
     if named.is_empty() {
-        !exists(&HERE) && (FILE_NAMES.iter().chain(&PLAIN_NAMES).any(exists) || lists_files_here())
+        !exists(&HERE) && (FILE_NAMES.iter().chain(plain_names()).any(exists) || lists_files_here())
     } else {
         named.iter().any(is_yaml)
     }
@@ -50,7 +58,7 @@ pub fn is_wanted(named: &[PathBuf]) -> bool {
 
 /// Whether a folder has files from which an app could get the name of that folder.
 pub fn can_name_app(folder: &Path) -> bool {
-    FILE_NAMES.iter().chain(&PLAIN_NAMES).any(|name| folder.join(name).symlink_metadata().is_ok())
+    FILE_NAMES.iter().chain(plain_names()).any(|name| folder.join(name).symlink_metadata().is_ok())
 }
 
 /// Whether a file of variables sets `COMPOSE_FILE`.
@@ -88,11 +96,11 @@ impl Folder for OnlyAllowed<'_> {
     fn read(&self, path: &str) -> Result<Entry, String> {
         let real = self.0.consent.resolve(Path::new(path));
         let is_allowed = real.is_ok_and(|real| self.0.consent.allows(&Thing::Path(real)));
-        if is_allowed { self.0.read(path) } else { Ok(Entry::Missing) }
+        if is_allowed { self.0.consent.read(path) } else { Ok(Entry::Missing) }
     }
 
     fn variable(&self, name: &str) -> Option<String> {
-        let value = self.0.variable(name)?;
+        let value = self.0.consent.variable(name)?;
         (!self.0.consent.missing().contains(&Thing::Variable(name.to_owned()))).then_some(value)
     }
 }
@@ -211,7 +219,8 @@ impl Project {
 
     /// The file at a path relative to the folder, if there is one.
     fn text_file(&self, path: &str) -> Result<Option<File>, String> {
-        let Entry::File { bytes, .. } = self.read(path).map_err(|why| format!("{path}: {why}"))? else {
+        let Entry::File { bytes, .. } = self.consent.read(path).map_err(|why| format!("{path}: {why}"))?
+        else {
             return Ok(None);
         };
         let text = String::from_utf8(bytes).map_err(|_| format!("{path}: it is not UTF-8"))?;
@@ -221,8 +230,7 @@ impl Project {
     /// Takes the first Compose file that exists, and its override file.
     fn find_files(&mut self) -> Result<(), String> {
         let Some(main) = self.first_of(&FILE_NAMES)? else {
-            let problem = || "there is no compose.yaml, Dockerfile or Procfile here".to_owned();
-            return self.first_of(&PLAIN_NAMES)?.map(drop).ok_or_else(problem);
+            return if can_name_app(&self.home.join(&self.directory.0)) { Ok(()) } else { Err(no_project()) };
         };
         let stem = main.name.split('.').next().unwrap_or_default();
         let second = self.first_of(&[&format!("{stem}.override.yaml"), &format!("{stem}.override.yml")])?;
@@ -233,7 +241,9 @@ impl Project {
     fn first_of(&self, names: &[&str]) -> Result<Option<File>, String> {
         for name in names {
             let path = Path::new(&self.directory.0).join(name).display().to_string();
-            if let Entry::File { bytes, .. } = self.read(&path).map_err(|why| format!("{name}: {why}"))? {
+            if let Entry::File { bytes, .. } =
+                self.consent.read(&path).map_err(|why| format!("{name}: {why}"))?
+            {
                 let text = String::from_utf8(bytes).map_err(|_| format!("{name}: it is not UTF-8"))?;
                 return Ok(Some(File { name: (*name).to_owned(), text }));
             }
@@ -246,7 +256,7 @@ impl Project {
         let (directory, directory_name) = self.directory.clone();
         let (profiles, publish, deployed) = Default::default();
         Input {
-            folder: self,
+            folder: &*self.consent,
             files: self.files.clone(),
             directory,
             directory_name,
@@ -259,9 +269,9 @@ impl Project {
     }
 }
 
-impl Folder for Project {
+impl Folder for Consent {
     fn read(&self, path: &str) -> Result<Entry, String> {
-        let entry = self.consent.open(Path::new(path)).and_then(|entry| match entry {
+        let entry = self.open(Path::new(path)).and_then(|entry| match entry {
             directory::Entry::Directory(_, names) => {
                 Ok(Entry::Directory(names.iter().map(|name| name.to_string_lossy().into_owned()).collect()))
             }
@@ -273,7 +283,9 @@ impl Folder for Project {
         match entry {
             Err(error) if error.kind() == ErrorKind::NotFound => Ok(Entry::Missing),
             // A database that ran under Docker owns its directory.
-            Err(error) if error.kind() == ErrorKind::PermissionDenied && self.home.join(path).is_dir() => {
+            Err(error)
+                if error.kind() == ErrorKind::PermissionDenied && self.folder().join(path).is_dir() =>
+            {
                 Err(format!("{error}; if it is the data of a local database, mount a named volume instead"))
             }
             entry => entry.map_err(|error| error.to_string()),
@@ -281,6 +293,6 @@ impl Folder for Project {
     }
 
     fn variable(&self, name: &str) -> Option<String> {
-        self.consent.variable(name)
+        Consent::variable(self, name)
     }
 }

@@ -37,11 +37,21 @@ fn read(path: &Path) -> Option<String> {
     if path.is_file() { files::read_text(path, GIT_FILE_BYTES).ok() } else { None }
 }
 
-/// The host and the path of the remote `origin`. They are the same by SSH and by HTTPS, and have no credentials.
+/// The [`remote_name`] of the remote `origin`.
 fn origin(config: &str) -> Option<String> {
     let lines = config.lines().map(str::trim).skip_while(|line| *line != "[remote \"origin\"]").skip(1);
     let mut keys = lines.take_while(|line| !line.starts_with('[')).filter_map(|line| line.split_once('='));
-    let url = keys.find(|(key, _)| key.trim() == "url")?.1.trim();
+    remote_name(keys.find(|(key, _)| key.trim() == "url")?.1.trim())
+}
+
+/// Whether a folder is in a clone of the repository with this URL.
+pub fn is_clone(folder: &Path, url: &str) -> bool {
+    let own = folder.canonicalize().ok().and_then(|folder| repository(&folder));
+    own.is_some_and(|own| own.lines().next() == remote_name(url).as_deref())
+}
+
+/// The host and the path of a URL. They are the same by SSH and by HTTPS, and have no credentials.
+pub fn remote_name(url: &str) -> Option<String> {
     let (authority, path) = match url.split_once("://") {
         Some((_, rest)) => rest.split_once('/')?,
         None => url.split_once(':').unwrap_or(("", url)),

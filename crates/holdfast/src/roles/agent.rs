@@ -11,6 +11,7 @@ use clap::Args;
 use holdfast_agent::{Agent, Config};
 use holdfast_types::{
     ByteSize, MilliCpu,
+    build::BuildLimits,
     plan::{Capacity, NodeRole},
 };
 use std::{net::SocketAddr, sync::Arc};
@@ -65,6 +66,14 @@ pub async fn run(args: AgentArgs, global: Global) -> Result<(), Failure> {
         } else {
             holdfast_agent::WithoutUserNamespaces::Refuse
         },
+        builds: (!args.instances.no_builds).then_some(holdfast_agent::BuildConfig {
+            image: args.instances.builder_image,
+            limits: BuildLimits {
+                memory: args.instances.build_memory,
+                timeout: args.instances.build_timeout,
+            },
+            cache: args.instances.build_cache,
+        }),
         microvms: holdfast_agent::MicroVmConfig {
             dir: std::path::absolute(&args.instances.microvm_dir).unwrap_or(args.instances.microvm_dir),
             emulate: args.instances.emulate_microvms,

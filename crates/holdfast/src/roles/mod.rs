@@ -26,7 +26,7 @@ pub mod server;
 mod supervised_child;
 mod up;
 
-use crate::{args::Global, failure::Failure};
+use crate::{args::Global, failure::Failure, images::builder};
 use clap::{ArgMatches, Subcommand};
 use std::path::PathBuf;
 
@@ -49,6 +49,12 @@ pub enum Role {
     Resolver {
         /// The directory that the agent has prepared
         directory: PathBuf,
+    },
+    /// Build images inside a container; started by the agent
+    #[command(hide = true)]
+    Builder {
+        /// The part of the work that this process does [default: all]
+        part: Option<builder::Part>,
     },
 }
 
@@ -82,6 +88,7 @@ pub fn run(role: Role, global: Global, command_line: &ArgMatches) -> Result<(), 
         }
         Role::Agent(args) => holdfast_rt::block_on(&process::runtime()?, agent::run(args, global)),
         Role::Edge(args) => holdfast_rt::block_on(&process::single_thread()?, edge::run(args, global)),
+        Role::Builder { part } => builder::run(part),
         Role::Resolver { directory } => helper(holdfast_agent::resolve(&directory)),
     }
 }

@@ -184,6 +184,26 @@ pub struct InstancesArgs {
     /// host. It changes nothing on a machine that can
     #[arg(long)]
     pub allow_without_user_namespaces: bool,
+    /// Build no images on this machine
+    #[arg(long)]
+    pub no_builds: bool,
+    /// The image in which images are built, with Buildah 1.43 or later and Git, or the absolute path of its files
+    #[arg(
+        long,
+        env = "HOLDFAST_BUILDER_IMAGE",
+        value_name = "REF",
+        default_value = "/usr/lib/holdfast/builder"
+    )]
+    pub builder_image: String,
+    /// The memory cap of a build. It gets less if less is left
+    #[arg(long, value_name = "SIZE", default_value = "2Gi")]
+    pub build_memory: holdfast_types::ByteSize,
+    /// The disk space for the cache and the working files of one environment's builds
+    #[arg(long, value_name = "SIZE", default_value = "16Gi")]
+    pub build_cache: holdfast_types::ByteSize,
+    /// The time after which a build is stopped
+    #[arg(long, value_name = "DURATION", default_value = "30m")]
+    pub build_timeout: holdfast_types::DurationMs,
 }
 
 /// The addresses of an edge in DNS. `up` has this flag among those of its server, and passes it to both.

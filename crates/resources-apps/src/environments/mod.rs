@@ -1,6 +1,6 @@
 //! Environments: their status, and what changes them: scale, stop, start, restart, rollback, another image.
 
-mod status;
+pub(crate) mod status;
 
 pub(crate) mod org_status;
 

@@ -163,6 +163,7 @@ fn special(event: &Event, name: &str, next: Option<&Envelope>) -> Option<String>
         Event::UserPasswordChanged { hash, .. } if hash.is_empty() => {
             format!("ended the password of user {name}")
         }
+        Event::Run(RunEvent::Created { new, .. }) if new.build.is_some() => "started a build".to_owned(),
         Event::Run(RunEvent::Created { new, .. }) if new.command.is_empty() => format!("started task {name}"),
         Event::Run(RunEvent::Created { .. }) => format!("started a command as {name}"),
         Event::Run(RunEvent::AlertRaised { task, .. }) => format!("raised an alert for task {task}"),

@@ -376,6 +376,7 @@ impl Heartbeats {
                 ports: Arc::new(limit_ports(&lease.ports)),
                 volumes: lease.volumes.as_ref().map(|all| Arc::new(limit_volumes(all, node, log_ref.state))),
                 microvms: lease.microvms.as_ref().map(|support| Arc::new(limit_support(support))),
+                builds: lease.builds,
                 no_user_namespaces: lease.no_user_namespaces.as_ref().map(limit_no_user_namespaces),
             };
             let slot: &mut NodeStatus = known.observed.nodes.entry(node).or_default();
@@ -390,6 +391,7 @@ impl Heartbeats {
                     || old.draining_requests != fresh.draining_requests
                     || old.microvms != fresh.microvms
                     || old.no_user_namespaces != fresh.no_user_namespaces
+                    || old.builds != fresh.builds
             });
             *slot = Some(fresh);
             changed || was_recorded != is_recorded

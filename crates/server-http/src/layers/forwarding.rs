@@ -487,7 +487,8 @@ mod tests {
                 && ![at::CLUSTER_JOIN_TOKENS.path(), at::CLUSTER_BACKUP.path()].contains(&operation.path);
             let others = [at::ASK.path(), at::VIEW_REBUILD.path(), at::LOGIN.path(), at::LOGOUT.path()];
             let is_copy = [at::VOLUME_COPY_IN.path(), at::VOLUME_COPY_OUT.path()].contains(&operation.path);
-            let is_push = operation.path.starts_with("/v2/");
+            let is_push =
+                operation.path.starts_with("/v2/") || operation.path.starts_with("/v1/node/builds/{run}/");
             let is_local = others.contains(&operation.path) || about_members || is_copy || is_push;
             let wanted = if is_local { ServedBy::Local } else { ServedBy::Leader };
             assert_eq!(operation.served_by, wanted, "{} {}", operation.method, operation.path);

@@ -7,6 +7,7 @@ use holdfast_domain::{
     BackupNote, Envelope, Event, SchedulerEvent, State, author_of,
     certificates::{Age, CertificateEvent},
     config::{Author, ConfigEvent, Stage},
+    git::{GitChange, GitEvent},
     state::Webhook,
     webhooks::{self, Channel},
 };
@@ -170,6 +171,10 @@ fn text(core: &Core, event: &Event) -> (&'static str, String) {
         | Event::Volume(holdfast_domain::volumes::VolumeEvent::AlertRaised { alert, text, .. }) => {
             (alert.name(), format!("Cluster {}: {text}", state.cluster))
         }
+        Event::Git(GitEvent { env, change: GitChange::Ended { why, .. } }) => (
+            "deploy.failed",
+            format!("A push to the repository of {} was not deployed: {why}", state.env_label(*env)),
+        ),
         Event::CapSet { env, process, cap: Some(cap) } => {
             let summary = holdfast_domain::memory_caps::summary(process, Some(cap));
             (cap.alert().unwrap_or_default(), format!("{}: Holdfast {summary}", state.env_label(*env)))

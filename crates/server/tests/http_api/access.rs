@@ -37,6 +37,7 @@ pub fn is_open(path: &str) -> bool {
         routes::VERSION.path(),
         routes::ENROL.path(),
         routes::LOGIN.path(),
+        routes::GIT_NOTIFY.path(),
     ];
     open.contains(&path)
 }

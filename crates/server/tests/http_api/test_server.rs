@@ -604,6 +604,7 @@ pub fn lease(role: NodeRole, generation: Generation) -> Lease {
         volumes: None,
         microvms: None,
         no_user_namespaces: None,
+        builds: None,
     }
 }
 

@@ -7,6 +7,7 @@
 use super::{Goal, Presence, Run, Started, Supervisor};
 use crate::{runtime::StartError, volumes::Attachment};
 use futures_util::future::OptionFuture;
+use holdfast_agent_host::command::detail;
 use holdfast_api::LogEnding;
 use holdfast_rt::{Clock, Disk, DiskError, RealDisk, SystemClock, replace_file, since_boot};
 use holdfast_types::{
@@ -16,6 +17,9 @@ use holdfast_types::{
 };
 use serde::{Deserialize, Serialize};
 use std::{io::ErrorKind, path::PathBuf, sync::Arc, time::Duration};
+
+/// Why a build fails that an earlier agent has started.
+const AGENT_RESTARTED: &str = "the agent of its host was restarted meanwhile";
 
 /// Stored in the directory of an instance whose program may have been started.
 #[derive(Serialize, Deserialize)]
@@ -148,7 +152,7 @@ impl Supervisor {
         let shared = &self.shared;
         let id = self.id;
         if shared.adopt(id).await.is_err() {
-            return Run { volumes: None, _image: None };
+            return Run::default();
         }
         if presence != Presence::Running && !self.was_running() {
             // That agent ended between the mark and the start. A container starts only once, even if asked twice.
@@ -160,7 +164,19 @@ impl Supervisor {
         self.status.lock().update_oom_kills(shared.runtime.usage(id).oom_kills);
         self.report(Change::Booting);
         let volumes = shared.started_with(id).map(|started| shared.volumes.adopt(id, &started.spec));
-        Run { volumes, _image: None }
+        Run { volumes, ..Run::default() }
+    }
+
+    /// Serves a builder, and notes the failure that it reports. Returns only if it has to be stopped, with the reason.
+    async fn serve_build(&self, run: &Run, failure: &mut Option<String>) -> String {
+        if run.cache.is_none() {
+            return AGENT_RESTARTED.to_owned();
+        }
+        match self.shared.builds.serve(self.id, &*self.shared.runtime).await {
+            Ok(reported) => *failure = reported,
+            Err(why) => return why,
+        }
+        std::future::pending().await
     }
 
     /// Waits until the program has ended, or stops it.
@@ -168,8 +184,10 @@ impl Supervisor {
         let runtime = &self.shared.runtime;
         let id = self.id;
         let mut mark = self.mark().unwrap_or_else(Mark::now);
-        let spec = self.shared.started_with(id).and_then(|started| started.spec.run);
-        let timeout = spec.map_or(Task::TIMEOUT, |run| run.timeout);
+        let spec = self.shared.started_with(id).map(|started| started.spec);
+        let build = spec.as_ref().filter(|spec| spec.builds_for().is_some());
+        let mut build_failure = None;
+        let timeout = spec.as_ref().and_then(|spec| spec.run).map_or(Task::TIMEOUT, |run| run.timeout);
         let left = Duration::from_millis((mark.at + timeout.as_ms()).saturating_sub(since_boot()));
         let revoked = OptionFuture::from(run.volumes.as_ref().map(Attachment::revoked));
         self.running(Vec::new());
@@ -179,6 +197,7 @@ impl Supervisor {
             () = self.told_to_stop() => Some("stopped".to_owned()),
             () = tokio::time::sleep(left) => Some(format!("stopped at its timeout of {timeout}")),
             Some(why) = revoked => Some(format!("stopped: {}", why.detail)),
+            why = self.serve_build(&run, &mut build_failure), if build.is_some() => Some(why),
         };
         if interrupted.is_some() {
             mark.interrupted = interrupted;
@@ -188,7 +207,20 @@ impl Supervisor {
             runtime.stop(id).await;
         }
         let survived = self.status.lock().oom_kills;
-        let exit = runtime.exit(id, survived).await;
+        let was_short = survived.max(runtime.usage(id).oom_kills) > 0;
+        let mut exit = runtime.exit(id, survived).await;
+        if let Some(build) = build.filter(|_| !exit.is_clean() && exit.code.is_some()) {
+            let lost = run.cache.is_none().then(|| AGENT_RESTARTED.to_owned());
+            let short = was_short.then(|| {
+                format!(
+                    "it needed more than its {} of memory; a build gets what its host and quota have left, up to the \
+                     agent's --build-memory",
+                    build.memory
+                )
+            });
+            exit.detail =
+                detail(&mark.interrupted.take().or(lost).or(short).or(build_failure).unwrap_or(exit.detail));
+        }
         let code = exit.code.map(|code| code.0);
         let (outcome, detail) = match (code, mark.interrupted) {
             (None, _) if self.shared.journal.is_new_boot() => {

@@ -33,6 +33,8 @@ const _: () = assert!(limits::PROCESS_VOLUMES + 5 <= 14);
 
 /// More processors would need another interrupt controller.
 const CPUS_MAX: usize = 255;
+/// The most processors that the guest of a build has.
+const BUILD_CPUS: usize = 4;
 
 /// In the tmpfs of an instance: the directory of its shim, the rules of its network, and a mark if it is emulated.
 pub(super) const SHIM_DIR: &str = "vm";
@@ -133,6 +135,10 @@ impl Machine {
                 gateway: it.nameserver,
             }),
         };
+        if self.spec.builds_for().is_some() {
+            // A guest allows none by default, and Buildah runs in one.
+            app.sysctl.insert("user.max_user_namespaces".to_owned(), "1024".to_owned());
+        }
         if self.is_tool {
             app.process.capabilities.bounding.extend(["CAP_SYS_ADMIN", "CAP_SYS_RESOURCE"].map(String::from));
             app.mounts.retain(|mount| ["/proc", "/sys"].map(Path::new).contains(&&*mount.destination));
@@ -205,7 +211,10 @@ impl Machine {
             ("-accel kvm -cpu host,vmx=off,svm=off,pmu=off", String::new())
         };
         let cores = std::thread::available_parallelism().map_or(1, std::num::NonZero::get);
-        let cpus = (self.spec.cpu.get().div_ceil(1000) as usize).clamp(1, cores.min(CPUS_MAX));
+        // A build has next to no share of the processors, and uses what the others leave.
+        let wanted =
+            self.spec.builds_for().map_or(self.spec.cpu.get().div_ceil(1000) as usize, |_| BUILD_CPUS);
+        let cpus = wanted.clamp(1, cores.min(CPUS_MAX));
         let mib = microvm::guest_memory(self.spec.memory).bytes() >> 20;
         let mut line = format!(
             "{QEMU} -M microvm,acpi=on,rtc=on {accelerator} -smp {cpus} -m {mib} -nodefaults -no-user-config -no-reboot \

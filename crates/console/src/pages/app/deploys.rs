@@ -88,7 +88,10 @@ fn releases_table(app: &AppPage, rows: &[ReleaseRow]) -> Markup {
                 "State",
                 &|row| html! { span title=[row.failure.as_ref()] { (components::state(row.label())) } },
             ),
-            ("By", &|row| html! { (row.author) }),
+            (
+                "By",
+                &|row| html! { @if let Some(commit) = &row.commit { "Commit " (commit) } @else { (row.author) } },
+            ),
             ("Created", &|row| time(row.created, app.page.now)),
             ("Image", &images),
             ("Actions", &|row| {

@@ -2,6 +2,7 @@
 
 pub(crate) mod deploys;
 mod diagram;
+pub(crate) mod git;
 pub(crate) mod logs;
 pub(crate) mod settings;
 pub(crate) mod shell;
@@ -91,9 +92,10 @@ fn selection(form: &FormData) -> Value {
 }
 
 /// The tabs: path below the environment, title, and the operation that the page reads.
-static TABS: [(&str, &str, Declared); 7] = [
+static TABS: [(&str, &str, Declared); 8] = [
     ("", "Summary", routes::ENV.declared()),
     ("/deploys", "Deploys", routes::DEPLOYS.declared()),
+    ("/git", "Git", routes::GIT.declared()),
     ("/logs", "Logs", routes::ENV_LOGS.declared()),
     ("/graphs", "Graphs", routes::ENV.declared()),
     ("/tasks", "Tasks", routes::TASKS.declared()),

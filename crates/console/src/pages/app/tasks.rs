@@ -191,7 +191,7 @@ fn facts(app: &AppPage, run: &RunRow) -> Markup {
                     (cause(run)) @if let Some(at) = run.instant { ", due " (components::exact_time(at, page.now)) }
                 }
                 @if !run.command.is_empty() { dt { "Command" } dd { code { (run.command.join(" ")) } } }
-                dt { "Release" } dd { (run.release) }
+                @if run.release > 0 { dt { "Release" } dd { (run.release) } }
                 @if let Some(host) = &run.node { dt { "Host" } dd { (host_link(page, host.as_str())) } }
                 dt { "ID" } dd { span .id { (run.id) } }
             }

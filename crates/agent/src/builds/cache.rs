@@ -1,0 +1,183 @@
+//! The caches of builds: one [disk](holdfast_pool::cache_disk) for each environment.
+//!
+//! A disk is in `idle/` between builds, and in `open/` during one. What an agent finds in `open/` at its start may be
+//! damaged, and is deleted.
+
+use crate::runtime::bind_mounts::Bind;
+use holdfast_agent_host::{
+    blocking::blocking,
+    cleanup::{remove_tree, unmount},
+    disk_pressure::{self, Space},
+};
+use holdfast_pool::cache_disk;
+use holdfast_types::{
+    ByteSize, EnvId, VolumeId,
+    build::CACHE_DIR,
+    plan::{InstanceSpec, Reason},
+    volume::Mount,
+};
+use parking_lot::Mutex;
+use std::{
+    collections::BTreeMap,
+    error::Error,
+    fs::{self, Metadata},
+    os::unix::fs::{DirBuilderExt as _, MetadataExt as _},
+    path::{Path, PathBuf},
+    sync::Arc,
+    time::Duration,
+};
+use tokio::sync::OwnedMutexGuard;
+
+/// The smallest disk that a build starts with.
+const SIZE_MIN: ByteSize = ByteSize::from_mib(128);
+/// A cache that no build has used for this long is deleted.
+const IDLE_MAX: Duration = Duration::from_secs(14 * 86_400);
+/// All idle caches together take at most this fraction of the host's disk.
+const DISK_PARTS: u64 = 5;
+
+/// The caches on one host.
+pub(super) struct Caches {
+    dir: PathBuf,
+    /// Held from the start of an environment's build until its disk is idle again.
+    turns: Mutex<BTreeMap<EnvId, Arc<tokio::sync::Mutex<()>>>>,
+    /// Held while room is measured and taken.
+    room: Mutex<()>,
+}
+
+/// The cache of a running build. It becomes idle when this is dropped, which must be after the build is removed.
+pub(crate) struct Cache {
+    caches: Arc<Caches>,
+    env: EnvId,
+    /// The mounted directory or, for a microVM, the image.
+    source: PathBuf,
+    turn: Option<OwnedMutexGuard<()>>,
+}
+
+impl Cache {
+    /// Where the build has it.
+    pub(crate) fn bind(&self) -> Bind {
+        Bind {
+            source: self.source.clone(),
+            mount: Mount::new(VolumeId::from_u128(self.env.as_u128()), CACHE_DIR),
+        }
+    }
+}
+
+impl Drop for Cache {
+    fn drop(&mut self) {
+        let caches = Arc::clone(&self.caches);
+        let env = self.env;
+        let turn = self.turn.take();
+        std::thread::spawn(move || {
+            if let Err(error) = caches.make_idle(env) {
+                tracing::warn!(%error, "the cache of a build cannot be kept");
+            }
+            discard(&caches.open_dir(env));
+            drop(turn);
+            caches.evict(None);
+        });
+    }
+}
+
+fn discard(open_dir: &Path) {
+    if let Err(error) = unmount(&open_dir.join("mount")).and_then(|()| remove_tree(open_dir)) {
+        tracing::warn!(%error, "cannot remove {}", open_dir.display());
+    }
+}
+
+fn allocated(file: &Metadata) -> u64 {
+    file.blocks() * 512
+}
+
+impl Caches {
+    pub(super) fn open(dir: PathBuf) -> Arc<Self> {
+        // If this fails, so does the first build, which says why.
+        let _made = fs::DirBuilder::new().mode(0o700).recursive(true).create(dir.join("idle"));
+        fs::read_dir(dir.join("open"))
+            .into_iter()
+            .flatten()
+            .flatten()
+            .for_each(|entry| discard(&entry.path()));
+        Arc::new(Self { dir, turns: Mutex::default(), room: Mutex::default() })
+    }
+
+    fn open_dir(&self, env: EnvId) -> PathBuf {
+        self.dir.join(format!("open/{env}"))
+    }
+
+    fn idle_image(&self, env: EnvId) -> PathBuf {
+        self.dir.join(format!("idle/{env}"))
+    }
+
+    /// The cache of a build's environment, of at most `limit`.
+    pub(super) async fn take(
+        self: &Arc<Self>,
+        spec: &InstanceSpec,
+        limit: ByteSize,
+    ) -> Result<Cache, String> {
+        let env = spec.env_id;
+        let turn = {
+            let mut turns = self.turns.lock();
+            turns.retain(|_, turn| Arc::strong_count(turn) > 1);
+            Arc::clone(turns.entry(env).or_default())
+        };
+        let turn = Some(turn.lock_owned().await);
+        let caches = Arc::clone(self);
+        let spec = spec.clone();
+        blocking(move || match caches.make_open(&spec, limit.bytes()) {
+            Ok(source) => Ok(Cache { caches, env, source, turn }),
+            Err(error) => {
+                discard(&caches.open_dir(env));
+                Err(error.to_string())
+            }
+        })
+        .await
+    }
+
+    fn make_open(&self, spec: &InstanceSpec, limit: u64) -> Result<PathBuf, Box<dyn Error>> {
+        let dir = self.open_dir(spec.env_id);
+        let image = dir.join("cache");
+        let _room = self.room.lock();
+        fs::DirBuilder::new().mode(0o700).recursive(true).create(&dir)?;
+        let old = fs::rename(self.idle_image(spec.env_id), &image).and_then(|()| image.metadata()).ok();
+        let space = disk_pressure::space(&dir).ok_or("the free space of its host is not known")?;
+        let room = space.free.saturating_sub(space.low()) + old.as_ref().map_or(0, allocated);
+        // Half is left for the image that the build makes, and for everything else.
+        let size = limit.min(room / 2);
+        let fits = |old: Metadata| (size * 2 / 3..=limit.min(room * 3 / 4)).contains(&old.len());
+        if !old.is_some_and(fits) || holdfast_pool::is_marked(&image) != spec.microvm.is_some() {
+            let _there_was_none = fs::remove_file(&image);
+            if size < SIZE_MIN.bytes() {
+                return Err("the disk of its host is nearly full".into());
+            }
+            let file = cache_disk::create(&image, size, &dir)?;
+            spec.microvm.map_or(Ok(()), |_| holdfast_pool::mark(&file))?;
+        }
+        cache_disk::reserve(&image)?;
+        Ok(if spec.microvm.is_some() { image } else { cache_disk::mount(&image, &dir.join("mount"))? })
+    }
+
+    fn make_idle(&self, env: EnvId) -> Result<(), Box<dyn Error>> {
+        let image = self.open_dir(env).join("cache");
+        cache_disk::release(&image, &self.open_dir(env).join("mount"))?;
+        Ok(fs::rename(image, self.idle_image(env))?)
+    }
+
+    /// Deletes idle caches, those that were used least recently first.
+    pub(super) fn evict(&self, pressure: Option<Reason>) {
+        let _room = self.room.lock();
+        let Some(Space { total, .. }) = disk_pressure::space(&self.dir) else { return };
+        let mut left = if pressure.is_some() { 0 } else { total / DISK_PARTS };
+        let entries = fs::read_dir(self.dir.join("idle")).into_iter().flatten().flatten();
+        let mut idle: Vec<_> =
+            entries.filter_map(|entry| Some((entry.path(), entry.metadata().ok()?))).collect();
+        idle.sort_by_key(|(_, file)| std::cmp::Reverse(file.mtime()));
+        for (path, file) in idle {
+            let is_old = file.modified().is_ok_and(|at| at.elapsed().is_ok_and(|age| age > IDLE_MAX));
+            match left.checked_sub(allocated(&file)).filter(|_| !is_old) {
+                Some(rest) => left = rest,
+                None => drop(fs::remove_file(path)),
+            }
+        }
+    }
+}

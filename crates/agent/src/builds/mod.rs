@@ -1,0 +1,106 @@
+//! What a build needs besides being a run: the builder's image, a cache, and an agent that speaks to the servers for it.
+
+mod cache;
+mod image;
+mod session;
+
+pub(crate) use cache::Cache;
+
+use crate::runtime::{Runtime, StartError};
+use holdfast_agent_host::blocking::blocking;
+use holdfast_agent_images::{ImageStore, UnpackedImage};
+use holdfast_api::{NodeClient, builds::HostSettings};
+use holdfast_oci::Registries;
+use holdfast_types::{
+    ByteSize, InstanceId,
+    build::BuildLimits,
+    plan::{InstanceSpec, Reason},
+};
+use std::{
+    path::{Path, PathBuf},
+    sync::Arc,
+};
+
+/// The certificate authorities of Debian and Ubuntu.
+const HOST_AUTHORITIES: &str = "/etc/ssl/certs/ca-certificates.crt";
+
+/// How a host builds images.
+#[derive(Clone, Debug)]
+pub struct BuildConfig {
+    /// The reference of the image with Buildah and Git, or the absolute path of its root file system.
+    pub image: String,
+    /// What each build gets.
+    pub limits: BuildLimits,
+    /// The most that the cache and the working files of one environment take.
+    pub cache: ByteSize,
+}
+
+/// The builds of one agent.
+pub(crate) struct Builds {
+    config: Option<BuildConfig>,
+    registries: Registries,
+    client: Option<NodeClient>,
+    image: image::BuilderImage,
+    caches: Arc<cache::Caches>,
+}
+
+impl Builds {
+    /// Removes what the builds of an earlier agent have left open.
+    pub(crate) fn open(
+        data_dir: &Path,
+        config: Option<BuildConfig>,
+        registries: Registries,
+        client: Option<NodeClient>,
+    ) -> Self {
+        let dir: PathBuf = data_dir.join("builds");
+        let image = image::BuilderImage::new(dir.join("builder"));
+        Self { config, registries, client, image, caches: cache::Caches::open(dir) }
+    }
+
+    /// What this host gives to a build; none if it may not build, or the package with the builder is not installed.
+    pub(crate) fn limits(&self) -> Option<BuildLimits> {
+        let config = self.config.as_ref()?;
+        (!config.image.starts_with('/') || Path::new(&config.image).exists()).then_some(config.limits)
+    }
+
+    /// The image and the cache for a build.
+    pub(crate) async fn prepare(
+        &self,
+        spec: &InstanceSpec,
+        images: &ImageStore,
+    ) -> Result<(Arc<UnpackedImage>, Cache), StartError> {
+        // Both reasons are final: a user waits for the build.
+        let config = self
+            .config
+            .as_ref()
+            .ok_or_else(|| StartError::new(Reason::ImageNotFound, &"its host builds no more"))?;
+        let failed =
+            |what: &str, error: String| StartError::new(Reason::ImageInvalid, &format!("{what}: {error}"));
+        let image = self.image.get(&config.image, &self.registries, images).await;
+        let image = image.map_err(|error| failed("the builder's image cannot be used", error))?;
+        let cache = self.caches.take(spec, config.cache).await;
+        Ok((image, cache.map_err(|error| failed("the build has no room for its files", error))?))
+    }
+
+    /// Serves a builder until it has left, and returns why it has failed if it said so.
+    ///
+    /// # Errors
+    /// The builder could not be reached.
+    pub(crate) async fn serve(
+        &self,
+        id: InstanceId,
+        runtime: &dyn Runtime,
+    ) -> Result<Option<String>, String> {
+        let (registries, of_registries) = self.registries.for_buildah();
+        let authorities =
+            tokio::fs::read_to_string(HOST_AUTHORITIES).await.unwrap_or_default() + &of_registries;
+        let client = self.client.as_ref().ok_or("its agent has no server")?;
+        session::serve(id, runtime, client, HostSettings { authorities, registries }).await
+    }
+
+    /// Deletes caches that are old or take too much, and all that are not in use if the disk is short.
+    pub(crate) async fn evict(&self, pressure: Option<Reason>) {
+        let caches = Arc::clone(&self.caches);
+        blocking(move || caches.evict(pressure)).await;
+    }
+}

@@ -1,0 +1,175 @@
+//! Builds on the cluster, and what the builder says to its agent and to a user's command line.
+//!
+//! ```text
+//!   command line ── exec session ──▶ FILES_PORT ┐
+//!                                               ├ builder
+//!   server ◀── NODE_BUILD_… ── agent ──▶ AGENT_PORT ┘
+//! ```
+//! The builder listens on its own loopback, accepts one connection at each port, and has no credential of the cluster. A
+//! message is JSON after its length in four bytes, the highest first.
+
+use crate::{ApplyRequest, SecretText};
+use holdfast_types::{
+    Digest, DurationMs, Name, SecretKey,
+    git::{Commit, GitSource, PullRequest},
+    registry::Repository,
+};
+use schemars::JsonSchema;
+use serde::{Deserialize, Serialize, de::DeserializeOwned};
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    io,
+};
+use tokio::io::{AsyncRead, AsyncReadExt as _, AsyncWrite, AsyncWriteExt as _};
+
+/// The port at which a builder waits for its agent.
+pub const AGENT_PORT: u16 = 701;
+/// The port at which a builder waits for the files of a user.
+pub const FILES_PORT: u16 = 702;
+/// The largest message between a builder and its agent.
+pub const MESSAGE_BYTES_MAX: u32 = 2 << 20;
+
+/// Starts a build whose files the caller then sends through an exec session. App and environment are created if they are new.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[serde(deny_unknown_fields)]
+pub struct BuildRequest {
+    /// Makes a new environment a preview with this lifetime, as an apply does.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub expires: Option<DurationMs>,
+}
+
+/// What a builder is to do.
+#[derive(Clone, Debug, Serialize, Deserialize, JsonSchema)]
+pub struct BuildJob {
+    /// The org that the images belong to.
+    pub org: Name,
+    /// The app that the images belong to.
+    pub app: Name,
+    /// The environment that is built for.
+    pub env: Name,
+    /// The plain variables of that environment, with their values. Its secrets are listed without one.
+    pub variables: BTreeMap<SecretKey, Option<String>>,
+    /// The commit to build; absent if a user sends the files.
+    pub checkout: Option<Checkout>,
+    /// What the environment has from earlier deploys, if a commit is built.
+    pub status: Option<crate::EnvStatus>,
+}
+
+impl BuildJob {
+    /// The repository of the app's images.
+    pub fn repository(&self) -> Repository {
+        Repository { org: self.org.clone(), app: self.app.clone() }
+    }
+}
+
+/// A commit of a connected repository.
+#[derive(Clone, Debug, Serialize, Deserialize, JsonSchema)]
+pub struct Checkout {
+    /// The settings of the connection.
+    pub source: GitSource,
+    /// The full id of the commit.
+    pub commit: String,
+    /// The pull request whose head it is.
+    pub pull: Option<PullRequest>,
+}
+
+/// What Git logs in with.
+#[derive(Clone, Debug, Default, Serialize, Deserialize, JsonSchema)]
+pub struct GitCredentials {
+    /// The token for HTTPS, or `USER:TOKEN`.
+    pub token: Option<SecretText>,
+    /// The private deploy key for SSH, in the format of OpenSSH.
+    pub key: Option<SecretText>,
+}
+
+/// What a builder has read from a commit.
+#[derive(Clone, Debug, Serialize, Deserialize, JsonSchema)]
+pub struct CommitApply {
+    /// Its manifest has `build:N` for each image that is still to be built.
+    pub request: ApplyRequest,
+    /// What the user may have to act on, such as a port that stays private.
+    pub notes: Vec<String>,
+}
+
+/// What an agent asks or reports for a build.
+#[derive(Clone, Debug, Serialize, Deserialize, JsonSchema)]
+#[serde(rename_all = "snake_case")]
+pub enum BuildCall {
+    /// Answered with a [`BuildJob`].
+    Job,
+    /// Answered with [`GitCredentials`].
+    Credentials,
+    /// The commit is fetched. Answered with whether it is still to be built.
+    Fetched {
+        /// The commit with its author and message.
+        commit: Commit,
+        /// Identifies the content of the connection's paths.
+        files: Digest,
+    },
+    /// Answered with the values of these secrets of the environment, by name.
+    Secrets(BTreeSet<SecretKey>),
+    /// The images of a commit are pushed.
+    Built {
+        /// The apply of the commit, as it was read before any step of a build ran.
+        request: Box<CommitApply>,
+        /// The digest for each reference `build:N` in its manifest.
+        images: BTreeMap<String, Digest>,
+    },
+}
+
+/// What a builder asks of its agent. Each is answered with a `Result` whose error is a text.
+#[derive(Debug, Serialize, Deserialize)]
+pub enum AgentCall {
+    /// Answered with [`HostSettings`].
+    Settings,
+    /// Passed on to a server. Refused after [`AgentCall::Begin`].
+    Server(BuildCall),
+    /// The project's own code runs from now on. For a commit, this has the apply that was read from it.
+    Begin(Option<Box<CommitApply>>),
+    /// Answered with whether the server has this blob.
+    HasBlob(Digest),
+    /// A blob with so many bytes follows the message.
+    Blob(Digest, u64),
+    /// The manifest of an image.
+    Manifest(Digest, String),
+    /// The images of a commit, as for [`BuildCall::Built`].
+    Built(BTreeMap<String, Digest>),
+    /// Why the builder is about to exit with an error.
+    Failed(String),
+}
+
+/// What a builder takes over from its host.
+#[derive(Clone, Debug, Default, Serialize, Deserialize)]
+pub struct HostSettings {
+    /// The certificate authorities, in PEM.
+    pub authorities: String,
+    /// The mirrors and the registries without TLS, as the text of a `registries.conf`.
+    pub registries: String,
+}
+
+/// Writes one message.
+///
+/// # Errors
+/// Those of the stream.
+pub async fn send(to: &mut (impl AsyncWrite + Unpin), message: &impl Serialize) -> io::Result<()> {
+    let json = serde_json::to_vec(message)?;
+    let length = u32::try_from(json.len()).map_err(io::Error::other)?;
+    to.write_all(&[&length.to_be_bytes(), &json[..]].concat()).await
+}
+
+/// Reads one message of at most `max_bytes`.
+///
+/// # Errors
+/// The stream has ended, or the message is too large or of another type.
+pub async fn receive<T: DeserializeOwned>(
+    from: &mut (impl AsyncRead + Unpin),
+    max_bytes: u32,
+) -> io::Result<T> {
+    let length = from.read_u32().await?;
+    if length > max_bytes {
+        return Err(io::Error::other(format!("a message has {length} bytes (maximum {max_bytes})")));
+    }
+    let mut json = vec![0; length as usize];
+    from.read_exact(&mut json).await?;
+    Ok(serde_json::from_slice(&json)?)
+}

@@ -1,0 +1,197 @@
+//! The branch that an environment follows, and what became of each push.
+
+use super::AppPage;
+use crate::{
+    actions::Action,
+    components::{self, Column, maybe_time, table, time},
+    form_fields::{Field, FormData, Kind, number},
+    forms::Forms,
+    page_context::{ApiResult, PageContext},
+};
+use axum::response::Response;
+use holdfast_api::{
+    Code,
+    git::{GitStatus, GitWebhook, PushRow},
+    routes,
+};
+use holdfast_types::git::PushState;
+use maud::{Markup, html};
+use serde_json::{Value, json};
+
+/// The forms of a connection.
+pub(crate) static ACTIONS: &[Action] = &[
+    Action::new("git-connect", "Connect", &routes::GIT_CONNECT)
+        .command("git connect {url} --branch {branch} --dir {dir} --app {app} --env {env}")
+        .note(
+            "Deploys the branch now and after each push, with your rights. The project needs no Dockerfile.",
+        )
+        .fields(SETTINGS)
+        .body(settings),
+    Action::new("git-deploy", "Deploy now", &routes::GIT_ACTION)
+        .command("git deploy --app {app} --env {env}")
+        .note("Looks for a new commit. Without one, it builds and deploys the last commit again.")
+        .body(|_| json!({"action": "deploy"})),
+    Action::new("git-pause", "Pause", &routes::GIT_ACTION)
+        .command("git pause --app {app} --env {env}")
+        .note("Pushes are recorded, and not deployed.")
+        .body(|_| json!({"action": "pause"})),
+    Action::new("git-resume", "Resume", &routes::GIT_ACTION)
+        .command("git resume --app {app} --env {env}")
+        .note("Deploys the newest push, and later ones.")
+        .body(|_| json!({"action": "resume"})),
+    Action::new("git-approve", "Approve", &routes::GIT_ACTION)
+        .command("git approve {commit} --app {app} --env {env}")
+        .note("Lets this very commit go on.")
+        .body(|form| json!({"action": "approve", "push": number(form.get("push"))})),
+    Action::new("git-disconnect", "Disconnect", &routes::GIT_ACTION)
+        .command("git disconnect --app {app} --env {env}")
+        .note("Forgets the repository with its token and keys. The app keeps running.")
+        .body(|_| json!({"action": "disconnect"})),
+];
+
+const SETTINGS: &[Field] = &[
+    Field::new("url", "Repository URL, for HTTPS or SSH", Kind::Text),
+    Field::new("branch", "Branch (optional)", Kind::Optional),
+    Field::new(
+        "token",
+        "Access token (for a private repository over HTTPS, and for previews)",
+        Kind::OptionalPassword,
+    ),
+    Field::new("app", "App", Kind::Text),
+    Field::new("env", "Environment", Kind::Text).initial("prod"),
+    Field::new("dir", "Folder in the repository (optional)", Kind::Optional),
+    Field::new("paths", "Deploy only changes in these paths (optional)", Kind::Optional),
+    Field::new("publish", "Public ports of a Compose file (optional)", Kind::Optional),
+    Field::new(
+        "previews",
+        "Pull requests",
+        Kind::Choice(&[("false", "No previews"), ("true", "A preview for each")]),
+    ),
+];
+
+fn settings(form: &FormData) -> Value {
+    let mut body: Value = SETTINGS[..3].iter().filter_map(|field| field.json(form)).collect();
+    body["dir"] = form.get("dir").into();
+    body["paths"] = form.get("paths").split_whitespace().collect();
+    body["publish"] = form.get("publish").split_whitespace().map(number).collect();
+    body["previews"] = (form.get("previews") == "true").into();
+    body
+}
+
+/// The card of *New app*.
+pub(crate) fn new_app_card(page: &PageContext) -> Markup {
+    let form = Forms::default().omit(&["paths"]).then("/apps/{app}/{env}/git").open(page, &ACTIONS[0]);
+    components::card("from-git", "From a Git repository", &form)
+}
+
+/// `GET /apps/{app}/{env}/git`
+pub(crate) async fn show(app: AppPage) -> Response {
+    let content = content(&app).await;
+    app.render("Git", content)
+}
+
+async fn content(app: &AppPage) -> ApiResult<Markup> {
+    let page = &app.page;
+    let status = match page.get(&routes::GIT, &app.names(), "").await {
+        Err(problem) if problem.code == Code::NotFound => {
+            let form = html! {
+                @if app.status.expires.is_some() {
+                    p { "This is a preview. The environment that it belongs to lists its pushes." }
+                } @else {
+                    p { "This environment follows no branch." } (app.forms().open(page, &ACTIONS[0]))
+                }
+            };
+            return Ok(components::card("git", "Deploy each push", &form));
+        }
+        status => status?,
+    };
+    let webhook = page.get(&routes::GIT_WEBHOOK, &app.names(), "").await.ok();
+    let source = &status.source;
+    let ports: Vec<String> = source.publish.iter().map(u16::to_string).collect();
+    let forms =
+        app.forms().value("url", &source.url).value("branch", &source.branch).value("dir", &source.dir);
+    let forms = forms.value("paths", source.paths.join(" ")).value("publish", ports.join(" "));
+    Ok(html! {
+        (facts(app, &status))
+        div #pushes data-renewed { (pushes(app, &status.pushes)) }
+        @if let Some(webhook) = &webhook { (webhook_card(webhook)) }
+        (forms.value("previews", source.previews).show(page, [&ACTIONS[0], &ACTIONS[5]]))
+    })
+}
+
+fn facts(app: &AppPage, status: &GitStatus) -> Markup {
+    let page = &app.page;
+    let source = &status.source;
+    let switch = &ACTIONS[if status.paused.is_some() { 3 } else { 2 }];
+    html! {
+        section .card #git data-renewed {
+            div .head {
+                h2 { "Branch " (source.branch) }
+                div { @for action in [&ACTIONS[1], switch] { (app.forms().button(page, action, action.title)) " " } }
+            }
+            @if let Some(why) = &status.paused { p .notice.warn { "Deploys from Git are paused: " (why) } }
+            @for problem in &status.problems { p .notice.warn { (problem) } }
+            @if let Some(push) = status.pushes.iter().find(|push| push.pull_request.is_none()) {
+                @for note in &push.notes { p .notice { (note) } }
+            }
+            dl {
+                dt { "Repository" } dd { code { (source.url) } }
+                @if !source.dir.is_empty() { dt { "Folder" } dd { code { (source.dir) } } }
+                dt { "Deploys as" } dd { (status.by) }
+                dt { "Last check" } dd { (maybe_time(status.checked, page.now, "not yet")) }
+                dt { "Last webhook" } dd { (maybe_time(status.notified, page.now, "none")) }
+                @if let Some(key) = &status.deploy_key { dt { "Deploy key" } dd { code { (key) } } }
+                @if let Some(pinned) = &status.host_fingerprint { dt { "Key of the server" } dd { code { (pinned) } } }
+            }
+        }
+    }
+}
+
+fn pushes(app: &AppPage, rows: &[PushRow]) -> Markup {
+    let url =
+        |push: &PushRow| format!("/apps/{}/{}", app.status.app, push.env.as_ref().unwrap_or(&app.status.env));
+    let columns: [Column<'_, PushRow>; 5] = [
+        ("Commit", &|push| {
+            let commit = &push.commit;
+            let id = if push.state == PushState::Waiting { &commit.id } else { commit.short() };
+            html! { code title=(commit.id) { (id) } " " (commit.message) " " span .quiet { (commit.author) } }
+        }),
+        ("For", &|push| match push.pull_request {
+            Some(pull) if push.run.is_some() => {
+                html! { a href=(url(push)) { "pull request " (pull.number) } }
+            }
+            Some(pull) => html! { "pull request " (pull.number) },
+            None => html! { "the branch" },
+        }),
+        ("State", &|push| components::state(push.state)),
+        ("Seen", &|push| time(push.seen, app.page.now)),
+        ("Details", &|push| {
+            let forms = app.forms().hidden("push", push.number).hidden("commit", &push.commit.id);
+            html! {
+                @if let Some(why) = &push.why { (why) " " }
+                @if let Some(run) = push.run {
+                    a href={ (url(push)) "/runs/" (run) } { "Build output" } " "
+                    @if let Some((release, deploy)) = push.release.zip(push.deploy) {
+                        a href={ (url(push)) "/deploys/" (deploy) } { "Release " (release) }
+                    }
+                }
+                @if push.state == PushState::Waiting { (forms.button(&app.page, &ACTIONS[4], "Approve")) }
+            }
+        }),
+    ];
+    table("", "Pushes", "none yet", rows, &columns)
+}
+
+fn webhook_card(webhook: &GitWebhook) -> Markup {
+    let content = html! {
+        p { "Holdfast looks for new commits every 30 seconds. With a webhook for pushes and pull requests, it looks at once." }
+        details {
+            summary { "Show its URL and secret" }
+            dl {
+                dt { "URL" } dd { @if webhook.url.starts_with('/') { "This server's address, then " } code { (webhook.url) } }
+                dt { "Secret" } dd { code { (webhook.secret.reveal()) } }
+            }
+        }
+    };
+    components::card("webhook", "Webhook", &content)
+}

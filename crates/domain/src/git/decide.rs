@@ -1,0 +1,310 @@
+//! Decisions about connections and pushes.
+
+use super::{Connection, GitChange, GitCommand, GitEvent, GitStep, Push, Settings};
+use crate::{
+    apps::decide::deletion,
+    decide::{Command, Context, Decision, Rejection, applied, at_most, conflict, dispatch, done, missing},
+    environments::resolve_target,
+    event::Event,
+    previews::{LIFETIME_MAX, PreviewCommand},
+    quotas::shares::Tenant,
+    runs::{RunCommand, RunEvent},
+    state::State,
+};
+use holdfast_types::{
+    Digest, EnvId, OrgId,
+    git::{Commit, PullRequest, PushState},
+    manifest::EnvLabel,
+};
+
+/// The connected environments of one org. The leader polls each of them.
+const CONNECTIONS_MAX: usize = 200;
+/// The open pull requests of one connection that are followed. Those of forks are counted apart, so that strangers cannot
+/// crowd out the team.
+const PULL_REQUESTS_MAX: usize = 50;
+/// The characters that are kept of the reason why a push has ended, and of a note.
+const WHY_CHARS_MAX: usize = 1000;
+/// The notes that are kept of a push.
+const NOTES_MAX: usize = 8;
+
+/// Decides a command about Git.
+pub(crate) fn decide(state: &State, command: &GitCommand, context: &Context) -> Result<Decision, Rejection> {
+    match command {
+        GitCommand::Connect { org, label, settings } => connect(state, *org, label, settings, context),
+        GitCommand::Step(env, step) => {
+            let absent = || missing(format!("a Git connection of {}", state.env_label(*env)));
+            let connection = state.git.get(env).ok_or_else(absent)?;
+            let (events, summary) = Connected { state, env: *env, connection, context }.step(step)?;
+            Ok(done(events, summary).with_env(state.envs[env].app, *env))
+        }
+    }
+}
+
+fn connect(
+    state: &State,
+    org: OrgId,
+    label: &EnvLabel,
+    settings: &Settings,
+    context: &Context,
+) -> Result<Decision, Rejection> {
+    let new_env = EnvId::from_parts(context.now, context.random_bits(1));
+    let mut target = resolve_target(state, org, (&label.app, &label.env), new_env, context)?;
+    Tenant { org, app: target.app, env: target.env }.check_environments(state, &target.events)?;
+    let env = target.env;
+    if state.is_preview(env) {
+        return Err(conflict(label.to_string(), "a preview", "follow a branch"));
+    }
+    if !applied(state, &target.events, context).may_connect(context.actor, env, settings, context.now) {
+        return Err(conflict("your role", "not on the whole app", "create previews"));
+    }
+    if state.role_of(context.actor) != state.role_of(state.holder_of(context.actor)) {
+        let cannot = "connect a repository, whose pushes would get the user's rights";
+        return Err(conflict("this token", "limited to a lower role than its user has", cannot));
+    }
+    let others = state.git.keys().filter(|other| **other != env && state.org_of(**other) == Some(org));
+    at_most("environments of an org that follow a branch", others.count() + 1, CONNECTIONS_MAX)?;
+    if let Some(connection) = state.git.get(&env) {
+        let old = Connected { state, env, connection, context };
+        if !connection.settings.deploys_like(settings) {
+            target.events.extend(old.cancel(None, "the connection was changed")?);
+        }
+        if !settings.source.previews || connection.settings.source.url != settings.source.url {
+            target.events.extend(old.forget_pull_requests()?);
+        }
+    }
+    target
+        .events
+        .push(Event::Git(GitEvent { env, change: GitChange::Connected(Box::new(settings.clone())) }));
+    let summary = format!("connected {label} to the branch {}", settings.source.branch);
+    Ok(done(target.events, summary).with_env(target.app, env))
+}
+
+/// A connected environment while a command is decided.
+struct Connected<'a> {
+    state: &'a State,
+    env: EnvId,
+    connection: &'a Connection,
+    context: &'a Context,
+}
+
+type Events = Result<Vec<Event>, Rejection>;
+
+impl Connected<'_> {
+    fn step(&self, step: &GitStep) -> Result<(Vec<Event>, &'static str), Rejection> {
+        let only = |change| vec![self.event(change)];
+        Ok(match step.clone() {
+            GitStep::Disconnect => {
+                let ended =
+                    [self.cancel(None, "it was disconnected")?, self.forget_pull_requests()?].concat();
+                (
+                    [ended, only(GitChange::Disconnected)].concat(),
+                    "disconnected the repository; the app keeps running, and so do previews until they expire",
+                )
+            }
+            GitStep::Pause => (only(GitChange::Paused), "paused deploys from Git"),
+            GitStep::Resume { log } => {
+                let events = only(GitChange::Resumed { log: log.clone() });
+                let pause =
+                    applied(self.state, &events, self.context).git_pause(self.env, &log, self.context.now);
+                (events, pause.unwrap_or("resumed deploys from Git"))
+            }
+            GitStep::Retry { pull, after } => (self.retry(pull, after)?, "queued the last commit"),
+            GitStep::Approve { push } => {
+                self.may_act_on(self.push_in(push, PushState::Waiting)?)?;
+                (only(GitChange::Approved { push }), "approved the commit")
+            }
+            GitStep::See { since, .. } if since != self.connection.since => (Vec::new(), "noted"),
+            GitStep::See { commit, pull, .. } => (self.see(commit, pull)?, "noted"),
+            GitStep::Close { pull } => (self.close(pull)?, "noted"),
+            GitStep::Build { push } => (self.build(push)?, "noted"),
+            GitStep::Fetched { push, commit, files } => (self.fetched(push, &commit, files)?, "noted"),
+            GitStep::Built { push, sealed } => {
+                self.push_in(push, PushState::Building)?;
+                (only(GitChange::Built { push, sealed }), "noted")
+            }
+            GitStep::Hold { push, questions } => {
+                self.push_in(push, PushState::Built)?;
+                (only(GitChange::Held { push, questions }), "noted")
+            }
+            GitStep::Apply { push, apply, notes } => (self.apply(push, *apply, &notes)?, "noted"),
+            GitStep::End { push, from, state, why } => {
+                self.push_in(push, from)?;
+                (self.end(push, state, &why)?, "noted")
+            }
+        })
+    }
+
+    fn event(&self, change: GitChange) -> Event {
+        Event::Git(GitEvent { env: self.env, change })
+    }
+
+    fn push_in(&self, number: u64, state: PushState) -> Result<&Push, Rejection> {
+        let push = self.connection.pushes.get(&number).ok_or_else(|| missing(format!("push {number}")))?;
+        if push.state != state {
+            return Err(conflict(format!("commit {}", push.commit.short()), push.state.as_str(), "go on"));
+        }
+        Ok(push)
+    }
+
+    /// A role on the connected environment alone gives no say about previews.
+    fn may_act_on(&self, push: &Push) -> Result<(), Rejection> {
+        let Context { actor, now, .. } = *self.context;
+        if push.pull.is_some() && !self.state.may_connect(actor, self.env, &self.connection.settings, now) {
+            return Err(conflict("your role", "not on the whole app", "deploy previews"));
+        }
+        Ok(())
+    }
+
+    /// Only the leader knows the identity of the log, and has compared it.
+    fn check_active(&self) -> Result<(), Rejection> {
+        match self.state.git_pause(self.env, &self.connection.settings.log, self.context.now) {
+            Some(_) => Err(conflict("the connection", "paused", "deploy")),
+            None => Ok(()),
+        }
+    }
+
+    /// Ends a push that is pending, and stops its build.
+    fn end(&self, number: u64, state: PushState, why: &str) -> Events {
+        let Some(push) = self.connection.pushes.get(&number).filter(|it| it.state.is_pending()) else {
+            return Ok(Vec::new());
+        };
+        let why: String = why.chars().take(WHY_CHARS_MAX).collect();
+        let mut events = vec![self.event(GitChange::Ended { push: number, state, why: why.clone() })];
+        if let Some((run, _)) = push.run.filter(|(run, _)| self.state.runs.get(*run).is_some())
+            && push.state == PushState::Building
+        {
+            events.extend(
+                dispatch(self.state, &Command::Run(RunCommand::Stop { run, why }), self.context)?.events,
+            );
+        }
+        Ok(events)
+    }
+
+    /// Skips the newest push of a pull request or of the branch, if it is pending.
+    fn cancel(&self, pull: Option<u64>, why: &str) -> Events {
+        self.connection
+            .head(pull)
+            .map_or(Ok(Vec::new()), |(number, _)| self.end(number, PushState::Skipped, why))
+    }
+
+    /// Stops following all pull requests. Their previews stay until they expire.
+    fn forget_pull_requests(&self) -> Events {
+        let mut events = Vec::new();
+        for pull in self.connection.heads.keys().flatten().copied() {
+            events.extend(self.cancel(Some(pull), "the connection was changed")?);
+            events.push(self.event(GitChange::Closed { pull }));
+        }
+        Ok(events)
+    }
+
+    fn see(&self, commit: String, pull: Option<PullRequest>) -> Events {
+        let number = pull.map(|pull| pull.number);
+        match (self.connection.head(number), pull) {
+            (Some((_, known)), _) if known.commit.id == commit => return Ok(Vec::new()),
+            (None, Some(pull)) => {
+                let open =
+                    self.connection.heads.values().filter_map(|it| self.connection.pushes.get(it)?.pull);
+                let alike = open.filter(|other| other.is_fork == pull.is_fork).count();
+                at_most("open pull requests that get a preview", alike + 1, PULL_REQUESTS_MAX)?;
+            }
+            _ => {}
+        }
+        let mut events = self.cancel(number, "a newer commit was pushed")?;
+        events.push(self.event(GitChange::Pushed { commit, pull, is_retry: false }));
+        Ok(events)
+    }
+
+    fn retry(&self, pull: Option<u64>, after: u64) -> Events {
+        let what =
+            pull.map_or("a commit of the branch".to_owned(), |it| format!("an open pull request {it}"));
+        let (number, last) = self.connection.head(pull).ok_or_else(|| missing(what))?;
+        self.may_act_on(last)?;
+        if number > after || matches!(last.state, PushState::Queued | PushState::Building | PushState::Built)
+        {
+            return Ok(Vec::new());
+        }
+        let mut events = self.cancel(pull, "a user started it again")?;
+        events.push(self.event(GitChange::Pushed {
+            commit: last.commit.id.clone(),
+            pull: last.pull,
+            is_retry: true,
+        }));
+        Ok(events)
+    }
+
+    fn close(&self, pull: u64) -> Events {
+        self.check_active()?;
+        let mut events = self.cancel(Some(pull), "its pull request was closed")?;
+        if let Some(preview) = self.connection.previews.get(&pull).filter(|it| !self.state.is_deleted(**it)) {
+            events.extend(deletion(self.state, *preview, None)?);
+        }
+        events.push(self.event(GitChange::Closed { pull }));
+        Ok(events)
+    }
+
+    /// Decides a command for the environment of a push. That of a pull request creates or renews its preview.
+    fn in_target(&self, push: &Push, command: Command) -> Result<Decision, Rejection> {
+        self.check_active()?;
+        let Some(pull) = push.pull else { return dispatch(self.state, &command, self.context) };
+        let command =
+            Command::Preview(PreviewCommand::Apply { apply: Box::new(command), lifetime: LIFETIME_MAX });
+        let decision = dispatch(self.state, &command, self.context)?;
+        if pull.is_fork {
+            let existing = decision.done.env.filter(|env| self.state.envs.contains_key(env));
+            if existing.is_some() && existing.as_ref() != self.connection.previews.get(&pull.number) {
+                return Err(conflict("a preview with its name", "there already", "be given to a fork"));
+            }
+            crate::preview_roles::check_fork(self.state, &decision, self.context)?;
+        }
+        Ok(decision)
+    }
+
+    fn build(&self, number: u64) -> Events {
+        let push = self.push_in(number, PushState::Queued)?;
+        let too_long =
+            || Rejection::Invalid { what: "the name of its preview".to_owned(), why: "is too long" };
+        let label = self.state.push_target(self.env, push.pull).ok_or_else(too_long)?;
+        let org = self.state.org_of(self.env).ok_or_else(|| missing("its org"))?;
+        let start = RunCommand::Build { org, label, push: Some((self.env, number)) };
+        let mut events = self.in_target(push, Command::Run(start))?.events;
+        let building = events.iter().find_map(|event| match event {
+            Event::Run(RunEvent::Created { run, new }) => {
+                Some(GitChange::Building { push: number, run: *run, target: new.env })
+            }
+            _ => None,
+        });
+        events.extend(building.map(|change| self.event(change)));
+        Ok(events)
+    }
+
+    fn fetched(&self, number: u64, reported: &Commit, files: Digest) -> Events {
+        let push = self.push_in(number, PushState::Building)?;
+        if push.files.is_some() {
+            return Ok(Vec::new());
+        }
+        let is_filtered = push.pull.is_none() && !self.connection.settings.source.paths.is_empty();
+        let is_unchanged = is_filtered && self.connection.deployed_files.as_ref() == Some(&files);
+        let commit = Commit::new(&push.commit.id, &reported.author, &reported.message);
+        let mut events = vec![self.event(GitChange::Fetched { push: number, commit, files })];
+        if is_unchanged {
+            let why = "it changed no file in the paths that are deployed".to_owned();
+            events.push(self.event(GitChange::Ended { push: number, state: PushState::Skipped, why }));
+        }
+        Ok(events)
+    }
+
+    fn apply(&self, number: u64, apply: Command, notes: &[String]) -> Events {
+        let push = self.push_in(number, PushState::Built)?;
+        let Decision { mut events, done } = self.in_target(push, apply)?;
+        let Some(target) = done.env.filter(|env| push.run.is_some_and(|(_, target)| target == *env)) else {
+            return Err(conflict("the environment that it was built for", "gone", "be deployed"));
+        };
+        let after = applied(self.state, &events, self.context);
+        let record = &after.envs[&target];
+        let release = record.target().and_then(|deploy| after.deploys.get(&deploy)).map(|it| it.release);
+        let notes =
+            notes.iter().take(NOTES_MAX).map(|note| note.chars().take(WHY_CHARS_MAX).collect()).collect();
+        events.push(self.event(GitChange::Applied { push: number, release, deploy: record.rolling, notes }));
+        Ok(events)
+    }
+}

@@ -1,0 +1,145 @@
+//! Builds: runs that make images for an environment (docs/decisions/0162-builds-on-the-cluster.md).
+//!
+//! A build has no release. Its instance takes memory and an address on a node, but [`State::instances_of`] does not list
+//! it, so no rule of the environment's network, routes or sleep applies to it.
+
+use super::{Cause, NewRun, Run, RunEvent};
+use crate::{
+    decide::{Context, Decision, Rejection, at_most, check_quotas, conflict, done, missing},
+    environments::resolve_target,
+    event::{Actor, Event},
+    instances::decide::address_of,
+    quotas::shares::Tenant,
+    state::State,
+};
+use holdfast_types::{
+    ByteSize, DeployId, DurationMs, EnvId, InstanceId, MilliCpu, NodeId, OrgId, ReleaseId,
+    build::{self, BuildLimits},
+    manifest::{EnvLabel, Process, Task},
+};
+use serde::{Deserialize, Serialize};
+
+/// The builds of one environment that wait or run at once.
+const OPEN_BUILDS_MAX: usize = 8;
+/// How long a build may wait for its turn.
+const START_WITHIN: DurationMs = DurationMs::from_secs(2 * 3600);
+/// Stands for the release and the deploy that a build does not have.
+const NO_ID: u128 = 0;
+
+/// What makes a run a build.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Build {
+    /// The user or token with whose rights its images are pushed.
+    pub by: Actor,
+    /// The connected environment and the number of the push that it builds. None if that user sends the files.
+    pub push: Option<(EnvId, u64)>,
+    /// The memory cap. It is the least possible one until the build is placed.
+    pub memory: ByteSize,
+}
+
+impl Build {
+    /// What a manifest would declare for it.
+    pub(crate) fn workload(&self) -> Process {
+        Process {
+            command: build::COMMAND.map(String::from).into(),
+            cpu: MilliCpu::new(1),
+            init: true,
+            stop_grace: DurationMs::from_secs(1),
+            open_files: Some(65_536),
+            tmpfs: [(build::MEMORY_DIR.to_owned(), ByteSize::from_mib(64))].into(),
+            ..Process::new(self.memory)
+        }
+    }
+}
+
+impl State {
+    /// The build with this id, if that run is one.
+    pub fn build(&self, id: InstanceId) -> Option<&Build> {
+        self.runs.get(id)?.of.build.as_ref()
+    }
+
+    /// Whether a node has a build of the org of `env`. An org builds one image at a time on each node.
+    pub(crate) fn is_building_for(&self, node: NodeId, env: EnvId) -> bool {
+        let mut builds =
+            self.instances_on(node).filter(|(id, it)| it.holds_memory() && self.build(*id).is_some());
+        builds.any(|(_, it)| self.org_of(it.env) == self.org_of(env))
+    }
+}
+
+/// Creates a build, and its app and environment if they are new.
+pub(super) fn start(
+    state: &State,
+    org: OrgId,
+    label: &EnvLabel,
+    push: Option<(EnvId, u64)>,
+    context: &Context,
+) -> Result<Decision, Rejection> {
+    let new_env = EnvId::from_parts(context.now, context.random_bits(1));
+    let mut target = resolve_target(state, org, (&label.app, &label.env), new_env, context)?;
+    Tenant { org, app: target.app, env: target.env }.check_environments(state, &target.events)?;
+    let open = state.runs.of(target.env).filter(|(_, run)| run.of.build.is_some() && run.end.is_none());
+    at_most("builds of one environment at a time", open.count() + 1, OPEN_BUILDS_MAX)?;
+    let new = NewRun {
+        env: target.env,
+        name: build::RUN_NAME.parse().expect("it is a valid name"),
+        release: ReleaseId::from_u128(NO_ID),
+        cause: Cause::Request,
+        attempt: 1,
+        command: Vec::new(),
+        attached: None,
+        volumes: None,
+        timeout: Task::TIMEOUT,
+        start_within: START_WITHIN,
+        build: Some(Build { by: context.actor, push, memory: build::MEMORY_MIN }),
+    };
+    let run = InstanceId::from_parts(context.now, context.random_bits(2));
+    target.events.push(Event::Run(RunEvent::Created { run, new }));
+    Ok(done(target.events, format!("started a build for {label}")).with_env(target.app, target.env))
+}
+
+/// Places a build with as much of `limits.memory` as the node and the quotas have room for.
+pub(super) fn place(
+    state: &State,
+    (id, run): (InstanceId, &Run),
+    node_id: NodeId,
+    limits: BuildLimits,
+    context: &Context,
+) -> Result<Vec<Event>, Rejection> {
+    let env = run.of.env;
+    let node = state.nodes.get(&node_id).ok_or_else(|| missing(format!("node {node_id}")))?;
+    if !run.is_pending() || !node.takes_instances() || state.is_building_for(node_id, env) {
+        return Err(conflict(format!("build {id}"), "not due on this node", "be placed"));
+    }
+    let allocated = Event::InstanceAllocated {
+        instance: id,
+        env,
+        process: run.of.name.clone(),
+        release: run.of.release,
+        deploy: DeployId::from_u128(NO_ID),
+        node: node_id,
+        address: address_of(node.prefix, id),
+    };
+    let mut last = Err(Rejection::NoMemory {
+        node: node.name.to_string(),
+        free: node.free(),
+        wanted: build::MEMORY_MIN,
+    });
+    for memory in sizes(limits.memory.min(node.free())) {
+        if Process::new(memory).host_memory(state.required_microvm(env)) > node.free() {
+            continue;
+        }
+        let limited = RunEvent::Limited { run: id, limits: BuildLimits { memory, ..limits } };
+        let events = vec![Event::Run(limited), allocated.clone()];
+        match check_quotas(state, &events, context) {
+            Ok(()) => return Ok(events),
+            Err(refusal) => last = Ok(vec![super::withdrawn(id, &refusal.to_string())]),
+        }
+    }
+    last
+}
+
+/// Memory caps from `largest` down to the least, each about an eighth below the one before.
+fn sizes(largest: ByteSize) -> impl Iterator<Item = ByteSize> {
+    let mebibytes = std::iter::successors(Some(largest.bytes() >> 20), |size| Some(size * 7 / 8 / 32 * 32));
+    mebibytes.map(ByteSize::from_mib).take_while(|size| *size > build::MEMORY_MIN).chain([build::MEMORY_MIN])
+}

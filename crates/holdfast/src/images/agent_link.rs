@@ -1,0 +1,42 @@
+//! A builder's connection to the agent of its host.
+
+use super::build_engine::failure;
+use crate::failure::Failure;
+use holdfast_api::builds::{AgentCall, BuildCall, receive, send};
+use serde::de::DeserializeOwned;
+use std::{io, path::Path};
+use tokio::{net::TcpStream, sync::Mutex};
+
+/// The connection. It carries one call at a time.
+pub(super) struct AgentLink(pub(super) Mutex<TcpStream>);
+
+impl AgentLink {
+    pub(super) async fn call<T: DeserializeOwned>(&self, call: AgentCall) -> Result<T, Failure> {
+        self.call_with(call, None).await
+    }
+
+    pub(super) async fn ask_server<T: DeserializeOwned>(&self, call: BuildCall) -> Result<T, Failure> {
+        self.call(AgentCall::Server(call)).await
+    }
+
+    /// Sends the content of a file after the call.
+    pub(super) async fn call_with<T: DeserializeOwned>(
+        &self,
+        call: AgentCall,
+        file: Option<&Path>,
+    ) -> Result<T, Failure> {
+        let stream = &mut *self.0.lock().await;
+        let exchange = async {
+            send(stream, &call).await?;
+            if let Some(path) = file {
+                let file = tokio::fs::File::open(path).await?;
+                tokio::io::copy_buf(&mut tokio::io::BufReader::with_capacity(1 << 20, file), stream).await?;
+            }
+            receive::<Result<T, String>>(stream, u32::MAX).await
+        };
+        exchange
+            .await
+            .map_err(|error: io::Error| failure(format!("the agent does not answer: {error}")))?
+            .map_err(failure)
+    }
+}

@@ -1,0 +1,140 @@
+//! `holdfast builder`: the program of a build on the cluster. Its agent starts it in a container or a microVM.
+//!
+//! It gets a commit or a user's files, builds them with Buildah, and hands the images to its agent. It reads a project and
+//! exports an image with the same code as `holdfast apply`.
+
+mod buildah;
+mod checkout;
+mod project;
+mod user_files;
+
+use super::{
+    agent_link::AgentLink,
+    build_engine::failure,
+    file_sync::Update,
+    layers,
+    push::{Registry, Target},
+};
+use crate::{
+    failure::Failure,
+    output::{self, Form},
+};
+use buildah::Buildah;
+use holdfast_api::builds::{AGENT_PORT, AgentCall, BuildCall, BuildJob, Checkout, FILES_PORT, send};
+use holdfast_oci::Platform;
+use std::{collections::BTreeMap, io, net::Ipv4Addr, time::Duration};
+use tokio::{
+    io::AsyncReadExt as _,
+    net::{TcpListener, TcpStream},
+};
+
+/// How long the builder waits for its agent, and then for a user's command line.
+const CONNECT_TIMEOUT: Duration = Duration::from_secs(30);
+
+/// A part of the builder that runs as a process of its own.
+#[derive(Clone, Copy, Debug, clap::ValueEnum)]
+pub enum Part {
+    /// Fetches the commit. The credentials for Git end with this process.
+    Fetch,
+}
+
+fn io_failure(error: io::Error) -> Failure {
+    failure(error.to_string())
+}
+
+/// Runs the builder, or one part of it.
+pub fn run(part: Option<Part>) -> Result<(), Failure> {
+    if std::env::var_os("HOLDFAST_PROCESS").is_none_or(|name| name != holdfast_types::build::RUN_NAME) {
+        return Err(Failure::usage("only an agent starts a builder", "holdfast apply --remote"));
+    }
+    for (name, value) in buildah::VARIABLES {
+        // SAFETY: this process has one thread so far.
+        unsafe { std::env::set_var(name, value) };
+    }
+    let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().map_err(io_failure)?;
+    match part {
+        Some(Part::Fetch) => holdfast_rt::block_on(&runtime, checkout::serve_fetch()),
+        None => holdfast_rt::block_on(&runtime, serve()),
+    }
+}
+
+async fn accept(listener: TcpListener, who: &str) -> Result<TcpStream, Failure> {
+    let accepted = tokio::time::timeout(CONNECT_TIMEOUT, listener.accept()).await;
+    let (stream, _) =
+        accepted.map_err(|_| failure(format!("{who} has not connected")))?.map_err(io_failure)?;
+    stream.set_nodelay(true).map(|()| stream).map_err(io_failure)
+}
+
+async fn serve() -> Result<(), Failure> {
+    let listen = async |port| TcpListener::bind((Ipv4Addr::LOCALHOST, port)).await.map_err(io_failure);
+    let for_user = listen(FILES_PORT).await?;
+    let agent = AgentLink(accept(listen(AGENT_PORT).await?, "its agent").await?.into());
+    let built = async {
+        let job: BuildJob = agent.ask_server(BuildCall::Job).await?;
+        buildah::prepare(&agent.call(AgentCall::Settings).await?).map_err(io_failure)?;
+        let registry = Registry::Agent(&agent);
+        let target =
+            Target { registry, form: Form::Text, repository: job.repository(), platform: Platform::host() };
+        match &job.checkout {
+            Some(checkout) => build_commit(&agent, &target, &job, checkout).await,
+            None => {
+                build_files(&agent, &target, accept(for_user, "the command that started it").await?).await
+            }
+        }
+    };
+    let built = built.await;
+    let is_full = buildah::is_disk_full();
+    buildah::remove_working_files();
+    let Err(failed) = built else { return Ok(()) };
+    let why = if is_full || failed.problem.detail.to_lowercase().contains("no space left") {
+        "it needed more disk space; a build gets half of what its host has free, up to the agent's --build-cache"
+    } else {
+        &failed.problem.detail
+    };
+    output::notes(&failed.text());
+    let _agent_closes = agent.call::<()>(AgentCall::Failed(why.replace('\n', "; "))).await;
+    std::process::exit(1)
+}
+
+async fn build_commit(
+    agent: &AgentLink,
+    target: &Target<'_>,
+    job: &BuildJob,
+    checkout: &Checkout,
+) -> Result<(), Failure> {
+    output::note(&format!("Fetching {:.8} from {}", checkout.commit, checkout.source.url));
+    let (commit, files) = checkout::fetch(agent, checkout).await?;
+    output::note(&format!("Fetched {commit}"));
+    if !agent.ask_server(BuildCall::Fetched { commit, files }).await? {
+        output::note("This commit is not deployed, so nothing is built.");
+        return Ok(());
+    }
+    let project = project::read(target, job, checkout).await?;
+    let recipes: Vec<_> = project.builds.values().map(|inputs| inputs.recipe()).collect();
+    let buildah = Buildah::begin(agent, &recipes, Some(Box::new(project.apply))).await?;
+    let mut images = BTreeMap::new();
+    for ((reference, inputs), recipe) in project.builds.iter().zip(&recipes) {
+        let scratch = layers::scratch()?;
+        let context = inputs.copy_context(scratch.path(), &project.consent)?;
+        images.insert(reference.clone(), buildah.build(target, recipe, &context, async |_| {}).await?);
+    }
+    agent.call(AgentCall::Built(images)).await
+}
+
+async fn build_files(agent: &AgentLink, target: &Target<'_>, mut user: TcpStream) -> Result<(), Failure> {
+    let scratch = layers::scratch()?;
+    let context = scratch.path().join("context");
+    let recipe = user_files::receive(&mut user, &context).await;
+    let recipe = recipe.map_err(|error| failure(format!("its files did not arrive: {error}")))?;
+    let buildah = Buildah::begin(agent, std::slice::from_ref(&recipe), None).await?;
+    let (mut from_user, mut to_user) = user.split();
+    let show = async |line| drop(send(&mut to_user, &Update::Line(line)).await);
+    let digest = tokio::select! {
+        built = buildah.build(target, &recipe, &context, show) => built?,
+        _ = from_user.read_u8() => return Err(failure("the command that started it was interrupted")),
+    };
+    send(&mut to_user, &Update::Built(digest)).await.map_err(io_failure)?;
+    // The end of the container could overtake that message.
+    let _has_left = tokio::time::timeout(CONNECT_TIMEOUT, from_user.read_u8()).await;
+    Ok(())
+}

@@ -1,0 +1,224 @@
+//! Deploys from Git: the handlers of connections, and the leader's work for each of them.
+//!
+//! That work is three loops, which share only the log: `polls` records pushes, `pushes` builds and deploys them, and
+//! `statuses` reports them to the forge. So a forge that hangs delays no deploy.
+
+pub(crate) mod connect;
+pub(crate) mod keys;
+mod polls;
+mod pushes;
+mod statuses;
+
+use axum::{extract::State, http::StatusCode};
+use holdfast_api::{
+    Code, SecretText,
+    git::{GitAction, GitStatus, GitWebhook, PushRow},
+    routes,
+};
+use holdfast_domain::{
+    Actor, Command, State as Decided,
+    git::{Connection, GitCommand, GitStep, Push},
+    plan::run_wait,
+    routes::ports::EdgePorts,
+};
+use holdfast_server_http::{
+    Http, Path, RawRequest, Read, Result, Write, lookup::EnvironmentRef, refused, submission,
+};
+use holdfast_server_services::actor_names::name_of;
+use holdfast_types::{EnvId, EventId, Name, OrgId, git::PushState};
+use std::{collections::BTreeMap, sync::Arc};
+use tokio_util::{sync::CancellationToken, task::AbortOnDropHandle};
+
+/// The webhooks of a connection that are remembered, so that a replay starts no poll.
+const DELIVERIES_KEPT: usize = 64;
+
+/// A connected environment.
+#[derive(Clone)]
+struct Followed {
+    http: Http,
+    org: OrgId,
+    app: Name,
+    env: EnvId,
+}
+
+impl Followed {
+    fn connection(&self) -> Option<Arc<Connection>> {
+        self.http.core.state().git.get(&self.env).cloned()
+    }
+
+    fn pause(&self) -> Option<&'static str> {
+        let core = &self.http.core;
+        core.state().git_pause(self.env, &core.cluster_id(), core.now())
+    }
+
+    fn command(&self, step: GitStep) -> Command {
+        Command::Git(GitCommand::Step(self.env, step))
+    }
+
+    async fn submit(&self, actor: Actor, step: GitStep) -> Result<EventId> {
+        submission::decide(&self.http, actor, None, self.command(step)).await
+    }
+}
+
+/// Follows all connections while this server leads, until shutdown.
+pub async fn follow_all(http: Http, shutdown: CancellationToken) {
+    let work = || async {
+        let mut changes = http.core.relevant_changes();
+        let mut tasks = BTreeMap::<(EnvId, EventId), AbortOnDropHandle<_>>::new();
+        loop {
+            let state = http.core.state();
+            tasks.retain(|(env, since), task| {
+                !task.is_finished() && state.git.get(env).is_some_and(|it| it.since == *since)
+            });
+            // The rehearsal of a recovery must not report to forges.
+            for (&env, connection) in state.git.iter().filter(|_| !state.volumes.is_rehearsal) {
+                let Some(app) = state.envs.get(&env).and_then(|it| state.apps.get(&it.app)) else { continue };
+                tasks.entry((env, connection.since)).or_insert_with(|| {
+                    let it = Followed { http: http.clone(), org: app.org, app: app.name.clone(), env };
+                    let loops =
+                        async move { tokio::join!(polls::run(&it), pushes::run(&it), statuses::run(&it)) };
+                    AbortOnDropHandle::new(tokio::spawn(loops))
+                });
+            }
+            drop(state);
+            if changes.changed().await.is_err() {
+                return std::future::pending().await;
+            }
+        }
+    };
+    let _stopped = shutdown.run_until_cancelled(http.core.while_leading(work, || {})).await;
+    // A closed log is not a failure of this task.
+    shutdown.cancelled().await;
+}
+
+fn connection_of<'a>(state: &'a Decided, env: &EnvironmentRef) -> Result<&'a Connection> {
+    state.git.get(&env.id).map(Arc::as_ref).ok_or_else(|| {
+        let owner = state.git.iter().find(|(_, it)| it.previews.values().any(|id| *id == env.id));
+        if let Some(owner) = owner.and_then(|(id, _)| state.envs.get(id)) {
+            let detail = format!("{} is a preview, and {} has its pushes", env.record.name, owner.name);
+            return refused(Code::NotFound, detail).with_hint(format!("holdfast git --env {}", owner.name));
+        }
+        let detail = format!("{} is not connected to a repository", state.env_label(env.id));
+        refused(Code::NotFound, detail).with_hint("holdfast git connect URL")
+    })
+}
+
+/// The URL of the console, if it has a host name.
+fn console_url(http: &Http) -> Option<String> {
+    let state = http.core.state();
+    let host = state.certificates.console.as_ref()?.exact()?;
+    Some(EdgePorts::known(&state, &http.core.observed().0).url(&host))
+}
+
+/// `GET …/git`
+pub(crate) async fn show(read: Read, env: EnvironmentRef) -> Result<GitStatus> {
+    let Read { http, state, .. } = &read;
+    let connection = connection_of(state, &env)?;
+    let source = connection.settings.source.clone();
+    let deploy_key = match source.host_key {
+        Some(_) => keys::deploy_key(http, &connection.settings).await.ok().map(|key| key.public),
+        None => None,
+    };
+    let paused = state.git_pause(env.id, &http.core.cluster_id(), http.core.now());
+    let (observed, now) = http.core.observed();
+    let head = connection.head(None).map(|(number, _)| number);
+    let serving = state.release_of(env.record.serving);
+    let row = |(number, push): (&u64, &Arc<Push>)| {
+        let run = push.run.map(|(run, _)| run).filter(|run| state.runs.get(*run).is_some());
+        let why = match push.state {
+            PushState::Queued | PushState::Built => paused.map(|_| "deploys from Git are paused".to_owned()),
+            PushState::Building => run.and_then(|run| run_wait(state, &observed, now, run)),
+            PushState::Deployed if head == Some(*number) && serving.map(|it| it.number) != push.release => {
+                serving.map(|it| {
+                    format!("a user has since replaced it by release {}, until the next push", it.number)
+                })
+            }
+            _ => push.why.clone(),
+        };
+        PushRow {
+            number: *number,
+            commit: push.commit.clone(),
+            pull_request: push.pull,
+            env: state.push_target(env.id, push.pull).map(|label| label.env),
+            seen: push.seen,
+            state: push.state,
+            why,
+            run,
+            release: push.release,
+            deploy: push.deploy,
+            notes: push.notes.clone(),
+        }
+    };
+    let poll = http.git.of(connection.since);
+    let facts = poll.facts.lock();
+    Ok(GitStatus {
+        by: name_of(state, connection.by),
+        paused: paused.map(str::to_owned),
+        checked: facts.checked,
+        notified: facts.notified,
+        problems: facts.problems.iter().map(|(what, why)| format!("{what}: {why}")).collect(),
+        deploy_key,
+        host_fingerprint: source.host_key.as_deref().and_then(holdfast_git::keys::fingerprint),
+        pushes: connection.pushes.iter().rev().map(row).collect(),
+        source,
+    })
+}
+
+/// `POST …/git/actions`
+pub(crate) async fn act(write: Write<GitAction>, env: EnvironmentRef) -> Result<Command> {
+    let connection = connection_of(&write.state, &env)?;
+    let followed = Followed { http: write.http.clone(), org: env.org, app: env.app.clone(), env: env.id };
+    let step = match write.body {
+        GitAction::Pause => GitStep::Pause,
+        GitAction::Resume => GitStep::Resume { log: write.http.core.cluster_id() },
+        GitAction::Approve { push } => GitStep::Approve { push },
+        GitAction::Disconnect => GitStep::Disconnect,
+        GitAction::Deploy { pull_request: pull } => {
+            let after = connection.head(pull).map_or(0, |(number, _)| number);
+            polls::poll(&followed)
+                .await
+                .map_err(|why| refused(Code::Conflict, why).with_hint("holdfast git"))?;
+            GitStep::Retry { pull, after }
+        }
+    };
+    Ok(followed.command(step))
+}
+
+/// `GET …/git/webhook`
+pub(crate) async fn webhook(read: Read, env: EnvironmentRef) -> Result<GitWebhook> {
+    let secret = keys::webhook_secret(&read.http, &connection_of(&read.state, &env)?.settings).await?;
+    let url = console_url(&read.http).unwrap_or_default() + &routes::GIT_NOTIFY.filled(&[env.id]);
+    Ok(GitWebhook { url, secret: SecretText::new(secret) })
+}
+
+/// `POST /v1/git/{id}`
+pub(crate) async fn notify(
+    State(http): State<Http>,
+    Path(id): Path<String>,
+    request: RawRequest,
+) -> Result<StatusCode> {
+    let state = http.core.state();
+    let found = id.parse::<EnvId>().ok().and_then(|env| state.git.get(&env));
+    let forged = || {
+        refused(Code::Forbidden, "no connection has the URL and the secret of this webhook")
+            .with_hint("holdfast git webhook")
+    };
+    let connection = found.ok_or_else(forged)?;
+    let secret = keys::webhook_secret(&http, &connection.settings).await?;
+    let header = |name: &str| request.parts.headers.get(name)?.to_str().ok();
+    if !holdfast_git::webhook::is_authentic(&secret, &request.body, header) {
+        return Err(forged());
+    }
+    let delivery = holdfast_oci::digest_of(&request.body);
+    let poll = http.git.of(connection.since);
+    let mut facts = poll.facts.lock();
+    if facts.deliveries.contains(&delivery) {
+        let detail = "this webhook was delivered before; the next poll finds any new commit";
+        return Err(refused(Code::Conflict, detail).with_hint("holdfast git deploy"));
+    }
+    facts.deliveries.push_front(delivery);
+    facts.deliveries.truncate(DELIVERIES_KEPT);
+    facts.notified = Some(http.core.now());
+    poll.hint.notify_one();
+    Ok(StatusCode::NO_CONTENT)
+}

@@ -1,0 +1,129 @@
+//! Deploys from Git: what an environment is connected to, and what becomes of a push.
+
+use crate::named_enum;
+use schemars::JsonSchema;
+use serde::{Deserialize, Serialize};
+use std::collections::BTreeSet;
+
+/// The characters that are kept of a commit's author, and of the first line of its message.
+const TEXT_CHARS_MAX: usize = 120;
+
+/// The branch that an environment follows.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+pub struct GitSource {
+    /// The URL of the repository, without credentials.
+    pub url: String,
+    /// The name of the branch, as in `main`.
+    pub branch: String,
+    /// The project's folder in the repository; empty for the top folder.
+    pub dir: String,
+    /// Git's pathspecs for the files that a push must change to be deployed; empty for all files.
+    pub paths: Vec<String>,
+    /// The published ports of a Compose file that become public.
+    pub publish: BTreeSet<u16>,
+    /// Whether each pull request for the branch gets a preview.
+    pub previews: bool,
+    /// The forge that lists pull requests and takes commit statuses, if Holdfast has a token for it.
+    pub forge: Option<Forge>,
+    /// The pinned key of an SSH server, as in `ssh-ed25519 AAAA…`.
+    pub host_key: Option<String>,
+}
+
+/// The API of a repository.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+pub struct Forge {
+    /// The dialect of the API.
+    pub kind: ForgeKind,
+    /// The URL of the repository in that API.
+    pub api: String,
+}
+
+named_enum! {
+    /// The program that hosts a repository.
+    #[derive(JsonSchema)]
+    pub enum ForgeKind {
+        /// GitHub or GitHub Enterprise Server.
+        GitHub = "github",
+        /// GitLab, hosted or self-managed.
+        GitLab = "gitlab",
+        /// Gitea or Forgejo.
+        Gitea = "gitea",
+    }
+}
+
+/// A commit. Its author and its message are known once a build has fetched it.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+pub struct Commit {
+    /// The full id, in hexadecimal digits.
+    pub id: String,
+    /// The name of the author.
+    pub author: String,
+    /// The first line of the message.
+    pub message: String,
+}
+
+impl Commit {
+    /// A commit whose texts are shortened, and have no control characters.
+    pub fn new(id: &str, author: &str, message: &str) -> Self {
+        let clean = |text: &str| text.chars().filter(|it| !it.is_control()).take(TEXT_CHARS_MAX).collect();
+        Self { id: id.to_owned(), author: clean(author), message: clean(message) }
+    }
+
+    /// Whether a text is a full SHA-1 or SHA-256 id.
+    pub fn is_id(text: &str) -> bool {
+        matches!(text.len(), 40 | 64) && text.bytes().all(|byte| byte.is_ascii_hexdigit())
+    }
+
+    /// The start of the id, for people.
+    pub fn short(&self) -> &str {
+        self.id.get(..8).unwrap_or(&self.id)
+    }
+}
+
+impl std::fmt::Display for Commit {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.write_str(self.short())?;
+        if self.author.is_empty() { Ok(()) } else { write!(f, " by {}: {}", self.author, self.message) }
+    }
+}
+
+/// A pull request, or a merge request of GitLab.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+pub struct PullRequest {
+    /// The number that the forge shows.
+    pub number: u64,
+    /// Whether its commits come from outside the repository's own branches.
+    pub is_fork: bool,
+}
+
+named_enum! {
+    /// What has become of a push.
+    #[derive(JsonSchema)]
+    pub enum PushState {
+        /// Its build has not been started yet.
+        Queued = "queued",
+        /// Its build waits for a host, or runs.
+        Building = "building",
+        /// Its images are ready, and its deploy is next.
+        Built = "built",
+        /// A person has to approve it.
+        Waiting = "waiting",
+        /// Its deploy is under way.
+        Deploying = "deploying",
+        /// Its deploy has succeeded.
+        Deployed = "deployed",
+        /// It was not deployed, and nothing went wrong.
+        Skipped = "skipped",
+        /// Its build or its deploy has failed.
+        Failed = "failed",
+        /// The host of its build has not reported the result. Nothing was deployed.
+        Unknown = "unknown",
+    }
+}
+
+impl PushState {
+    /// Whether a deploy may still be started for the push.
+    pub const fn is_pending(self) -> bool {
+        matches!(self, Self::Queued | Self::Building | Self::Built | Self::Waiting)
+    }
+}
