@@ -58,7 +58,7 @@ verify: test test-system laptop ## both tiers of tests, `make laptop`, licences 
 	scripts/deny.sh
 	RUSTDOCFLAGS="-D warnings -A rustdoc::private_intra_doc_links" $(CARGO) doc --workspace --no-deps --document-private-items --quiet
 
-package: ## the Debian packages holdfast and holdfast-microvm, in target/debian (VERSION=n: as that version)
+package: ## the Debian packages holdfast, holdfast-builder and holdfast-microvm, in target/debian (VERSION=n: as that version)
 	@scripts/setup.sh package
 	scripts/package.sh $(VERSION)
 
@@ -79,7 +79,7 @@ docs: ## the manual as a book with search: open target/book/index.html
 
 pictures: setup ## make the pictures of docs/images; PICTURES_DIR=path: also every page, wide and narrow, light and dark, with 0, 3 and 300 apps (ONLY=text)
 	@scripts/setup.sh pictures
-	UPDATE_IMAGES=1 scripts/test.sh long --run-ignored all -E 'package(holdfast) & test(/^browser::(config|deletions|oidc_login|pictures|promotion)::/)' $(ONLY)
+	UPDATE_IMAGES=1 scripts/test.sh long --run-ignored all -E 'package(holdfast) & test(/^browser::(config|deletions|git|oidc_login|pictures|promotion)::/)' $(ONLY)
 
 upgrade-test: setup build ## upgrade running clusters from the program of commit BASE=revision, while clients write
 	$(ROOT) scripts/upgrade-test.sh $(BASE)

@@ -17,7 +17,7 @@ umoci insert --image "$layout:base" /bin/busybox /bin/httpd
 root=$work/root
 mmdebstrap --quiet --variant=minbase \
     --include=systemd-sysv,dbus,runc,conmon,nftables,iproute2,tini,ca-certificates,wireguard-tools,btrfs-progs,e2fsprogs,python3-minimal \
-    --include=qemu-system-x86,erofs-utils,buildah bookworm "$root"
+    --include=qemu-system-x86,erofs-utils,buildah,git,openssh-client bookworm "$root"
 for version in 0.1.0~1 0.1.0~2; do
     FAST=yes scripts/package.sh "$version" >"$work/packages"
     cp "$(sed -n 1p "$work/packages")" "$root/root/$version.deb"
@@ -90,7 +90,14 @@ inside 'buildah tag "$(buildah pull -q oci:/srv/image:base)" docker.io/library/b
 inside 'cd /root/first && holdfast apply --yes'
 printf 'GET / HTTP/1.1\r\nHost: first.localhost\r\nConnection: close\r\n\r\n' |
     inside 'exec 3<>/dev/tcp/127.0.0.1/80; cat >&3; grep "Hello from Holdfast" <&3'
-microvm=$(sed -n 2p "$work/packages")
+echo "== a build on the server"
+cp "$(sed -n 2p "$work/packages")" "$root/root/builder.deb"
+inside apt-get install -y -q /root/builder.deb >/dev/null
+cp /bin/busybox "$root/root/first/"
+sed -i 's|^FROM .*|FROM scratch\nCOPY busybox /bin/sh\nRUN ln -s sh /bin/httpd|' "$root/root/first/Dockerfile"
+inside 'until holdfast images --pushed --app first --json | grep -q "can_build.: *true"; do sleep 0.2; done'
+inside 'cd /root/first && holdfast apply --remote --yes'
+microvm=$(sed -n 3p "$work/packages")
 if [ -n "$microvm" ]; then
     echo "== microVMs"
     cp "$microvm" "$root/root/microvm.deb"

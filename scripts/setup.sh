@@ -46,7 +46,7 @@ if [[ $purpose = @(tests|long|pictures) ]]; then
     packages+=(wrk prometheus etcd-server chromium chromium-headless-shell chromium-driver python3-venv python3-yaml
         python3-dotenv curl openssl faketime logrotate mosquitto postfix rsyslog podman buildah dnsmasq-base haproxy
         nghttp2-client python3-grpcio python3-websockets restic sqlite3 mariadb-server-core mariadb-client-core iperf3 sockperf
-        pgbouncer fossil)
+        pgbouncer fossil git git-lfs openssh-client)
     # Streams are read through it; any build will do, and two of them do not go together.
     [ -x /usr/sbin/nginx ] || packages+=(nginx-light)
 fi
@@ -169,6 +169,11 @@ if ! PATH=$PATH:target/tools/bin command -v cargo-nextest >/dev/null; then
 fi
 
 [ "$purpose" = tests ] || exit 0
+
+# The image that builds run in, and the forge that tests push to. Debian has no Gitea.
+scripts/builder.sh
+[ -x target/tools/gitea/bin/gitea ] ||
+    micromamba create --quiet --yes --no-deps --prefix "$PWD/target/tools/gitea" --channel conda-forge gitea=1.25.5 >/dev/null
 
 # What the browser tests judge pages with. Not in the repository: 550 kB that others keep.
 scripts/npm-files.sh target/tools \

@@ -9,6 +9,7 @@ mod config;
 mod consent;
 mod error_hints;
 mod exec;
+mod git;
 mod hosts;
 mod loopback;
 mod microvm;

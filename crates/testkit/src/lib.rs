@@ -84,6 +84,7 @@ pub mod plans;
 
 pub mod shares;
 
+pub mod gitea;
 mod hosts;
 pub use hosts::{Hosts, Site, Traffic, VolumeSite};
 

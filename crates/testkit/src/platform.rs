@@ -191,6 +191,12 @@ impl Platform {
         self.agent_flags = flags.iter().map(ToString::to_string).collect();
     }
 
+    /// Adds the flags that let the agent build images, with what `scripts/builder.sh` has made.
+    pub fn allow_builds(&mut self) {
+        let image = crate::microvm::dir().with_file_name("builder");
+        self.agent_flags.push(format!("--builder-image={}", image.display()));
+    }
+
     /// Adds the flags for microVMs to those of the next start of the agent.
     pub fn allow_microvms(&mut self) {
         self.agent_flags.extend(crate::microvm::flags());

@@ -76,6 +76,7 @@ async fn renew_lease(agent: NodeClient, volumes: Option<NodeVolumes>) {
         volumes,
         microvms: None,
         no_user_namespaces: None,
+        builds: None,
     };
     loop {
         let _again_soon = agent.renew(&lease).await;
