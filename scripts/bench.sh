@@ -18,6 +18,7 @@ if [ "${1:-holdfast}" = holdfast ]; then
     # Benchmarks look for it in the directory of their own profile.
     cargo build --quiet --workspace --profile bench --bin demo-app
     scripts/microvm.sh >&2
+    scripts/builder.sh >&2
 fi
 
 mkdir -p target/bench
