@@ -112,10 +112,14 @@ fn translate(
     };
     let mut translation = holdfast_compose::translate(&input).map_err(refused)?;
     refer_to_secrets(&mut translation, job);
-    let published: String = checkout.source.publish.iter().map(|port| format!(" --publish {port}")).collect();
     for note in &translation.notes {
-        let text =
-            note.to_string().replace(": --publish", &format!(": holdfast git connect{published} --publish"));
+        let mut text = note.to_string();
+        if let Some((start, port)) = text.rsplit_once(": --publish ") {
+            // The flag replaces the ports of the connection, so the advice names them all.
+            let ports: Vec<_> =
+                checkout.source.publish.iter().map(u16::to_string).chain([port.to_owned()]).collect();
+            text = format!("{start}: holdfast git connect --publish {}", ports.join(" --publish "));
+        }
         output::note(&format!("note: {text}"));
         notes.extend((note.topic != Topic::Other).then_some(text));
     }
