@@ -40,6 +40,10 @@ fn shortage_if_replacing(state: &State, env: EnvId, is_replaced: impl Fn(&Name) 
     let demand = state.demands(env).pop()?;
     let mut room = Room::of(state);
     state.instances_of(env).for_each(|(id, _)| room.give_back(id));
+    // A build takes all that a small host has left, and still holds it for a moment when its image is deployed.
+    let builds =
+        state.runs.of(env).filter(|(id, run)| run.of.build.is_some() && state.instances.contains_key(id));
+    builds.for_each(|(id, _)| room.give_back(id));
     let mut slots = Vec::new();
     for (process, count) in &demand.counts {
         let mut homes = state.replicas_of(env).filter(|(_, it)| it.is_live() && it.process == *process);

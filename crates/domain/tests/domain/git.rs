@@ -8,6 +8,7 @@ use crate::{
 use holdfast_domain::{
     Actor, Command, DeployCommand, Event, Ports, Rejection, Role, TokenCommand,
     git::{GitChange, GitCommand, GitEvent, GitStep, Push, Settings},
+    memory_caps::shortage,
     node_plans,
     previews::PreviewRefusal,
     runs::RunCommand,
@@ -212,6 +213,16 @@ fn builds_take_turns_within_the_quota_and_outside_of_their_environment() {
     assert!(!sim.state.envs.contains_key(&build.spec.env_id));
     assert!((400 * MIB..=536 * MIB).contains(&build.spec.memory.bytes()), "{}", build.spec.memory);
     sim.ok(scale(env, "web", 3));
+}
+
+#[test]
+fn memory_of_its_own_build_is_no_shortage_for_a_deploy() {
+    let mut fixture = Fixture::new();
+    let push = fixture.see("a", None);
+    fixture.start_build(push);
+    let Fixture { sim, env, .. } = fixture;
+    assert!(sim.state.nodes[&sim.node_named("one")].free() < ByteSize::from_mib(64));
+    assert_eq!(shortage(&sim.state, env), None);
 }
 
 #[test]
