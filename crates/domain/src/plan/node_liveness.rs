@@ -13,11 +13,15 @@ use crate::{
     observed::LEASE_FAILOVER,
     requests::VERDICTS,
     state::{Node, NodeState, State},
+    upgrades::Process,
 };
 use holdfast_types::{DurationMs, EnvId, NodeId, Timestamp, limits, plan::NodeRole};
 
 /// Between two moves of the horizon, so that it does not fill the log.
 const HORIZON_STEP: DurationMs = DurationMs::from_secs(600);
+/// How much longer than its lease a host may be silent while it installs another version of Holdfast. Its instances run on
+/// meanwhile. This is enough to notice that the version crashes or does not start, and to go back.
+const UPGRADE_GRACE: DurationMs = DurationMs::from_secs(180);
 
 /// When the last lease of a node's roles ends. A node that has just enrolled gets time to start them.
 ///
@@ -105,9 +109,12 @@ pub(super) fn move_hold(
     let may_return = scheduler.alerts.contains_key(&Alert::Suspicion)
         || ended.is_some_and(|ended| now < ended.plus(observed.lease()))
         || now < expiry(state, observed, node, now);
+    let is_upgrading = state.upgrades.has_turn(Process::Node(node, NodeRole::Agent))
+        && now < expiry(state, observed, node, now).plus(UPGRADE_GRACE);
     let backoff = |until| format!("this environment has just lost another node: the next move is at {until}");
     suspicion(state, observed, now)
         .or_else(|| move_limit(state, now))
+        .or_else(|| is_upgrading.then(|| format!("it is being upgraded, and gets {UPGRADE_GRACE} to return")))
         .or_else(|| may_return.then(|| "it gets one more lease to return".to_owned()))
         .or_else(|| scheduler.backoff_until(env, node, now).map(backoff))
 }

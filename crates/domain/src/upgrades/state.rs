@@ -131,15 +131,20 @@ impl Upgrades {
         self.last.as_ref().filter(|upgrade| upgrade.end.is_none())
     }
 
+    /// Whether the host of a process has its turn in a running upgrade.
+    pub(crate) fn has_turn(&self, process: Process) -> bool {
+        let host = self.running().and_then(|upgrade| upgrade.plan.hosts.get(upgrade.turn?));
+        host.is_some_and(|host| host.processes.contains(&process))
+    }
+
     /// What a process passes on to the installer of its host. `cluster` is the identity of this log.
     pub fn installer_plan(&self, process: Process, cluster: &str) -> InstallerPlan {
-        let order = self.running().filter(|upgrade| upgrade.plan.cluster == cluster).and_then(|upgrade| {
-            let plan = &upgrade.plan;
-            plan.hosts.get(upgrade.turn?)?.processes.contains(&process).then(|| InstallOrder {
-                id: upgrade.order_id(),
-                version: plan.to,
-                release_url: plan.release_url.clone(),
-            })
+        let upgrade =
+            self.running().filter(|upgrade| upgrade.plan.cluster == cluster && self.has_turn(process));
+        let order = upgrade.map(|upgrade| InstallOrder {
+            id: upgrade.order_id(),
+            version: upgrade.plan.to,
+            release_url: upgrade.plan.release_url.clone(),
         });
         InstallerPlan { finalised: self.finalised, order }
     }

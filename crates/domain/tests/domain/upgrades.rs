@@ -1,6 +1,6 @@
 //! Upgrades of Holdfast itself: their order, what stops them, and finalising.
 
-use crate::sim_cluster::{SimCluster, confirmed};
+use crate::sim_cluster::{SimCluster, confirmed, manifest};
 use holdfast_domain::{
     Actor, Command, Event,
     upgrades::{
@@ -268,4 +268,25 @@ fn only_finalising_raises_the_format_and_ends_the_way_back() {
             .submit(Command::Upgrade(UpgradeCommand::Start { plan, confirmed: confirmed("") }))
             .is_err()
     );
+}
+
+#[test]
+fn silent_host_keeps_its_instances_for_three_minutes_of_its_turn() {
+    let mut fixture = Fixture::new();
+    fixture.sim.apply(manifest("shop", "1", &[("web", 4, 64)], None)).expect("applied");
+    fixture.sim.run(40);
+    fixture.start("1.1.0");
+    fixture.lead();
+    let mut sim = fixture.sim;
+    let [other, upgrading] = ["c", "d"].map(|name| sim.node_named(name));
+    sim.machine(other).up = false;
+    sim.machine(upgrading).up = false;
+    let began = sim.now;
+    let placed_elsewhere_after = |seconds| {
+        while sim.now.since(began) < DurationMs::from_secs(seconds) {
+            sim.run(1);
+        }
+        sim.state.instances.values().filter(|it| ![other, upgrading].contains(&it.node)).count()
+    };
+    assert_eq!([0, 30, 180, 210].map(placed_elsewhere_after), [2, 3, 3, 4]);
 }
