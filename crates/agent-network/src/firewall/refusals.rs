@@ -34,6 +34,8 @@ pub(crate) fn are_none_recorded(table: &str) -> bool {
 
 /// The sets, and the rules of the chains `record_closed` and `record_denied`. An instance adds only a few destinations a
 /// minute, so one that scans does not hide the others.
+///
+/// Multicast is not recorded. The host's own, such as that of systemd-resolved, comes back on the interface of each instance.
 pub(crate) fn rules() -> String {
     const KEPT: &str = "flags dynamic; timeout 1h; size 4096;";
     const PORTS: &str = "meta l4proto { tcp, udp }";
@@ -45,6 +47,8 @@ pub(crate) fn rules() -> String {
   set {kind}6 {{ type ifname . ipv6_addr . inet_service; {KEPT} }}
   chain record_{kind} {{
     meta l4proto != {{ tcp, udp }} return
+    ip daddr 224.0.0.0/4 return
+    ip6 daddr ff00::/8 return
     {PORTS} {to4} @{kind}4 return
     {PORTS} {to6} @{kind}6 return
     update @recorded {{ iifname limit rate over 1/minute burst 16 packets }} return

@@ -10,7 +10,7 @@ use holdfast_agent_network::veth::Endpoint;
 use holdfast_types::network::HostGroup;
 use std::{
     io::{Read as _, Write as _},
-    net::{IpAddr, Ipv4Addr, SocketAddr, TcpListener, TcpStream},
+    net::{IpAddr, Ipv4Addr, SocketAddr, TcpListener, TcpStream, UdpSocket},
     os::fd::AsRawFd,
 };
 
@@ -165,6 +165,7 @@ async fn other_hosts_are_closed_and_refusals_are_reported() {
     host.services = vec![(MACHINE_FOUR, opened).into()];
     let [red] = run_in(&mut host, [1]).await;
     assert!(connects(red.pid, (MACHINE_FOUR, port)).await, "it is no host yet");
+    within(red.pid, || UdpSocket::bind("0.0.0.0:0")?.send_to(b"hello", "224.0.0.1:5355")).expect("sent");
 
     let addresses = [IpAddr::from(MACHINE_FOUR), IpAddr::from(MACHINE)];
     let mut plan = host.control.plan.borrow().clone().expect("a plan");
@@ -180,14 +181,13 @@ async fn other_hosts_are_closed_and_refusals_are_reported() {
 
     let setting = format!("--allow-service {MACHINE_FOUR}:{port}");
     let is_reported = |lease: &Lease| {
-        lease
-            .notes
-            .get(&red.app.id)
-            .is_some_and(|notes| notes.iter().any(|note| note.text.ends_with(&setting)))
+        lease.notes.get(&red.app.id).is_some_and(|notes| {
+            notes.iter().any(|note| note.text.ends_with(&setting) && !note.text.contains("224.0.0.1"))
+        })
     };
     // The agent lists its table when something is removed from any table.
     must("nft", "add table inet other; delete table inet other");
-    host.control.wait_lease("the refusal is reported", is_reported).await;
+    host.control.wait_lease("the refusal is reported, and the multicast is not", is_reported).await;
 }
 
 #[tokio::test]
