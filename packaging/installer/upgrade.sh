@@ -28,6 +28,8 @@ READY_SECONDS=${HOLDFAST_READY_SECONDS:-300}
 # The roles have to stay ready for this long.
 STABLE_SECONDS=10
 CRASHES_MAX=3
+# A version that has failed gets this long to stop, and is then killed.
+STOP_SECONDS=15
 
 # report STATE [TEXT]. The copy in memory reaches the cluster even if the disk is full.
 report() {
@@ -136,6 +138,9 @@ go_back() {
         finish failed "$1 The host could NOT go back to $from: $(logged_error)Run there: dpkg --install $KEPT/$from/*.deb"
     # If the old processes were never stopped, they need no restart.
     if [ "$(running_roles | grep " $from ready$" | cut -d' ' -f1)" != "$(cat $FALLBACK/roles)" ]; then
+        units=$(cat $FALLBACK/units)
+        # Instances are not in the control groups of these services.
+        timeout $STOP_SECONDS systemctl stop $units || systemctl kill --signal=KILL $units || true
         second_cause=$(restart_and_wait "$from" 2>&1) || finish failed "$1 The host has $from again, but: $second_cause $journal"
     fi
     finish failed "$1 The host went back to $from, which is ready. $journal"
