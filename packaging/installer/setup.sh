@@ -173,5 +173,5 @@ join_cluster() {
     has_data || [ -z "$2" ] || echo "$2" >$STATE/oldest
     shift 2
     result=$(HOLDFAST_TOKEN=$token holdfast join --timeout ${READY_SECONDS}s "$@" 2>&1) || fail "$result"
-    echo "$result" | sed 's/^/line=/'
+    echo "$result" | sed -e '/^[^ ]*Z  *INFO /d' -e 's/^/line=/'
 }

@@ -320,6 +320,8 @@ impl fmt::Display for NodeFault {
 impl fmt::Display for Passed {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
+            // The only server of `holdfast up` has no name.
+            Self::Members { count: 1, epoch, .. } => write!(f, "1, which leads in epoch {epoch}"),
             Self::Members { count, leader, epoch } => write!(f, "{count}, {leader} leads in epoch {epoch}"),
             Self::Database { url, durability } => write!(f, "{url}: {}", durability.describe()),
             Self::Backups { event, age } => {

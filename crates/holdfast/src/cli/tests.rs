@@ -241,6 +241,7 @@ const SAMPLES: &[&str] = &[
     "setup root@203.0.113.7",
     "setup --join root@203.0.113.8",
     "upgrade --to 1.2.0",
+    "upgrade 1.2.0",
     "upgrade status",
     "upgrade stop",
     "upgrade rollback",

@@ -31,6 +31,9 @@ pub struct UpgradeArgs {
     /// The version to install [default: the newest release]
     #[arg(long, value_name = "VERSION")]
     to: Option<ProgramVersion>,
+    /// The same as --to
+    #[arg(conflicts_with = "to", value_name = "VERSION")]
+    target: Option<ProgramVersion>,
     /// The address below which releases are published [default: the server's setting, or that of the last upgrade]
     #[arg(long, value_name = "URL")]
     release_url: Option<String>,
@@ -54,7 +57,7 @@ enum UpgradeVerb {
 /// Runs `upgrade`.
 pub async fn run(context: &Context, args: UpgradeArgs) -> Result<(), Failure> {
     match args.verb {
-        None => start(context, args.to, args.release_url, args.why).await,
+        None => start(context, args.to.or(args.target), args.release_url, args.why).await,
         Some(UpgradeVerb::Status) if context.is_wait_explicit => watch(context).await,
         Some(UpgradeVerb::Status) => {
             let status = context.read(routes::UPGRADE, &[]).await?;

@@ -19,8 +19,8 @@ pub const PROXIED_PORTS: [u16; 2] = [7080, 7443];
 /// The API, other servers, and the metrics of the edge and of the agent.
 const OWN_PORTS: [u16; 4] = [7070, 7071, 7072, 7073];
 
-/// All that keeps Holdfast from running on a machine, each with its remedy. The facts were read within `asked`.
-pub fn problems(facts: &Answer, args: &SetupArgs, asked: &Range<Timestamp>) -> Vec<String> {
+/// All that keeps Holdfast from running on a machine, each with its remedy. The facts were read within `window`.
+pub fn problems(facts: &Answer, args: &SetupArgs, window: &Range<Timestamp>) -> Vec<String> {
     let mut found = system(facts);
     found.extend(packages(facts, args));
     let free = number(facts, "free_mib");
@@ -29,7 +29,7 @@ pub fn problems(facts: &Answer, args: &SetupArgs, asked: &Range<Timestamp>) -> V
             "Its disk has {free} MiB free, and Holdfast needs {FREE_MIB_MIN} MiB. Free some space."
         ));
     }
-    found.extend(clock(facts, asked));
+    found.extend(clock(facts, window));
     found.extend(ports(facts, args));
     if facts.has("joined") && !args.join {
         found.push("It has joined a cluster already. To finish or repeat that, pass --join.".to_owned());
@@ -103,9 +103,9 @@ fn packages(facts: &Answer, args: &SetupArgs) -> Vec<String> {
     foreign.collect()
 }
 
-fn clock(facts: &Answer, asked: &Range<Timestamp>) -> Option<String> {
+fn clock(facts: &Answer, window: &Range<Timestamp>) -> Option<String> {
     let time = Timestamp::from_ms(number(facts, "time")?.saturating_mul(1000));
-    let skew: DurationMs = time.since(asked.end).max(asked.start.since(time));
+    let skew: DurationMs = time.since(window.end).max(window.start.since(time));
     (skew > limits::CLOCK_SKEW_MAX).then(|| {
         format!("Its clock and this computer's differ by {}. On the one that is wrong, run: timedatectl set-ntp true", output::span(skew.roughly()))
     })
@@ -140,8 +140,8 @@ mod tests {
         let line = format!("setup root@host {flags}");
         let matches =
             SetupArgs::augment_args(clap::Command::new("setup")).get_matches_from(line.split_whitespace());
-        let asked = Timestamp::from_ms(1_000_500)..Timestamp::from_ms(1_002_000);
-        problems(&Answer(facts.to_owned()), &SetupArgs::from_arg_matches(&matches).unwrap(), &asked)
+        let window = Timestamp::from_ms(1_000_500)..Timestamp::from_ms(1_002_000);
+        problems(&Answer(facts.to_owned()), &SetupArgs::from_arg_matches(&matches).unwrap(), &window)
     }
 
     #[test]
