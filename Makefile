@@ -66,8 +66,8 @@ package: ## the Debian packages holdfast, holdfast-builder and holdfast-microvm,
 package-test: setup ## install, upgrade, restart and remove those packages under systemd
 	$(ROOT) scripts/package-test.sh
 
-machine-test: setup build ## setup, neighbours, upgrades and removal in virtual machines (SUITE=bookworm or trixie; STEPS="…": only these)
-	@scripts/setup.sh machines
+machine-test: setup ## setup, neighbours, upgrades and removal in virtual machines (SUITE=bookworm or trixie; STEPS="…": only these)
+	$(if $(PROGRAM),,$(CARGO) build --locked --release -p holdfast --bin holdfast)
 	scripts/machines/image.sh $(or $(SUITE),bookworm) full
 	$(ROOT) scripts/isolate.sh scripts/machines/test.sh $(or $(SUITE),bookworm)-full $(STEPS)
 

@@ -36,7 +36,13 @@ for manifest in crates/*/Cargo.toml; do
 done
 [ -n "$found" ] || { echo "bench: no package has a [[bench]]" >&2; exit 1; }
 
-[ -z "${measured:-}" ] || echo "program: $measured"
+if [ -n "${measured:-}" ]; then
+    for step in memory_at_rest upgrade_gap; do
+        echo "bench: $step in a virtual machine" >&2
+        make --silent machine-test PROGRAM="$HOLDFAST_PROGRAM" STEPS=$step >&2
+    done
+    echo "program: $measured"
+fi
 for file in target/bench/*.json; do
     [ -e "$file" ] || { echo "bench: nothing was written to target/bench" >&2; exit 1; }
     echo

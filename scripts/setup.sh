@@ -11,7 +11,6 @@
 #   up                       what `make up` needs
 #   demo [stack] [microvm]   what that demo needs
 #   package                  what the Debian packages are made with
-#   machines                 what `make machine-test` needs besides the tests
 #   docs                     mdBook, which builds the manual, and no package
 #
 # COMMAND is a build, which needs none of the packages. It runs meanwhile, and the script ends with its status.
@@ -52,7 +51,7 @@ if [[ $purpose = @(tests|long|pictures) ]]; then
     [ -x /usr/sbin/nginx ] || packages+=(nginx-light)
 fi
 if [ "$purpose" = long ]; then
-    packages+=(adminer php-fpm php-mysql node-express node-redis podman-compose iptables containernetworking-plugins
+    packages+=(jq adminer php-fpm php-mysql node-express node-redis podman-compose iptables containernetworking-plugins
         golang-github-containernetworking-plugin-dnsname)
 fi
 [ "$purpose" != pictures ] || packages+=(fonts-inter)
@@ -68,7 +67,7 @@ elif [ "$purpose" = tests ] || [[ " $* " = *" microvm "* ]]; then
     packages+=("${guest[@]}" qemu-system-x86)
 fi
 # What scripts/machines makes virtual machines with.
-[ "$purpose" != machines ] || packages=(mmdebstrap dpkg-dev qemu-utils procps)
+[ "$purpose" != tests ] || packages+=(mmdebstrap dpkg-dev qemu-utils)
 [ "$purpose" != package ] || packages=("${guest[@]}" binutils jq openssh-client)
 # Fetches the console's libraries, and what the browser tests judge pages with and log in at; any npm will do.
 if [[ $purpose = @(tests|long|pictures|package) ]] && ! command -v npm >/dev/null; then
@@ -176,6 +175,8 @@ if ! PATH=$PATH:target/tools/bin command -v cargo-nextest >/dev/null; then
 fi
 
 [ "$purpose" = tests ] || exit 0
+
+[ "$(uname -m)" != x86_64 ] || scripts/machines/image.sh trixie short
 
 # The image that builds run in, and the forge that tests push to. Debian has no Gitea.
 scripts/builder.sh

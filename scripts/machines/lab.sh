@@ -3,7 +3,7 @@
 # file is the laptop, at 192.0.2.1. The servers one, two and three have the addresses that end in 11, 12 and 13.
 
 project=$PWD
-program=$(realpath "${PROGRAM:-target/debug/holdfast}")
+program=$(realpath "${PROGRAM:-target/release/holdfast}")
 releases=http://192.0.2.1:8000
 declare -A number=([one]=11 [two]=12 [three]=13) machine_pid
 
@@ -123,6 +123,13 @@ await_boot() {
     use_registry "$1"
 }
 
+reboot_host() {
+    local boot
+    boot=$(on "$1" cat /proc/sys/kernel/random/boot_id)
+    on "$1" systemctl reboot || true
+    eventually on "$1" "! grep $boot /proc/sys/kernel/random/boot_id"
+}
+
 power_off() {
     ssh -O exit -o ControlPath="$TMPDIR/ssh-$1" "root@$1" 2>/dev/null || true
     pkill -KILL --parent "${machine_pid[$1]}" || kill -KILL "${machine_pid[$1]}"
@@ -135,10 +142,12 @@ start_virtual_machine() {
         ip tuntap add dev "$1" mode tap
         ip link set dev "$1" master lab up
     fi
+    # With random addresses the emulator translates each program anew, and a process takes three times as long to start.
+    local cheap="norandmaps mitigations=off init_on_alloc=0"
     # Where /dev/kvm is there and does not work, QEMU waits for ever. So KVM is only used with ACCEL=kvm.
-    qemu-system-x86_64 -accel "${ACCEL:-tcg,thread=multi}" -cpu Westmere -m 3072 -smp "${CORES:-2}" -display none -nodefaults -serial stdio \
+    qemu-system-x86_64 -accel "${ACCEL:-tcg,thread=multi}" -cpu Westmere -m 3072 -smp "${CORES:-1}" -display none -nodefaults -serial stdio \
         -kernel "$image/kernel" -initrd "$image/initrd" -device virtio-rng-pci \
-        -append "root=/dev/vda rootfstype=ext4 rw console=ttyS0 quiet no_timer_check mitigations=off net.ifnames=0 systemd.hostname=$1" \
+        -append "root=/dev/vda rootfstype=ext4 rw console=ttyS0 quiet no_timer_check $cheap net.ifnames=0 systemd.hostname=$1" \
         -drive "file=$lab/$1.disk,if=virtio,cache=unsafe" \
         -nic "tap,ifname=$1,script=no,downscript=no,model=virtio-net-pci,mac=02:00:00:00:00:${number[$1]}" &
 }

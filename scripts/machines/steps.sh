@@ -32,6 +32,15 @@ app_works() {
         prints outside timeout 30 holdfast exec --app hello --instance "$instance" -- sh -ec \
             'for i in 1 2 3 4 5 6; do wget -qO- web:8080; done; wget -qO- outside.test:8000' </dev/null
     done
+    [ ! -e "$lab/orders" ] || keeps_orders
+}
+
+sql() { timeout 120 holdfast db shell --app shop -c "$1" </dev/null; }
+
+# The database takes a new row, and has every row that it has acknowledged before.
+keeps_orders() {
+    sql "insert into orders default values returning 'order-' || id" | grep -o 'order-[0-9]*' >>"$lab/orders" || fail "no row was written"
+    equal "what the database has lost" "$(sql "select 'order-' || id from orders" | grep -o 'order-[0-9]*' | sort | comm -13 - <(sort "$lab/orders"))" ""
 }
 
 # The first process of each instance, on each host.
@@ -190,6 +199,8 @@ beside_firewalld() {
 beside_resolved() {
     keeps_instances on one 'echo DNS=192.0.2.1 >>/etc/systemd/resolved.conf && systemctl --quiet enable --now systemd-resolved &&
         ln -sf /run/systemd/resolve/stub-resolv.conf /etc/resolv.conf'
+    # It announces the host on the interface of each instance, which must not count against that instance.
+    equal "what the firewall has recorded" "$(on one nft list ruleset | grep -w 5355 || true)" ""
 }
 
 # Debian's nftables.service empties all rules when it starts, and its package restarts it.
@@ -199,12 +210,7 @@ system_packages() {
 }
 
 reboot_machine() {
-    local boot
-    for host in "${hosts[@]}"; do
-        boot=$(on "$host" cat /proc/sys/kernel/random/boot_id)
-        on "$host" systemctl reboot || true
-        eventually on "$host" "! grep $boot /proc/sys/kernel/random/boot_id"
-    done
+    for host in "${hosts[@]}"; do reboot_host "$host"; done
     on_all 'systemctl is-system-running --wait' || true
     eventually prints "^(.*ready.*){${#hosts[@]}}" sh -c 'holdfast nodes | grep -ow ready | xargs'
     # Instances have moved while their host was away.
@@ -237,6 +243,14 @@ broken_upgrade() {
     runs 1.0.0
     refuses "the last upgrade has stopped" holdfast doctor >/dev/null
     rm -r "$lab/releases/download/v1.0.2"
+}
+
+# The new version never becomes ready, and does not react when it is told to stop.
+hanging_upgrade() {
+    change_release 1.0.4 "sed -i 's|^ExecStart=.*|ExecStart=env --ignore-signal=TERM sleep 3600|' usr/lib/systemd/system/holdfast{,-node}.service"
+    keeps_instances refuses "did not start. The host went back to 1.0.0, which is ready" typing yes holdfast upgrade 1.0.4
+    runs 1.0.0
+    rm -r "$lab/releases/download/v1.0.4"
 }
 
 # The power fails while the new package is unpacked, but not configured.
@@ -299,6 +313,7 @@ removal() {
 
 # After `removal`: install.sh on the server itself, with the lines for nginx that it prints.
 behind_nginx() {
+    [ ${#hosts[@]} = 1 ] || power_off two
     hosts=(one)
     published 1.0.0
     await_boot one
@@ -306,8 +321,34 @@ behind_nginx() {
     on one "curl -fsS $releases/download/v1.0.0/install.sh | sh -s -- --server --release 1.0.0 --release-key key.pub --yes --behind-proxy --wildcard-dns" 2>&1 | tee "$lab/output"
     { echo 'server { listen 80; server_name *.apps.test;' && sed -n '/location/,/^ *}/p' "$lab/output" && echo '}'; } |
         on one 'cat >/etc/nginx/conf.d/holdfast.conf && systemctl reload nginx'
-    prints "APP.192-0-2-11.sslip.io" holdfast setup root@one --yes
+    on one mkdir /var/backups/second
+    holdfast setup root@one --yes --backups /var/backups/second >"$lab/output" 2>&1
+    prints "APP.192-0-2-11.sslip.io" cat "$lab/output"
+    prints "recovery key opens them" cat "$lab/output"
     prints 'https://hello.apps.test$' deploy 1
     eventually app_works
     prints "Welcome to nginx" curl -fsS http://192.0.2.11/
+}
+
+# From this step on, `app_works` also writes to a PostgreSQL. Its probes keep an emulated machine busy, so it comes late.
+database() {
+    skopeo copy --quiet --dest-tls-verify=false "oci:$project/target/postgres:18" docker://192.0.2.1:5000/library/postgres:18
+    printf '%s\n' 'app = "shop"' 'databases.db = { engine = "postgres", version = 18 }' >"$lab/shop.toml"
+    holdfast apply --yes -f "$lab/shop.toml"
+    sql 'create table orders (id serial)'
+    : >"$lab/orders"
+    keeps_orders
+}
+
+# Two releases replace the signing key, as docs/reference/releases.md describes it. After that the old key installs nothing.
+replace_key() {
+    ssh-keygen -q -t ed25519 -N '' -f "$lab/new"
+    cat "$lab"/{key,new}.pub >"$lab/both.pub"
+    release 1.2.0 release-programs release-sign RELEASE_KEYS="$lab/both.pub"
+    keeps_instances typing yes holdfast upgrade
+    release 1.3.0 release-programs release-sign RELEASE_KEYS="$lab/new.pub" SIGNING_KEY="$lab/new"
+    typing yes holdfast upgrade
+    publish 1.3.1
+    refuses "not signed by a key" typing yes holdfast upgrade
+    runs 1.3.0
 }

@@ -4,7 +4,7 @@
 #   scripts/isolate.sh scripts/machines/test.sh IMAGE [STEP…]
 #
 # IMAGE is a directory of target/machines, which image.sh builds. The steps are in steps.sh, and later ones need
-# `first_machine`. PROGRAM=path tests another program than the debug build. MACHINES=containers is for quick trials.
+# `first_machine`. PROGRAM=path tests another program than the release build. MACHINES=containers is for quick trials.
 set -Eeuo pipefail
 shopt -s inherit_errexit
 cd "$(dirname "$0")/../.."
@@ -14,6 +14,8 @@ shift
 . scripts/machines/lab.sh
 # shellcheck source=scripts/machines/steps.sh
 . scripts/machines/steps.sh
+# shellcheck source=scripts/machines/benchmarks.sh
+. scripts/machines/benchmarks.sh
 
 show_journals() {
     for name in "${!machine_pid[@]}"; do
@@ -23,8 +25,8 @@ show_journals() {
 }
 
 [ $# -gt 0 ] || set -- bad_input first_machine tutorial second_machine beside_docker beside_ufw beside_firewalld \
-    beside_resolved system_packages reboot_machine refused_upgrades broken_upgrade interrupted_upgrade upgrade \
-    go_back finalise removal behind_nginx
+    beside_resolved system_packages reboot_machine refused_upgrades broken_upgrade hanging_upgrade interrupted_upgrade \
+    upgrade go_back finalise removal behind_nginx database replace_key
 trap 'echo "FAILED: $BASH_COMMAND (${BASH_SOURCE[0]}:$LINENO)" >&2' ERR
 trap '[ $? = 0 ] || show_journals' EXIT
 start_lab

@@ -14,6 +14,7 @@ mod exec;
 mod git;
 mod hosts;
 mod loopback;
+mod machines;
 mod microvm;
 mod monitoring;
 mod oci_layouts;
