@@ -12,6 +12,8 @@ SEEDS ?= 2000
 ROOT := $(if $(filter 0,$(shell id -u)),,sudo -E)
 # With the features of the whole workspace, so that the tests reuse the dependencies.
 BUILD := env RUSTC_WORKSPACE_WRAPPER=$(CURDIR)/scripts/compile.sh $(CARGO) build --workspace --bin holdfast --bin demo-run --bin demo-app
+# PROGRAM=path names a program that is built already.
+BUILD_RELEASE := $(if $(PROGRAM),,$(CARGO) build --locked --release -p holdfast --bin holdfast)
 
 .PHONY: help setup build laptop demo up check test test-system test-kvm test-long verify fix package package-test bench docs pictures upgrade-test sim fuzz contract
 .PHONY: machine-test release setup-release release-programs release-sbom release-manual release-sign
@@ -64,10 +66,12 @@ package: ## the Debian packages holdfast, holdfast-builder and holdfast-microvm,
 	scripts/package.sh $(VERSION)
 
 package-test: setup ## install, upgrade, restart and remove those packages under systemd
+	@scripts/setup.sh long
+	$(BUILD_RELEASE)
 	$(ROOT) scripts/package-test.sh
 
 machine-test: setup ## setup, neighbours, upgrades and removal in virtual machines (SUITE=bookworm or trixie; STEPS="…": only these)
-	$(if $(PROGRAM),,$(CARGO) build --locked --release -p holdfast --bin holdfast)
+	$(BUILD_RELEASE)
 	scripts/machines/image.sh $(or $(SUITE),bookworm) full
 	$(ROOT) scripts/isolate.sh scripts/machines/test.sh $(or $(SUITE),bookworm)-full $(STEPS)
 

@@ -1,14 +1,11 @@
 #!/usr/bin/env bash
 # Installs, upgrades, restarts and removes the package under a real systemd, while connections are made. As root; needs
-# `make setup`, and the packages mmdebstrap and systemd-container. With PROGRAM=path it packs that program.
+# what `make package-test` installs and builds. With PROGRAM=path it packs that program.
 set -euo pipefail
 cd "$(dirname "$0")/.."
 # Every wait below ends with this one.
 [ -n "${BOUNDED:-}" ] || BOUNDED=yes exec timeout --foreground 1200 scripts/package-test.sh
-command -v mmdebstrap >/dev/null && command -v systemd-nspawn >/dev/null || {
-    echo "package-test: first run: apt-get install mmdebstrap systemd-container" >&2
-    exit 1
-}
+export PROGRAM=${PROGRAM:-target/release/holdfast}
 
 work=$(mktemp -d /var/tmp/holdfast-package.XXXXXX)
 layout=$work/image
@@ -25,7 +22,6 @@ mmdebstrap --quiet --variant=minbase \
 for version in 1.0.0 1.0.1; do
     COMPRESSION=none scripts/package.sh "$version" >"$work/packages"
     cp "$(sed -n 1p "$work/packages")" "$root/root/$version.deb"
-    export PROGRAM=${PROGRAM:-target/release/holdfast}
 done
 
 SYSTEMD_SECCOMP=0 SYSTEMD_NSPAWN_UNIFIED_HIERARCHY=no systemd-nspawn --quiet --boot --register=no --keep-unit \
@@ -42,6 +38,8 @@ trap end EXIT
 until inside systemctl is-system-running | grep -qE 'running|degraded'; do sleep 0.2; done
 # systemd-nspawn shows control groups of version 1 read-only. If this fails, the first deploy does.
 inside 'mount -o remount,rw /sys/fs/cgroup; for dir in /sys/fs/cgroup/*/; do mount -o remount,rw,bind "$dir"; done' 2>/dev/null || true
+# Builds need loop devices, which do not appear in the container's /dev by themselves.
+inside 'mknod /dev/loop-control c 10 237 && for n in {0..255}; do mknod /dev/loop$n b 7 $n; done'
 
 inside apt-get install -y -q /root/1.0.0.deb
 cat >"$root/root/holdfast.toml" <<END

@@ -52,7 +52,7 @@ if [[ $purpose = @(tests|long|pictures) ]]; then
 fi
 if [ "$purpose" = long ]; then
     packages+=(jq adminer php-fpm php-mysql node-express node-redis podman-compose iptables containernetworking-plugins
-        golang-github-containernetworking-plugin-dnsname)
+        golang-github-containernetworking-plugin-dnsname systemd-container)
 fi
 [ "$purpose" != pictures ] || packages+=(fonts-inter)
 # MicroVMs: what scripts/microvm.sh builds the guest with, and what runs it.

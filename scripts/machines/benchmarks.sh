@@ -34,7 +34,8 @@ memory_at_rest() {
     bare=$(memory_in_use)
 
     tar -C "$lab/busybox" -c . | on one 'systemctl --quiet enable --now containerd docker && docker import - hello &&
-        docker run --detach --restart always --memory 32m --publish 127.0.0.1:8080:8080 hello /bin/httpd -f -p 8080 -h /www' >/dev/null
+        docker run --detach --restart always --memory 32m --publish 127.0.0.1:8080:8080 --security-opt apparmor=unconfined \
+            hello /bin/httpd -f -p 8080 -h /www' >/dev/null
     printf 'http://hello.apps.test {\n\treverse_proxy 127.0.0.1:8080\n}\n' | on one 'cat >/etc/caddy/Caddyfile && systemctl --quiet enable caddy'
     reboot_host one
     eventually answers

@@ -333,8 +333,8 @@ behind_nginx() {
 # From this step on, `app_works` also writes to a PostgreSQL. Its probes keep an emulated machine busy, so it comes late.
 database() {
     skopeo copy --quiet --dest-tls-verify=false "oci:$project/target/postgres:18" docker://192.0.2.1:5000/library/postgres:18
-    printf '%s\n' 'app = "shop"' 'databases.db = { engine = "postgres", version = 18 }' >"$lab/shop.toml"
-    holdfast apply --yes -f "$lab/shop.toml"
+    printf '%s\n' 'app = "shop"' 'deploy.deadline = "15m"' 'databases.db = { engine = "postgres", version = 18 }' >"$lab/shop.toml"
+    holdfast apply --yes --timeout 15m -f "$lab/shop.toml"
     sql 'create table orders (id serial)'
     : >"$lab/orders"
     keeps_orders
