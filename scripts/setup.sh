@@ -51,7 +51,7 @@ if [[ $purpose = @(tests|long|pictures) ]]; then
     [ -x /usr/sbin/nginx ] || packages+=(nginx-light)
 fi
 if [ "$purpose" = long ]; then
-    packages+=(jq adminer php-fpm php-mysql node-express node-redis podman-compose iptables containernetworking-plugins
+    packages+=(adminer php-fpm php-mysql node-express node-redis podman-compose iptables containernetworking-plugins
         golang-github-containernetworking-plugin-dnsname systemd-container)
 fi
 [ "$purpose" != pictures ] || packages+=(fonts-inter)
@@ -67,7 +67,7 @@ elif [ "$purpose" = tests ] || [[ " $* " = *" microvm "* ]]; then
     packages+=("${guest[@]}" qemu-system-x86)
 fi
 # What scripts/machines makes virtual machines with.
-[ "$purpose" != tests ] || packages+=(mmdebstrap dpkg-dev qemu-utils)
+[ "$purpose" != tests ] || packages+=(mmdebstrap dpkg-dev qemu-utils jq)
 [ "$purpose" != package ] || packages=("${guest[@]}" binutils jq openssh-client)
 # Fetches the console's libraries, and what the browser tests judge pages with and log in at; any npm will do.
 if [[ $purpose = @(tests|long|pictures|package) ]] && ! command -v npm >/dev/null; then

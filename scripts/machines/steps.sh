@@ -200,7 +200,8 @@ beside_resolved() {
     keeps_instances on one 'echo DNS=192.0.2.1 >>/etc/systemd/resolved.conf && systemctl --quiet enable --now systemd-resolved &&
         ln -sf /run/systemd/resolve/stub-resolv.conf /etc/resolv.conf'
     # It announces the host on the interface of each instance, which must not count against that instance.
-    equal "what the firewall has recorded" "$(on one nft list ruleset | grep -w 5355 || true)" ""
+    on one nft list ruleset >"$lab/output"
+    equal "what the firewall has recorded" "$(sed -n '/\<5355\>/p' "$lab/output")" ""
 }
 
 # Debian's nftables.service empties all rules when it starts, and its package restarts it.
