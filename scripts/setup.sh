@@ -52,7 +52,7 @@ if [[ $purpose = @(tests|long|pictures) ]]; then
 fi
 if [ "$purpose" = long ]; then
     packages+=(adminer php-fpm php-mysql node-express node-redis podman-compose iptables containernetworking-plugins
-        golang-github-containernetworking-plugin-dnsname systemd-container)
+        golang-github-containernetworking-plugin-dnsname systemd-container mariadb-server memcached nats-server)
 fi
 [ "$purpose" != pictures ] || packages+=(fonts-inter)
 # MicroVMs: what scripts/microvm.sh builds the guest with, and what runs it.
@@ -75,7 +75,8 @@ if [[ $purpose = @(tests|long|pictures|package) ]] && ! command -v npm >/dev/nul
 fi
 # Of these only the programs are wanted: docker-registry, etcd, nginx, haproxy, pgbouncer and rsyslog are started by tests on
 # free ports, the servers run in images, and of prometheus promtool alone is used.
-services=(docker-registry prometheus etcd-server nginx-light redis-server postgresql mosquitto postfix rsyslog haproxy pgbouncer)
+services=(docker-registry prometheus etcd-server nginx-light redis-server postgresql mosquitto postfix rsyslog haproxy pgbouncer
+    mariadb-server memcached nats-server)
 
 if [ ${#packages[@]} -gt 0 ] && ! command -v dpkg-query >/dev/null; then
     echo "setup: this is not Debian or Ubuntu; install these yourself: ${packages[*]}" >&2
@@ -111,9 +112,11 @@ if [ ${#missing[@]} -gt 0 ]; then
     # as they are.
     fresh=()
     for package in "${services[@]}"; do
-        # Each is called as its package, without what follows the name of some of them there.
-        service=${package%-server}
-        [[ " ${missing[*]} " = *" $package "* ]] && fresh+=("${service%-light}")
+        case $package in
+        etcd-server | mariadb-server | nginx-light) service=${package%-*} ;;
+        *) service=$package ;;
+        esac
+        [[ " ${missing[*]} " = *" $package "* ]] && fresh+=("$service")
     done
     [ ${#fresh[@]} -eq 0 ] || "${root[@]}" systemctl mask --runtime "${fresh[@]}" >/dev/null 2>&1 || true
     "${root[@]}" env DEBIAN_FRONTEND=noninteractive apt-get install -y -q --no-install-recommends \
