@@ -193,7 +193,9 @@ beside_firewalld() {
     on two 'systemctl --quiet enable --now firewalld && firewall-cmd --state'
     refuses . curl -sS -m 5 http://192.0.2.12/ >/dev/null
     keeps_instances prints "through firewalld" holdfast setup --join root@two --yes
-    keeps_instances on two firewall-cmd --reload
+    # This is the call of `firewall-cmd --reload`, which gives up after 25 seconds. An emulated machine may need longer.
+    local service=org.fedoraproject.FirewallD1
+    keeps_instances on two busctl --timeout=300 call $service /${service//.//} $service reload
 }
 
 beside_resolved() {
