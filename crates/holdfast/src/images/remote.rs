@@ -33,6 +33,8 @@ const POLL_INTERVAL: Duration = Duration::from_millis(100);
 const NOTE_DELAY: Duration = Duration::from_secs(2);
 /// How long a builder that has started may take to listen, and one that has failed to end.
 const SETTLE_TIMEOUT: Duration = Duration::from_secs(30);
+const NOT_STARTED: &str =
+    "the builder did not start, and nothing was deployed; to check the hosts, run: holdfast doctor";
 
 /// A build that has been started.
 struct Started<'a> {
@@ -65,7 +67,9 @@ pub(super) async fn build(
     let started = Started { context, env, run };
     let name = inputs.name();
     let mut steps = Steps::new(context.form, format!("Building {name} on the cluster"));
-    let built = match started.connect().await? {
+    let session = started.connect().await?;
+    let hint = if session.is_some() { AFTER_FAILURE } else { NOT_STARTED };
+    let built = match session {
         Some(session) => {
             over(session, async |stream| exchange(stream, &order, &copy, context.form, &mut steps).await)
                 .await
@@ -84,7 +88,7 @@ pub(super) async fn build(
     steps.print_all();
     let why =
         started.end().await.unwrap_or_else(|| format!("the connection to the builder was lost: {error}"));
-    Err(failed(format!("{name} could not be built: {why}"), AFTER_FAILURE))
+    Err(failed(format!("{name} could not be built: {why}"), hint))
 }
 
 impl Started<'_> {

@@ -92,3 +92,14 @@ fn build_of_an_org_that_must_use_microvms_runs_in_one() {
     project.apply("uname -r", "--plan").success().stderr_has(&["-cloud-amd64"]);
     project.apply("uname -r", "--plan").success().stderr_has(&["Sent 0 of", "Using cache"]);
 }
+
+#[test]
+fn build_that_its_host_cannot_start_does_not_blame_the_project() {
+    let project = Project::new(&[]);
+    let builds = project.platform.data(Role::Agent).join("builds");
+    if builds.exists() {
+        fs::remove_dir_all(&builds).expect("the folder is removed");
+    }
+    fs::write(&builds, "").expect("a file takes its place");
+    project.apply("true", "--yes").exits(1).stderr_has(&["the builder did not start", "holdfast doctor"]);
+}
