@@ -31,7 +31,7 @@ pub struct ActiveTable {
     started: Instant,
     /// How often a healthy backend refused a connection.
     pub ejections: AtomicU64,
-    /// Notified when another table is in effect. Only [`crate::hosts::watch`] waits for it.
+    /// Notified when another table is in effect. Only [`crate::host_health::watch`] waits for it.
     pub table_replaced: Notify,
 }
 

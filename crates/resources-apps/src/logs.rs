@@ -6,7 +6,7 @@
 //!   client ◀──────── bounded pipe ◀────────POST /asks/n──────── agent
 //! ```
 //! An agent is connected to one server of a cluster. Other servers forward the request to it. They cannot forward a log
-//! that is followed or large, so for that the agent comes to the server of the client: see [`asks`].
+//! that is followed or large, so for that the agent comes to the server of the client: see [`remote_agents`].
 //!
 //! Proxies close idle connections, nginx after a minute, and a followed log can be idle for hours. Clients that accept
 //! server-sent events get comments meanwhile.

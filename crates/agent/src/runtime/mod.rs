@@ -130,7 +130,8 @@ pub(crate) trait Runtime: Send + Sync {
     /// How an instance has ended. `survived`: the number of out-of-memory kills that were counted while it ran.
     async fn exit(&self, id: InstanceId, survived: u64) -> Exit;
 
-    /// Ends an instance and removes everything of its last run except the log and [`Started`].
+    /// Ends an instance and removes everything of its last run except the log and
+    /// [`holdfast_agent_host::started::Started`].
     ///
     /// # Errors
     /// Something could not be removed. Retry.

@@ -42,7 +42,7 @@ use tokio::net::TcpStream;
 /// How long a node waits for the answer to a lease; then it asks another server.
 pub(crate) const LEASE_RESPONSE_TIMEOUT: DurationMs = DurationMs::from_secs(5);
 
-/// How long a node keeps an idle connection to its server; less than [`super::REQUEST_HEAD_WAIT`].
+/// How long a node keeps an idle connection to its server; less than the server's `REQUEST_HEAD_WAIT`.
 const NODE_CONNECTION_IDLE: DurationMs = DurationMs::from_secs(20);
 /// Smaller clock differences are ignored: an answer has the time in whole seconds, and takes a while.
 const CLOCK_SKEW_THRESHOLD: DurationMs = DurationMs::from_secs(30);

@@ -13,7 +13,7 @@ use reqwest::{Method, RequestBuilder};
 use std::convert::Infallible;
 
 impl Client {
-    /// The frames of files of a volume, for [`consume`].
+    /// The frames of files of a volume, for [`crate::volume_copy::consume`].
     ///
     /// # Errors
     /// As any call.
@@ -27,7 +27,7 @@ impl Client {
         Ok(self.wire.bytes(self.wire.send(request.query(&[("backup", &query.backup)])).await?))
     }
 
-    /// Sends frames from [`produce`] into a volume, and waits until their files are durable.
+    /// Sends frames from [`crate::volume_copy::produce`] into a volume, and waits until their files are durable.
     ///
     /// # Errors
     /// As any call.

@@ -234,7 +234,7 @@ impl State {
 }
 
 /// Whether an instance of a process under one manifest and image is as good as one under another: all that makes its
-/// [`specification`] is equal. Numbers of instances, placement, order, aliases, policies of deploys and other processes
+/// specification is equal. Numbers of instances, placement, order, aliases, policies of deploys and other processes
 /// do not matter.
 pub(crate) fn has_same_spec(old: ReleaseSpec<'_>, new: ReleaseSpec<'_>, name: &Name) -> bool {
     let one = old.manifest;

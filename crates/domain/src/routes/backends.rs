@@ -81,7 +81,7 @@ pub(crate) fn backend_protocol(release: &Release, process: &Name, route: &Route)
     Some(BackendProtocol { port, proxy_protocol, version: version_of(manifest, process, name) })
 }
 
-/// The ports at which routes of these modes may reach the instances of a node: every port that [`edge_plan`] may name, and
+/// The ports at which routes of these modes may reach the instances of a node: every port that an edge's plan may name, and
 /// those that the instance's own release routes, because an edge may still act on an older plan.
 pub(crate) fn routed_ports(
     state: &State,

@@ -1,7 +1,7 @@
 //! Commands of the client, one file for each: its arguments, and what it does.
 //!
-//! Writes go through [`write`](mod@write), which sends once and reports the outcome; [`follow`] waits for what a write
-//! starts.
+//! Writes go through [`write`](mod@write), which sends once and reports the outcome; [`write_progress`] waits for what
+//! a write starts.
 
 pub mod apply_deploy_rollback;
 mod apps;

@@ -27,7 +27,7 @@ use tokio::{sync::watch, time::Instant};
 
 /// How long agents keep instances that an adoption stops, while edges still route to them.
 pub(crate) const ADOPT_DRAIN_TIMEOUT: DurationMs = DurationMs::from_secs(10);
-/// The longest interval of keep-alive comments on an idle stream of plans; less than [`super::STREAM_READ_TIMEOUT`].
+/// The longest interval of keep-alive comments on an idle stream of plans; less than [`limits::STREAM_READ_TIMEOUT`].
 const NODE_STREAM_PING: DurationMs = DurationMs::from_secs(20);
 
 /// `GET /v1/node/agent-stream`
