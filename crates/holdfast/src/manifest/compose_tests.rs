@@ -200,9 +200,10 @@ fn differences(config: &Value, translation: &Translation, manifest: &Manifest) -
                 found.push(format!("{name}: the variable {key}"));
             }
         }
-        let files =
-            process.files.iter().map(|file| &file.path).chain(process.tmpfs.keys()).map(String::as_str);
-        let paths: Vec<&str> = files.chain(manifest.mounts_of(&name).map(|(_, path)| path)).collect();
+        let mut paths: Vec<&str> = manifest.mounts_of(&name).map(|(_, path)| path).collect();
+        paths.extend(process.files.iter().map(|file| file.path.as_str()));
+        paths.extend(process.folders.iter().map(|folder| folder.path.as_str()));
+        paths.extend(process.tmpfs.keys().map(String::as_str));
         let is_named = translation
             .notes
             .iter()
