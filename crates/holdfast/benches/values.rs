@@ -30,6 +30,8 @@ const CONNECTIONS: [usize; 4] = [1, 8, 64, 256];
 const CLUSTER_CONNECTIONS: usize = 64;
 const MEMBERS: [usize; 3] = [0, 1, 2];
 const TOKENS: usize = 120;
+/// The keys are spread over this many namespaces, because the allowance of one lasts only for seconds.
+const NAMESPACES: usize = 20;
 /// How long a start may take before it counts as failed.
 const TIMEOUT: Duration = Duration::from_secs(30);
 
@@ -58,30 +60,14 @@ fn main() {
     if std::env::args().any(|argument| argument == "postgres") {
         return;
     }
-    let (holdfast, own) = start_holdfast(&holdfast_testkit::program().to_string_lossy(), dir.path());
     let before = std::env::var("HOLDFAST_BEFORE").ok();
-    let (name, (peer, theirs), [put, get]) = match &before {
-        None => ("etcd", start_etcd(dir.path()), ["etcd-put.lua", "etcd-get.lua"]),
-        Some(program) => {
-            let dir = dir.path().join("before");
-            fs::create_dir(&dir).expect("a directory");
-            ("before", start_holdfast(program, &dir), ["before/put.lua", "before/get.lua"])
-        }
-    };
     let mut rows = serde_json::Map::new();
     for connections in CONNECTIONS {
-        let pair = in_turns([(&own, "put.lua"), (&theirs, put)], dir.path(), connections);
-        rows.insert(format!("write_{connections}_connections"), compared(pair, name));
+        rows.extend(one_member(dir.path(), before.as_deref(), connections));
     }
-    for connections in [1, 64] {
-        let pair = in_turns([(&own, "get.lua"), (&theirs, get)], dir.path(), connections);
-        rows.insert(format!("read_{connections}_connections"), compared(pair, name));
-    }
-    holdfast.terminate(Duration::from_secs(20)).expect("the server ends");
-    peer.terminate(Duration::from_secs(20)).expect("the baseline exits");
     if before.is_none() {
         let row = format!("write_{CLUSTER_CONNECTIONS}_connections_three_members");
-        rows.insert(row, compared(three_members(dir.path()), name));
+        rows.insert(row, compared(three_members(dir.path()), "etcd"));
     }
     let report = serde_json::json!({
         "what": "one value written durably, and read, through HTTP",
@@ -90,6 +76,33 @@ fn main() {
         "figures": rows,
     });
     holdfast_testkit::bench::report("values", &report);
+}
+
+/// Measures writes to one server of each kind, and reads too after the writes with the most connections. The servers
+/// are new, because all rows together would use up the org's allowance of changes on a fast machine.
+fn one_member(dir: &Path, before: Option<&str>, connections: usize) -> Vec<(String, serde_json::Value)> {
+    let dir = dir.join(format!("{connections}-connections"));
+    fs::create_dir(&dir).expect("a directory");
+    let (holdfast, own) = start_holdfast(&holdfast_testkit::program().to_string_lossy(), &dir);
+    let (name, (peer, theirs), [put, get]) = match before {
+        None => ("etcd", start_etcd(&dir), ["etcd-put.lua", "etcd-get.lua"]),
+        Some(program) => {
+            let dir = dir.join("before");
+            fs::create_dir(&dir).expect("a directory");
+            ("before", start_holdfast(program, &dir), ["before/put.lua", "before/get.lua"])
+        }
+    };
+    let pair = in_turns([(&own, "put.lua"), (&theirs, put)], &dir, connections);
+    let mut rows = vec![(format!("write_{connections}_connections"), compared(pair, name))];
+    if CONNECTIONS.last() == Some(&connections) {
+        for readers in [1, 64] {
+            let pair = in_turns([(&own, "get.lua"), (&theirs, get)], &dir, readers);
+            rows.push((format!("read_{readers}_connections"), compared(pair, name)));
+        }
+    }
+    holdfast.terminate(Duration::from_secs(20)).expect("the server ends");
+    peer.terminate(Duration::from_secs(20)).expect("the baseline exits");
+    rows
 }
 
 fn compared([own, theirs]: [Measurement; 2], peer: &str) -> serde_json::Value {
@@ -170,7 +183,7 @@ fn start_holdfast(program: &str, dir: &Path) -> (Process, Served) {
     (server, Served { url, on: None })
 }
 
-/// Creates the namespace and the tokens, and writes the `wrk` scripts.
+/// Creates the namespaces and the tokens, and writes the `wrk` scripts.
 fn prepare(dir: &Path, url: &str, token: String) {
     // Stay on this thread, which may be in another network namespace.
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().expect("a runtime");
@@ -246,17 +259,19 @@ fn three_members(dir: &Path) -> [Measurement; 2] {
     found
 }
 
-/// Creates the namespace, and the tokens for the writers.
+/// Creates the namespaces, and the tokens for the writers.
 async fn fill(owner: &Client) -> Vec<String> {
     let id = || RequestId::from_parts(SystemClock.now(), OsRandom.u128());
     let org: Name = "main".parse().expect("a name");
-    let namespace = NamespaceRequest {
-        path: "bench".parse().expect("a path"),
-        inherits: None,
-        description: String::new(),
-        settings: NamespaceSettings::default(),
-    };
-    owner.write(routes::NAMESPACE_CREATE, &[&org], id(), &namespace).await.expect("a namespace");
+    for nth in 0..NAMESPACES {
+        let namespace = NamespaceRequest {
+            path: format!("bench{nth}").parse().expect("a path"),
+            inherits: None,
+            description: String::new(),
+            settings: NamespaceSettings::default(),
+        };
+        owner.write(routes::NAMESPACE_CREATE, &[&org], id(), &namespace).await.expect("a namespace");
+    }
     let mut tokens = Vec::new();
     for nth in 0..TOKENS {
         let name = format!("bench-{nth}").parse().expect("a name");
@@ -292,6 +307,10 @@ local threads = 0
 function setup(thread) thread:set("own", threads); threads = threads + 1 end
 function init(args) salt = tonumber(args[1]); count = 0 end
 "#;
+/// The path of a key in Holdfast's API.
+const PATH: &str = r#"
+local function path(key) return string.format("/v1/orgs/main/config/bench%d/values/key%03d", key % namespaces, key) end
+"#;
 /// etcd takes keys and values in base64.
 const BASE64: &str = r#"
 local letters = "ABCDEFGHIJKLMNOPQRSTUVWXYZabcdefghijklmnopqrstuvwxyz0123456789+/"
@@ -319,7 +338,7 @@ function request()
   wrk.headers["Content-Type"] = "text/plain"
   wrk.headers["Idempotency-Key"] = string.format("%08x-%04x-7%03x-%04x-%012x", math.floor(ms / 65536), ms % 65536, own, salt, count)
   local value = string.format("a value of sixty-four bytes, as settings are: %05d-%d-%010d", salt, own, count)
-  return wrk.format("PUT", "/v1/orgs/main/config/bench/values/key" .. string.format("%03d", count % 1000), nil, value)
+  return wrk.format("PUT", path(count % 1000), nil, value)
 end
 "#;
 /// Reads one of the keys.
@@ -327,7 +346,7 @@ const GET: &str = r#"
 function request()
   count = count + 1
   wrk.headers["Authorization"] = tokens[count % #tokens + 1]
-  return wrk.format("GET", "/v1/orgs/main/config/bench/values/key" .. string.format("%03d", count % 1000))
+  return wrk.format("GET", path(count % 1000))
 end
 "#;
 /// The etcd equivalent of `PUT`.
@@ -352,10 +371,10 @@ end
 fn scripts(dir: &Path, tokens: &[String]) {
     let mut list = String::new();
     tokens.iter().for_each(|token| writeln!(list, "  \"Bearer {token}\",").expect("text"));
-    let tokens = format!("local tokens = {{\n{list}}}\n");
+    let own = format!("local tokens = {{\n{list}}}\nlocal namespaces = {NAMESPACES}{PATH}");
     for (name, text) in [
-        ("put.lua", format!("{tokens}{COMMON}{PUT}")),
-        ("get.lua", format!("{tokens}{COMMON}{GET}")),
+        ("put.lua", format!("{own}{COMMON}{PUT}")),
+        ("get.lua", format!("{own}{COMMON}{GET}")),
         ("etcd-put.lua", format!("{COMMON}{BASE64}{ETCD_PUT}")),
         ("etcd-get.lua", format!("{COMMON}{BASE64}{ETCD_GET}")),
     ] {
