@@ -11,7 +11,7 @@ use crate::{
     state::{Instance, State},
 };
 use holdfast_types::{
-    ByteSize, DurationMs, EnvId, MilliCpu, Name, NodeId, OrgId,
+    ByteSize, DurationMs, EnvId, InstanceId, MilliCpu, Name, NodeId, OrgId,
     manifest::Manifest,
     sleep::{SleepPlan, SleepState, SleepingEnv, WakeOrder, WhenIdle},
 };
@@ -230,8 +230,9 @@ impl State {
 
     /// Notes that an environment may have to stay awake now, or no longer.
     pub(crate) fn touch_sleepers(&mut self, envelope: &Envelope, env: EnvId) {
-        let sleepers = self.instances_of(env).filter(|(_, it)| it.may_sleep());
-        for node in sleepers.map(|(_, it)| it.node).collect::<BTreeSet<_>>() {
+        let range = (env, InstanceId::from_u128(0))..=(env, InstanceId::from_u128(u128::MAX));
+        let sleepers = self.env_sleepers.range(range).filter_map(|(_, id)| self.instances.get(id));
+        for node in sleepers.map(|it| it.node).collect::<BTreeSet<_>>() {
             self.touch_node(envelope, node);
         }
     }

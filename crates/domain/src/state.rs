@@ -91,6 +91,8 @@ pub struct State {
     pub deploys: OrdMap<DeployId, Arc<Deploy>>,
     pub instances: OrdMap<InstanceId, Arc<Instance>>,
     pub env_instances: OrdSet<(EnvId, InstanceId)>,
+    /// The part of `env_instances` that may sleep. Without it, placing an instance would read all others of its environment.
+    pub env_sleepers: OrdSet<(EnvId, InstanceId)>,
     pub node_instances: OrdSet<(NodeId, InstanceId)>,
     /// Of the instances with volumes that still wait for others to stop.
     pub predecessors: OrdMap<InstanceId, Predecessors>,

@@ -303,6 +303,9 @@ impl State {
         self.node_instances.insert((node, instance));
         if build.is_none() {
             self.env_instances.insert((env, instance));
+            if when_idle == WhenIdle::Sleeps {
+                self.env_sleepers.insert((env, instance));
+            }
             self.add_hosted(envelope, env, node);
         }
         self.note_past_host(envelope, env, node);
@@ -554,6 +557,7 @@ impl State {
         if let Some(gone) = self.instances.remove(&id) {
             self.lose_run(envelope, id);
             let was_listed = self.env_instances.remove(&(gone.env, id)).is_some();
+            self.env_sleepers.remove(&(gone.env, id));
             self.node_instances.remove(&(gone.node, id));
             self.follow_instance(envelope, id);
             self.end_waits(envelope, id);

@@ -425,6 +425,8 @@ impl SimCluster {
             assert_eq!(sum, node.used.bytes(), "what {} holds is what was placed", node.name);
             assert!(sum <= node.capacity.memory.bytes(), "memory_is_never_oversubscribed on {}", node.name);
         }
+        let sleepers = self.state.env_instances.iter().filter(|(_, id)| self.state.instances[id].may_sleep());
+        assert!(sleepers.eq(&self.state.env_sleepers), "the index has exactly the instances that may sleep");
         match envelope.event {
             // Runs are no replicas.
             Event::InstanceDraining { instance } | Event::InstanceAllocated { instance, .. }
