@@ -58,7 +58,8 @@ pub(super) fn rules(
         }
     }
     // Docker before 28 protects its containers only with a policy, which our rules in other firewalls come before. Its
-    // bridges are docker0, and br- with a hexadecimal id. A host's uplink may have such a name too, so the internet stays open.
+    // bridges are docker0, Swarm's docker_gwbridge, and br- with a hexadecimal id. A host's uplink may have a name of the
+    // last kind too, so there the internet stays open.
     let bridges: String =
         (0..16).map(|digit| format!("oifname \"br-{digit:x}*\" jump to_docker\n")).collect();
     format!(
@@ -74,7 +75,7 @@ pub(super) fn rules(
     jump services
     {control_plane}
     ct status dnat goto closed
-    oifname \"docker0\" goto closed
+    oifname \"docker*\" goto closed
     {bridges}
     ip daddr {{ {CLOUD_FOUR} }} goto closed
     ip6 daddr {{ {CLOUD_SIX} }} goto closed

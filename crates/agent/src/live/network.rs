@@ -279,7 +279,7 @@ async fn forwarding_is_instance_only_unless_enabled_externally() {
 #[tokio::test]
 async fn bridges_of_docker_are_closed_and_others_are_not() {
     let (machine, port) = host_of_a_cloud().await;
-    let bridges = [("docker0", 17), ("br-3f9a1c0b77de", 18), ("br-lan", 19)];
+    let bridges = [("docker0", 17), ("br-3f9a1c0b77de", 18), ("br-lan", 19), ("docker_gwbridge", 20)];
     for (name, net) in bridges {
         must("ip", &format!("link add {name} type veth peer name in{net} netns {}", machine.pid()));
         must("ip", &format!("address add 172.{net}.0.1/24 dev {name}"));
