@@ -29,6 +29,9 @@ fn tip(kind: ErrorKind, words: &[&str]) -> Option<&'static str> {
         (ErrorKind::UnknownArgument, ["exec" | "run", ..]) if !words.contains(&"--") => {
             "name the process, and put the command after --, as in: web -- ls -l"
         }
+        (ErrorKind::ValueValidation, ["upgrade", word, ..]) if word.chars().all(char::is_alphabetic) => {
+            "leave it out to get the newest release, or name a subcommand: status, stop, rollback or finalise"
+        }
         _ => return None,
     })
 }
@@ -39,7 +42,14 @@ mod tests {
 
     #[test]
     fn habits_get_one_tip() {
-        for line in ["down", "config:set A=1", "config set A=1", "exec -it web ls", "run node migrate.js"] {
+        for line in [
+            "down",
+            "config:set A=1",
+            "config set A=1",
+            "exec -it web ls",
+            "run node migrate.js",
+            "upgrade latest",
+        ] {
             let words: Vec<_> = ["holdfast"].into_iter().chain(line.split(' ')).map(Into::into).collect();
             let error = crate::cli::parse(&words).expect_err(line).to_string();
             let tips: Vec<&str> = error.lines().filter(|it| it.contains("tip: ")).collect();
