@@ -81,13 +81,23 @@ impl Simulated {
         }
     }
 
+    /// Opens a stream, and tries again as a real node does. Some attempts time out when all nodes connect at once.
+    async fn open<S, E, F: Future<Output = Result<S, E>>>(&self, connect: impl Fn() -> F) -> S {
+        loop {
+            if let Ok(stream) = connect().await {
+                return stream;
+            }
+            self.count(|all| &all.failures);
+            tokio::time::sleep(limits::LINK_RETRY_MIN.into()).await;
+        }
+    }
+
     async fn agent(mut self) {
         let held = watch::Sender::new(PlanVersion::default());
         let mut started = BTreeSet::new();
         tokio::spawn(self.clone().renew(NodeRole::Agent, held.subscribe()));
         self.all_joined.wait_for(|all| *all).await.expect("they join");
-        let mut messages =
-            Box::pin(self.client.agent_stream(PlanVersion::default()).await.expect("a stream"));
+        let mut messages = Box::pin(self.open(|| self.client.agent_stream(PlanVersion::default())).await);
         while let Some(Ok(NodeMessage::Plan(plan))) = messages.next().await {
             self.count(|all| &all.agent_plans);
             held.send_replace(NodePlan::name(&plan));
@@ -104,7 +114,7 @@ impl Simulated {
         let held = watch::Sender::new(PlanVersion::default());
         tokio::spawn(self.clone().renew(NodeRole::Edge, held.subscribe()));
         self.all_joined.wait_for(|all| *all).await.expect("they join");
-        let mut plans = Box::pin(self.client.edge_stream(PlanVersion::default()).await.expect("a stream"));
+        let mut plans = Box::pin(self.open(|| self.client.edge_stream(PlanVersion::default())).await);
         while let Some(Ok(plan)) = plans.next().await {
             self.count(|all| &all.edge_plans);
             held.send_replace(plan.name());
