@@ -7,6 +7,7 @@ use axum::{
     body::Body,
     http::{Request, header},
 };
+use holdfast_api::Code;
 use holdfast_domain::{Actor, Envelope, Event, Role, codec};
 use holdfast_log::{Batch, Log as _, MemoryLog};
 use holdfast_rt::{Clock, Random, SimClock, SimRandom};
@@ -192,8 +193,9 @@ impl Fixture {
         let problem: holdfast_api::Problem =
             serde_json::from_slice(&answer).unwrap_or_else(|_| panic!("{}", what()));
         assert_eq!(problem.status, head.status.as_u16(), "{}", what());
-        // This server has no cluster, and says so.
-        let fault = head.status.is_server_error() && problem.code != holdfast_api::Code::Unavailable;
+        // This server has no cluster and no master key, and says so.
+        let is_expected = matches!(problem.code, Code::Unavailable | Code::SecretsSealed);
+        let fault = head.status.is_server_error() && !is_expected;
         assert!(!fault, "{}", what());
     }
 }
