@@ -22,14 +22,15 @@ is_version() {
 }
 
 # download URL FILE. A minimal Debian has no curl, but apt has a downloader of its own.
+# Neither follows a redirect from HTTPS to plain HTTP, which is what most services of the host itself speak.
 download() {
     case $1 in http://* | https://*) ;; *) fail "$1 does not begin with https:// or http://." ;; esac
     rm -f "$2"
     download_error=$(
         ulimit -f $DOWNLOAD_BLOCKS_MAX
         if command -v curl >/dev/null; then
-            curl --fail --silent --show-error --globoff --location --proto-redir =http,https --connect-timeout 20 \
-                --speed-time 60 --max-time $DOWNLOAD_SECONDS_MAX --output "$2" "$1"
+            curl --fail --silent --show-error --globoff --location --proto-redir "=${1%%:*},https" \
+                --connect-timeout 20 --speed-time 60 --max-time $DOWNLOAD_SECONDS_MAX --output "$2" "$1"
         else
             timeout $DOWNLOAD_SECONDS_MAX /usr/lib/apt/apt-helper -qq -o APT::Sandbox::User=root download-file "$1" "$2"
         fi 2>&1
