@@ -303,6 +303,7 @@ mod tests {
             server_names: None,
             console_host: None,
             instance_sources: None,
+            instance_sources_digest: None,
             renew_in: None,
             installer: Default::default(),
         })

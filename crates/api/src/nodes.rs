@@ -328,9 +328,13 @@ pub struct LeaseAnswer {
     /// The host name of the console, whose TLS connections edges pass through to a server.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub console_host: Option<holdfast_types::HostName>,
-    /// The networks that connections of instances may come from. Only for edges.
+    /// The networks that connections of instances may come from. Only for edges, and absent if the lease has named
+    /// the digest of this list.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub instance_sources: Option<BTreeSet<holdfast_types::network::IpPrefix>>,
+    /// The digest of `instance_sources`, which the edge names in its next lease. Only for edges.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub instance_sources_digest: Option<holdfast_types::Digest>,
     /// When to renew next, unless something changes. Absent in small clusters.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub renew_in: Option<DurationMs>,

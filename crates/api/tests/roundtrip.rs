@@ -378,6 +378,7 @@ proptest! {
             console_host: seed.some.then(|| "console.example".parse().expect("a host name")),
             server_names: seed.some.then(|| ["console.example".parse().expect("a host name")].into()),
             instance_sources: seed.some.then(|| ["192.0.2.7/32".parse().expect("a network")].into()),
+            instance_sources_digest: seed.some.then(|| holdfast_types::Digest::from_sha256([7; 32])),
             renew_in: seed.some.then(|| holdfast_types::DurationMs::from_ms(u64::from(seed.small()))),
 installer: Default::default(),
         });

@@ -270,6 +270,7 @@ pub async fn renew_lease(shared: Arc<EdgeState>, link: Arc<dyn ControlLink>, reo
     let mut backoff = Backoff::link();
     let mut regular = Instant::now();
     let mut reported = Reported::default();
+    let mut sources_digest = None;
     loop {
         let due = tokio::select! {
             biased;
@@ -288,7 +289,9 @@ pub async fn renew_lease(shared: Arc<EdgeState>, link: Arc<dyn ControlLink>, reo
             continue;
         }
         let traffic = due.then(|| reported.advance(&shared.active.table(), shared.active.now_ms()));
-        let failure = match timeout(limits::LEASE_SUSPECT.into(), link.renew(lease.clone(), traffic)).await {
+        // A new digest is no reason to renew early, so it is not part of the comparison above.
+        let renewal = Lease { instance_sources_digest: sources_digest.clone(), ..lease.clone() };
+        let failure = match timeout(limits::LEASE_SUSPECT.into(), link.renew(renewal, traffic)).await {
             Ok(Ok(answer)) => {
                 // Renewals for changes must not keep putting off the look at other programs' ports.
                 let next = Instant::now() + answer.pause();
@@ -296,6 +299,7 @@ pub async fn renew_lease(shared: Arc<EdgeState>, link: Arc<dyn ControlLink>, reo
                 shared.meter.answered_ms.store(shared.active.now_ms(), Relaxed);
                 shared.ports.reserve(answer.reserved, answer.server_names);
                 shared.ports.set_instance_sources(answer.instance_sources);
+                sources_digest = answer.instance_sources_digest;
                 shared.console.set(answer.console_host, &link.servers());
                 lagging = if answer.generation > shared.active.generation() { lagging + 1 } else { 0 };
                 None
@@ -369,5 +373,6 @@ fn lease(shared: &EdgeState, [others, others_udp]: &[BTreeSet<u16>; 2]) -> Lease
         microvms: None,
         no_user_namespaces: None,
         builds: None,
+        instance_sources_digest: None,
     }
 }

@@ -74,6 +74,9 @@ impl Simulated {
             lease.held = Some(plan);
             let answer = self.client.renew(&lease).await;
             self.count(if answer.is_ok() { |all| &all.renewals } else { |all| &all.failures });
+            if let Ok(answer) = &answer {
+                lease.instance_sources_digest.clone_from(&answer.instance_sources_digest);
+            }
             let pause = answer.map_or(holdfast_types::limits::LINK_RETRY_MIN.into(), |answer| answer.pause());
             if let Ok(Err(_stream_ended)) = tokio::time::timeout(pause, held.changed()).await {
                 return self.count(|all| &all.failures);

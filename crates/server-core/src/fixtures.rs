@@ -91,6 +91,7 @@ pub fn empty_lease(role: NodeRole) -> Lease {
         microvms: None,
         no_user_namespaces: None,
         builds: None,
+        instance_sources_digest: None,
     }
 }
 

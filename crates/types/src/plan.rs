@@ -581,6 +581,9 @@ pub struct Lease {
     /// Present if the host builds images. Agents only.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub builds: Option<crate::build::BuildLimits>,
+    /// The digest that came with the edge's list of instance sources. The answer leaves out a list with this digest.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub instance_sources_digest: Option<Digest>,
 }
 
 /// A host cannot put containers into user namespaces. Its text follows the name of the host.

@@ -239,6 +239,7 @@ impl AgentState {
             microvms: self.shared.volumes.context.one_offs.hypervisor.support(),
             no_user_namespaces: self.user_namespaces.missing(),
             builds: self.shared.builds.limits().filter(|_| self.user_namespaces.missing().is_none()),
+            instance_sources_digest: None,
         }
     }
 

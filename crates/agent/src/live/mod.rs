@@ -205,6 +205,7 @@ impl ControlLink for Arc<Control> {
             server_names: None,
             console_host: None,
             instance_sources: None,
+            instance_sources_digest: None,
             renew_in: None,
             installer: Default::default(),
         })

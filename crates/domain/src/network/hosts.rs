@@ -13,14 +13,17 @@ use crate::{
     state::{Node, NodeState, State},
 };
 use holdfast_types::{
-    EnvId, NodeId, Timestamp, limits,
+    Digest, EnvId, NodeId, Timestamp, limits,
     network::{HostGroup, IpPrefix, is_routable},
     plan::{NodeRole, RouteMatch},
 };
+use imbl::OrdMap;
 use serde::{Deserialize, Serialize};
+use sha2::{Digest as _, Sha256};
 use std::{
     collections::{BTreeMap, BTreeSet},
     net::{IpAddr, SocketAddr},
+    sync::Arc,
 };
 
 /// Hosts in one event.
@@ -165,17 +168,53 @@ pub(crate) fn record(hosts: &[(NodeId, Option<Host>)]) -> Result<Decision, Rejec
 }
 
 /// The networks that an edge or a proxy may see connections of instances come from: the prefixes of agents, and the
-/// addresses of their hosts, which mask them. `own`: those of the edge's machine, since a single host is not recorded.
-pub fn instance_sources(state: &State, own: &BTreeSet<IpAddr>) -> BTreeSet<IpPrefix> {
-    let mut all: BTreeSet<IpPrefix> = routable(own).into_iter().map(IpPrefix::from).collect();
-    for (id, node) in state.nodes.iter().filter(|(_, node)| node.roles.contains(&NodeRole::Agent)) {
-        all.extend(node.prefixes());
-        // Not the public ones: they may be those of the load balancer.
-        if let Some(host) = state.network.hosts.get(id) {
-            all.extend(host.own.iter().chain(&host.endpoint).copied().map(IpPrefix::from));
+/// addresses of their hosts, which mask them. Every edge asks with each lease, so a server keeps this between requests.
+#[derive(Debug, Default)]
+pub struct InstanceSources {
+    /// The parts of the state that `networks` was computed from.
+    nodes: OrdMap<NodeId, Arc<Node>>,
+    hosts: OrdMap<NodeId, Host>,
+    networks: BTreeSet<IpPrefix>,
+    /// This has read `networks`, and is not finished.
+    hasher: Sha256,
+}
+
+impl InstanceSources {
+    /// Reads all nodes of the state.
+    pub fn new(state: &State) -> Self {
+        let mut networks = BTreeSet::new();
+        for (id, node) in state.nodes.iter().filter(|(_, node)| node.roles.contains(&NodeRole::Agent)) {
+            networks.extend(node.prefixes());
+            // Not the public ones: they may be those of the load balancer.
+            if let Some(host) = state.network.hosts.get(id) {
+                networks.extend(host.own.iter().chain(&host.endpoint).copied().map(IpPrefix::from));
+            }
         }
+        let hasher = networks.iter().copied().fold(Sha256::new(), hash_network);
+        Self { nodes: state.nodes.clone(), hosts: state.network.hosts.clone(), networks, hasher }
     }
-    all
+
+    /// Whether `state` still has the nodes and addresses that were read. This takes constant time.
+    pub fn is_current(&self, state: &State) -> bool {
+        self.nodes.ptr_eq(&state.nodes) && self.hosts.ptr_eq(&state.network.hosts)
+    }
+
+    /// The list for an edge whose machine has the addresses `own`. They are added because a single host is not recorded.
+    pub fn list(&self, own: &BTreeSet<IpAddr>) -> BTreeSet<IpPrefix> {
+        let mut all = self.networks.clone();
+        all.extend(routable(own).into_iter().map(IpPrefix::from));
+        all
+    }
+
+    /// A digest that changes whenever [`Self::list`] does. Its cost does not grow with the cluster.
+    pub fn digest(&self, own: &BTreeSet<IpAddr>) -> Digest {
+        let hasher = routable(own).into_iter().map(IpPrefix::from).fold(self.hasher.clone(), hash_network);
+        Digest::from_sha256(hasher.finalize().into())
+    }
+}
+
+fn hash_network(hasher: Sha256, network: IpPrefix) -> Sha256 {
+    hasher.chain_update(format!("{network}\n"))
 }
 
 /// All addresses of hosts for the plan of a node, grouped by their open ports.

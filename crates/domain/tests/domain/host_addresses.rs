@@ -98,10 +98,31 @@ fn hosts_are_closed_except_for_listeners_of_edges() {
 fn instances_come_from_their_prefixes_and_their_hosts() {
     let (mut sim, agent, servers) = cluster();
     record(&mut sim, &servers);
-    let sources = hosts::instance_sources(&sim.state, &[ip(5), IpAddr::from([127, 0, 0, 1])].into());
+    let sources = hosts::InstanceSources::new(&sim.state).list(&[ip(5), IpAddr::from([127, 0, 0, 1])].into());
     let has = |address: IpAddr| sources.iter().any(|network| network.contains(address));
     assert_eq!([1, 2, 3, 5].map(|last| has(ip(last))), [true, false, false, true]);
     assert!(has(sim.state.nodes[&agent].prefix.into()) && !has(IpAddr::from([127, 0, 0, 1])));
+}
+
+#[test]
+fn instance_sources_go_stale_with_nodes_and_addresses() {
+    let (mut sim, _, servers) = cluster();
+    let own = BTreeSet::new();
+    let first = hosts::InstanceSources::new(&sim.state);
+    assert!(first.is_current(&sim.state.clone()));
+
+    record(&mut sim, &servers);
+    assert!(!first.is_current(&sim.state));
+    let second = hosts::InstanceSources::new(&sim.state);
+    assert_ne!(second.digest(&own), first.digest(&own));
+
+    sim.add_agent("other", 1024);
+    assert!(!second.is_current(&sim.state));
+    let third = hosts::InstanceSources::new(&sim.state);
+    assert_ne!(third.digest(&own), second.digest(&own));
+
+    sim.add_edge("front");
+    assert_eq!(hosts::InstanceSources::new(&sim.state).digest(&own), third.digest(&own));
 }
 
 /// Servers record it like a member that has no interfaces.

@@ -41,6 +41,11 @@ pub async fn until(what: &str, mut condition: impl FnMut() -> bool) {
     }
 }
 
+/// The digest that [`Control`] gives its instance sources.
+pub fn sources_digest() -> Digest {
+    Digest::from_sha256([7; 32])
+}
+
 /// A control plane: serves its newest plan, and stores the leases it receives.
 #[derive(Debug)]
 pub struct Control {
@@ -162,6 +167,7 @@ impl ControlLink for ToControl {
                 server_names: self.0.server_names.lock().expect("not poisoned").clone(),
                 console_host: None,
                 instance_sources: self.0.instance_sources.lock().expect("not poisoned").clone(),
+                instance_sources_digest: Some(sources_digest()),
                 renew_in: None,
                 installer: Default::default(),
             })

@@ -80,3 +80,12 @@ async fn lease_reports_ports_in_use() {
     until("the lease drops it", || !is_listed(taken)).await;
     edge.stop().await;
 }
+
+#[tokio::test]
+async fn lease_names_digest_of_last_instance_sources() {
+    let edge = TestEdge::start();
+    let digest = || edge.control.lease()?.instance_sources_digest;
+    until("a lease names the digest", || digest() == Some(sources_digest())).await;
+    assert_eq!(edge.control.leases.lock().expect("not poisoned")[0].instance_sources_digest, None);
+    edge.stop().await;
+}

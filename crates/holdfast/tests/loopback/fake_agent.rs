@@ -77,6 +77,7 @@ async fn renew_lease(agent: NodeClient, volumes: Option<NodeVolumes>) {
         microvms: None,
         no_user_namespaces: None,
         builds: None,
+        instance_sources_digest: None,
     };
     loop {
         let _again_soon = agent.renew(&lease).await;

@@ -5,7 +5,7 @@ use axum::extract::State;
 use holdfast_api::{
     Code, LeaseAnswer, ReportAnswer, ReportRequest, graphs::Measurements, upgrades::VersionReport,
 };
-use holdfast_domain::{Command, InstanceCommand, hosts, upgrades::Process};
+use holdfast_domain::{Command, InstanceCommand, upgrades::Process};
 use holdfast_server_core::heartbeats::LogRef;
 use holdfast_server_http::{
     Caller, Http, RawRequest, Result, Versioned,
@@ -53,7 +53,11 @@ pub(crate) async fn lease(
     let reserved = is_edge.then(|| http.core.heartbeats().reserved_on(&state, node)).flatten();
     let server_names = is_edge.then(|| http.core.heartbeats().with_leases(|all| all.server_names.clone()));
     let renew_in = http.core.heartbeats().renew_in(&state, node, lease.role, now);
-    let instance_sources = is_edge.then(|| hosts::instance_sources(&state, &lease.ports.addresses));
+    let sources = is_edge.then(|| http.core.heartbeats().instance_sources(&state));
+    let instance_sources_digest = sources.as_ref().map(|sources| sources.digest(&lease.ports.addresses));
+    let instance_sources = sources
+        .filter(|_| instance_sources_digest != lease.instance_sources_digest)
+        .map(|sources| sources.list(&lease.ports.addresses));
     let answer = LeaseAnswer {
         generation,
         server_time: now,
@@ -64,6 +68,7 @@ pub(crate) async fn lease(
         server_names,
         console_host: state.certificates.console.as_ref().filter(|_| is_edge).and_then(HostPattern::exact),
         instance_sources,
+        instance_sources_digest,
         renew_in,
     };
     Ok(Versioned::new(state.head, answer))

@@ -15,6 +15,7 @@ pub use config_clients::{ConfigClients, ReportError};
 use crate::text::LISTED_NAMES_MAX;
 use holdfast_domain::{
     State,
+    hosts::InstanceSources,
     plan::{DeadLinks, NodeStatus, Observed, RoleStatus},
     state::{ForeignReason, PlanOrigin},
 };
@@ -57,6 +58,7 @@ pub struct Heartbeats {
     known: Mutex<Known>,
     changed: tokio::sync::watch::Sender<u64>,
     clients: ConfigClients,
+    instance_sources: Mutex<Arc<InstanceSources>>,
 }
 
 #[derive(Debug)]
@@ -215,7 +217,12 @@ impl Heartbeats {
             tunnels: BTreeMap::new(),
             last_clock: None,
         });
-        Self { known, changed: tokio::sync::watch::Sender::new(0), clients: ConfigClients::new(now) }
+        Self {
+            known,
+            changed: tokio::sync::watch::Sender::new(0),
+            clients: ConfigClients::new(now),
+            instance_sources: Mutex::default(),
+        }
     }
 
     /// Forgets the leases, which were renewed at another leader meanwhile. Foreign plans stay known: the log may have
@@ -314,6 +321,15 @@ impl Heartbeats {
     /// Ports that the edge of a node must not open; none while not all are known.
     pub fn reserved_on(&self, state: &State, node: NodeId) -> Option<BTreeSet<u16>> {
         holdfast_domain::routes::ports::reserved_on(state, &self.known.lock().observed, node)
+    }
+
+    /// The networks that instances connect from. They are computed again only after nodes or their addresses have changed.
+    pub fn instance_sources(&self, state: &State) -> Arc<InstanceSources> {
+        let mut cached = self.instance_sources.lock();
+        if !cached.is_current(state) {
+            *cached = Arc::new(InstanceSources::new(state));
+        }
+        Arc::clone(&cached)
     }
 
     /// The heartbeats of configuration clients.

@@ -95,3 +95,24 @@ async fn fresh_server_queries_edges_before_allocating_port() {
     let error = applied.expect_err("the port is in use");
     assert_eq!(error.code(), Some(Code::ConfirmationRequired), "{error}");
 }
+
+/// The list grows with the cluster, and so does the number of edges that ask for it.
+#[tokio::test]
+async fn lease_omits_instance_sources_that_the_edge_has() {
+    let api = TestServer::start().await;
+    let edge = api.node(NODE_ONE);
+    let mut lease = lease(NodeRole::Edge, Generation::ZERO);
+    let first = edge.renew(&lease).await.expect("renewed");
+    let mut sources = first.instance_sources.expect("the first answer has the list");
+    assert!(!sources.is_empty());
+
+    lease.instance_sources_digest = first.instance_sources_digest;
+    let second = edge.renew(&lease).await.expect("renewed");
+    assert_eq!(second.instance_sources, None);
+    assert_eq!(second.instance_sources_digest, lease.instance_sources_digest);
+
+    let address = std::net::IpAddr::from([192, 0, 2, 7]);
+    lease.ports.addresses.insert(address);
+    sources.insert(address.into());
+    assert_eq!(edge.renew(&lease).await.expect("renewed").instance_sources, Some(sources));
+}

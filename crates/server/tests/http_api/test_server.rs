@@ -605,6 +605,7 @@ pub fn lease(role: NodeRole, generation: Generation) -> Lease {
         microvms: None,
         no_user_namespaces: None,
         builds: None,
+        instance_sources_digest: None,
     }
 }
 
