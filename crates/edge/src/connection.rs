@@ -89,9 +89,23 @@ pub async fn serve(
         Err(outcome) => return outcome,
     };
     usage.set_visitor(peer.from.ip().into());
+    tokio::select! {
+        biased;
+        () = peer.trust_lost(shared) => Outcome::NotAllowed,
+        outcome = serve_peer(shared, source, client, &peer, usage) => outcome,
+    }
+}
+
+async fn serve_peer(
+    shared: &Arc<EdgeState>,
+    source: Source,
+    mut client: TcpStream,
+    peer: &Peer,
+    usage: &Arc<ConnectionUsage>,
+) -> Outcome {
     // The futures of HTTP are boxed, so that other connections do not have their size.
     let hello = match source {
-        Source::Http => return Box::pin(http::serve_plain(shared, client, &peer, usage)).await,
+        Source::Http => return Box::pin(http::serve_plain(shared, client, peer, usage)).await,
         Source::Tcp(_) => None,
         Source::Tls => {
             let mut reader = client_hello::Reader::default();
@@ -99,14 +113,14 @@ pub async fn serve(
             match read.unwrap_or(Err(Outcome::HelloTooSlow)) {
                 Ok(hello) => Some(hello),
                 Err(Outcome::NoName) if peer.is_proxy => {
-                    return Box::pin(http::serve_tls(shared, client, &peer, usage, None, reader.into_raw()))
+                    return Box::pin(http::serve_tls(shared, client, peer, usage, None, reader.into_raw()))
                         .await;
                 }
                 Err(outcome) => return outcome,
             }
         }
     };
-    dispatch(shared, source, client, &peer, usage, hello).await
+    dispatch(shared, source, client, peer, usage, hello).await
 }
 
 /// Serves a connection by its server name or its port.

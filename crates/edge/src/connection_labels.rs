@@ -32,7 +32,7 @@ pub enum Outcome {
     ClientLeft,
     /// No route has the name or port.
     NoRoute,
-    /// The client is outside of the route's `allow_from`.
+    /// The client is outside of the route's `allow_from`, or its proxy is no longer trusted.
     NotAllowed,
     /// The route has no backend.
     NoBackend,

@@ -38,6 +38,8 @@ pub struct Peer {
     pub has_tls: bool,
     /// Whether it is a trusted proxy, whose requests name their own clients.
     pub is_proxy: bool,
+    /// The other end of the socket, if that was a trusted proxy when it connected.
+    trusted_sender: Option<IpAddr>,
 }
 
 impl Peer {
@@ -52,8 +54,9 @@ impl Peer {
         from: SocketAddr,
     ) -> Result<Self, Outcome> {
         let from = canonical(from);
-        let peer =
-            Self { from, to: None, has_tls: source == Source::Tls, is_proxy: trusts(shared, from.ip()) };
+        let is_proxy = trusts(shared, from.ip());
+        let trusted_sender = is_proxy.then_some(from.ip());
+        let peer = Self { from, to: None, has_tls: source == Source::Tls, is_proxy, trusted_sender };
         // On a TCP route the app may speak first, and the client's own bytes may look like a header.
         let is_tcp = matches!(source, Source::Tcp(_));
         let is_required =
@@ -72,9 +75,21 @@ impl Peer {
                     // Most balancers that end TLS say so only by their port.
                     has_tls: peer.has_tls || has_tls || to.port() == 443,
                     is_proxy: trusts(shared, named.ip()),
+                    trusted_sender,
                 })
             }
             _ => Ok(peer),
+        }
+    }
+
+    /// Waits until a proxy of this connection turns out to be a host of instances, which may be never. A new host can
+    /// run an instance before this edge has heard of the host.
+    pub async fn trust_lost(&self, shared: &EdgeState) {
+        let Some(sender) = self.trusted_sender else { return std::future::pending().await };
+        let mut reserved = shared.ports.by_servers.subscribe();
+        while trusts(shared, sender) && (!self.is_proxy || trusts(shared, self.from.ip())) {
+            // The future is boxed, so that other connections do not have its size.
+            Box::pin(reserved.changed()).await.expect("the edge's state has the sender");
         }
     }
 

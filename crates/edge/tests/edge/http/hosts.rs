@@ -276,6 +276,19 @@ async fn instances_are_not_trusted_inside_a_trusted_network() {
         "10.0.0.2",
         "an instance that comes through the proxy"
     );
+
+    // The proxy turns out to be a new host, while it has a connection open.
+    let stream = connect_from(proxy, site.edge.tls()).await;
+    let mut stream = tls_over(stream, HOST, TlsOptions::default()).await.expect("a handshake");
+    let mut is_served = async || {
+        let request = format!("HEAD / HTTP/1.1\r\nHost: {HOST}\r\n\r\n");
+        stream.write_all(request.as_bytes()).await.is_ok() && read_head(&mut stream).await.is_ok()
+    };
+    assert!(is_served().await && is_served().await);
+    let sources = ["10.0.0.1/32".parse().expect("a network")].into();
+    *site.control.instance_sources.lock().expect("not poisoned") = Some(sources);
+    soon(async { while seen(host, "192.0.2.7").await != "192.0.2.7" {} }).await;
+    assert!(!is_served().await, "the connection has outlived its trust");
 }
 
 #[tokio::test]
