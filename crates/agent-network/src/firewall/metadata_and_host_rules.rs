@@ -65,7 +65,7 @@ pub(super) fn rules(
     format!(
         "{sets}
   chain to_docker {{
-    ip daddr {{ 10.0.0.0/8, 172.16.0.0/12, 192.168.0.0/16 }} goto closed
+    ip daddr {{ 10.0.0.0/8, 100.64.0.0/10, 172.16.0.0/12, 192.168.0.0/16, 198.18.0.0/15, 240.0.0.0/4 }} goto closed
     ip6 daddr fc00::/7 goto closed
   }}
   chain services {{

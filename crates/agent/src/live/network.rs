@@ -279,19 +279,25 @@ async fn forwarding_is_instance_only_unless_enabled_externally() {
 #[tokio::test]
 async fn bridges_of_docker_are_closed_and_others_are_not() {
     let (machine, port) = host_of_a_cloud().await;
-    let bridges = [("docker0", 17), ("br-3f9a1c0b77de", 18), ("br-lan", 19), ("docker_gwbridge", 20)];
-    for (name, net) in bridges {
+    let bridges = [
+        ("docker0", [172, 17]),
+        ("br-3f9a1c0b77de", [172, 18]),
+        ("br-lan", [172, 19]),
+        ("docker_gwbridge", [172, 20]),
+        ("br-c41d07e2a9b5", [100, 70]),
+    ];
+    for (name, [first, net]) in bridges {
         must("ip", &format!("link add {name} type veth peer name in{net} netns {}", machine.pid()));
-        must("ip", &format!("address add 172.{net}.0.1/24 dev {name}"));
+        must("ip", &format!("address add {first}.{net}.0.1/24 dev {name}"));
         must("ip", &format!("link set {name} up"));
         within(machine.pid(), || {
-            must("ip", &format!("address add 172.{net}.0.2/24 dev in{net}"));
+            must("ip", &format!("address add {first}.{net}.0.2/24 dev in{net}"));
             must("ip", &format!("link set in{net} up"));
         });
     }
     let mut host = Host::new();
     let [Running { pid, .. }] = run_in(&mut host, [1]).await;
-    for (name, net) in bridges {
-        assert_eq!(connects(pid, (Ipv4Addr::new(172, net, 0, 2), port)).await, name == "br-lan", "{name}");
+    for (name, [first, net]) in bridges {
+        assert_eq!(connects(pid, (Ipv4Addr::new(first, net, 0, 2), port)).await, name == "br-lan", "{name}");
     }
 }
