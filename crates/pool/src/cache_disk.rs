@@ -7,7 +7,7 @@ use crate::{
     error::{Context, Error},
     ext4, guest_mark,
     layout::DATA,
-    loop_device::{LoopDevice, Role},
+    loop_device::{self, LoopDevice, Role},
     sys,
 };
 use rustix::{
@@ -18,6 +18,11 @@ use std::{
     fs::File,
     path::{Path, PathBuf},
 };
+
+/// Whether this host has loop devices, which [`mount`] needs.
+pub fn is_supported() -> bool {
+    Path::new(loop_device::CONTROL).exists()
+}
 
 /// Makes an empty file system of `bytes` in a new image. Uses the directory `scratch` for a moment.
 pub fn create(image: &Path, bytes: u64, scratch: &Path) -> Result<File, Error> {

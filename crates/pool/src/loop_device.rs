@@ -30,6 +30,9 @@ pub(crate) const CONTROL: &str = "/dev/loop-control";
 /// Turning discards off cannot be undone on recent kernels, so it is not
 /// done to the devices that other programs get.
 const FIRST_FOR_POOLS: i32 = 1000;
+/// How many devices may be missing from `/dev` in one attach. A container's `/dev` shows no new device, and each further
+/// attempt would leave one behind in the kernel.
+const MISSING_DEVICES_MAX: u32 = 32;
 
 /// An open loop device. It stays attached at least as long as this lives.
 pub(crate) struct LoopDevice {
@@ -87,6 +90,7 @@ impl LoopDevice {
         put(&mut config, 0, image.as_raw_fd().to_ne_bytes());
         put(&mut config, 4, 4096u32.to_ne_bytes());
         put(&mut config, 60, (FLAGS_AUTOCLEAR | FLAGS_DIRECT_IO).to_ne_bytes());
+        let mut missing = 0;
         for attempt in 0..limits::ATTACH_ATTEMPTS {
             let attached = free_number(role, attempt).and_then(|number| {
                 let file = File::options().read(true).write(true).open(node(number))?;
@@ -96,9 +100,12 @@ impl LoopDevice {
             });
             match attached {
                 // Another process has taken or removed it.
-                Err(error)
-                    if matches!(error.raw_os_error(), Some(libc::EBUSY | libc::ENXIO | libc::ENOENT)) => {}
+                Err(error) if matches!(error.raw_os_error(), Some(libc::EBUSY | libc::ENXIO)) => {}
+                Err(error) if error.kind() == io::ErrorKind::NotFound => missing += 1,
                 other => return other.context("attach a loop device to", backing),
+            }
+            if missing == MISSING_DEVICES_MAX {
+                break;
             }
         }
         Err(io::Error::other("none is free, or /dev does not show new devices"))

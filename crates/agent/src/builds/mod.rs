@@ -57,9 +57,9 @@ impl Builds {
         Self { config, registries, client, image, caches: cache::Caches::open(dir) }
     }
 
-    /// What this host gives to a build; none if it may not build, or the package with the builder is not installed.
+    /// What this host gives to a build; none if it may not build, or lacks loop devices or the package with the builder.
     pub(crate) fn limits(&self) -> Option<BuildLimits> {
-        let config = self.config.as_ref()?;
+        let config = self.config.as_ref().filter(|_| holdfast_pool::cache_disk::is_supported())?;
         (!config.image.starts_with('/') || Path::new(&config.image).exists()).then_some(config.limits)
     }
 
