@@ -74,22 +74,24 @@ fn progress(upgrade: &Upgrade, survey: &Survey, now: Timestamp) -> UpgradeProgre
 }
 
 /// What the list of problems says about versions. It is silent while an upgrade runs.
-pub(crate) fn fault(state: &State, survey: &Survey, newest: Option<ProgramVersion>) -> Option<VersionFault> {
+pub(crate) fn faults(state: &State, survey: &Survey, newest: Option<ProgramVersion>) -> Vec<VersionFault> {
     let versions = || survey.reports.values().map(|report| report.version);
-    let running = versions().max().filter(|_| state.upgrades.running().is_none())?;
+    let Some(running) = versions().max().filter(|_| state.upgrades.running().is_none()) else {
+        return Vec::new();
+    };
+    let newer_than = |version| newest.filter(|newest| *newest > version).map(VersionFault::NewRelease);
     if let Some(Upgrade { end: Some(End::Stopped { why }), plan, .. }) = &state.upgrades.last
         && versions().any(|version| version != plan.to)
-        && newest.is_none_or(|newest| newest <= plan.to)
     {
-        return Some(VersionFault::UpgradeStopped(why.clone()));
+        let stopped = VersionFault::UpgradeStopped(why.clone());
+        return [stopped].into_iter().chain(newer_than(running.max(plan.to))).collect();
     }
     if versions().any(|version| version != running) {
-        return Some(VersionFault::Mixed(running));
+        return vec![VersionFault::Mixed(running)];
     }
     let is_final =
         survey.oldest(state).is_none_or(|oldest| oldest >= running) && state.format >= limits::EVENT_FORMAT;
-    let newer = newest.filter(|newest| *newest > running).map(VersionFault::NewRelease);
-    newer.or((!is_final).then_some(VersionFault::NotFinalised(running)))
+    Vec::from_iter(newer_than(running).or((!is_final).then_some(VersionFault::NotFinalised(running))))
 }
 
 /// `POST /v1/cluster/upgrade`

@@ -239,9 +239,15 @@ fn summary(status: &UpgradeStatus) -> String {
             } else if is_uniform {
                 lines.push(format!("  To stay with {running}: holdfast upgrade finalise"));
             }
+            if let Some(newest) = status.newest.filter(|newest| *newest > to.max(running)) {
+                lines.push(format!("  To try the newer version {newest}: holdfast upgrade"));
+            }
             return lines.join("\n");
         }
         _ if is_uniform => lines.push(format!("✓ All hosts run Holdfast {running}.")),
+        _ if status.hosts.iter().all(|host| host.version.is_some()) => lines.push(format!(
+            "Only some hosts run {running}. To upgrade the others: holdfast upgrade --to {running}{url}"
+        )),
         _ => lines.push(format!(
             "Not every host reports {running}. Once all answer, run: holdfast upgrade --to {running}{url}"
         )),

@@ -33,8 +33,8 @@ async fn cluster_problems(read: &Read) -> ProblemList {
     let mut list = ProblemList::default();
     if may(Permission::Read) {
         // Both wait for the other servers.
-        let (status, version) = tokio::join!(cluster::status_of(&read.http), version_fault(read));
-        list.problems.extend(version.filter(|_| may(Permission::ReadServer)).map(Into::into));
+        let (status, versions) = tokio::join!(cluster::status_of(&read.http), version_faults(read));
+        list.problems.extend(versions.into_iter().filter(|_| may(Permission::ReadServer)).map(Into::into));
         match status {
             Ok(status) => servers::add(&status, &mut list),
             Err(error) => list.problems.push(Fault::unchecked(Check::Members, &error.problem).into()),
@@ -53,10 +53,13 @@ async fn cluster_problems(read: &Read) -> ProblemList {
 }
 
 /// Only the leader knows the versions of nodes.
-async fn version_fault(read: &Read) -> Option<Fault> {
-    let cluster = read.http.cluster.as_ref().filter(|_| read.http.core.leads())?;
+async fn version_faults(read: &Read) -> Vec<Fault> {
+    let Some(cluster) = read.http.cluster.as_ref().filter(|_| read.http.core.leads()) else {
+        return Vec::new();
+    };
     let survey = cluster.survey(&read.state).await;
-    upgrades::fault(&read.state, &survey, cluster.versions().newest()).map(|state| Fault::Version { state })
+    let faults = upgrades::faults(&read.state, &survey, cluster.versions().newest());
+    faults.into_iter().map(|state| Fault::Version { state }).collect()
 }
 
 fn add_views(read: &Read, list: &mut ProblemList) {
