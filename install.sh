@@ -74,6 +74,7 @@ install_command_line() {
     echo "Installed Holdfast $version as $dir/holdfast."
     case :$PATH: in *:"$dir":*) ;; *) echo "Add that directory to your PATH: export PATH=\"$dir:\$PATH\"" ;; esac
     echo "To set up a server, run: holdfast setup root@SERVER"
+    echo "To use one that is set up, run: holdfast login NAME --server URL"
 }
 
 set_up_server() {

@@ -77,6 +77,8 @@ pub struct Context {
     first: String,
     /// Where announced servers are stored; none if they are not used.
     learned: Option<AnnouncedServers>,
+    /// Whether a server is saved or named. Otherwise the client tries this machine.
+    has_server: bool,
 }
 
 /// The names of an environment.
@@ -174,7 +176,10 @@ impl Context {
                 let client = client.with_timeout(Duration::from_millis(answer));
                 Ok(if global.stale { client.stale() } else { client })
             }
-            Err(error) => Err(Failure::usage(error.to_string(), "holdfast --server http://127.0.0.1:7070 …")),
+            Err(error) => Err(Failure::usage(
+                error.to_string(),
+                "the same command with --server 'https://HOST:7070#sha256=…', as `holdfast contexts` shows it where you are logged in",
+            )),
         };
         let mut clients = named.iter().map(client).collect::<Result<Vec<_>, _>>()?;
         let others = clients.split_off(1);
@@ -188,6 +193,7 @@ impl Context {
         Ok(Self {
             first: client.server(),
             learned: None,
+            has_server: saved.server.is_some() || global.server.is_some(),
             client,
             others,
             flags,
@@ -206,12 +212,17 @@ impl Context {
         })
     }
 
-    /// Explains a missing token if the saved one was not sent.
+    /// Explains a missing token if the saved one was not sent, and a missing server if none is saved.
     pub fn explained(&self, mut failure: Failure) -> Failure {
         if let Some(why) = self.withheld.as_ref().filter(|_| failure.problem.code == Code::Unauthenticated) {
             failure.problem.detail.clone_from(why);
             return failure.with_hint(
                 "name only the saved token's servers, or give a token for all of them with HOLDFAST_TOKEN",
+            );
+        }
+        if !self.has_server && !self.client.has_token() && failure.problem.code == Code::Unavailable {
+            return failure.with_hint(
+                "holdfast login NAME --server URL (if you have no server yet: holdfast setup root@HOST)",
             );
         }
         failure
