@@ -14,6 +14,8 @@ use crate::{
 use clap::{ArgMatches, parser::ValueSource};
 use holdfast_api::{Code, routes};
 use std::{
+    fs::DirBuilder,
+    os::unix::fs::DirBuilderExt as _,
     path::{Path, PathBuf},
     process::{Command, Stdio},
 };
@@ -61,10 +63,15 @@ pub(super) fn prepare(given: &ArgMatches, data_dir: &Path) -> Result<PathBuf, Fa
             Some("the same command with sudo"),
         ));
     }
-    if given.value_source("data_dir") != Some(ValueSource::DefaultValue) {
-        return Ok(data_dir.to_owned());
-    }
-    Ok(saved(CONFIG_FILE)?.get("data-dir").and_then(Value::as_str).unwrap_or(DATA_DIR).into())
+    let dir = if given.value_source("data_dir") == Some(ValueSource::DefaultValue) {
+        saved(CONFIG_FILE)?.get("data-dir").and_then(Value::as_str).unwrap_or(DATA_DIR).into()
+    } else {
+        data_dir.to_owned()
+    };
+    // systemd closes the directory only when the service starts. A user who got in before could hold its locks later.
+    let created = DirBuilder::new().recursive(true).mode(0o700).create(&dir);
+    created.map_err(|error| Failure::local(format!("{} cannot be created: {error}", dir.display())))?;
+    Ok(dir)
 }
 
 /// Enrols this machine, starts the service, and waits until the node is ready.
