@@ -27,6 +27,11 @@ can_run_containers() {
             'mount -t tmpfs probe /mnt; cd /mnt; mkdir lower upper work; mount -t overlay -o lowerdir=lower,upperdir=upper,workdir=work probe lower'
 }
 
+# Only a devtmpfs shows the devices that Holdfast adds.
+has_loop_devices() {
+    [ -e /dev/loop-control ] && grep -q ' /dev devtmpfs ' /proc/self/mounts
+}
+
 has_data() {
     [ -d /var/lib/holdfast/log ] || [ -e /etc/holdfast/node.toml ]
 }
@@ -47,10 +52,12 @@ facts() {
     fact memory_controller grep -qw memory /sys/fs/cgroup/cgroup.controllers
     fact memory_controller test -e /sys/fs/cgroup/memory/memory.limit_in_bytes
     fact containers can_run_containers
-    fact loop_devices test -e /dev/loop-control
+    fact loop_devices has_loop_devices
     echo "builder=$(installed_version holdfast-builder)"
     fact joined test -e /etc/holdfast/node.toml
     fact data has_data
+    sed -n 's/^node = "\(.*\)"/first_node=\1/p' /var/lib/holdfast/node.toml 2>/dev/null
+    sed -n 's/^node = "\(.*\)"/joined_node=\1/p' /var/lib/holdfast/node/node.toml 2>/dev/null
     fact own_ports grep -q '^http-listen' $SETTINGS /etc/holdfast/node.toml
     fact public_address grep -q '^public-address' $SETTINGS /etc/holdfast/node.toml
     sed -n 's/^console-host *= *"\(.*\)".*/console_host=\1/p' $SETTINGS 2>/dev/null

@@ -169,6 +169,8 @@ second_machine() {
     await_boot two
     holdfast setup --join root@two --yes --package "$(package 1.0.0)"
     hosts+=(two)
+    equal "the mode of the data directory" "$(on two stat -c %a /var/lib/holdfast/node)" 700
+    refuses "is the first machine" holdfast setup --join root@one --yes
     deploy 2
     prints " two " holdfast ps --app hello
     eventually app_works
@@ -330,6 +332,9 @@ behind_nginx() {
     prints "recovery key opens them" cat "$lab/output"
     prints 'https://hello.apps.test$' deploy 1
     eventually app_works
+    local port
+    port=$(sed -n 's/.*proxy_pass .*:\([0-9]*\);/\1/p' <(on one cat /etc/nginx/conf.d/holdfast.conf))
+    [ "$port" -lt 1024 ] || fail "any user can listen on port $port"
     prints "Welcome to nginx" curl -fsS http://192.0.2.11/
 }
 

@@ -59,7 +59,13 @@ pub struct SetupArgs {
     #[arg(long = "package", value_name = "FILE", help_heading = "Package options")]
     pub packages: Vec<PathBuf>,
     /// The release to install [default: the newest]
-    #[arg(long, value_name = "VERSION", conflicts_with = "packages", help_heading = "Package options")]
+    #[arg(
+        long,
+        alias = "version",
+        value_name = "VERSION",
+        conflicts_with = "packages",
+        help_heading = "Package options"
+    )]
     pub release: Option<ProgramVersion>,
     /// The address below which releases are published, also for later upgrades
     #[arg(long, env = "HOLDFAST_RELEASE_URL", value_name = "URL", help_heading = "Package options")]

@@ -2,7 +2,7 @@
 
 use super::{args::SetupArgs, machine::Answer};
 use crate::{node_names::MachineRole, output};
-use holdfast_types::{DurationMs, Timestamp, limits, plan::NodeRole};
+use holdfast_types::{DurationMs, NodeId, Timestamp, limits, plan::NodeRole, upgrade::ProgramVersion};
 use std::ops::Range;
 
 /// The oldest release of each supported system.
@@ -14,8 +14,9 @@ const KERNEL_MIN: [u32; 2] = [6, 1];
 const FREE_MIB_MIN: u64 = 3 * 1024;
 /// What the kernel leaves of a machine that is sold with 1 GB.
 const MEMORY_MIB_ADVISED: u64 = 850;
-/// The ports for HTTP and TLS on loopback, behind another web server.
-pub const PROXIED_PORTS: [u16; 2] = [7080, 7443];
+/// The ports for HTTP and TLS on loopback, behind another web server. They are below 1024, so that no local user can take
+/// them while the edge restarts, and get the requests for all apps.
+pub const PROXIED_PORTS: [u16; 2] = [780, 743];
 /// The API, other servers, and the metrics of the edge and of the agent.
 const OWN_PORTS: [u16; 4] = [7070, 7071, 7072, 7073];
 
@@ -35,6 +36,28 @@ pub fn problems(facts: &Answer, args: &SetupArgs, window: &Range<Timestamp>) -> 
         found.push("It has joined a cluster already. To finish or repeat that, pass --join.".to_owned());
     }
     found
+}
+
+/// Why the data that a machine has keeps it from joining a cluster with these `nodes` and this `version`, with the remedy.
+pub fn join_problem(facts: &Answer, nodes: &[NodeId], version: Option<ProgramVersion>) -> Option<String> {
+    const PURGE: &str = "If you need nothing that it runs, run `apt purge holdfast` on it. Move /var/lib/holdfast away if that stays.";
+    let is_member = |node: &str| node.parse().is_ok_and(|node| nodes.contains(&node));
+    if let Some(node) = facts.get("joined_node") {
+        return (!is_member(node))
+            .then(|| format!("It was removed from this cluster, or is in another one. {PURGE}"));
+    }
+    if facts.has("joined") || !facts.has("data") {
+        return None;
+    }
+    if facts.get("first_node").is_some_and(is_member) {
+        return Some(
+            "It is the first machine of the cluster that you are logged in to. Leave out --join, or choose another \
+             cluster with `holdfast contexts use NAME`.".to_owned(),
+        );
+    }
+    let installed: ProgramVersion = facts.get("installed")?.parse().ok()?;
+    let version = version.filter(|version| *version != installed)?;
+    Some(format!("It has a cluster of its own with Holdfast {installed}, and yours runs {version}. {PURGE}"))
 }
 
 /// What will not work, although Holdfast runs.
@@ -166,6 +189,20 @@ mod tests {
         for (problem, words) in found.iter().zip(expected) {
             assert!(problem.contains(words), "{problem}");
         }
+    }
+
+    #[test]
+    fn join_is_refused_for_data_that_does_not_fit() {
+        let [member, other] = [1, 2].map(NodeId::from_u128);
+        let problem = |facts: String| {
+            let facts = Answer(format!("{facts}\ndata=yes\ninstalled=1.1.0"));
+            join_problem(&facts, &[member], "1.1.0".parse().ok()).unwrap_or_default()
+        };
+        assert!(problem(format!("joined=yes\njoined_node={other}")).contains("was removed"));
+        assert!(problem(format!("first_node={member}")).contains("Leave out --join"));
+        assert!(problem(format!("first_node={other}\ninstalled=1.0.0")).contains("of its own"));
+        assert_eq!(problem(format!("joined=yes\njoined_node={member}\nfirst_node={other}")), "");
+        assert_eq!(problem(format!("first_node={other}")), "", "join turns off an unused cluster");
     }
 
     #[test]

@@ -32,6 +32,9 @@ const TOKEN_LIFETIME: &str = "365d";
 const WILDCARD_SERVICE: &str = "sslip.io";
 /// How often, once a second, the new node is asked for before `setup` gives up.
 const READY_POLLS: u32 = 120;
+/// The advice for a server that has started, and cannot list its nodes.
+const WITHOUT_LEADER: &str = "if this machine's cluster has other servers, start them. If they are gone, follow the runbook \
+    majority-lost. For a new cluster, run `apt purge holdfast` there and move /var/lib/holdfast away";
 
 /// What `setup` has made. The secrets are present only in the run that has created them.
 #[derive(Serialize)]
@@ -282,7 +285,9 @@ async fn log_in(setup: &Setup<'_>, server: &Server) -> Result<Name, Failure> {
 
 async fn wait_for_node(context: &Context) -> Result<(), Failure> {
     for _ in 0..READY_POLLS {
-        if context.rows(routes::NODES, &[]).await?.iter().any(|node| node.silent_roles().next().is_none()) {
+        let nodes =
+            context.rows(routes::NODES, &[]).await.map_err(|failure| failure.with_hint(WITHOUT_LEADER))?;
+        if nodes.iter().any(|node| node.silent_roles().next().is_none()) {
             return Ok(());
         }
         tokio::time::sleep(Duration::from_secs(1)).await;
@@ -298,6 +303,7 @@ async fn enable_backups(context: &Context, request: &BackupStoreRequest) -> Resu
     let enabled = context.write(routes::BACKUPS_SET, &[], request).await;
     let enabled = enabled.inspect_err(|_| {
         context.form.note("Holdfast runs, but backups are not set up. Run the same command again, with a store that works or with none.");
+        context.form.note("You can also turn them on later with `holdfast backups enable URL`, which also has --skip-check.");
     });
     let key = enabled?.receipt.result.secret;
     match &key {

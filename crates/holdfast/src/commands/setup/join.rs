@@ -14,12 +14,14 @@ use holdfast_api::{
     routes,
     upgrades::{UpgradeState, UpgradeStatus},
 };
+use holdfast_types::{NodeId, upgrade::ProgramVersion};
 use serde_json::json;
 
 /// The cluster that a machine is to join.
 pub struct Cluster {
     context: Context,
     pub versions: UpgradeStatus,
+    pub nodes: Vec<NodeId>,
 }
 
 impl Cluster {
@@ -43,7 +45,13 @@ impl Cluster {
                 "holdfast upgrade status --wait",
             ));
         }
-        Ok(Self { context, versions })
+        let nodes = context.rows(routes::NODES, &[]).await?.iter().map(|node| node.id).collect();
+        Ok(Self { context, versions, nodes })
+    }
+
+    /// The version of the leader, which a new machine gets too.
+    pub fn version(&self) -> Option<ProgramVersion> {
+        self.versions.hosts.iter().find(|host| host.leads)?.version
     }
 }
 
@@ -60,6 +68,14 @@ pub async fn run(setup: &Setup<'_>, cluster: &Cluster) -> Result<(), Failure> {
     } else {
         format!("add the machine to the cluster at {server}, with the roles {names}")
     };
+    let store = context.read(routes::BACKUPS, &[]).await?.store;
+    if let Some(folder) = store.filter(|store| !store.starts_with("s3://")) {
+        setup.form.note(&format!(
+            "warning: Backups go to the folder {folder}. They will fail on {} unless all machines share that folder. \
+             To use a bucket instead, run: holdfast backups enable s3://BUCKET/PREFIX",
+            setup.machine.name
+        ));
+    }
     setup.confirm(vec![change])?;
     setup.install()?;
 

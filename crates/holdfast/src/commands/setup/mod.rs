@@ -30,11 +30,11 @@ pub async fn run(context: &Context, global: &Global, args: &SetupArgs) -> Result
     let mut source = Source::of(args)?;
     let cluster = if args.join { Some(join::Cluster::of(context.clone()).await?) } else { None };
     if let Some(cluster) = &cluster {
-        source.version = cluster.versions.hosts.iter().find(|host| host.leads).and_then(|host| host.version);
+        source.version = cluster.version();
         source.release_url = source.release_url.or(cluster.versions.release_url.clone());
     }
     let machine = Machine::connect(args)?;
-    let facts = check(&machine, args)?;
+    let facts = check(&machine, args, cluster.as_ref())?;
     let warnings = checks::warnings(&facts);
     warnings.iter().for_each(|warning| form.note(&format!("warning: {warning}")));
     let [system, architecture] = ["title", "architecture"].map(|name| facts.get(name).unwrap_or_default());
@@ -56,10 +56,12 @@ pub async fn run(context: &Context, global: &Global, args: &SetupArgs) -> Result
 }
 
 /// The facts about a machine that has no problem.
-fn check(machine: &Machine, args: &SetupArgs) -> Result<Answer, Failure> {
+fn check(machine: &Machine, args: &SetupArgs, cluster: Option<&join::Cluster>) -> Result<Answer, Failure> {
     let before = SystemClock.now();
     let facts = machine.step("check the system", &["facts"])?;
-    let problems = checks::problems(&facts, args, &(before..SystemClock.now()));
+    let mut problems = checks::problems(&facts, args, &(before..SystemClock.now()));
+    problems
+        .extend(cluster.and_then(|cluster| checks::join_problem(&facts, &cluster.nodes, cluster.version())));
     if problems.is_empty() {
         return Ok(facts);
     }

@@ -125,7 +125,8 @@ pub(super) async fn admit(join: &Join<'_>, token: &ServerToken) -> Result<(), Fa
     let named = options.lines().filter_map(|line| line.strip_prefix(NOT_PASSED_ON));
     for flag in named.filter(|flag| !own.contains_key(*flag)) {
         output::note(&format!(
-            "warning: the leader has --{flag}, which is not passed on: run this command again with it"
+            "warning: the leader has --{flag}, which is not passed on: add it to {}, and restart Holdfast here",
+            file.display()
         ));
     }
     Ok(())
