@@ -248,6 +248,13 @@ broken_upgrade() {
     runs 1.0.0
     refuses "the last upgrade has stopped" holdfast doctor >/dev/null
     rm -r "$lab/releases/download/v1.0.2"
+    # A newer release does not hide that warning.
+    published 1.1.0
+    on one systemctl restart holdfast
+    eventually refuses "version 1.1.0 is available" holdfast doctor
+    refuses "the last upgrade has stopped" holdfast doctor >/dev/null
+    rm -r "$lab/releases/download/v1.1.0"
+    runs 1.0.0
 }
 
 # The new version never becomes ready, and does not react when it is told to stop.
