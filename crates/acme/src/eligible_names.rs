@@ -28,8 +28,14 @@ pub(crate) fn lacks_setup(config: &Config, edges: &Edges, wanted: &Wanted) -> Op
     let is_public_ca = config.directory.contains(".api.letsencrypt.org/");
     let is_wildcard = name.wildcard_parent().is_some();
     if is_public_ca && top.is_none_or(|top| RESERVED.contains(&top)) {
+        // Uploaded certificates belong to orgs, so the console cannot use one.
+        let advice = if wanted.owner.is_some() {
+            "upload a certificate for it"
+        } else {
+            "give --console-host a public name"
+        };
         Some(format!(
-            "{name} is not a public name, so Let's Encrypt is not asked; upload a certificate for it, or start \
+            "{name} is not a public name, so Let's Encrypt is not asked; {advice}, or start \
              the server with --acme-directory of a private CA"
         ))
     } else if is_wildcard && config.dns_command.is_none() {

@@ -370,13 +370,18 @@ mod tests {
 
     #[test]
     fn lets_encrypt_is_never_asked_for_a_reserved_name() {
+        let message = |wanted: Wanted| {
+            let (start, _) = plan(&[wanted], &Ledger::default(), &Memory::default());
+            let [(_, Job::Note(failure, _))] = &start[..] else { panic!("{start:?}") };
+            failure.message.clone()
+        };
+        let owner = Some((holdfast_types::OrgId::from_u128(1), holdfast_types::EnvId::from_u128(2)));
         for text in
             ["shop.test", "*.shop.example", "localhost", "a.localhost", "a.invalid", "a.internal", "a.local"]
         {
-            let (start, _) = plan(&[name(text, None)], &Ledger::default(), &Memory::default());
-            let [(_, Job::Note(failure, _))] = &start[..] else { panic!("{start:?}") };
-            assert_wording!(text, failure.message);
+            assert_wording!(text, message(Wanted { owner, ..name(text, None) }));
         }
+        assert_wording!("name of the console", message(name("console.test", None)));
     }
 
     #[test]
