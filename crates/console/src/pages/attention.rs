@@ -183,6 +183,7 @@ fn step(row: &ProblemRow) -> Step {
         (Fault::Certificate { .. }, _) => Step::new("View certificates", "/certificates"),
         (Fault::BackupStore { .. }, _) => Step::new("View volumes", "/volumes"),
         (Fault::LogBackup { .. } | Fault::Unrecoverable { .. }, _) => Step::new("View backups", "/cluster"),
+        (Fault::Version { .. }, _) => Step::new("View versions", "/cluster#versions"),
         _ => Step::new("View servers", "/cluster"),
     }
 }

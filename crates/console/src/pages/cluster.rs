@@ -9,10 +9,16 @@ use crate::{
     page_context::PageContext,
 };
 use axum::response::Response;
-use holdfast_api::{BackupRow, BackupStatus, ClusterStatus, Failover, MemberRow, routes};
+use holdfast_api::{
+    BackupRow, BackupStatus, ClusterStatus, Failover, MemberRow, routes,
+    upgrades::{HostVersion, UpgradeState, UpgradeStatus},
+};
 use holdfast_types::Timestamp;
 use maud::{Markup, html};
+use std::time::Duration;
 
+/// Only a leader knows the versions, and the rest of the page matters most when there is none.
+const VERSIONS_TIMEOUT: Duration = Duration::from_secs(2);
 const MEMBER: Field = Field::new("node", "Server", Kind::Choice(&[]));
 
 pub(crate) static ACTIONS: &[Action] = &[
@@ -55,12 +61,16 @@ pub(crate) static ACTIONS: &[Action] = &[
 
 /// `GET /cluster`
 pub(crate) async fn show(page: PageContext) -> Response {
-    let content = page.get(&routes::CLUSTER, &[], "").await.map(|status| {
+    let upgrade = tokio::time::timeout(VERSIONS_TIMEOUT, page.get(&routes::UPGRADE, &[], ""));
+    let upgrade = async { if page.may(&routes::UPGRADE) { upgrade.await.ok()?.ok() } else { None } };
+    let (status, upgrade) = tokio::join!(page.get(&routes::CLUSTER, &[], ""), upgrade);
+    let content = status.map(|status| {
         let members = status.members.iter().map(|member| (&member.name, &member.name));
         let forms = Forms::default().choices("node", members);
         html! {
             (head("Servers", &forms.folded(&page, &ACTIONS[..2])))
             (render(&status, page.now))
+            div #versions data-renewed { @if let Some(upgrade) = &upgrade { (versions(upgrade)) } }
             (forms.show(&page, &ACTIONS[2..]))
         }
     });
@@ -176,6 +186,31 @@ fn members(rows: &[MemberRow]) -> Markup {
     )
 }
 
+fn versions(status: &UpgradeStatus) -> Markup {
+    let version = |host: &HostVersion| {
+        html! {
+            @match host.version { Some(version) => (version), None => "no answer" }
+            @if host.is_installing { " " (badge(Tone::Idle, "installing")) }
+            @else if let Some(newest) = status.newest.filter(|newest| host.version.is_some_and(|it| it < *newest)) {
+                " " span .quiet { "(" (newest) " is available)" }
+            }
+        }
+    };
+    html! {
+        (table("", "Versions of Holdfast", "none", &status.hosts, &[
+            ("Host", &|host| html! { (host.name) }),
+            ("Version", &version),
+        ]))
+        @if let Some(upgrade) = &status.upgrade {
+            @match &upgrade.state {
+                UpgradeState::Running { waits_for } => p { "The upgrade to " (upgrade.to) " is waiting for " (waits_for) "." },
+                UpgradeState::Stopped { why } => p { "The last upgrade, to " (upgrade.to) ", has stopped. " (why) },
+                UpgradeState::Finished => {},
+            }
+        }
+    }
+}
+
 fn problems(row: &MemberRow) -> Vec<String> {
     let fenced = row.fenced.then(|| "fenced: accepts no writes until it learns of a newer epoch".to_owned());
     let full = row.short_of_space.then(|| "disk almost full: refuses writes".to_owned());
@@ -220,6 +255,19 @@ mod tests {
     use super::*;
     use holdfast_golden::{assert_wording, element_text};
     use serde_json::json;
+
+    #[test]
+    fn versions_show_hosts_and_running_upgrade() {
+        let host = |name, version: Option<&str>, is_installing| json!({ "name": name, "version": version, "leads": false, "is_installing": is_installing });
+        let status = json!({
+            "hosts": [host("a", Some("1.1.0"), false), host("b", None, true), host("c", Some("1.0.0"), false)],
+            "newest": "1.1.0",
+            "upgrade": { "to": "1.1.0", "release_url": "", "upgraded": ["a"], "state": { "kind": "running", "waits_for": "b" } }
+        });
+        let page = versions(&serde_json::from_value(status).expect("a status")).into_string();
+        assert_wording!("versions of hosts", element_text(&page, &["<tbody"]));
+        assert_wording!("running upgrade", element_text(&page, &["</table>", "<p>"]));
+    }
 
     #[test]
     fn unreachable_member_shows_error() {
