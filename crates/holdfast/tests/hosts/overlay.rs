@@ -97,7 +97,7 @@ fn assert_receive_offload(hosts: &Hosts, index: usize) -> Outcome {
     Ok(())
 }
 
-fn confirm(hosts: &Hosts, act: &[&str]) -> Outcome {
+pub(super) fn confirm(hosts: &Hosts, act: &[&str]) -> Outcome {
     let explained = hosts.json(&[act, &["--explain"]].concat())?;
     hosts.json(&[act, &["--confirm", explained["token"].as_str().expect("a token")]].concat()).map(drop)
 }

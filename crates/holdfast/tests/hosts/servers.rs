@@ -76,6 +76,11 @@ fn each_further_server_joins_with_one_command() -> Outcome {
         let status = hosts.json(&["cluster", "status"]).ok()?;
         (status["members"].as_array()?.iter().filter(|row| row["votes"] == true).count() == 3).then_some(())
     })?;
+    super::overlay::confirm(&hosts, &["nodes", "disable", "h1"])?;
+    let removal =
+        hosts.wait("the node to stop", || hosts.run(&["nodes", "remove", "h1", "--explain"]).ok())?;
+    assert!(removal.stdout.contains("holdfast cluster remove h1"), "{removal:?}");
+
     hosts.kill(0)?;
     hosts.wait("a secret to be written without the first machine", || {
         as_owner(&hosts, Path::new(PROGRAM), 2, &pin, "config set shop c=hunter3 --type secret")

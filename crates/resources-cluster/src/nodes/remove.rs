@@ -13,7 +13,8 @@ use holdfast_domain::{
 use holdfast_resources_apps::{instances, volumes::warnings};
 use holdfast_server_core::LISTED_NAMES_MAX;
 use holdfast_server_http::{
-    ActionPreview, GuardedAction, Result, Write, bound, missing, proof, refused, submission::would_be_refused,
+    ActionPreview, GuardedAction, Http, Result, Write, bound, missing, proof, refused,
+    submission::would_be_refused,
 };
 use holdfast_types::{NodeId, plan::NodeRole};
 use std::collections::BTreeMap;
@@ -40,9 +41,21 @@ pub(crate) async fn remove(write: Write<ActRequest>, node: NodeId) -> Result<Gua
     let found = find(&write.state, node)?;
     let name = format!("nodes remove {}", found.name);
     let shown = Content::of_removal(state, node);
-    let explained = removing(state, node, found, &write.http.core.heartbeats().snapshot(), &shown);
+    let mut explained = removing(state, node, found, &write.http.core.heartbeats().snapshot(), &shown);
+    if let Ok(preview) = &mut explained {
+        preview.will.extend(remaining_server(&write.http, found));
+    }
     let command = move |confirmed| Command::Node(NodeCommand::Remove { node, shown, confirmed });
     Ok(GuardedAction::new(name, explained, command))
+}
+
+/// Says that the server of the same name stays. The last server of a cluster cannot be removed.
+fn remaining_server(http: &Http, node: &Node) -> Option<String> {
+    let members = http.cluster.as_ref()?.log().status().members;
+    let name = node.name.as_str();
+    (members.len() > 1 && members.values().any(|member| member.name == name)).then(|| {
+        format!("The server {name} stays in the cluster. To remove it too: holdfast cluster remove {name} --reason TEXT")
+    })
 }
 
 fn find(state: &State, id: NodeId) -> Result<&Node> {
