@@ -26,14 +26,20 @@ pub(crate) async fn status(read: Read, (): ()) -> Result<UpgradeStatus> {
     let cluster = cluster(&read.http)?;
     let state = &read.state;
     let survey = cluster.survey(state).await;
-    let row = |host: Host| HostVersion {
-        leads: survey.leads(&host),
-        is_installing: survey.is_installing(&host),
-        name: host.name,
+    let hosts = survey.hosts(state);
+    // A server that does not answer has a row of its own, beside that of the node on its machine.
+    let is_second_row = |host: &Host| {
+        matches!(host.processes[..], [upgrades::Process::Server(_)])
+            && hosts.iter().filter(|other| other.name == host.name).count() > 1
+    };
+    let row = |host: &Host| HostVersion {
+        leads: survey.leads(host),
+        is_installing: survey.is_installing(host),
+        name: if is_second_row(host) { format!("{} (server)", host.name) } else { host.name.clone() },
         version: host.version,
     };
     Ok(UpgradeStatus {
-        hosts: survey.hosts(state).into_iter().map(row).collect(),
+        hosts: hosts.iter().map(row).collect(),
         oldest: survey.oldest(state),
         newest: cluster.versions().newest(),
         release_url: known_url(cluster, state),
