@@ -16,6 +16,8 @@ PORTS="80/tcp 443/tcp 7070/tcp 7071/tcp 51820/udp"
 # The interfaces of instances and of the network between hosts.
 INTERFACES=hf+
 REPLIES="-o $INTERFACES -m conntrack --ctstate ESTABLISHED,RELATED -j ACCEPT"
+# ufw itself waits without a limit while another of its commands runs.
+UFW="timeout --verbose 120 ufw"
 
 undo_with() {
     grep -qsxF -- "$*" $UNDO || echo "$*" >>$UNDO
@@ -26,11 +28,11 @@ add_to_ufw() {
     undo_with rm -f /etc/ufw/applications.d/holdfast
     printf '[Holdfast]\ntitle=Holdfast\ndescription=Apps, the API, and the other hosts of the cluster\nports=%s\n' \
         "$(echo "$PORTS" | tr ' ' '|')" >/etc/ufw/applications.d/holdfast
-    added=$(ufw show added)
+    added=$($UFW show added)
     for rule in "allow Holdfast" "allow in on $INTERFACES" "route allow in on $INTERFACES"; do
         ! echo "$added" | grep -qxF "ufw $rule" || continue
-        undo_with "ufw ${rule%%allow*}delete allow${rule#*allow}"
-        ufw $rule
+        undo_with "$UFW ${rule%%allow*}delete allow${rule#*allow}"
+        $UFW $rule
     done
 }
 
