@@ -4,6 +4,7 @@ use crate::state::State;
 use holdfast_types::{
     DurationMs, EnvId, Generation, HostName, InstanceId, NodeId, PortRange, Timestamp, limits,
     microvm::{MicroVm, Support},
+    network::IpPrefix,
     plan::{Listening, NoUserNamespaces, NodeRole, Reason},
     sleep::SleepState,
     volume::NodeVolumes,
@@ -75,6 +76,8 @@ pub struct RoleStatus {
     pub draining_requests: BTreeSet<InstanceId>,
     /// Ports of its machine that are listened on.
     pub ports: Arc<Listening>,
+    /// The networks of instances that an edge has confirmed last; `None` before it has confirmed any to this leader.
+    pub instance_sources: Option<Arc<BTreeSet<IpPrefix>>>,
     /// The node's room for volumes and their usage; `None` for an edge.
     pub volumes: Option<Arc<NodeVolumes>>,
     /// Whether it can run microVMs; `None` if it has not said. Only new instances depend on it.

@@ -53,6 +53,11 @@ impl Host {
         self.own.iter().chain(&self.public).chain(&self.endpoint).copied()
     }
 
+    /// The addresses that mask the host's instances. The public ones are left out: they may be those of a load balancer.
+    pub(super) fn instance_sources(&self) -> impl Iterator<Item = IpAddr> {
+        self.own.iter().chain(&self.endpoint).copied()
+    }
+
     /// The host's addresses other than `known`, those first that are most likely reached from elsewhere.
     pub fn others(&self, known: Option<IpAddr>) -> impl Iterator<Item = IpAddr> + use<> {
         let is_private = |address: &IpAddr| match address {
@@ -129,7 +134,7 @@ fn may_begin(state: &State, observed: &Observed, hosts: &[(NodeId, Host)], now: 
 }
 
 /// Updates the recorded addresses of a node with its leases and its endpoint.
-fn of_node(state: &State, observed: &Observed, id: NodeId, node: &Node, mut host: Host) -> Host {
+pub(super) fn of_node(state: &State, observed: &Observed, id: NodeId, node: &Node, mut host: Host) -> Host {
     // What it has reported may be the addresses of others.
     if node.is_revoked {
         return Host::default();
@@ -156,7 +161,7 @@ fn of_node(state: &State, observed: &Observed, id: NodeId, node: &Node, mut host
     host
 }
 
-fn routable<'a>(addresses: impl IntoIterator<Item = &'a IpAddr>) -> BTreeSet<IpAddr> {
+pub(super) fn routable<'a>(addresses: impl IntoIterator<Item = &'a IpAddr>) -> BTreeSet<IpAddr> {
     addresses.into_iter().map(IpAddr::to_canonical).filter(is_routable).take(limits::HOST_ADDRESSES).collect()
 }
 
@@ -174,7 +179,7 @@ pub struct InstanceSources {
     /// The parts of the state that `networks` was computed from.
     nodes: OrdMap<NodeId, Arc<Node>>,
     hosts: OrdMap<NodeId, Host>,
-    networks: BTreeSet<IpPrefix>,
+    networks: Arc<BTreeSet<IpPrefix>>,
     /// This has read `networks`, and is not finished.
     hasher: Sha256,
 }
@@ -185,13 +190,32 @@ impl InstanceSources {
         let mut networks = BTreeSet::new();
         for (id, node) in state.nodes.iter().filter(|(_, node)| node.roles.contains(&NodeRole::Agent)) {
             networks.extend(node.prefixes());
-            // Not the public ones: they may be those of the load balancer.
             if let Some(host) = state.network.hosts.get(id) {
-                networks.extend(host.own.iter().chain(&host.endpoint).copied().map(IpPrefix::from));
+                networks.extend(host.instance_sources().map(IpPrefix::from));
             }
         }
         let hasher = networks.iter().copied().fold(Sha256::new(), hash_network);
-        Self { nodes: state.nodes.clone(), hosts: state.network.hosts.clone(), networks, hasher }
+        Self {
+            nodes: state.nodes.clone(),
+            hosts: state.network.hosts.clone(),
+            networks: networks.into(),
+            hasher,
+        }
+    }
+
+    /// Reads a newer state. Networks that are unchanged stay shared with the edges that have confirmed them.
+    #[must_use]
+    pub fn updated(&self, state: &State) -> Self {
+        let mut new = Self::new(state);
+        if new.networks == self.networks {
+            new.networks = self.networks();
+        }
+        new
+    }
+
+    /// The networks that all edges get.
+    pub fn networks(&self) -> Arc<BTreeSet<IpPrefix>> {
+        Arc::clone(&self.networks)
     }
 
     /// Whether `state` still has the nodes and addresses that were read. This takes constant time.
@@ -201,7 +225,7 @@ impl InstanceSources {
 
     /// The list for an edge whose machine has the addresses `own`. They are added because a single host is not recorded.
     pub fn list(&self, own: &BTreeSet<IpAddr>) -> BTreeSet<IpPrefix> {
-        let mut all = self.networks.clone();
+        let mut all = BTreeSet::clone(&self.networks);
         all.extend(routable(own).into_iter().map(IpPrefix::from));
         all
     }

@@ -3,6 +3,7 @@
 //! The reasons are in docs/decisions/0065-instances-across-hosts.md.
 
 pub mod hosts;
+pub(crate) mod new_hosts;
 pub mod overlay;
 pub(crate) mod prefixes;
 pub(crate) mod remote_instances;

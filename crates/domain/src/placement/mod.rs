@@ -18,6 +18,7 @@ mod one_host;
 pub(crate) mod spare_host;
 
 use crate::{
+    network::new_hosts::unknown_to_edges,
     nodes::NodeHealth,
     observed::{Observed, RoleStatus, container_obstacle, fresh, microvm_obstacle},
     short_list::distinct_obstacles,
@@ -253,6 +254,7 @@ impl Fleet {
     /// The nodes as the log and the leases have them.
     pub fn new(state: &State, observed: &Observed, now: Timestamp) -> Self {
         let mut fleet = Self::default();
+        let unknown = unknown_to_edges(state, observed, now);
         for (id, node) in state.nodes.iter().filter(|(_, node)| node.roles.contains(&NodeRole::Agent)) {
             let agent = observed.agent(*id);
             let refusal = match agent.and_then(|seen| seen.pressure) {
@@ -261,6 +263,7 @@ impl Fleet {
                     format!("takes no instances ({:?})", node.state).to_lowercase()
                 }
                 _ if !fresh(agent, now) => "has not reported recently".to_owned(),
+                _ if unknown.contains(id) => "is waiting for the edges to learn its address".to_owned(),
                 Some(pressure) => format!("is short of resources ({pressure})"),
                 None => {
                     let slot = fleet.add(*id, node);
@@ -270,7 +273,10 @@ impl Fleet {
                 }
             };
             fleet.refusals.insert(*id, refusal);
-            if node.health == NodeHealth::Reachable && node.state != NodeState::Disabled && fresh(agent, now)
+            if node.health == NodeHealth::Reachable
+                && node.state != NodeState::Disabled
+                && fresh(agent, now)
+                && !unknown.contains(id)
             {
                 let mut slot = Slot::new(*id, node, 0);
                 slot.set_agent(agent);

@@ -9,10 +9,11 @@ use holdfast_domain::{
     hosts::{self, Host},
     node_plans::node_plan,
     overlay::OverlayEvent,
+    placement::{Ask, Fleet},
 };
 use holdfast_types::{
-    NodeId,
-    manifest::{Port, Route, RouteMode},
+    ByteSize, EnvId, NodeId, limits,
+    manifest::{Port, Process, Route, RouteMode},
     network::Remote,
     plan::{HttpListeners, Listening},
 };
@@ -123,6 +124,64 @@ fn instance_sources_go_stale_with_nodes_and_addresses() {
 
     sim.add_edge("front");
     assert_eq!(hosts::InstanceSources::new(&sim.state).digest(&own), third.digest(&own));
+}
+
+fn has_room(sim: &SimCluster) -> bool {
+    let ask =
+        Ask::new(&sim.state, EnvId::from_u128(1), &name("web"), &Process::new(ByteSize::from_mib(64)), 1);
+    Fleet::new(&sim.state, &sim.observed, sim.now).place(&sim.state, &ask).unplaced.is_none()
+}
+
+fn trust(sim: &mut SimCluster, network: &str) {
+    let edge = sim.node_named("edge");
+    let http = Arc::make_mut(&mut sim.edge_status(edge).ports).http.as_mut().expect("listeners");
+    http.trusted_proxies = vec![network.parse().expect("a network")];
+}
+
+fn confirm_sources(sim: &mut SimCluster) {
+    let edge = sim.node_named("edge");
+    sim.edge_status(edge).instance_sources = Some(hosts::InstanceSources::new(&sim.state).networks());
+}
+
+#[test]
+fn host_among_trusted_proxies_waits_for_edges() {
+    let (mut sim, _, servers) = cluster();
+    trust(&mut sim, "198.51.100.0/24");
+    assert!(has_room(&sim));
+    trust(&mut sim, "192.0.2.0/24");
+    assert!(!has_room(&sim));
+    confirm_sources(&mut sim);
+    assert!(!has_room(&sim), "its address is not recorded");
+    record(&mut sim, &servers);
+    assert!(!has_room(&sim), "the edge has the old list");
+    confirm_sources(&mut sim);
+    assert!(has_room(&sim));
+}
+
+#[test]
+fn host_waits_only_for_routes_that_will_refuse_it() {
+    for (range, waits) in
+        [("192.0.2.0/24", true), ("192.0.2.1", false), ("0.0.0.0/0", false), ("10.0.0.0/8", false)]
+    {
+        let (mut sim, ..) = cluster();
+        let mut closed = manifest("shop", "1", &[("web", 1, 64)], Some("shop.test"));
+        closed.routes[0].allow_from = Some([range.parse().expect("a range")].into());
+        sim.apply(closed).expect("applied");
+        assert_eq!(has_room(&sim), !waits, "{range}");
+    }
+}
+
+#[test]
+fn host_does_not_wait_for_local_or_silent_edges() {
+    let (mut sim, agent, _) = cluster();
+    trust(&mut sim, "192.0.2.0/24");
+    sim.agent_status(agent).ports = listening(2);
+    assert!(has_room(&sim), "an edge knows its own machine");
+
+    sim.agent_status(agent).ports = listening(1);
+    let edge = sim.node_named("edge");
+    sim.edge_status(edge).last = sim.now.minus(limits::LEASE_SUSPECT);
+    assert!(has_room(&sim));
 }
 
 /// Servers record it like a member that has no interfaces.

@@ -24,6 +24,7 @@ use holdfast_types::{
     NoteKind, PortRange, Timestamp, limits,
     memory_caps::is_near,
     microvm::Support,
+    network::IpPrefix,
     plan::{HttpListeners, Lease, Listening, NoUserNamespaces, NodeRole, StoredImages},
     plan_lineage::PlanVersion,
     volume::{NodeVolumes, Usage},
@@ -327,9 +328,24 @@ impl Heartbeats {
     pub fn instance_sources(&self, state: &State) -> Arc<InstanceSources> {
         let mut cached = self.instance_sources.lock();
         if !cached.is_current(state) {
-            *cached = Arc::new(InstanceSources::new(state));
+            *cached = Arc::new(cached.updated(state));
         }
         Arc::clone(&cached)
+    }
+
+    /// The networks that the digest in the lease of an edge stands for. With an outdated digest, those that it confirmed before.
+    fn confirmed_sources(
+        &self,
+        node: NodeId,
+        lease: &Lease,
+        state: &State,
+    ) -> Option<Arc<BTreeSet<IpPrefix>>> {
+        let digest = lease.instance_sources_digest.as_ref()?;
+        let current = self.instance_sources(state);
+        if current.digest(&lease.ports.addresses) == *digest {
+            return Some(current.networks());
+        }
+        self.with_leases(|leases| leases.nodes.get(&node)?.edge.as_ref()?.instance_sources.clone())
     }
 
     /// The heartbeats of configuration clients.
@@ -344,6 +360,7 @@ impl Heartbeats {
 
     /// Records a lease. Reconcilers are only woken if it differs from the last one.
     pub fn record_lease(&self, node: NodeId, lease: &Lease, now: Timestamp, log_ref: LogRef<'_>) {
+        let confirmed_sources = self.confirmed_sources(node, lease, log_ref.state);
         let changed = {
             let mut known = self.known.lock();
             let unnamed = || PlanVersion::from(lease.generation);
@@ -390,6 +407,7 @@ impl Heartbeats {
                     .copied()
                     .collect(),
                 ports: Arc::new(limit_ports(&lease.ports)),
+                instance_sources: confirmed_sources,
                 volumes: lease.volumes.as_ref().map(|all| Arc::new(limit_volumes(all, node, log_ref.state))),
                 microvms: lease.microvms.as_ref().map(|support| Arc::new(limit_support(support))),
                 builds: lease.builds,

@@ -5,7 +5,7 @@ use crate::fixtures::{START, clock, empty_lease, envelope, log_with, open_core};
 use holdfast_domain::{Actor, Confirmation, Confirmed, Event, state::AdoptedLog};
 use holdfast_golden::assert_wording;
 use holdfast_rt::{Clock, SimClock};
-use holdfast_types::{Epoch, TokenId};
+use holdfast_types::{Digest, Epoch, TokenId};
 
 const NODE: NodeId = NodeId::from_u128(7);
 const IDENTITY: &str = "new";
@@ -125,4 +125,21 @@ fn server_is_lost_if_it_fell_silent_around_the_change_of_the_leader() {
     assert_eq!(heartbeats.snapshot().lost_servers, BTreeSet::from([NodeId::from_u128(2)]));
     heartbeats.reset(since);
     assert!(heartbeats.snapshot().lost_servers.is_empty());
+}
+
+#[test]
+fn edge_confirms_instance_sources_by_their_digest() {
+    let state = State::default();
+    let heartbeats = Heartbeats::new(START);
+    let confirms = |digest: Option<&Digest>| {
+        let lease = Lease { instance_sources_digest: digest.cloned(), ..empty_lease(NodeRole::Edge) };
+        heartbeats.record_lease(NODE, &lease, START, LogRef { state: &state, identity: IDENTITY });
+        heartbeats.snapshot().nodes[&NODE].edge.as_ref().expect("a lease").instance_sources.is_some()
+    };
+    let current = heartbeats.instance_sources(&state).digest(&BTreeSet::new());
+    let outdated = Digest::from_sha256([7; 32]);
+    assert!(!confirms(Some(&outdated)));
+    assert!(confirms(Some(&current)));
+    assert!(confirms(Some(&outdated)), "it still has the earlier list");
+    assert!(!confirms(None), "it has restarted, perhaps without its files");
 }

@@ -1,0 +1,61 @@
+//! Hosts that get no instance until the edges have heard of them.
+//!
+//! A host masks its instances with its own address. An edge that does not know that address yet would take them for a trusted
+//! proxy, or for a client that `allow_from` admits. The reasons are in docs/decisions/0140-closed-routes-and-metrics.md.
+
+use super::hosts;
+use crate::{
+    observed::{Observed, RoleStatus, fresh},
+    state::State,
+};
+use holdfast_types::{NodeId, Timestamp, manifest::ClientKind, network::IpPrefix};
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    net::IpAddr,
+    sync::Arc,
+};
+
+/// The agents without instances that have a privileged address which an edge on another machine has not confirmed.
+/// Silent edges do not count, so that a lost machine does not hold up its replacement.
+pub(crate) fn unknown_to_edges(state: &State, observed: &Observed, now: Timestamp) -> BTreeSet<NodeId> {
+    let edges = state.nodes.keys().filter_map(|id| observed.edge(*id)).filter(|edge| fresh(Some(edge), now));
+    // At rest all edges share one list, so each address is looked up once.
+    let mut by_list = BTreeMap::<_, Vec<&RoleStatus>>::new();
+    for edge in edges {
+        by_list.entry(edge.instance_sources.as_ref().map(Arc::as_ptr)).or_default().push(edge);
+    }
+    let mut unknown = BTreeSet::new();
+    for (id, node) in &state.nodes {
+        if observed.agent(*id).is_none() || state.instances_on(*id).next().is_some() {
+            continue;
+        }
+        let host = hosts::of_node(state, observed, *id, node, hosts::Host::default());
+        let is_remote = |edge: &&RoleStatus| !hosts::routable(&edge.ports.addresses).is_subset(&host.own);
+        for address in host.instance_sources() {
+            let unaware = by_list.values().filter(|edges| !knows(edges[0], address));
+            let mut unaware = unaware.flatten().copied().filter(is_remote).peekable();
+            if unaware.peek().is_some()
+                && (unaware.any(|edge| trusts(edge, address)) || opens_route(state, address))
+            {
+                unknown.insert(*id);
+            }
+        }
+    }
+    unknown
+}
+
+fn knows(edge: &RoleStatus, address: IpAddr) -> bool {
+    edge.instance_sources.as_ref().is_some_and(|sources| sources.contains(&IpPrefix::from(address)))
+}
+
+fn trusts(edge: &RoleStatus, address: IpAddr) -> bool {
+    edge.ports.http.iter().flat_map(|http| &http.trusted_proxies).any(|network| network.contains(address))
+}
+
+/// Whether a route admits the address only as long as it is not known as that of a host.
+fn opens_route(state: &State, address: IpAddr) -> bool {
+    state.routes.values().any(|route| {
+        route.rules.admits(address, || ClientKind::Ordinary)
+            && !route.rules.admits(address, || ClientKind::SharedHost)
+    })
+}
