@@ -13,7 +13,8 @@ use holdfast_types::{
 use std::collections::BTreeMap;
 
 /// What a user reads if no agent offers to build.
-pub const NO_BUILDER: &str = "no host can build images; install the package holdfast-builder on one";
+pub const NO_BUILDER: &str =
+    "no host can build images; install the package holdfast-builder on one that has loop devices";
 
 /// How long a new deploy keeps builds from the last memory of a host, so that its own instances are placed first.
 const DEPLOY_HEAD_START: DurationMs = DurationMs::from_secs(20);
@@ -57,7 +58,8 @@ pub(super) fn choose_host(
     for id in observed.nodes.keys().copied() {
         let Some(limits) = observed.agent(id).and_then(|agent| agent.builds) else { continue };
         let Some(slot) = fleet.find(id).map(|index| &fleet.slots[index]) else {
-            why = "the host that builds is offline, drained or short of disk space".to_owned();
+            why = "the host that builds has only just joined, or is offline, drained or short of disk space"
+                .to_owned();
             continue;
         };
         let others = state.instances_on(id).filter(|(id, it)| it.holds_memory() && is_build(*id));
