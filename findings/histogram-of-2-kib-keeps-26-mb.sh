@@ -3,8 +3,8 @@
 #
 # A histogram has a precision ("width", 1 to 16; 3 by default). With the first one the crate builds lookup tables for
 # all sixteen and keeps them in a static. The default needs 2 KB of these 26 MB; dropping the histogram frees nothing.
-# openraft 0.10 records its latencies with this crate, so each program that holds a Raft node carries the tables, also
-# if it reads no figure.
+# openraft 0.10.0-alpha.37 records its latencies with this crate, so each program that holds a Raft node carries the tables, also
+# if it reads no figure. openraft 0.10.2 does so only with its feature `runtime-stats`.
 #
 # Way round: none with the crate's features; `[patch.crates-io]` with a crate that keeps nothing, if nobody reads them.
 #

@@ -9,8 +9,6 @@ use std::{collections::BTreeMap, fmt::Write, fs};
 /// The workspace crates that each crate may use. `agent` and `edge` never depend on `domain` or `log`: they
 /// only follow plans, and cannot use policy code by mistake.
 const MAY_USE: &[(&str, &[&str])] = &[
-    // A stand-in for a library; no crate here calls it.
-    ("base2histogram", &[]),
     ("types", &[]),
     // Small, because every microVM has it in memory.
     ("guest", &["archive"]),

@@ -6,6 +6,7 @@ use super::{
     raft_storage::StateMachine,
     transport::{self, Message, TransportError},
     type_config::{LogEntry, Member, TypeConfig, from_raft_index},
+    wire,
 };
 use crate::wal::DurableState;
 use async_trait::async_trait;
@@ -13,10 +14,8 @@ use bytes::Bytes;
 use holdfast_rt::Failpoint;
 use holdfast_types::{Index, NodeId, Term};
 use openraft::{
-    ChangeMembers, Raft, RaftMetrics,
-    alias::WatchReceiverOf,
-    async_runtime::watch::WatchReceiver as _,
-    raft::{AppendEntriesRequest, AppendEntriesResponse, ReadPolicy},
+    ChangeMembers, Raft, RaftMetrics, alias::WatchReceiverOf, async_runtime::watch::WatchReceiver as _,
+    raft::ReadPolicy,
 };
 use std::{
     any::Any,
@@ -112,17 +111,22 @@ impl Backend for Raft<TypeConfig, StateMachine> {
             Message::Append => receive_append(self, member, sender, body).await,
             Message::Vote => {
                 member.can_store()?;
-                let answer = self.vote(transport::content(body)?).await.map_err(refused)?;
+                let request: wire::VoteRequest = transport::content(body)?;
+                let answer = self.vote(request.into_raft()).await.map_err(refused)?;
                 log.promised().await.map_err(refused)?;
-                Ok(transport::answer(log, &answer))
+                Ok(transport::answer(log, &wire::VoteAnswer::from_raft(&answer)))
             }
             Message::PreVote => {
                 Failpoint::PromiseAsked.reached();
-                let answer = self.pre_vote(transport::content(body)?).await.map_err(refused)?;
-                Ok(transport::answer(log, &answer))
+                let request: wire::VoteRequest = transport::content(body)?;
+                let answer = self.pre_vote(request.into_raft()).await.map_err(refused)?;
+                Ok(transport::answer(log, &wire::VoteAnswer::from_raft(&answer)))
             }
             Message::Transfer => {
-                let answer = self.handle_transfer_leader(transport::content(body)?).await.map_err(refused)?;
+                let request: wire::TransferRequest = transport::content(body)?;
+                let result = self.handle_transfer_leader(request.into_raft()).await.map_err(refused)?;
+                let answer: wire::TransferAnswer =
+                    result.map_err(|error| wire::TransferRejection::from_raft(&error));
                 Ok(transport::answer(log, &answer))
             }
             _ => Err(refused("this member uses the embedded log")),
@@ -137,7 +141,8 @@ async fn receive_append(
     body: &[u8],
 ) -> Result<Bytes, TransportError> {
     let log = &member.0.log;
-    let request: AppendEntriesRequest<TypeConfig> = transport::content(body)?;
+    let request: wire::AppendRequest = transport::content(body)?;
+    let request = request.into_raft().map_err(refused)?;
     request.entries.iter().try_for_each(LogEntry::check).map_err(TransportError::Refused)?;
     let leader = request.vote.leader_id;
     // The first message of a new leader is always accepted. After that, entries that cannot be
@@ -145,9 +150,10 @@ async fn receive_append(
     if raft.metrics().borrow_watched().current_leader == Some(leader.node) {
         member.can_store()?;
     }
-    let answer = raft.append_entries(request).await.map_err(refused)?;
+    let result = raft.append_entries(request).await.map_err(refused)?;
+    let answer = wire::AppendAnswer::from_raft(&result);
     log.promised().await.map_err(refused)?;
-    if !matches!(answer, AppendEntriesResponse::HigherVote(_)) && leader.node == sender {
+    if !matches!(answer, wire::AppendAnswer::HigherVote(_)) && leader.node == sender {
         // The leader of a term has voted for itself in it.
         let voted = DurableState { vote: Term::new(leader.term), entry: Index::ZERO };
         log.incarnations().promised(sender, voted);

@@ -21,8 +21,12 @@ use crate::{
 use holdfast_rt::{Failpoint, Spawner, TaskHandle};
 use holdfast_types::{DurationMs, Epoch, Index, NodeId, Term, limits};
 use openraft::{
-    Config, Raft, ServerState, SnapshotPolicy, StepDownPolicy, async_runtime::watch::WatchReceiver as _,
-    errors::ClientWriteError, metrics::RaftServerMetrics, raft::ClientWriteResult,
+    Config, Raft, ServerState, SnapshotPolicy, StepDownPolicy,
+    alias::WatchReceiverOf,
+    async_runtime::watch::{RecvError, WatchReceiver as _},
+    errors::ClientWriteError,
+    metrics::RaftServerMetrics,
+    raft::ClientWriteResult,
 };
 use std::{
     collections::BTreeSet,
@@ -104,11 +108,6 @@ impl Start {
         let node = self.log.node();
         let mut storage = RaftStorage::new(Arc::clone(&self.log));
         storage.durable_first = self.options.failover == Failover::Operator;
-        if self.options.wal.mistake == Some(Mistake::LeaderResumes)
-            && let Err(error) = storage.resume()
-        {
-            return refuse_start(started, error);
-        }
         let config = Config {
             enable_elect: self.options.failover == Failover::Automatic && self.log.fenced().is_none(),
             enable_heartbeat: self.log.fenced().is_none(),
@@ -178,8 +177,12 @@ impl Start {
         let mut proposed = None;
         let mut stood = None::<Instant>;
         let pause = self.pause();
+        if self.options.wal.mistake == Some(Mistake::LeaderResumes) {
+            self.resume_last_epoch().await;
+        }
         loop {
-            let Some((leads, alone)) = leading(&metrics.borrow_watched()) else {
+            let seen = metrics.borrow_watched().clone();
+            let Some((leads, alone)) = leading(&seen) else {
                 return self.set_authority(None);
             };
             let opened = *epochs.borrow_and_update();
@@ -228,7 +231,7 @@ impl Start {
             }
             tokio::select! {
                 biased;
-                changed = openraft::async_runtime::watch::WatchReceiver::changed(&mut metrics) => {
+                changed = role_changed(&mut metrics, seen) => {
                     if changed.is_err() { return self.set_authority(None) }
                 }
                 changed = epochs.changed() => if changed.is_err() { return self.set_authority(None) },
@@ -239,6 +242,20 @@ impl Start {
                 () = tokio::time::sleep(pause), if alone && self.options.failover == Failover::Operator => {}
             }
         }
+    }
+
+    /// Holds the authority from before a restart for one election timeout, without an election. This is a deliberate
+    /// mistake, for tests.
+    async fn resume_last_epoch(&self) {
+        let Some(opened) = *self.epochs.borrow() else { return };
+        if opened.node != self.log.node() {
+            return;
+        }
+
+        let leader = opened.id.leader_id;
+        let authority = Authority { epoch: self.log.head().epoch, term: Term::new(leader.term) };
+        self.set_authority(Some((authority, leader)));
+        tokio::time::sleep(self.options.election.1).await;
     }
 
     /// How long this node waits for votes before it stands again. It differs between nodes, so that
@@ -404,8 +421,27 @@ fn leading(metrics: &RaftServerMetrics<TypeConfig>) -> Option<(Option<Leader>, b
     (metrics.state != ServerState::Shutdown).then_some((leads, metrics.current_leader.is_none()))
 }
 
-/// Ticks drive only elections and heartbeats. A leader without other members needs neither, and they would be most of
-/// its work at rest.
+/// Waits until the vote, the role, the leader or the members differ from `seen`. The metrics also hold the time of the
+/// leader's last message, so on a follower they change with every heartbeat.
+///
+/// # Errors
+/// Consensus has stopped.
+async fn role_changed(
+    metrics: &mut WatchReceiverOf<TypeConfig, RaftServerMetrics<TypeConfig>>,
+    mut seen: RaftServerMetrics<TypeConfig>,
+) -> Result<(), RecvError> {
+    loop {
+        metrics.changed().await?;
+
+        let current = metrics.borrow_watched();
+        seen.last_leader_contact = current.last_leader_contact;
+        if *current != seen {
+            return Ok(());
+        }
+    }
+}
+
+/// Ticks drive only heartbeats. A leader without other members needs none, and they would be most of its work at rest.
 fn needs_ticks(metrics: &RaftServerMetrics<TypeConfig>) -> bool {
     metrics.state != ServerState::Leader || metrics.membership_config.nodes().nth(1).is_some()
 }
@@ -509,8 +545,8 @@ fn config(options: &Options) -> Config {
     let ms = |duration: Duration| u64::try_from(duration.as_millis()).unwrap_or(u64::MAX);
     Config {
         cluster_name: "holdfast".into(),
-        // openraft 0.10.0-alpha.37 considers a leader lost after its lease (the larger of the two
-        // timeouts) plus one more timeout (`Vote::is_expired`, `EngineConfig`). Two fifths of the
+        // openraft 0.10.2 considers a leader lost after its lease (the larger of the two
+        // timeouts) plus one more timeout (`Engine::election_deadline`, `EngineConfig`). Two fifths of the
         // configured time each keep the total within it.
         election_timeout_min: ms(options.election.0 * 2 / 5),
         election_timeout_max: ms(leader_lease(options.election.1)),
@@ -518,7 +554,7 @@ fn config(options: &Options) -> Config {
         snapshot_policy: SnapshotPolicy::Never,
         max_payload_entries: limits::BATCHES_IN_FLIGHT as u64,
         enable_pre_vote: Some(true),
-        enable_leader_restore: Some(options.wal.mistake == Some(Mistake::LeaderResumes)),
+        enable_leader_restore: Some(false),
         removed_leader_step_down: match options.failover {
             Failover::Automatic => StepDownPolicy::After(ms(options.election.0)),
             Failover::Operator => StepDownPolicy::Never,

@@ -22,15 +22,13 @@ use super::{
     log::{ClusterLog, POLL_INTERVAL, lock},
     promotion::Position,
     transport::{Message, TransportError},
-    type_config::{Member, TypeConfig, from_raft_index},
+    type_config::{Member, from_raft_index},
+    wire,
 };
 use crate::{Authority, entry::EPOCH_REASON_BYTES};
 use holdfast_rt::Failpoint;
 use holdfast_types::{Epoch, Index, NodeId};
-use openraft::{
-    async_runtime::watch::WatchReceiver as _,
-    raft::{TransferLeaderRequest, TransferLeaderResponse},
-};
+use openraft::async_runtime::watch::WatchReceiver as _;
 use std::time::Duration;
 use tokio::time::Instant;
 
@@ -273,8 +271,8 @@ impl ClusterLog {
 
     async fn ask_to_lead(&self, to: NodeId, member: &Member) -> Result<(), HandOverError> {
         let vote = self.0.backend.metrics().borrow_watched().vote;
-        let request = TransferLeaderRequest::<TypeConfig>::new(vote, to, self.last_id());
-        let answer: Result<TransferLeaderResponse<TypeConfig>, _> =
+        let request = wire::TransferRequest { from: vote.into(), to, last: self.last_id().map(Into::into) };
+        let answer: Result<wire::TransferAnswer, _> =
             self.call(to, member, Message::Transfer, &request).await;
         match answer {
             Ok(Ok(())) => Ok(()),

@@ -7,7 +7,7 @@
 //! ```
 //!
 //! `raft_storage` connects our log to openraft, and `type_config` contains the types. [`ClusterLog`] implements
-//! [`crate::Log`]; `backend` is the trait between it and Raft or PostgreSQL.
+//! [`crate::Log`]; `backend` is the trait between it and Raft or PostgreSQL. `wire` has what members send each other.
 //!
 //! Invariants:
 //!
@@ -38,6 +38,9 @@ mod repair_tests;
 mod startup_notice;
 mod transport;
 mod type_config;
+mod wire;
+#[cfg(test)]
+mod wire_tests;
 
 pub use self::{
     health::{Checked, Health, Unfit},

@@ -15,15 +15,12 @@ use super::{
     log::{ClusterLog, lock},
     postgres::DatabaseError,
     transport::{Message, TransportError},
-    type_config::{Candidate, Leader, TypeConfig, from_raft_index},
+    type_config::{Candidate, from_raft_index},
+    wire::{self, LogId},
 };
 use holdfast_rt::Failpoint;
 use holdfast_types::{Epoch, Index, NodeId, Term};
-use openraft::{
-    LogId, ServerState,
-    async_runtime::watch::WatchReceiver as _,
-    raft::{VoteRequest, VoteResponse},
-};
+use openraft::{ServerState, async_runtime::watch::WatchReceiver as _};
 use serde::{Deserialize, Serialize};
 use std::{collections::BTreeMap, time::Duration};
 
@@ -31,7 +28,7 @@ use std::{collections::BTreeMap, time::Duration};
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Position {
     /// The member's last entry, committed or not.
-    pub last: Option<LogId<Leader>>,
+    pub last: Option<LogId>,
     /// The member's last committed entry.
     pub committed: Index,
     pub epoch: Epoch,
@@ -146,7 +143,7 @@ impl ClusterLog {
         let head = self.0.log.head();
         let fenced = self.fenced().is_some();
         Position {
-            last: self.last_id(),
+            last: self.last_id().map(Into::into),
             committed: head.index,
             epoch: head.epoch,
             // Right after a start the metrics have no vote yet.
@@ -213,14 +210,13 @@ impl ClusterLog {
         // A failed election leaves some voters in a later term. The election of this promotion adopts
         // that term; without a leader nothing else would.
         let term = own.term.max(position.term).get() + 1;
-        let vote = openraft::Vote { leader_id: Candidate { term, node: self.node() }, committed: false };
-        let request = VoteRequest::<TypeConfig>::new(vote, own.last);
-        let answer: Result<VoteResponse<TypeConfig>, _> =
-            self.call(id, member, Message::PreVote, &request).await;
+        let vote = wire::Vote { candidate: Candidate { term, node: self.node() }, has_won: false };
+        let request = wire::VoteRequest { vote, last: own.last, is_transfer: false };
+        let answer: Result<wire::VoteAnswer, _> = self.call(id, member, Message::PreVote, &request).await;
         match answer {
-            Ok(answer) if answer.vote_granted => PreVote::Would(position),
+            Ok(answer) if answer.is_granted => PreVote::Would(position),
             Ok(_) if position.last > own.last => PreVote::IsAhead(position),
-            Ok(answer) if !answer.vote.committed => PreVote::KnowsLater(position),
+            Ok(answer) if !answer.vote.has_won => PreVote::KnowsLater(position),
             Ok(_) => PreVote::HearsLeader(position),
             Err(error) => PreVote::Silent(error),
         }
@@ -322,7 +318,7 @@ fn judge(
             return Err(Denied::PrimaryAlive { by: *by });
         }
     }
-    let index = |id: Option<LogId<Leader>>| id.map_or(Index::ZERO, |id| from_raft_index(id.index));
+    let index = |id: Option<LogId>| id.map_or(Index::ZERO, |id| from_raft_index(id.index));
     let would = |id: &NodeId| *id == node || matches!(answers.get(id), Some(PreVote::Would(_)));
     for voters in configs {
         let promised = voters.iter().filter(|id| would(id)).count();
@@ -353,7 +349,7 @@ mod tests {
     fn at(index: u64) -> Position {
         let last = crate::cluster::type_config::log_id(Index::new(index), Term::new(1), id(1));
         Position {
-            last,
+            last: last.map(Into::into),
             committed: Index::new(index),
             epoch: Epoch::new(1),
             term: Term::new(1),

@@ -18,6 +18,7 @@ use crate::{
     Kind,
     wal::{Committed, LogStopped, MemberLog, RawEntry, Vote},
 };
+use bytes::Bytes;
 use futures_util::{Stream, StreamExt, TryStreamExt, stream};
 use holdfast_rt::Failpoint;
 use holdfast_types::{Index, NodeId, Term};
@@ -76,19 +77,6 @@ impl RaftStorage {
         Self { log, vote: Arc::new(Mutex::new(vote)), durable_first: false }
     }
 
-    /// Marks the own vote of the last term as won, if this node wrote entries in it. A deliberate
-    /// mistake, for tests.
-    pub(super) fn resume(&self) -> Result<(), io::Error> {
-        let newest = self.log.newest();
-        let last = self.log.entries(newest, newest.next(), 1).map_err(broken)?.pop();
-        let mut vote = self.vote();
-        if let (Some(vote), Some((_, last))) = (vote.as_mut(), last) {
-            let own = last.leader == self.log.node() && vote.leader_id.node == last.leader;
-            vote.committed = own && vote.leader_id.term == last.term.get();
-        }
-        Ok(())
-    }
-
     fn vote(&self) -> MutexGuard<'_, Option<VoteOf<TypeConfig>>> {
         self.vote.lock().expect("no thread panics while it holds this")
     }
@@ -137,6 +125,16 @@ fn range_of(range: &impl RangeBounds<u64>) -> (Index, Index) {
     (from, until)
 }
 
+/// Drops what [`StateMachine`] does not read: it commits events by the index of their entry.
+fn without_events(mut entry: LogEntry) -> LogEntry {
+    if let EntryPayload::Normal(data) = &mut entry.payload
+        && data.code != Kind::Epoch.code()
+    {
+        data.payload = Bytes::new();
+    }
+    entry
+}
+
 impl RaftLogReader<TypeConfig> for RaftStorage {
     async fn try_get_log_entries<R: RangeBounds<u64> + Clone + Debug + OptionalSend>(
         &mut self,
@@ -157,7 +155,8 @@ impl RaftLogReader<TypeConfig> for RaftStorage {
         Ok(*self.vote())
     }
 
-    /// In chunks: a member that was away may have the whole history to apply.
+    /// The entries for [`StateMachine`], without their events. A member that was away may have a long history to
+    /// apply, and openraft collects this whole stream in memory before it applies the first entry.
     async fn entries_stream<R>(
         &mut self,
         range: R,
@@ -175,7 +174,7 @@ impl RaftLogReader<TypeConfig> for RaftStorage {
                 }
                 let piece = storage.entries(from, until, SEND_BYTES).await?;
                 let next = piece.last().map(|last| from_raft_index(last.id.index).next());
-                Ok(next.map(|next| (stream::iter(piece.into_iter().map(Ok)), next)))
+                Ok(next.map(|next| (stream::iter(piece.into_iter().map(without_events).map(Ok)), next)))
             }
         });
         pieces.try_flatten()
@@ -190,7 +189,7 @@ impl RaftLogReader<TypeConfig> for RaftStorage {
         Ok(entries)
     }
 
-    /// The last entry of each leader. The documentation of openraft 0.10.0-alpha.37 says the first,
+    /// The last entry of each leader. The documentation of openraft 0.10.2 says the first,
     /// but its code and test suite expect the last.
     async fn get_key_log_ids(
         &mut self,
@@ -444,7 +443,20 @@ mod tests {
         fixtures::{append, create_member, id, open_member},
         wal::Options,
     };
-    use bytes::Bytes;
+
+    #[test]
+    fn entries_to_apply_keep_no_events_in_memory() {
+        let disk = create_member(1, id(1));
+        let log = Arc::new(open_member(&disk, Options::default()).expect("opens"));
+        append(&log, vec![RawEntry::batch(Term::new(1), id(1), &[Bytes::from_static(b"event")])]);
+
+        let runtime = tokio::runtime::Builder::new_current_thread().build().expect("a runtime");
+        let mut storage = RaftStorage::new(log);
+        let entries = runtime.block_on(storage.entries_stream(0..1));
+        let entries: Vec<LogEntry> = runtime.block_on(entries.try_collect()).expect("reads");
+
+        assert_eq!(entries[0].bytes(), size_of::<LogEntry>());
+    }
 
     #[test]
     fn interrupted_catch_up_resumes() {

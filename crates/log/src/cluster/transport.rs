@@ -10,7 +10,10 @@
 //! member that gets one marks its directory and ends. What carries messages is not known here: TLS between
 //! real members, memory in tests.
 
-use super::type_config::{LogEntry, Member, TypeConfig, from_raft_index};
+use super::{
+    type_config::{LogEntry, Member, TypeConfig, from_raft_index},
+    wire,
+};
 use crate::wal::{DurableState, Incarnation, MemberLog, Stale};
 use bytes::Bytes;
 use futures_util::future::BoxFuture;
@@ -21,8 +24,8 @@ use openraft::{
     errors::{NetworkError, RPCError, ReplicationClosed, StreamingError, Timeout, Unreachable},
     network::{RPCOption, RPCTypes},
     raft::{
-        AppendEntriesRequest, AppendEntriesResponse, SnapshotResponse, TransferLeaderRequest,
-        TransferLeaderResponse, VoteRequest, VoteResponse,
+        AppendEntriesRequest, AppendResult, SnapshotResponse, TransferLeaderRequest, TransferLeaderResponse,
+        VoteRequest, VoteResponse,
     },
 };
 use serde::{Serialize, de::DeserializeOwned};
@@ -387,20 +390,22 @@ impl RaftNetworkV2<TypeConfig> for Connection {
         &mut self,
         request: AppendEntriesRequest<TypeConfig>,
         option: RPCOption,
-    ) -> Result<AppendEntriesResponse<TypeConfig>, RPCError<TypeConfig>> {
+    ) -> Result<AppendResult<TypeConfig>, RPCError<TypeConfig>> {
         self.pace(&request).await;
         let carries = !request.entries.is_empty();
-        let answer = self.ask(Message::Append, RPCTypes::AppendEntries, &request, &option, carries).await?;
-        let matched = match &answer {
-            AppendEntriesResponse::Success => {
-                request.entries.last().map(|last| last.id).or(request.prev_log_id)
-            }
-            AppendEntriesResponse::PartialSuccess(matched) => *matched,
-            AppendEntriesResponse::Conflict | AppendEntriesResponse::HigherVote(_) => return Ok(answer),
-        };
-        let entry = matched.map_or(Index::ZERO, |id| from_raft_index(id.index));
-        self.remember(DurableState { vote: Term::new(request.vote.leader_id.term), entry });
-        Ok(answer)
+        let vote = Term::new(request.vote.leader_id.term);
+
+        let request = wire::AppendRequest::from_raft(request);
+        let answer: wire::AppendAnswer =
+            self.ask(Message::Append, RPCTypes::AppendEntries, &request, &option, carries).await?;
+        let result =
+            answer.into_raft(&request).map_err(|error| RPCError::Network(NetworkError::new(&error)))?;
+
+        if let Ok(matched) = &result {
+            let entry = matched.map_or(Index::ZERO, |id| from_raft_index(id.index));
+            self.remember(DurableState { vote, entry });
+        }
+        Ok(result)
     }
 
     async fn vote(
@@ -408,12 +413,13 @@ impl RaftNetworkV2<TypeConfig> for Connection {
         request: VoteRequest<TypeConfig>,
         option: RPCOption,
     ) -> Result<VoteResponse<TypeConfig>, RPCError<TypeConfig>> {
-        let answer: VoteResponse<TypeConfig> =
+        let request = wire::VoteRequest::from_raft(&request);
+        let answer: wire::VoteAnswer =
             self.ask(Message::Vote, RPCTypes::Vote, &request, &option, false).await?;
-        if answer.vote_granted {
-            self.remember(DurableState { vote: Term::new(request.vote.leader_id.term), entry: Index::ZERO });
+        if answer.is_granted {
+            self.remember(DurableState { vote: Term::new(request.vote.candidate.term), entry: Index::ZERO });
         }
-        Ok(answer)
+        Ok(answer.into_raft())
     }
 
     async fn pre_vote(
@@ -421,7 +427,10 @@ impl RaftNetworkV2<TypeConfig> for Connection {
         request: VoteRequest<TypeConfig>,
         option: RPCOption,
     ) -> Result<VoteResponse<TypeConfig>, RPCError<TypeConfig>> {
-        self.ask(Message::PreVote, RPCTypes::Vote, &request, &option, false).await
+        let request = wire::VoteRequest::from_raft(&request);
+        let answer: wire::VoteAnswer =
+            self.ask(Message::PreVote, RPCTypes::PreVote, &request, &option, false).await?;
+        Ok(answer.into_raft())
     }
 
     async fn full_snapshot(
@@ -440,7 +449,10 @@ impl RaftNetworkV2<TypeConfig> for Connection {
         request: TransferLeaderRequest<TypeConfig>,
         option: RPCOption,
     ) -> Result<TransferLeaderResponse<TypeConfig>, RPCError<TypeConfig>> {
-        self.ask(Message::Transfer, RPCTypes::TransferLeader, &request, &option, false).await
+        let request = wire::TransferRequest::from_raft(&request);
+        let answer: wire::TransferAnswer =
+            self.ask(Message::Transfer, RPCTypes::TransferLeader, &request, &option, false).await?;
+        Ok(answer.map_err(wire::TransferRejection::into_raft))
     }
 }
 

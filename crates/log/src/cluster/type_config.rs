@@ -9,6 +9,7 @@ use holdfast_types::{EventId, Index, NodeId, Term};
 use openraft::{
     AsyncRuntime, EntryPayload, LogId, Membership, OptionalSend, RaftTypeConfig,
     entry::RaftEntry,
+    errors::NodeNotFound,
     raft::responder::Responder,
     vote::{LeaderIdCompare, RaftLeaderId},
 };
@@ -41,7 +42,9 @@ impl RaftTypeConfig for TypeConfig {
     type Term = u64;
     type LeaderId = Candidate;
     type Vote = openraft::Vote<Candidate>;
-    type Payload = EntryPayload<Data, NodeId, Member>;
+    type Membership = Membership<NodeId, Member>;
+    type MembershipEdit = openraft::ChangeMembers<NodeId, Member>;
+    type Payload = EntryPayload<Data, Membership<NodeId, Member>>;
     type Entry = LogEntry;
     type Responder<T>
         = Callback<T>
@@ -71,7 +74,7 @@ impl fmt::Display for Data {
 }
 
 /// The result of a committed entry.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Applied {
     /// The last event after it.
     pub last: EventId,
@@ -148,10 +151,10 @@ impl RaftLeaderId for Candidate {
 }
 
 /// An entry with its log id.
-#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+#[derive(Clone, Debug, PartialEq)]
 pub struct LogEntry {
     pub id: LogId<Leader>,
-    pub payload: EntryPayload<Data, NodeId, Member>,
+    pub payload: EntryPayload<Data, Membership<NodeId, Member>>,
 }
 
 impl fmt::Display for LogEntry {
@@ -162,7 +165,7 @@ impl fmt::Display for LogEntry {
 
 impl RaftEntry for LogEntry {
     type CommittedLeaderId = Leader;
-    type Payload = EntryPayload<Data, NodeId, Member>;
+    type Payload = EntryPayload<Data, Membership<NodeId, Member>>;
 
     fn new(id: LogId<Leader>, payload: Self::Payload) -> Self {
         Self { id, payload }
@@ -170,10 +173,6 @@ impl RaftEntry for LogEntry {
 
     fn log_id_parts(&self) -> (&Leader, u64) {
         (&self.id.leader_id, self.id.index)
-    }
-
-    fn set_log_id(&mut self, id: LogId<Leader>) {
-        self.id = id;
     }
 
     fn get_membership(&self) -> Option<Membership<NodeId, Member>> {
@@ -206,17 +205,29 @@ pub fn log_id(index: Index, term: Term, leader: NodeId) -> Option<LogId<Leader>>
 /// The version of the membership encoding.
 const MEMBERSHIP: u8 = 1;
 
-/// The stored form of a membership: voter configurations and the addresses of all members.
-#[derive(Serialize, Deserialize)]
-struct StoredMembers {
+/// A membership as it is stored and sent: voter configurations and the addresses of all members.
+#[derive(Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub(super) struct StoredMembers {
     voters: Vec<std::collections::BTreeSet<NodeId>>,
     nodes: BTreeMap<NodeId, Member>,
 }
 
+impl StoredMembers {
+    pub(super) fn from_raft(members: &Membership<NodeId, Member>) -> Self {
+        let nodes = members.nodes().map(|(id, member)| (*id, member.clone())).collect();
+        Self { voters: members.get_joint_config().clone(), nodes }
+    }
+
+    /// # Errors
+    /// A voter is no member.
+    pub(super) fn into_raft(self) -> Result<Membership<NodeId, Member>, NodeNotFound<NodeId>> {
+        Membership::new(self.voters, self.nodes)
+    }
+}
+
 /// Encodes a membership.
 pub fn encode_members(members: &Membership<NodeId, Member>) -> Bytes {
-    let nodes = members.nodes().map(|(id, member)| (*id, member.clone())).collect();
-    let stored = StoredMembers { voters: members.get_joint_config().clone(), nodes };
+    let stored = StoredMembers::from_raft(members);
     let mut bytes = vec![MEMBERSHIP];
     bytes.extend(postcard::to_stdvec(&stored).expect("members are plain data"));
     bytes.into()
@@ -231,7 +242,7 @@ pub fn decode_members(bytes: &[u8]) -> Result<Membership<NodeId, Member>, String
         return Err("unsupported membership format".into());
     };
     let stored: StoredMembers = postcard::from_bytes(body).map_err(|error| error.to_string())?;
-    Membership::new(stored.voters, stored.nodes).map_err(|error| error.to_string())
+    stored.into_raft().map_err(|error| error.to_string())
 }
 
 impl LogEntry {

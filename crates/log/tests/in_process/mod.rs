@@ -299,7 +299,7 @@ impl Network {
 
     fn is_mute(&self, peer: &ClusterLog) -> bool {
         let mute = *self.mute.lock().expect("no panics");
-        let last = || peer.position().last.map_or(0, |last| last.committed_leader_id().term);
+        let last = || peer.position().last.map_or(0, |last| last.leader.term);
         mute.is_some_and(|(node, term)| node == peer.node() && last() > term.get())
     }
 }

@@ -291,7 +291,7 @@ fn members_of(log: &MemberLog) -> Membership<NodeId, Member> {
 
 /// A learner cannot lead, so a move does not wait for it, and it needs no right to write.
 fn is_learner(log: &MemberLog) -> bool {
-    members_of(log).learner_ids().any(|id| id == log.node())
+    members_of(log).non_write_voter_ids().any(|id| id == log.node())
 }
 
 async fn cut_uncommitted(log: &MemberLog) -> io::Result<()> {

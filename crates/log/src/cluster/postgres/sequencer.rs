@@ -16,6 +16,7 @@ use crate::{
         proposal_queue::{PendingAnswers, ProposalQueue},
         transport::{self, Message},
         type_config::{Candidate, Leader, Member, TypeConfig, decode_members, encode_members, log_id},
+        wire::TransferAnswer,
     },
     wal::{ExportedEntry, MemberLog, Mistake, RawEntry, epoch_payload},
 };
@@ -29,7 +30,6 @@ use openraft::{
     alias::WatchSenderOf,
     async_runtime::watch::{Watch as _, WatchReceiver as _, WatchSender as _},
     metrics::SerdeInstant,
-    raft::TransferLeaderResponse,
 };
 use std::{
     any::Any,
@@ -213,7 +213,7 @@ impl Backend for Postgres {
             }
             Message::Transfer => {
                 self.ask(|inbox| inbox.wants_lead = true);
-                Ok(transport::answer(log, &TransferLeaderResponse::<TypeConfig>::Ok(())))
+                Ok(transport::answer(log, &TransferAnswer::Ok(())))
             }
             _ => Err(TransportError::Refused("this member's log is on PostgreSQL".into())),
         }
