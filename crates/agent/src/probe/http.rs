@@ -1,10 +1,16 @@
 //! HTTP probes: one GET request, with advice in the error message.
+//!
+//! Invariant: an answer whose first line has an expected status passes, whatever follows that line. Version 1.0 read no
+//! further, and an upgrade must not make a healthy app fail.
 
+use super::recorded_stream::RecordedStream;
 use holdfast_types::{DurationMs, manifest::StatusCodes};
+use http_body_util::BodyExt as _;
+use hyper::{Response, body::Incoming, client::conn::http1};
 use hyper_util::rt::{TokioExecutor, TokioIo};
-use std::{collections::BTreeMap, time::Duration};
+use std::{collections::BTreeMap, error::Error as _, time::Duration};
 use tokio::{
-    io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt},
+    io::{AsyncRead, AsyncWrite},
     time::timeout,
 };
 
@@ -32,11 +38,11 @@ const REASON_WAIT: Duration = Duration::from_millis(100);
 /// The maximum length of quotes from an answer.
 const QUOTE: usize = 120;
 
-/// Sends the request over a new connection.
+/// Sends the request over a new connection. The caller limits how long this takes.
 ///
 /// # Errors
 /// The problem and its remedy.
-pub(crate) async fn get<S>(mut stream: S, request: Request<'_>) -> Result<(), String>
+pub(crate) async fn get<S>(stream: S, request: Request<'_>) -> Result<(), String>
 where
     S: AsyncRead + AsyncWrite + Unpin + Send + 'static,
 {
@@ -44,21 +50,49 @@ where
     if !path.starts_with('/') || path.bytes().any(|byte| byte <= b' ' || byte == 0x7f) {
         return Err(format!("{path:?} is not a path"));
     }
-    let failed = |error: std::io::Error| format!("GET {path}: {error}");
-    stream.write_all(request.text().as_bytes()).await.map_err(failed)?;
-    stream.flush().await.map_err(failed)?;
-    let mut answer = Vec::new();
-    while !answer.contains(&b'\n') && read(&mut stream, &mut answer).await.map_err(failed)? {}
-    let code = status(&answer);
-    if code.is_some_and(|code| request.expected.contains(code)) {
-        // Reads the rest of the answer, because some apps log an error if they cannot send it.
-        let rest = async move { while matches!(stream.read(&mut [0; 4096]).await, Ok(1..)) {} };
-        tokio::spawn(timeout(Duration::from(PROBE_DRAIN_TIMEOUT), rest));
-        return Ok(());
+
+    let mut headers = request.all_headers();
+    headers.insert("connection".into(), ("Connection", "close"));
+    let mut head = hyper::Request::get(escaped(path));
+    let mut names = Vec::new();
+    for (name, value) in headers.into_values() {
+        head = head.header(name, value);
+        names.push(name.to_owned());
     }
-    let more = async { while matches!(read(&mut stream, &mut answer).await, Ok(true)) {} };
-    let _ = timeout(REASON_WAIT, more).await;
-    Err(request.refusal(code, &answer))
+    let sent = head.body(String::new()).map_err(|error| format!("GET {path}: {error}"))?;
+
+    let stream = RecordedStream::new(stream, names, PROBE_RESPONSE_HEAD_BYTES);
+    let mut recording = stream.recording();
+    let handshake = lenient_client().handshake(TokioIo::new(stream));
+    let (mut sender, connection) = handshake.await.map_err(|error| format!("GET {path}: {error}"))?;
+    let response = sender.send_request(sent);
+    // The connection's task ends when the sender and the response are dropped.
+    tokio::spawn(connection);
+
+    // This wait also ends with the connection.
+    let _ =
+        recording.wait_for(|start| start.contains(&b'\n') || start.len() == PROBE_RESPONSE_HEAD_BYTES).await;
+    let first_code = status(&recording.borrow());
+    let response = match first_code {
+        Some(code) if request.expected.contains(code) => {
+            drain(response);
+            return Ok(());
+        }
+        // The final answer follows an interim one, such as 103 Early Hints.
+        Some(100..200) => Ok(response.await),
+        _ => timeout(REASON_WAIT, response).await,
+    };
+
+    let start = recording.borrow().clone();
+    match response {
+        Ok(Ok(response)) => request.judge(response).await,
+        Ok(Err(error)) if start.is_empty() => match error.source() {
+            Some(cause) => Err(format!("GET {path}: {cause}")),
+            None => Err(request.refusal(None, &[])),
+        },
+        _ if first_code.is_some() => Err(request.refusal(first_code, &[])),
+        _ => Err(request.refusal(None, &start)),
+    }
 }
 
 /// As [`get`], in HTTP/2 without TLS.
@@ -80,17 +114,14 @@ where
     let (mut sender, connection) = handshake.await.map_err(failed)?;
     // The connection's task ends when the sender is dropped.
     tokio::spawn(connection);
-    let (head, mut body) = sender.send_request(sent).await.map_err(failed)?.into_parts();
-    let rest = async move {
-        use hyper::body::Body as _;
-        while let Some(Ok(_)) =
-            std::future::poll_fn(|context| std::pin::Pin::new(&mut body).poll_frame(context)).await
-        {}
-    };
-    tokio::spawn(timeout(Duration::from(PROBE_DRAIN_TIMEOUT), rest));
-    match head.status.as_u16() {
+    let response = sender.send_request(sent).await.map_err(failed)?;
+    let code = response.status().as_u16();
+    let is_grpc = response.headers().contains_key("grpc-status");
+    drain(std::future::ready(Ok(response)));
+
+    match code {
         code if request.expected.contains(code) => Ok(()),
-        code if head.headers.contains_key("grpc-status") => Err(format!("GET {path}: status {code}; {GRPC}")),
+        code if is_grpc => Err(format!("GET {path}: status {code}; {GRPC}")),
         code => Err(request.refusal(Some(code), &[])),
     }
 }
@@ -100,12 +131,35 @@ pub(crate) fn names_tls(answer: &str) -> bool {
     answer.contains("HTTPS") || answer.contains("SSL-enabled")
 }
 
-/// Reads more of the answer. Returns false at its end or at the size limit.
-async fn read(stream: &mut (impl AsyncRead + Unpin), answer: &mut Vec<u8>) -> std::io::Result<bool> {
-    let mut chunk = [0; 1024];
-    let count = stream.read(&mut chunk).await?;
-    answer.extend_from_slice(&chunk[..count]);
-    Ok(count > 0 && answer.len() < PROBE_RESPONSE_HEAD_BYTES)
+fn lenient_client() -> http1::Builder {
+    let mut client = http1::Builder::new();
+    client.allow_spaces_after_header_name_in_responses(true);
+    client.allow_obsolete_multiline_headers_in_responses(true);
+    client.ignore_invalid_headers_in_responses(true);
+    client
+}
+
+/// Encodes the characters that a manifest allows in a path, and `hyper` does not.
+fn escaped(path: &str) -> String {
+    path.replace('"', "%22").replace('<', "%3C").replace('>', "%3E").replace('`', "%60")
+}
+
+/// Reads the rest of an answer in the background, because some apps log an error if they cannot send it.
+fn drain(response: impl Future<Output = hyper::Result<Response<Incoming>>> + Send + 'static) {
+    tokio::spawn(timeout(PROBE_DRAIN_TIMEOUT.into(), async {
+        let Ok(mut response) = response.await else { return };
+        while let Some(Ok(_)) = response.frame().await {}
+    }));
+}
+
+/// Appends a body to `start`, until the body ends or the size limit is reached.
+async fn read_start(mut body: Incoming, start: &mut Vec<u8>) {
+    while start.len() < PROBE_RESPONSE_HEAD_BYTES
+        && let Some(Ok(frame)) = body.frame().await
+    {
+        start.extend_from_slice(&frame.into_data().unwrap_or_default());
+    }
+    start.truncate(PROBE_RESPONSE_HEAD_BYTES);
 }
 
 impl Request<'_> {
@@ -121,14 +175,20 @@ impl Request<'_> {
         headers
     }
 
-    fn text(&self) -> String {
-        let mut headers = self.all_headers();
-        headers.insert("connection".into(), ("Connection", "close"));
-        let lines: String = headers.values().map(|(name, value)| format!("{name}: {value}\r\n")).collect();
-        format!("GET {} HTTP/1.1\r\n{lines}\r\n", self.path)
+    /// Compares the status of a final answer with the expected ones.
+    async fn judge(&self, response: Response<Incoming>) -> Result<(), String> {
+        let code = response.status().as_u16();
+        if self.expected.contains(code) {
+            drain(std::future::ready(Ok(response)));
+            return Ok(());
+        }
+
+        let mut body = Vec::new();
+        let _ = timeout(REASON_WAIT, read_start(response.into_body(), &mut body)).await;
+        Err(self.refusal(Some(code), &body))
     }
 
-    /// The message for an unexpected answer.
+    /// The message for an unexpected answer. `answer` is its body, or its first bytes if it has no status.
     fn refusal(&self, code: Option<u16>, answer: &[u8]) -> String {
         let path = self.path;
         let text = String::from_utf8_lossy(answer);
@@ -154,11 +214,7 @@ impl Request<'_> {
             }
             _ => format!("expected {}", self.expected),
         };
-        let (head, body) = text.split_once("\r\n\r\n").unwrap_or_default();
-        let is_chunked = head.to_ascii_lowercase().contains("\ntransfer-encoding: chunked");
-        // The first line is the length of the chunk.
-        let body = if is_chunked { body.split_once('\n').unwrap_or_default().1 } else { body };
-        match quote(body) {
+        match quote(&text) {
             text if text.is_empty() || text.starts_with('<') => {
                 format!("GET {path}: status {code}; {advice}")
             }
@@ -194,7 +250,7 @@ mod tests {
     use super::*;
     use holdfast_golden::assert_wording;
     use std::sync::LazyLock;
-    use tokio::io::duplex;
+    use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _, duplex};
 
     fn plain() -> Request<'static> {
         static HEADERS: BTreeMap<String, String> = BTreeMap::new();
@@ -246,6 +302,63 @@ mod tests {
         assert!(sent.starts_with("GET /up HTTP/1.1\r\n") && sent.contains("Host: shop.test\r\n"), "{sent}");
         assert!(sent.contains("X-Key: 1\r\n") && sent.contains("user-agent: me\r\n"), "{sent}");
         assert_eq!(sent.to_ascii_lowercase().matches("user-agent").count(), 1);
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn final_status_counts_after_early_hints() {
+        let hints = "HTTP/1.1 103 Early Hints\r\nLink: </a.css>; rel=preload\r\n\r\n";
+        let (near, mut far) = duplex(1024);
+        let slow_app = async {
+            far.write_all(hints.as_bytes()).await.expect("the probe reads");
+            tokio::time::sleep(10 * REASON_WAIT).await;
+            far.write_all(b"HTTP/1.1 200 OK\r\nno colon\r\n\r\n").await.expect("the probe waits");
+        };
+        assert_eq!(tokio::join!(get(near, plain()), slow_app).0, Ok(()));
+
+        let sick = format!("{hints}{hints}HTTP/1.1 503 No\r\n\r\nno database");
+        assert!(failure(sick.as_bytes(), plain()).await.contains("503 (no database)"));
+        assert!(failure(hints.as_bytes(), plain()).await.contains("status 103"));
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn inexact_answers_pass_as_in_version_1_0() {
+        let many_headers = format!("HTTP/1.1 200 OK\r\n{}\r\n", "A: b\r\n".repeat(2000));
+        for answer in [
+            "HTTP/1.0 200 OK\r\n\r\na body without an end",
+            "HTTP/1.1 200\n\n",
+            "HTTP/1.1 200 OK\n",
+            "HTTP/1.2  200\tOK\r\n\r\n",
+            "HTTP/1.1 200 OK\r\nA : b\r\n folded\r\nno colon\r\nContent-Length: some\r\n\r\n",
+            &many_headers,
+        ] {
+            assert_eq!(exchange(answer.as_bytes(), plain()).await.0, Ok(()), "{answer}");
+
+            // This app answers before it reads, and never closes the connection.
+            let (near, mut far) = duplex(64 << 10);
+            far.write_all(answer.as_bytes()).await.expect("there is room");
+            assert_eq!(timeout(REASON_WAIT / 2, get(near, plain())).await, Ok(Ok(())), "{answer}");
+
+            let mut sent = String::new();
+            let closed = timeout(Duration::from_secs(5), far.read_to_string(&mut sent)).await;
+            assert!(closed.is_ok() && sent.starts_with("GET /up "), "{answer}");
+        }
+        assert_eq!(exchange(b"HTTP/1.1 200 OK", plain()).await.0, Ok(()));
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn abandoned_probe_closes_its_connection() {
+        let (near, mut far) = duplex(1024);
+        assert!(timeout(REASON_WAIT, get(near, plain())).await.is_err());
+        assert!(timeout(REASON_WAIT, far.read_to_end(&mut Vec::new())).await.is_ok());
+    }
+
+    #[tokio::test]
+    async fn every_visible_character_can_be_in_a_path() {
+        for letter in ('!'..='~').chain(['ä']) {
+            let path = format!("/{letter}?{letter}");
+            let request = Request { path: &path, ..plain() };
+            assert_eq!(exchange(b"HTTP/1.1 200 OK\r\n\r\n", request).await.0, Ok(()));
+        }
     }
 
     #[tokio::test]

@@ -3,6 +3,7 @@
 pub(crate) mod http;
 mod intervals_and_thresholds;
 pub(crate) mod protocol;
+mod recorded_stream;
 pub(crate) mod tls;
 
 pub(crate) use intervals_and_thresholds::{HealthTracker, PROBE_NOT_READY_REPORT_DELAY, Verdict};
