@@ -2,6 +2,7 @@
 
 use crate::{
     Entry, Input, Message, Translation, Translator,
+    dockerfile_reader::read_dockerfile,
     dockerfiles::{PORT, PROJECT_FILES, generate_dockerfile, with_exec},
     name_of,
     passwords::has_word,
@@ -123,16 +124,15 @@ impl Translator<'_> {
 
 /// The first TCP port that the last stage exposes, itself or through a well-known web server.
 fn exposed_port(text: &str) -> Option<u16> {
-    let text = text.replace("\\\r\n", " ").replace("\\\n", " ");
+    let instructions = read_dockerfile(text);
     let mut stages = BTreeMap::new();
     let mut variables = BTreeMap::new();
     let mut stage = "";
     let mut inherited = None;
     let mut own = None;
-    for line in text.lines() {
-        let words: Vec<&str> = line.split_whitespace().filter(|word| !word.starts_with("--")).collect();
-        let Some((instruction, words)) = words.split_first() else { continue };
-        match (instruction.to_uppercase().as_str(), words) {
+    for instruction in &instructions {
+        let words: Vec<&str> = instruction.arguments.iter().map(String::as_str).collect();
+        match (instruction.keyword.as_str(), words.as_slice()) {
             ("FROM", [image] | [image, _, _]) => {
                 stages.insert(stage, own.take().or(inherited));
                 let name = image

@@ -12,6 +12,7 @@
 //!   A route under `x-holdfast` is declared like one of a manifest, and needs no such agreement.
 
 mod dockerfile;
+mod dockerfile_reader;
 mod dockerfiles;
 mod extension;
 mod manifest_text;
@@ -27,6 +28,7 @@ mod variables;
 mod volumes;
 mod yaml;
 
+pub use dockerfile_reader::{Instruction, read_dockerfile};
 pub use dockerfiles::{
     DEFAULT_IGNORE, GENERATED_HEADER, Generated, PROJECT_FILES, declare_build_args, generate_dockerfile,
 };

@@ -1,6 +1,7 @@
 //! The images that a Dockerfile reads. A builder takes them from its own store if it can, and that store also has the
 //! private images that the user has built.
 
+use holdfast_compose::{Instruction, read_dockerfile};
 use std::collections::{BTreeMap, BTreeSet};
 
 /// The longest name that is expanded, in bytes. A longer name stays as it is written.
@@ -18,13 +19,10 @@ pub(super) fn names(dockerfile: &str, args: &BTreeMap<String, String>) -> BTreeS
     // Within a stage its own name still means an image.
     let mut current_stage = None;
     let mut has_heredoc = false;
-    for line in instructions(dockerfile) {
-        let words = words_of(&line);
-        let Some((instruction, words)) = words.split_first() else { continue };
-        let (flags, rest) = words.split_at(words.iter().take_while(|word| word.starts_with("--")).count());
-        match (instruction.to_ascii_uppercase().as_str(), rest) {
+    for Instruction { keyword, flags, arguments, may_open_heredoc } in read_dockerfile(dockerfile) {
+        match (keyword.as_str(), arguments.as_slice()) {
             ("ARG", _) if !has_stage => {
-                for word in rest {
+                for word in &arguments {
                     let (name, default) = word.split_once('=').unwrap_or((word, ""));
                     let value = args.get(name).cloned().unwrap_or_else(|| expand(default, &values));
                     values.insert(name.to_owned(), value);
@@ -35,7 +33,7 @@ pub(super) fn names(dockerfile: &str, args: &BTreeMap<String, String>) -> BTreeS
                 stages.extend(current_stage.take());
                 names.extend(Some(expand(image, &values)).filter(|name| !stages.contains(name)));
                 // A line in a heredoc only looks like the start of a stage.
-                current_stage = after.get(1).filter(|_| !has_heredoc).map(|stage| (*stage).to_owned());
+                current_stage = if has_heredoc { None } else { after.get(1).cloned() };
             }
             ("COPY" | "ADD" | "RUN", _) => {
                 for option in flags.iter().flat_map(|flag| flag.split(',')) {
@@ -46,50 +44,9 @@ pub(super) fn names(dockerfile: &str, args: &BTreeMap<String, String>) -> BTreeS
             }
             _ => {}
         }
-        has_heredoc |= line.contains("<<");
+        has_heredoc |= may_open_heredoc;
     }
     names
-}
-
-/// Splits an instruction at the spaces that are neither quoted nor escaped. The words keep their quotes.
-fn words_of(line: &str) -> Vec<&str> {
-    let mut quote = None;
-    let mut is_escaped = false;
-    let separates = |letter: char| {
-        if std::mem::take(&mut is_escaped) {
-            return false;
-        }
-        match (quote, letter) {
-            (None | Some('"'), '\\' | '`') => is_escaped = true,
-            (None, '"' | '\'') => quote = Some(letter),
-            (Some(open), _) if open == letter => quote = None,
-            _ => {}
-        }
-        quote.is_none() && letter.is_whitespace()
-    };
-    line.split(separates).filter(|word| !word.is_empty()).collect()
-}
-
-/// The lines of a Dockerfile without comments, each joined with its continuations.
-fn instructions(dockerfile: &str) -> Vec<String> {
-    let dockerfile = dockerfile.trim_start_matches('\u{feff}');
-    let mut directives = dockerfile.lines().map(str::trim).take_while(|line| line.starts_with('#'));
-    let has_backtick =
-        directives.any(|line| line.to_ascii_lowercase().contains("escape") && line.ends_with('`'));
-    let escape = if has_backtick { '`' } else { '\\' };
-    let mut all = Vec::new();
-    let mut current = String::new();
-    for line in dockerfile.lines().map(str::trim_end) {
-        if line.is_empty() || line.trim_start().starts_with('#') {
-            continue;
-        }
-        current.push_str(line.strip_suffix(escape).unwrap_or(line));
-        if !line.ends_with(escape) {
-            all.push(std::mem::take(&mut current));
-        }
-    }
-    all.push(current);
-    all
 }
 
 /// Replaces `$NAME`, `${NAME}` and `${NAME:-default}`. A word with any other form stays as it is written.
@@ -171,6 +128,8 @@ mod tests {
         for dockerfile in [
             "FROM scratch AS tools\nCOPY --from=tools /a /a",
             "ARG BASE=tools NOTE=\"not BASE=scratch\"\nFROM $BASE",
+            "FROM scratch\nCOPY --exclude=\"a b\" --from=tools /a /a",
+            "FROM scratch\nRUN python3 <<EOF\nprint(1)\nEOF\nFROM tools",
         ] {
             assert_eq!(Vec::from_iter(names(dockerfile, &BTreeMap::new())), ["tools"], "{dockerfile}");
         }
