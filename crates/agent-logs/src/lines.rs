@@ -47,31 +47,10 @@ impl<'a> Record<'a> {
     }
 }
 
-/// Parses a time such as `2026-11-20T22:20:19.461297084+00:00` to nanoseconds since 1970. The days are computed as in
-/// Howard Hinnant's `days_from_civil`.
+/// Parses a time such as `2026-11-20T22:20:19.461297084+00:00` to nanoseconds since 1970.
 fn nanoseconds(time: &[u8]) -> Option<u64> {
-    let number = |from: usize, to: usize| -> Option<i64> {
-        time.get(from..to)?
-            .iter()
-            .try_fold(0, |all: i64, digit| digit.is_ascii_digit().then(|| all * 10 + i64::from(digit - b'0')))
-    };
-    let year = number(0, 4)?;
-    let month = number(5, 7)?;
-    let day = number(8, 10)?;
-    let year = year - i64::from(month <= 2);
-    let era = year.div_euclid(400);
-    let of_era = year.rem_euclid(400);
-    let of_year = (153 * ((month + 9) % 12) + 2) / 5 + day - 1;
-    let days = era * 146_097 + of_era * 365 + of_era / 4 - of_era / 100 + of_year - 719_468;
-    let seconds = days * 86_400 + number(11, 13)? * 3600 + number(14, 16)? * 60 + number(17, 19)?;
-    let offset = match time.get(29)? {
-        b'Z' => 0,
-        sign => {
-            let offset = number(30, 32)? * 3600 + number(33, 35)? * 60;
-            if *sign == b'-' { -offset } else { offset }
-        }
-    };
-    u64::try_from((seconds - offset) * 1_000_000_000 + number(20, 29)?).ok()
+    let time = jiff::fmt::temporal::DateTimeParser::new().parse_timestamp(time).ok()?;
+    u64::try_from(time.as_nanosecond()).ok()
 }
 
 /// Joins records to lines.

@@ -1,81 +1,46 @@
 //! A minimal line diff of two texts.
-//!
-//! After Eugene W. Myers, "An O(ND) Difference Algorithm and Its Variations", 1986. A path goes through both texts at
-//! once. `rows[edits][at]` is the number of lines of the first text consumed by the furthest path with `edits` edits,
-//! of which `at` are deletions and the rest insertions.
 
-/// The work limit, in lines and paths examined. Beyond it, everything between the first and last differing line is
-/// shown as replaced.
-const STEPS_MAX: usize = 1 << 20;
+use similar::{
+    DiffOp,
+    algorithms::{Capture, myers},
+};
+use std::time::{Duration, Instant};
 
-/// The lines of both texts in order, marked ` ` if unchanged, `-` if deleted and `+` if inserted.
+/// Texts with at most so many lines together are compared without a deadline, in less than a million steps.
+const UNTIMED_LINES_MAX: usize = 1000;
+/// How long the search for common lines may take in longer texts. The parts that it has not compared by then are shown
+/// as replaced. So a diff is always complete, but two calls can give different results.
+const SEARCH_TIMEOUT: Duration = Duration::from_millis(20);
+
+/// The lines of both texts in order, marked ` ` if unchanged, `-` if deleted and `+` if inserted. Between two unchanged
+/// lines the deleted lines come first.
 pub(crate) fn between<'a>(before: &'a [String], after: &'a [String]) -> Vec<(char, &'a str)> {
-    let front = before.iter().zip(after).take_while(|(one, other)| one == other).count();
-    let first = &before[front..];
-    let second = &after[front..];
-    let back = first.iter().rev().zip(second.iter().rev()).take_while(|(one, other)| one == other).count();
-    let first = &first[..first.len() - back];
-    let second = &second[..second.len() - back];
-    let all = |sign: char, lines: &'a [String]| lines.iter().map(move |line| (sign, line.as_str()));
-    let middle = fewest(first, second).unwrap_or_else(|| all('-', first).chain(all('+', second)).collect());
-    all(' ', &before[..front]).chain(middle).chain(all(' ', &before[before.len() - back..])).collect()
-}
+    let is_long = before.len() + after.len() > UNTIMED_LINES_MAX;
+    let deadline = if is_long { Some(Instant::now() + SEARCH_TIMEOUT) } else { None };
+    let mut found = Capture::new();
+    let Ok(()) =
+        myers::diff_deadline_raw(&mut found, before, 0..before.len(), after, 0..after.len(), deadline);
 
-/// The shortest edit script; none if it exceeds the work limit.
-fn fewest<'a>(before: &'a [String], after: &'a [String]) -> Option<Vec<(char, &'a str)>> {
-    let mut rows: Vec<Vec<usize>> = Vec::new();
-    let mut work: usize = 0;
-    let mut is_done = false;
-    while !is_done {
-        let edits = rows.len();
-        let mut row = Vec::with_capacity(edits + 1);
-        for at in 0..=edits {
-            let (from, _) = entered(&rows, edits, at);
-            let past = from + edits - 2 * at;
-            let same = before.iter().skip(from).zip(after.iter().skip(past));
-            let same = same.take_while(|(one, other)| one == other).count();
-            row.push(from + same);
-            is_done |= from + same >= before.len() && past + same >= after.len();
-            work += 1 + same;
-            if work > STEPS_MAX {
-                return None;
-            }
-        }
-        rows.push(row);
-    }
-    Some(traced(&rows, before, after))
-}
-
-/// Where the last edit of the furthest path ends, and whether it is an insertion.
-fn entered(rows: &[Vec<usize>], edits: usize, at: usize) -> (usize, bool) {
-    let last = edits.checked_sub(1).map(|less| rows[less].as_slice()).unwrap_or_default();
-    let inserted = last.get(at).map(|past| (*past, true));
-    let removed = at.checked_sub(1).map(|less| (last[less] + 1, false));
-    inserted.max(removed).unwrap_or_default()
-}
-
-/// Traces the complete path back from its end.
-fn traced<'a>(rows: &[Vec<usize>], before: &'a [String], after: &'a [String]) -> Vec<(char, &'a str)> {
-    let mut old = before.len();
-    let mut new = after.len();
     let mut script = Vec::new();
-    for edits in (0..rows.len()).rev() {
-        let (from, is_inserted) = entered(rows, edits, (old + edits - new) / 2);
-        while old > from {
-            old -= 1;
-            new -= 1;
-            script.push((' ', before[old].as_str()));
-        }
-        if edits > 0 && is_inserted {
-            new -= 1;
-            script.push(('+', after[new].as_str()));
-        } else if edits > 0 {
-            old -= 1;
-            script.push(('-', before[old].as_str()));
-        }
+    let mut old_end = 0;
+    let mut new_end = 0;
+    for operation in found.into_ops() {
+        let DiffOp::Equal { old_index, new_index, len } = operation else { continue };
+        script.extend(marked('-', &before[old_end..old_index]));
+        script.extend(marked('+', &after[new_end..new_index]));
+
+        old_end = old_index + len;
+        new_end = new_index + len;
+        script.extend(marked(' ', &before[old_index..old_end]));
     }
-    script.reverse();
+
+    script.extend(marked('-', &before[old_end..]));
+    script.extend(marked('+', &after[new_end..]));
     script
+}
+
+fn marked(sign: char, lines: &[String]) -> impl Iterator<Item = (char, &str)> {
+    lines.iter().map(move |line| (sign, line.as_str()))
 }
 
 #[cfg(test)]
@@ -120,11 +85,11 @@ mod tests {
 
     #[test]
     fn expensive_diff_falls_back_to_full_replacement() {
-        let text = |of: &str| (0..3000).map(|nth| format!("{of} {nth}")).collect::<Vec<_>>();
-        let before = text("old");
-        let after = text("new");
-        assert_eq!(fewest(&before, &after), None);
+        // A search without a limit would find one common line.
+        let before: Vec<String> = (0..50_000).map(|nth| nth.to_string()).collect();
+        let after: Vec<String> = before.iter().rev().cloned().collect();
+
         let script = between(&before, &after);
-        assert_eq!((script.len(), script[0], script[3000]), (6000, ('-', "old 0"), ('+', "new 0")));
+        assert_eq!((script.len(), script[0], script[50_000]), (100_000, ('-', "0"), ('+', "49999")));
     }
 }

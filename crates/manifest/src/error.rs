@@ -10,6 +10,7 @@ use holdfast_types::{
     manifest::{ValidationError, schema},
 };
 use std::{collections::BTreeSet, fmt, ops::Range};
+use unicode_width::UnicodeWidthStr as _;
 
 /// The errors of a manifest, in the order of their lines: at least one, at most [`limits::MANIFEST_ERRORS`].
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -39,7 +40,7 @@ pub struct Location {
     pub column: usize,
     /// The text of the line.
     pub text: String,
-    /// The number of characters, at least 1.
+    /// The columns that the marked text takes on a terminal, at least 1.
     pub width: usize,
 }
 
@@ -59,7 +60,7 @@ impl Location {
             line: text[..start].matches('\n').count() + 1,
             column: text[line_start..start].chars().count() + 1,
             text: text[line_start..line_end].trim_end_matches('\r').to_owned(),
-            width: text[start..end].trim_end().chars().count().max(1),
+            width: text[start..end].trim_end().width().max(1),
         })
     }
 }
@@ -73,12 +74,9 @@ impl fmt::Display for ManifestError {
         let number = location.line.to_string();
         let margin = " ".repeat(number.len());
         // Tabs are kept, so that the caret is aligned at any tab width.
-        let indent: String = location
-            .text
-            .chars()
-            .take(location.column - 1)
-            .map(|c| if c == '\t' { '\t' } else { ' ' })
-            .collect();
+        let before: String = location.text.chars().take(location.column - 1).collect();
+        let blanks: Vec<String> = before.split('\t').map(|part| " ".repeat(part.width())).collect();
+        let indent = blanks.join("\t");
         writeln!(f, "{}:{}:{}: {}", self.file, location.line, location.column, self.what)?;
         writeln!(f, "{margin} |")?;
         writeln!(f, "{number} | {}", location.text)?;
@@ -332,5 +330,17 @@ fn nearest(given: &str, known: &[String]) -> String {
     match close {
         Some((_, word)) => format!("did you mean `{word}`?"),
         None => format!("expected one of: {}", known.join(", ")),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn carets_stand_below_wide_characters() {
+        let at = Some(Location::of("\t日本 = 語", &(10..13)));
+        let error = ManifestError { file: "a".into(), at, path: None, what: "wrong".into(), next: None };
+        assert_eq!(error.to_string(), "a:1:7: wrong\n  |\n1 | \t日本 = 語\n  | \t       ^^");
     }
 }

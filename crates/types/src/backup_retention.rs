@@ -3,21 +3,22 @@
 //! No clock is read. As in restic, a rule counts the days, weeks or months that have a backup, in the order in which
 //! the backups were made. So a pause expires nothing, and a backup with a wrong date displaces one for each rule at most.
 
-use crate::{Timestamp, limits, manifest::BackupPolicy, volume::Backup};
+use crate::{limits, manifest::BackupPolicy, volume::Backup};
+use jiff::civil::Date;
 use std::collections::BTreeSet;
 
 /// The least and the most manual backups that are kept. In between it is `keep`.
 const MANUAL_BACKUPS: (u32, u32) = (16, 100);
 const DAY_MS: u64 = 86_400_000;
 
-/// Names the period of a time, in UTC.
-type Period = fn(Timestamp) -> String;
+/// Names the period of a date by its year and its number in that year.
+type Period = fn(Date) -> (i16, i16);
 
+/// Days, weeks that begin on Monday, and months.
 const PERIODS: [Period; 3] = [
-    |at| (at.as_ms() / DAY_MS).to_string(),
-    // 1970 began on a Thursday, and weeks begin on Monday.
-    |at| ((at.as_ms() / DAY_MS + 3) / 7).to_string(),
-    |at| at.to_string().rsplit_once('-').map(|(month, _)| month.to_owned()).unwrap_or_default(),
+    |date| (date.year(), date.day_of_year()),
+    |date| (date.iso_week_date().year(), date.iso_week_date().week().into()),
+    |date| (date.year(), date.month().into()),
 ];
 
 impl BackupPolicy {
@@ -66,7 +67,9 @@ pub fn expired_backups<'a>(
         kept.extend(scheduled().take(keep.max(1) as usize));
         for (count, period) in by_time.into_iter().zip(PERIODS) {
             let mut seen = BTreeSet::new();
-            kept.extend(scheduled().filter(|it| seen.insert(period(it.at))).take(count as usize));
+            kept.extend(
+                scheduled().filter(|it| seen.insert(period(it.at.in_utc().date()))).take(count as usize),
+            );
         }
     } else {
         kept.extend(newest_first().take(limits::VOLUME_BACKUPS as usize));
@@ -78,7 +81,7 @@ pub fn expired_backups<'a>(
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::{ByteSize, Digest, DurationMs};
+    use crate::{ByteSize, Digest, DurationMs, Timestamp};
 
     /// The day of 2024-01-01, which is a Monday.
     const START_DAY: u64 = 19_723;

@@ -1,6 +1,7 @@
 //! Addresses of the network between hosts, and what a node knows about instances on other hosts.
 
 use crate::{EnvId, InstanceId, Name, ParseError};
+use ipnet::IpNet;
 use serde::{Deserialize, Serialize};
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -12,53 +13,49 @@ use std::{
 /// An IPv4 or IPv6 network in CIDR notation: `10.64.0.0/22`. Its host bits are zero.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 #[serde(try_from = "String", into = "String")]
-pub struct IpPrefix {
-    address: IpAddr,
-    length: u8,
-}
+pub struct IpPrefix(IpNet);
 
 crate::text_values::plain_schema!(IpPrefix, "address range", "string");
 
 impl IpPrefix {
     /// The IPv4 network of this length, at most 32, that contains an address.
-    pub const fn v4(address: Ipv4Addr, length: u8) -> Self {
-        let mask = if length == 0 { 0 } else { u32::MAX << (32 - length) };
-        Self { address: IpAddr::V4(Ipv4Addr::from_bits(address.to_bits() & mask)), length }
+    pub fn v4(address: Ipv4Addr, length: u8) -> Self {
+        Self(IpNet::new_assert(address.into(), length).trunc())
     }
 
     /// The IPv6 network of this length, at most 128, that contains an address.
-    pub const fn v6(address: Ipv6Addr, length: u8) -> Self {
-        let mask = if length == 0 { 0 } else { u128::MAX << (128 - length) };
-        Self { address: IpAddr::V6(Ipv6Addr::from_bits(address.to_bits() & mask)), length }
+    pub fn v6(address: Ipv6Addr, length: u8) -> Self {
+        Self(IpNet::new_assert(address.into(), length).trunc())
     }
 
     /// The network of this length that contains an address; `None` if the address has fewer bits.
-    pub const fn new(address: IpAddr, length: u8) -> Option<Self> {
-        match address {
-            IpAddr::V4(address) if length <= 32 => Some(Self::v4(address, length)),
-            IpAddr::V6(address) if length <= 128 => Some(Self::v6(address, length)),
-            _ => None,
-        }
+    pub fn new(address: IpAddr, length: u8) -> Option<Self> {
+        Some(Self(IpNet::new(address, length).ok()?.trunc()))
+    }
+
+    /// A network for a constant. The host bits of `first` must be zero.
+    const fn starting_at(first: IpAddr, length: u8) -> Self {
+        Self(IpNet::new_assert(first, length))
     }
 
     /// The first address of the prefix.
-    pub const fn address(self) -> IpAddr {
-        self.address
+    pub fn address(self) -> IpAddr {
+        self.0.addr()
     }
 
     /// The number of its network bits.
-    pub const fn length(self) -> u8 {
-        self.length
+    pub fn length(self) -> u8 {
+        self.0.prefix_len()
     }
 
     /// Whether an address is in it.
     pub fn contains(self, address: IpAddr) -> bool {
-        Self::new(address, self.length) == Some(self)
+        self.0.contains(&address)
     }
 
     /// Whether an address is in both.
     pub fn overlaps(self, other: Self) -> bool {
-        self.contains(other.address) || other.contains(self.address)
+        self.0.contains(&other.0) || other.0.contains(&self.0)
     }
 }
 
@@ -66,6 +63,7 @@ impl FromStr for IpPrefix {
     type Err = ParseError;
 
     fn from_str(text: &str) -> Result<Self, ParseError> {
+        // The parser of `ipnet` differs from that of version 1.0 in what it accepts, such as leading zeros.
         let parts = text.split_once('/');
         let parsed =
             parts.and_then(|(address, length)| Self::new(address.parse().ok()?, length.parse().ok()?));
@@ -78,13 +76,13 @@ impl FromStr for IpPrefix {
 impl From<IpAddr> for IpPrefix {
     /// The network of this one address.
     fn from(address: IpAddr) -> Self {
-        Self { address, length: if address.is_ipv4() { 32 } else { 128 } }
+        Self(address.into())
     }
 }
 
 impl fmt::Display for IpPrefix {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "{}/{}", self.address, self.length)
+        write!(f, "{}", self.0)
     }
 }
 
@@ -116,12 +114,13 @@ pub const NODE_IPV4_BITS: u8 = 22;
 /// The prefix length of a node's IPv6 prefix.
 pub const NODE_IPV6_BITS: u8 = 64;
 /// The default IPv6 range: unique local addresses (RFC 4193).
-pub const IPV6_RANGE: IpPrefix = IpPrefix::v6(Ipv6Addr::new(0xfd00, 0, 0, 0, 0, 0, 0, 0), 8);
+pub const IPV6_RANGE: IpPrefix =
+    IpPrefix::starting_at(IpAddr::V6(Ipv6Addr::new(0xfd00, 0, 0, 0, 0, 0, 0, 0)), 8);
 /// The default IPv4 ranges. A cluster takes the first that its second host does not use.
 pub const IPV4_RANGES: [IpPrefix; 3] = [
-    IpPrefix::v4(Ipv4Addr::new(10, 64, 0, 0), 12),
-    IpPrefix::v4(Ipv4Addr::new(172, 24, 0, 0), 14),
-    IpPrefix::v4(Ipv4Addr::new(198, 18, 0, 0), 16),
+    IpPrefix::starting_at(IpAddr::V4(Ipv4Addr::new(10, 64, 0, 0)), 12),
+    IpPrefix::starting_at(IpAddr::V4(Ipv4Addr::new(172, 24, 0, 0)), 14),
+    IpPrefix::starting_at(IpAddr::V4(Ipv4Addr::new(198, 18, 0, 0)), 16),
 ];
 
 /// The ranges that prefixes of nodes come from; `None`: not set.
@@ -162,8 +161,8 @@ impl Ranges {
 }
 
 fn within(range: IpPrefix, networks: &[IpPrefix], node_bits: u8) -> Option<IpPrefix> {
-    let covers = |network: &IpPrefix| network.contains(range.address) && network.length <= range.length;
-    (range.length < node_bits && networks.iter().any(covers)).then_some(range)
+    let is_covered = networks.iter().any(|network| network.0.contains(&range.0));
+    (range.length() < node_bits && is_covered).then_some(range)
 }
 
 /// The part of a node's plan about other hosts. Empty in a cluster of one node.
@@ -262,7 +261,10 @@ pub struct EnvServices {
 }
 
 /// Where service addresses are: in reserved IPv4 space (RFC 1112), and in a unique local network.
-pub const SERVICE_RANGES: [IpPrefix; 2] = [IpPrefix::v4(SERVICES_IPV4, 6), IpPrefix::v6(SERVICES_IPV6, 48)];
+pub const SERVICE_RANGES: [IpPrefix; 2] = [
+    IpPrefix::starting_at(IpAddr::V4(SERVICES_IPV4), 6),
+    IpPrefix::starting_at(IpAddr::V6(SERVICES_IPV6), 48),
+];
 const SERVICES_IPV4: Ipv4Addr = Ipv4Addr::new(244, 0, 0, 0);
 const SERVICES_IPV6: Ipv6Addr = Ipv6Addr::new(0xfd68, 0x6f6c, 0x6466, 0, 0, 0, 0, 0);
 
@@ -314,6 +316,24 @@ mod tests {
         );
         for bad in ["10.0.0.0", "10.0.0.0/33", "fd00::/129", "/8"] {
             assert!(bad.parse::<IpPrefix>().is_err(), "{bad}");
+        }
+    }
+
+    #[test]
+    fn networks_keep_the_text_and_order_of_version_1_0() {
+        let written = ["::ffff:1.2.3.4/120", "10.0.0.0/+16", "FD00::1/0008", "10.0.0.1/008", "9.0.0.0/24"];
+        let mut networks = written.map(|text| text.parse::<IpPrefix>().expect(text));
+        networks.sort_unstable();
+
+        let stored = r#"["9.0.0.0/24","10.0.0.0/8","10.0.0.0/16","::ffff:1.2.3.0/120","fd00::/8"]"#;
+        assert_eq!(serde_json::to_string(&networks).expect("they are strings"), stored);
+        assert!("010.0.0.0/8".parse::<IpPrefix>().is_err());
+    }
+
+    #[test]
+    fn constant_ranges_have_no_host_bits() {
+        for range in IPV4_RANGES.into_iter().chain(SERVICE_RANGES).chain([IPV6_RANGE]) {
+            assert_eq!(IpPrefix::new(range.address(), range.length()), Some(range));
         }
     }
 

@@ -1,6 +1,7 @@
 //! Timestamps and durations in milliseconds. Clocks are in `rt::Clock`.
 
 use crate::ParseError;
+use jiff::civil::{self, DateTime};
 use schemars::JsonSchema;
 use serde::{Deserialize, Deserializer, Serialize, Serializer};
 use std::{fmt, str::FromStr};
@@ -35,26 +36,17 @@ impl Timestamp {
     pub const fn since(self, earlier: Self) -> DurationMs {
         DurationMs(self.0.saturating_sub(earlier.0))
     }
+    /// The date and time in UTC; stops at the end of the year 9999.
+    pub(crate) fn in_utc(self) -> DateTime {
+        // `jiff::Timestamp` ends before the last day of 9999, which certificates without an expiry name.
+        civil::date(1970, 1, 1).at(0, 0, 0, 0).saturating_add(std::time::Duration::from_millis(self.0))
+    }
 }
 
 impl fmt::Display for Timestamp {
-    /// RFC 3339 in UTC. The civil date is computed as in Howard Hinnant's `civil_from_days`.
+    /// RFC 3339 in UTC, with milliseconds. That format has no year after 9999, so later times print as its end.
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let days = (self.0 / 86_400_000) as i64;
-        let ms = self.0 % 86_400_000;
-        let z = days + 719_468;
-        let era = z.div_euclid(146_097);
-        let day_of_era = z.rem_euclid(146_097);
-        let year_of_era = (day_of_era - day_of_era / 1460 + day_of_era / 36_524 - day_of_era / 146_096) / 365;
-        let day_of_year = day_of_era - (365 * year_of_era + year_of_era / 4 - year_of_era / 100);
-        let shifted = (5 * day_of_year + 2) / 153;
-        let day = day_of_year - (153 * shifted + 2) / 5 + 1;
-        let month = if shifted < 10 { shifted + 3 } else { shifted - 9 };
-        let year = year_of_era + era * 400 + i64::from(month <= 2);
-        let hour = ms / 3_600_000;
-        let minute = ms / 60_000 % 60;
-        let second = ms / 1000 % 60;
-        write!(f, "{year:04}-{month:02}-{day:02}T{hour:02}:{minute:02}:{second:02}.{:03}Z", ms % 1000)
+        write!(f, "{:.3}Z", self.in_utc())
     }
 }
 
@@ -167,6 +159,8 @@ mod tests {
         assert_eq!(Timestamp::from_ms(0).to_string(), "1970-01-01T00:00:00.000Z");
         assert_eq!(Timestamp::from_ms(951_782_400_000).to_string(), "2000-02-29T00:00:00.000Z");
         assert_eq!(Timestamp::from_ms(1_795_219_199_999).to_string(), "2026-11-20T23:59:59.999Z");
+        assert_eq!(Timestamp::from_ms(253_402_300_799_000).to_string(), "9999-12-31T23:59:59.000Z");
+        assert_eq!(Timestamp::from_ms(u64::MAX).to_string(), "9999-12-31T23:59:59.999Z");
     }
 
     #[test]

@@ -47,7 +47,7 @@ pub enum RangeRefusal {
     Exhausted { range: IpPrefix },
 }
 
-const fn flag(range: IpPrefix) -> &'static str {
+fn flag(range: IpPrefix) -> &'static str {
     if range.address().is_ipv4() { "--ipv4-range" } else { "--ipv6-range" }
 }
 

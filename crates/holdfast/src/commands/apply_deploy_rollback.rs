@@ -34,6 +34,7 @@ use std::{
     path::{Path, PathBuf},
     rc::Rc,
 };
+use unicode_width::UnicodeWidthStr as _;
 
 /// A longer subject in a plan does not push the details of the others to the right.
 const SUBJECT_WIDTH_MAX: usize = 32;
@@ -319,12 +320,13 @@ fn difference(env: &EnvironmentName, changes: &[Difference], print: fn(&str)) {
 /// The short plan, with the details in one column.
 fn short_lines(changes: &[Difference]) -> Vec<String> {
     let groups = short_plan(changes);
-    let widths = groups.iter().map(|group| group.subject.len());
+    let widths = groups.iter().map(|group| group.subject.width());
     let width = widths.filter(|width| *width <= SUBJECT_WIDTH_MAX).max().unwrap_or_default();
     let mut lines = Vec::new();
     for group in &groups {
         let first = group.details.first().map_or("", String::as_str);
-        lines.push(format!("  {} {:width$}  {first}", group.mark, group.subject).trim_end().to_owned());
+        let subject = output::padded(&group.subject, width);
+        lines.push(format!("  {} {subject}  {first}", group.mark).trim_end().to_owned());
         lines.extend(group.details.iter().skip(1).map(|detail| format!("    {:width$}  {detail}", "")));
     }
     lines

@@ -192,7 +192,7 @@ fn brief(row: &AuditRow) -> Vec<String> {
     let request = &row.request;
     let what = row.act.clone().unwrap_or_else(|| format!("{} {}", request.method, request.path));
     let time = output::time(row.at);
-    let start = format!("{time}  {:<12}  {:<30}", row.outcome.to_string(), row.actor);
+    let start = format!("{time}  {:<12}  {}", row.outcome.to_string(), output::padded(&row.actor, 30));
     let mut lines = output::streamed_row(&start, what.trim());
     if !row.reason.is_empty() {
         lines.extend(output::streamed_row("", &row.reason));
@@ -217,13 +217,13 @@ pub fn line(row: &AuditRow) -> String {
         Some(node) => format!("{node} line {}", row.seq),
         None => format!("event {}", row.seq),
     };
-    let actor = &row.actor;
+    let actor = output::padded(&row.actor, 30);
     let kind = row.kind.as_str();
     let line = format!(
-        "{:<20}  {kind:<9}  {:<12}  {actor:<30}  {:<44}  {code}{}{confirmed}  [{location}]",
+        "{:<20}  {kind:<9}  {:<12}  {actor}  {}  {code}{}{confirmed}  [{location}]",
         output::time(row.at),
         row.outcome.to_string(),
-        format!("{what}{id}"),
+        output::padded(&format!("{what}{id}"), 44),
         row.reason,
     );
     output::plain(&line).into_owned()

@@ -6,10 +6,12 @@ mod detail;
 mod progress;
 mod table;
 mod terminal;
+mod text_width;
 
 pub use detail::{Detail, handle, id, is_fitted, is_verbose, is_wide, set_detail};
 pub use progress::{Progress, is_interactive};
 pub use table::{columns, list, rows, streamed_row, table, table_of};
+pub use text_width::padded;
 
 use holdfast_types::{DurationMs, Timestamp};
 use serde::Serialize;

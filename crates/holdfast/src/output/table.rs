@@ -7,7 +7,9 @@
 use super::{
     Form, ago,
     detail::{self, has_colours, is_fitted, is_wide},
-    exit_unless_written, json, note, plain, time, write_stdout,
+    exit_unless_written, json, note, plain,
+    text_width::start_within,
+    time, write_stdout,
 };
 use holdfast_api::{
     StateClass,
@@ -15,6 +17,7 @@ use holdfast_api::{
 };
 use holdfast_types::{Digest, Timestamp, registry::CLUSTER_REGISTRY};
 use serde::Serialize;
+use unicode_width::UnicodeWidthStr as _;
 
 /// The width of a table on a terminal.
 const TABLE_COLUMNS: usize = 100;
@@ -39,17 +42,17 @@ impl Shown {
     }
 
     fn width(&self) -> usize {
-        self.text.chars().count()
+        self.text.width()
     }
 
     /// The text in exactly so many columns.
     fn padded(&self, width: usize) -> String {
         let text = if self.width() > width {
-            self.text.chars().take(width - 1).chain(['…']).collect()
+            format!("{}…", start_within(&self.text, width - 1))
         } else {
             self.text.clone()
         };
-        let padding = " ".repeat(width.saturating_sub(self.width()));
+        let padding = " ".repeat(width.saturating_sub(text.width()));
         match self.colour {
             Some(colour) => format!("\x1b[{colour}m{text}\x1b[0m{padding}"),
             None => text + &padding,
@@ -177,7 +180,7 @@ fn layout(lines: &[Vec<Shown>], limit: Option<usize>) -> String {
 /// A row of a list that is printed as it arrives. As in a table, its last cell goes below it if that does not fit.
 pub fn streamed_row(start: &str, last: &str) -> Vec<String> {
     let row = plain(&format!("{start}{GAP}{last}")).into_owned();
-    if row.chars().count() <= TABLE_COLUMNS {
+    if row.width() <= TABLE_COLUMNS {
         return vec![row];
     }
     let text = format!("{}{}", plain(start.trim_end()), below(&plain(last), TABLE_COLUMNS));
@@ -189,7 +192,7 @@ fn below(text: &str, limit: usize) -> String {
     let mut lines = String::new();
     let mut used = limit;
     for word in text.split(' ') {
-        let width = word.chars().count();
+        let width = word.width();
         if used + 1 + width > limit {
             lines.push_str(&format!("\n{GAP}{word}"));
             used = GAP.len() + width;
@@ -296,6 +299,13 @@ db    postgres:17           -
         let piped = layout(&table, None);
         assert_eq!(piped.lines().count(), 3);
         assert!(piped.contains("acme/shop:1  the image cannot be pulled from its registry\n"), "{piped}");
+    }
+
+    #[test]
+    fn wide_and_combining_characters_stay_aligned() {
+        let table = lines(&[["NAME", "A", "B"], ["日本語です日本語", "a", "b"], ["cafe\u{301}", "a", "b"]]);
+        let fitted = "NAME          A  B\n日本語です…   a  b\ncafe\u{301}          a  b\n";
+        assert_eq!(layout(&table, Some(18)), fitted);
     }
 
     #[test]
