@@ -3,6 +3,7 @@
 # each minor release, as root on amd64, after `make test`. The keys in the result protect nothing but these samples.
 #
 #   events.txt        a sample of each stored event
+#   shapes.txt        the variants and fields of the types in events, plans and backups
 #   openapi.json.gz   the description of the API
 #   machine.tar.xz    the data directory of a machine that has lost power, its backups, their key, and the owner's context
 set -euo pipefail
@@ -60,4 +61,5 @@ scripts/isolate.sh scripts/freeze-formats.sh --inside "$work"
 mkdir -p "$out"
 tar -C "$work" --sparse --numeric-owner --xattrs --warning=no-file-ignored -cJf "$out/machine.tar.xz" data store key context.toml
 cp crates/domain/tests/golden/events.txt "$out/"
+cp crates/tidy/golden/shapes.txt "$out/"
 gzip -9n <docs/openapi.json >"$out/openapi.json.gz"

@@ -1,18 +1,19 @@
 //! How an event is stored: one byte of format version, then postcard.
 //!
 //! Postcard numbers enum variants by their place, which is why [`Event`] only ever grows at its
-//! end. A later format gets the next version byte and a `migrate` beside this reader.
+//! end. The version byte is the oldest format that has the event, so an older Holdfast stops at it and says why.
 
 use crate::event::{Actor, Envelope, Event};
-use holdfast_types::{Epoch, EventId, RequestId, RoleScope, Timestamp};
+use holdfast_types::{Epoch, EventId, RequestId, RoleScope, Timestamp, limits::EVENT_FORMAT};
 
-const VERSION: u8 = 1;
+/// The format of the events that need no feature.
+const FIRST_FORMAT: u8 = 1;
 
 /// An event that cannot be read.
 #[derive(Debug, thiserror::Error)]
 pub enum Error {
     /// Written by a newer Holdfast.
-    #[error("event {id} has format version {version}; this Holdfast reads up to {VERSION}")]
+    #[error("event {id} has format version {version}; this Holdfast reads up to {EVENT_FORMAT}")]
     Newer { id: EventId, version: u8 },
     /// No version of Holdfast writes these bytes.
     #[error("event {id} cannot be decoded")]
@@ -38,7 +39,7 @@ struct Stored<'a>(
 pub fn encode(envelope: &Envelope) -> Vec<u8> {
     let Envelope { at, actor, request, cause, sequence, scope, event, .. } = envelope;
     let mut bytes = Vec::with_capacity(ENCODE_BUFFER_BYTES);
-    bytes.push(VERSION);
+    bytes.push(event.feature().map_or(FIRST_FORMAT, |feature| feature.since_format));
     let stored = Stored(*at, *actor, *request, *cause, *sequence, event, scope.as_ref());
     postcard::serialize_with_flavor(&stored, VecFlavor(bytes))
         .expect("an event has no type that postcard refuses")
@@ -74,9 +75,11 @@ impl postcard::ser_flavors::Flavor for VecFlavor {
 /// # Errors
 /// A newer format, or bytes that are no event.
 pub fn decode(id: EventId, epoch: Epoch, bytes: &[u8]) -> Result<Envelope, Error> {
-    let Some((&VERSION, body)) = bytes.split_first() else {
-        return Err(Error::Newer { id, version: bytes.first().copied().unwrap_or(0) });
-    };
+    let (&version, body) = bytes.split_first().unwrap_or((&0, &[]));
+    if version < FIRST_FORMAT || u32::from(version) > EVENT_FORMAT {
+        return Err(Error::Newer { id, version });
+    }
+
     let (at, actor, request, cause, sequence, event, scope) =
         postcard::from_bytes(body).map_err(|source| Error::Malformed { id, source })?;
     Ok(Envelope { id, epoch, at, actor, request, cause, sequence, scope, event })
@@ -96,9 +99,13 @@ pub(crate) mod as_text {
     pub(crate) fn deserialize<'de, T: DeserializeOwned, D: Deserializer<'de>>(
         from: D,
     ) -> Result<T, D::Error> {
-        if from.is_human_readable() {
-            return T::deserialize(from);
-        }
-        serde_json::from_str(&String::deserialize(from)?).map_err(de::Error::custom)
+        let text = if from.is_human_readable() {
+            serde_json::Value::deserialize(from)?.to_string()
+        } else {
+            String::deserialize(from)?
+        };
+
+        // Each kind of reader gets its own copy of the code for `T`. The API reads slices too, and shares this copy.
+        serde_json::from_slice(text.as_bytes()).map_err(de::Error::custom)
     }
 }

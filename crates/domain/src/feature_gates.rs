@@ -1,66 +1,73 @@
-//! Feature gates, which let servers be upgraded one by one.
+//! The gate behind which all that version 1.0 cannot read or enforce waits (docs/decisions/0170-one-gate.md).
 //!
 //! The log has a format, which rises when a person finalises an upgrade. Until then a server must write nothing that the
-//! older version cannot read, and must fold events as that version does.
+//! older version cannot read, and must fold events as that version does. A new cluster begins with the newest format.
 //!
-//! Version 1.0 has format 1, so there is no gate yet. A change that the last release cannot read raises
-//! [`EVENT_FORMAT`](holdfast_types::limits::EVENT_FORMAT) and declares a [`Feature`] constant in this file. Other code
-//! asks for that constant, never for a number.
+//! Each minor version has one [`Feature`]. Other code asks for that constant, never for a number.
+//!
+//! # What is behind the gate
+//!
+//! Each variant or field that is added to a stored type of the last release gets an item here. The item begins with its
+//! name in backticks, and says which code asks the gate. `crates/tidy/tests/frozen_shapes.rs` fails without that item.
+//! Version 1.1 has added none so far.
 
-use crate::{decide::Rejection, state::State};
+use crate::{decide::Rejection, event::Event, state::State};
+use holdfast_types::upgrade::ProgramVersion;
 
-/// Something that servers of an older format cannot read, or would fold differently.
+/// All that a minor version has added, and that older versions cannot read, cannot enforce, or would fold differently.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Feature {
     /// The first format that has the feature.
-    since_format: u32,
+    pub(crate) since_format: u8,
+    /// The first version that reads that format.
+    since_version: ProgramVersion,
+}
+
+impl Feature {
+    /// The events, plans, backups and roles that are new in version 1.1.
+    pub const V1_1: Self = Self { since_format: 2, since_version: ProgramVersion::new(1, 1, 0) };
+}
+
+impl Event {
+    /// What a server needs to read this event; `None` if version 1.0 reads it.
+    ///
+    /// An old kind of event needs a feature too if it carries something new, such as a role or a field of a manifest.
+    pub fn feature(&self) -> Option<Feature> {
+        match self {
+            // Version 1.0 does not check the number in this event. It has to stop here, and not at some later event.
+            Self::FormatRaised { format: 2.. } => Some(Feature::V1_1),
+            _ => None,
+        }
+    }
 }
 
 impl State {
-    /// Whether every server has a feature.
+    /// Whether this cluster may use a feature yet.
     pub const fn supports(&self, feature: Feature) -> bool {
-        self.format >= feature.since_format
+        self.format >= feature.since_format as u32
     }
 
-    /// Rejects a command that needs a feature which some server lacks.
+    /// Rejects a command that needs a feature which this cluster may not use yet.
     ///
     /// # Errors
     /// [`Rejection::NotUpgraded`].
     pub const fn require(&self, feature: Feature) -> Result<(), Rejection> {
-        if self.supports(feature) { Ok(()) } else { Err(Rejection::NotUpgraded) }
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-    use crate::event::{Actor, Envelope, Event};
-    use holdfast_types::{Epoch, Timestamp, limits::EVENT_FORMAT};
-
-    const TELEPORTATION: Feature = Feature { since_format: EVENT_FORMAT + 1 };
-
-    fn raise_format(state: &mut State, format: u32) {
-        state.apply(&Envelope {
-            id: state.head.next(),
-            epoch: Epoch::new(1),
-            at: Timestamp::from_ms(1),
-            actor: Actor::System,
-            request: None,
-            cause: None,
-            sequence: state.cluster_sequence + 1,
-            scope: None,
-            event: Event::FormatRaised { format },
-        });
+        if self.supports(feature) { Ok(()) } else { Err(Rejection::NotUpgraded(feature.since_version)) }
     }
 
-    #[test]
-    fn gate_opens_when_the_format_is_raised() {
-        let mut state = State::default();
-        raise_format(&mut state, EVENT_FORMAT);
-        assert_eq!(state.require(TELEPORTATION), Err(Rejection::NotUpgraded));
-        raise_format(&mut state, EVENT_FORMAT + 1);
-        assert_eq!(state.require(TELEPORTATION), Ok(()));
-        raise_format(&mut state, EVENT_FORMAT);
-        assert!(state.supports(TELEPORTATION), "the format never falls");
+    /// Rejects events that this cluster may not write yet.
+    ///
+    /// # Errors
+    /// [`Rejection::NotUpgraded`].
+    pub fn require_features_of(&self, events: &[Event]) -> Result<(), Rejection> {
+        for feature in events.iter().filter_map(Event::feature) {
+            self.require(feature)?;
+        }
+        Ok(())
+    }
+
+    /// The oldest version that understands all that this cluster may use.
+    pub const fn required_version(&self) -> ProgramVersion {
+        if self.supports(Feature::V1_1) { Feature::V1_1.since_version } else { ProgramVersion::new(1, 0, 0) }
     }
 }

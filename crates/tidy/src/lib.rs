@@ -7,18 +7,21 @@
 //! - every path and every test that a document names exists, and the Rust that it shows is built;
 //! - every link leads to a heading that exists, also in the built manual, whose table of contents has every page;
 //! - no two top-level modules of a crate import each other, directly or through others;
+//! - a type that a release stores gets no variant or field that the gate of features does not list;
 //! - crates use each other as the golden file says, and that file obeys the layers.
 
 mod documents;
 mod functions;
 mod imports;
 mod links;
+mod shapes;
 mod tree;
 
 pub use documents::{Claim, claims, shown_rust};
 pub use functions::{Function, blank_text, functions};
 pub use imports::{Imports, circles, imports};
 pub use links::{Link, anchors, links};
+pub use shapes::{Shapes, shapes};
 pub use tree::{Source, root, sources};
 
 /// The most lines in a file.

@@ -3,6 +3,7 @@
 mod api_compatibility;
 mod book;
 mod crate_dependencies;
+mod frozen_shapes;
 mod laptop_build;
 mod module_circles;
 mod shared_build;

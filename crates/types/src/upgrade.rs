@@ -16,6 +16,11 @@ pub struct ProgramVersion([u32; 3]);
 pub struct InvalidVersion;
 
 impl ProgramVersion {
+    /// The version `major.minor.patch`.
+    pub const fn new(major: u32, minor: u32, patch: u32) -> Self {
+        Self([major, minor, patch])
+    }
+
     /// The version that this program was built as.
     pub fn built() -> Self {
         env!("CARGO_PKG_VERSION").parse().expect("a release has three numbers")

@@ -26,6 +26,7 @@ use crate::{
     secrets::decide as secrets,
     state::{Decided, Person, State},
     tokens,
+    upgrades::UpgradeCommand,
     users::decide as users,
     volumes::VolumeEvent,
     webhooks,
@@ -192,6 +193,9 @@ pub(crate) fn check_user_unchanged(person: &Person, context: &Context) -> Result
 pub fn decide(state: &State, command: &Command, context: &Context) -> Result<Decision, Rejection> {
     let mut decision = dispatch(state, command, context)?;
     crate::volumes::databases::complete(state, &mut decision, context)?;
+    if !raises_format(command) {
+        state.require_features_of(&decision.events)?;
+    }
     // One command fits into a batch of the log.
     at_most("events that one command may cause", decision.events.len(), limits::COMMAND_EVENTS)?;
     // A recovery brings back what was admitted before.
@@ -204,6 +208,15 @@ pub fn decide(state: &State, command: &Command, context: &Context) -> Result<Dec
     check_quotas(state, &decision.events, context)?;
     crate::allowances::check(state, &decision.events, context)?;
     Ok(decision)
+}
+
+/// Whether a command opens the gates of features itself, and so cannot wait for them.
+const fn raises_format(command: &Command) -> bool {
+    matches!(
+        command,
+        Command::Cluster(ClusterCommand::Bootstrap { .. })
+            | Command::Upgrade(UpgradeCommand::Finalise { .. })
+    )
 }
 
 /// Lets its resource decide a command, without the rules that hold for all commands.

@@ -77,9 +77,9 @@ pub enum Rejection {
     #[error("this cluster already exists")]
     Begun,
     #[error(
-        "this needs a newer format than the cluster has; upgrade every host, then run: holdfast upgrade finalise"
+        "this stays off until the upgrade to Holdfast {0} is finalised; upgrade every host, then run: holdfast upgrade finalise"
     )]
-    NotUpgraded,
+    NotUpgraded(holdfast_types::upgrade::ProgramVersion),
     #[error("it has changed since the preview: {what}")]
     Moved { what: String },
     #[error("{what} is not empty: deleting it needs a confirmation")]
@@ -130,7 +130,7 @@ impl Rejection {
             | Self::Run(_)
             | Self::LastOwner
             | Self::Begun
-            | Self::NotUpgraded => "conflict",
+            | Self::NotUpgraded(_) => "conflict",
             Self::Voided(_) => "request_voided",
             Self::RequestReused(_) => "request_id_reused",
             Self::RequestExpired { .. } => "request_expired",

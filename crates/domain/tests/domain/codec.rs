@@ -546,11 +546,26 @@ fn events_of_each_release_are_read_and_written_as_they_were() {
             std::fs::read_to_string(release.expect("listed").path().join("events.txt")).expect("its events");
         for (kind, hex) in frozen.lines().map(|line| line.split_once(' ').expect("two words")) {
             let byte = |at: usize| u8::from_str_radix(&hex[at..at + 2], 16).expect("hexadecimal");
-            let bytes: Vec<u8> = (0..hex.len()).step_by(2).map(byte).collect();
+            let mut bytes: Vec<u8> = (0..hex.len()).step_by(2).map(byte).collect();
             let envelope = codec::decode(EventId::new(1), Epoch::new(1), &bytes).expect(kind);
             assert_eq!(envelope.event.kind(), kind);
+            // The sample of 1.0 names a format that 1.0 never wrote. That event now keeps 1.0 out of the log.
+            if matches!(envelope.event, Event::FormatRaised { format: 2 }) {
+                bytes[0] = 2;
+            }
             assert_eq!(codec::encode(&envelope), bytes, "{kind}");
         }
+    }
+}
+
+#[test]
+fn kinds_that_version_1_0_lacks_need_a_feature() {
+    let frozen = include_str!("../../../../compat/1.0/events.txt");
+    let old_kinds: BTreeSet<&str> = frozen.lines().filter_map(|line| line.split(' ').next()).collect();
+
+    for event in every_event() {
+        let kind = event.kind();
+        assert!(old_kinds.contains(kind) || event.feature().is_some(), "name {kind} in Event::feature");
     }
 }
 
@@ -578,9 +593,9 @@ fn every_variant_round_trips() {
 fn distinguishes_newer_format_from_corrupt_bytes() {
     let envelope = envelopes().remove(0);
     let mut bytes = codec::encode(&envelope);
-    bytes[0] = 2;
+    bytes[0] = 3;
     let newer = codec::decode(envelope.id, envelope.epoch, &bytes).expect_err("a newer format");
-    assert_eq!(newer.to_string(), "event 1 has format version 2; this Holdfast reads up to 1");
+    assert_eq!(newer.to_string(), "event 1 has format version 3; this Holdfast reads up to 2");
     bytes[0] = 1;
     for cut in 1..bytes.len() {
         let broken = codec::decode(envelope.id, envelope.epoch, &bytes[..cut]).expect_err("cut short");

@@ -2,7 +2,7 @@
 
 use crate::sim_cluster::{SimCluster, confirmed, manifest};
 use holdfast_domain::{
-    Actor, Command, Event,
+    Actor, Command, Event, Feature,
     upgrades::{
         self, End, Host, Next, Obstacle, Plan, Process, Step, Survey, Upgrade, UpgradeCommand, UpgradeEvent,
         Wait,
@@ -241,6 +241,39 @@ fn stopped_upgrade_takes_no_late_step_and_waits_for_its_installer() {
     fixture.sim.ok(Command::Upgrade(UpgradeCommand::Stop));
     assert_eq!(fixture.sim.submit_by(Actor::System, Command::Upgrade(late)), Ok(Vec::new()));
     assert_eq!(fixture.plan("1.1.0"), Err(Obstacle::Installing("d".into())));
+}
+
+#[test]
+fn gate_is_open_on_a_new_cluster() {
+    let state = Fixture::new().sim.state.clone();
+    assert_eq!(state.require(Feature::V1_1), Ok(()));
+    assert_eq!(state.required_version(), version("1.1.0"));
+    assert!(state.required_version() <= ProgramVersion::built());
+}
+
+#[test]
+fn gate_is_closed_until_the_upgrade_is_finalised() {
+    let mut fixture = Fixture::new();
+    fixture.sim.state.format = 1;
+    fixture.start("1.1.0");
+    while !fixture.turn().is_empty() {}
+
+    let old_event = Event::FormatRaised { format: 1 };
+    let events = [old_event.clone(), Event::FormatRaised { format: 2 }];
+    let state = &fixture.sim.state;
+    assert_eq!(state.required_version(), version("1.0.0"));
+    assert_eq!(state.require_features_of(&events[..1]), Ok(()));
+    let refusal = state.require_features_of(&events).expect_err("the gate is closed").to_string();
+    assert!(refusal.contains("1.1.0") && refusal.ends_with("holdfast upgrade finalise"), "{refusal}");
+
+    let finalise =
+        UpgradeCommand::Finalise { version: version("1.1.0"), format: 2, confirmed: confirmed("") };
+    fixture.sim.ok(Command::Upgrade(finalise));
+    assert_eq!(fixture.sim.state.require_features_of(&events), Ok(()));
+
+    let lowering = fixture.sim.envelope(old_event);
+    fixture.sim.state.apply(&lowering);
+    assert!(fixture.sim.state.supports(Feature::V1_1), "the format never falls");
 }
 
 #[test]

@@ -315,7 +315,9 @@ async fn ask(
 ) -> Result<Welcome, JoinError> {
     let own = sealed_box::KeyPair::generate();
     let offer = Offer { nonce, public_key: own.public, master_keys };
-    let request = postcard::to_stdvec(&(join, offer)).expect("it is plain data");
+    // Version 1.0 ignores what follows the offer.
+    let request =
+        postcard::to_stdvec(&(join, offer, holdfast_types::limits::EVENT_FORMAT)).expect("it is plain data");
     let answer =
         ask_to_join(address, invitation.authority, request.into()).await.map_err(|error| match error {
             TransportError::Refused(detail) => JoinError::Refused(JoinRefusal::Other { detail }),
@@ -418,8 +420,18 @@ impl Cluster {
         }
         let invalid = |error: postcard::Error| refused(&format!("invalid join request: {error}"));
         let (body, more): (Join, _) = postcard::take_from_bytes(join).map_err(invalid)?;
-        let offer: Offer = postcard::from_bytes(more).map_err(invalid)?;
+        let (offer, after_offer): (Offer, _) = postcard::take_from_bytes(more).map_err(invalid)?;
         let token = join_token(core, &body)?;
+
+        // Version 1.0 does not say which format it reads.
+        let format: u32 = postcard::from_bytes(after_offer).unwrap_or(1);
+        if format < core.state().format {
+            let required = core.state().required_version();
+            return Err(refused(&format!(
+                "this cluster needs Holdfast {required} or newer: install it first"
+            )));
+        }
+
         let mut hash = Sha256::new().chain_update(&join[..join.len() - more.len()]);
         hash.update(offer.nonce.to_be_bytes());
         let master_keys = match core.keyring().ok().filter(|_| body.votes) {

@@ -51,7 +51,10 @@ pub(crate) async fn authorize(http: &Http, call: &error::Call, mut request: Requ
     let authorized = authenticated(http, operation, request.uri(), request.headers(), request.extensions());
     let caller = authorized.as_ref().ok().copied().flatten();
     let wants_servers = caller.is_some() && request.headers().contains_key(routes::HOLDFAST_SERVERS);
-    let response = match authorized.and_then(|_| node_credentials::admit(http, operation, caller.as_ref())) {
+    let admitted = authorized
+        .and_then(|_| node_credentials::admit(http, operation, caller.as_ref()))
+        .and_then(|()| node_credentials::check_version(http, operation, caller.as_ref(), request.headers()));
+    let response = match admitted {
         Ok(()) => {
             if let Some(caller) = caller {
                 request.extensions_mut().insert(caller);

@@ -8,9 +8,10 @@ use crate::{
     response::{Result, refused},
     state::ApiState,
 };
+use axum::http::{HeaderMap, header::USER_AGENT};
 use holdfast_api::{Code, operation::Declared, routes};
 use holdfast_domain::Actor;
-use holdfast_types::DurationMs;
+use holdfast_types::{DurationMs, upgrade::ProgramVersion};
 
 /// Counts a request and checks it, if the caller is a node.
 pub(super) fn admit(http: &ApiState, operation: &Declared, caller: Option<&Caller>) -> Result<()> {
@@ -34,6 +35,41 @@ pub(super) fn check(http: &ApiState, operation: &Declared, caller: Option<&Calle
         return Err(refused(Code::Forbidden, detail).with_hint(format!("holdfast nodes activate {node}")));
     }
     Ok(())
+}
+
+/// Fails for a node, or a host that wants to become one, whose program is older than the formats of this cluster.
+/// Such a program would ignore the parts of a plan that it does not know.
+pub(super) fn check_version(
+    http: &ApiState,
+    operation: &Declared,
+    caller: Option<&Caller>,
+    headers: &HeaderMap,
+) -> Result<()> {
+    let must_be_current = match caller.map(Caller::actor) {
+        // A disabled node may have missed the upgrade. It still has to stop its instances, and to get its turn.
+        Some(Actor::Node(node)) => {
+            !http.core.state().is_disabled(node) || operation.path == routes::EDGE_STREAM.path()
+        }
+        _ => operation.path == routes::ENROL.path(),
+    };
+    if !must_be_current {
+        return Ok(());
+    }
+
+    let required = http.core.state().required_version();
+    match program_version(headers) {
+        Some(version) if version < required => {
+            let detail =
+                format!("this cluster needs Holdfast {required} or newer, and this host runs {version}");
+            Err(refused(Code::Conflict, detail).with_hint("install the version of the servers on this host"))
+        }
+        _ => Ok(()),
+    }
+}
+
+/// The version of the Holdfast that has sent a request; `None` for any other client.
+fn program_version(headers: &HeaderMap) -> Option<ProgramVersion> {
+    headers.get(USER_AGENT)?.to_str().ok()?.strip_prefix("holdfast/")?.parse().ok()
 }
 
 /// What a disabled node needs to stop its instances, and to hand out its logs and data. A new operation is closed.

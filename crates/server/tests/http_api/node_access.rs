@@ -190,3 +190,29 @@ async fn one_node_cannot_take_all_streams() {
     assert_eq!(open.len(), 3);
     api.node(NODE_TWO).agent_stream(Generation::ZERO).await.map(drop).expect("one is left");
 }
+
+#[tokio::test]
+async fn node_of_version_1_0_gets_no_plan_once_the_gate_is_open() {
+    let api = TestServer::start().await;
+    for (method, path, secret) in [
+        ("POST", routes::ENROL.path(), JOIN),
+        ("POST", routes::LEASE.path(), NODE_ONE),
+        ("GET", routes::AGENT_STREAM.path(), NODE_ONE),
+        ("GET", routes::EDGE_STREAM.path(), NODE_ONE),
+    ] {
+        let (_, refusal) = problem(from_version_1_0(&api, method, path).bearer_auth(secret)).await;
+        assert!(refusal.detail.contains("needs Holdfast 1.1.0"), "{path}: {refusal:?}");
+    }
+
+    // A disabled node can still be upgraded, but its edge gets no routes.
+    confirm(&api, DISABLE, &explain(&api, DISABLE).await).await;
+    let renewal = from_version_1_0(&api, "POST", routes::LEASE.path()).bearer_auth(NODE_ONE);
+    let renewed = renewal.json(&lease(NodeRole::Agent, Generation::ZERO)).send().await.expect("answered");
+    assert_eq!(renewed.status(), 200);
+    let plans = from_version_1_0(&api, "GET", routes::EDGE_STREAM.path()).bearer_auth(NODE_ONE);
+    assert_eq!(problem(plans).await.1.code, Code::Conflict);
+}
+
+fn from_version_1_0(api: &TestServer, method: &str, path: &str) -> reqwest::RequestBuilder {
+    api.bare(method, path).header("user-agent", "holdfast/1.0.0")
+}
