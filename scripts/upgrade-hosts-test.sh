@@ -1,29 +1,16 @@
 #!/usr/bin/env bash
-# Upgrades three hosts from an old program to a new one, host by host, under load through two edges:
-#   OLD=path NEW=path scripts/upgrade-hosts-test.sh [HOST…]      the order; default: 1 0 2. Host 0 has the server
+# Takes three hosts to the new program, back, and forward again, host by host, under load through two edges.
 # No instance may restart, no node go offline, no tunnel be replaced, and no request fail except at an edge that is
-# restarting. The default order has a new node with the old server, and an old node with the new one. The app listens
-# on 0.0.0.0 only.
-# As root: it works in namespaces of its own. scripts/upgrade-test.sh runs it.
-set -euo pipefail
-if [ $$ -ne 1 ]; then
-    OLD=$(realpath "${OLD:?the old program}") NEW=$(realpath "${NEW:?the new program}")
-    work=$(mktemp -d /var/tmp/holdfast-upgrade.XXXXXX)
-    export OLD NEW work HOME=$work
-    unset HOLDFAST_SERVER HOLDFAST_TOKEN XDG_CONFIG_HOME
-    unshare --net --pid --mount-proc --kill-child bash "$0" "$@" || { echo "failed; logs are in $work" >&2; exit 1; }
-    exec rm -rf --one-file-system "$work"
-fi
+# restarting. Host 0 has the server. The order has a new node with the old server, and an old node with the new one.
+# The app listens on 0.0.0.0 only.
+# scripts/upgrade-test.sh runs this part.
+# shellcheck source=scripts/upgrade-functions.sh
+source "$(dirname "$0")/upgrade-functions.sh"
 
-[ $# -gt 0 ] || set -- 1 0 2
-cd "$work"
-mount -t tmpfs tmpfs /run
-fail() { echo "upgrade-hosts-test: $*" >&2; exit 1; }
-until_true() { for _ in $(seq 300); do "$@" >/dev/null 2>&1 && return; sleep 0.2; done; fail "timed out: $*"; }
 on() { nsenter "--net=/run/netns/h$1" "${@:2}"; }
 cli() { on 0 "${programs[0]}" "$@"; }
 
-programs=("$OLD" "$OLD" "$OLD") roles=("" agent,edge agent) edges=(0 1) pids=()
+programs=("$OLD" "$OLD" "$OLD") roles=("" "agent,edge" agent) edges=(0 1) pids=()
 start() { # HOST [FLAG…]
     local role=(join https://10.77.0.1:7070 --foreground --roles "${roles[$1]}")
     [ "$1" -ne 0 ] || role=(up --listen 0.0.0.0:7070 --acme-directory off)
@@ -35,6 +22,8 @@ all_answer() { for edge in "${edges[@]}"; do [ "$(for _ in $(seq 20); do ask "$e
 all_ready() { [ "$(cli nodes | grep -c ' ready ')" -eq 3 ] && [ "$(cli nodes links | grep -c ' up ')" -eq 6 ]; }
 instances() { pgrep -f '^/dev/init -- httpd' | xargs; }
 tunnels() { for n in 0 1 2; do on "$n" ip -oneline link | grep -o '^[0-9]*: hfw[0-9a-f]*'; done | xargs; }
+join_token() { cli nodes join-token | grep -o 'hf_[^ ]*'; }
+was_offline() { cli events --limit 1000 | grep '"health":"offline"'; }
 stopped() { [ -z "$(instances)" ]; }
 
 ip link add br0 up type bridge
@@ -48,7 +37,7 @@ done
 start 0
 until_true cli whoami
 for n in 1 2; do
-    start "$n" --token "$(cli nodes join-token 2>>app.log | grep -o 'hf_[^ ]*')"
+    start "$n" --token "$(join_token)"
 done
 until_true all_ready
 
@@ -63,7 +52,7 @@ umoci config --image image:web --config.cmd httpd --config.cmd -f --config.cmd -
 cat >holdfast.toml <<TOML
 schema = 1
 app = "upgrade"
-image.ref = "oci:$work/image:web"
+image.ref = "oci:$PWD/image:web"
 deploy.stable = "200ms"
 [processes.web]
 memory = "64Mi"
@@ -83,7 +72,7 @@ before="$(instances); $(tunnels)"
 # A request holds the lock of its edge, so that none is under way while that edge restarts.
 touch answers failures
 for edge in "${edges[@]}"; do
-    while [ ! -e done ]; do
+    while [ ! -e finished ]; do
         { flock 9 && ask "$edge" >>answers; } 9>"edge$edge.lock" || echo "curl: $? at edge $edge, $(date +%T.%N)" >>failures
         sleep 0.05
     done &
@@ -91,35 +80,75 @@ for edge in "${edges[@]}"; do
 done
 check() { # WHEN
     [ ! -s failures ] || fail "$1: requests failed: $(cat failures)"
-    cli events --limit 1000 >events
-    grep -q node.enrolled events || fail "$1: the list of events is incomplete"
-    ! grep '"health":"offline"' events || fail "$1: a node was offline"
+    cli events --limit 1000 >events.txt
+    grep -q node.enrolled events.txt || fail "$1: the list of events is incomplete"
+    ! grep '"health":"offline"' events.txt || fail "$1: a node was offline"
 }
-for n in "$@"; do
-    exec 9>"edge$n.lock"
-    flock 9
-    kill "${pids[$n]}"
-    wait "${pids[$n]}" || fail "h$n did not stop cleanly"
-    programs[n]=$NEW
-    start "$n" 9>&-
-    [ -z "${edges[$n]:-}" ] || until_true ask "$n"
-    exec 9>&-
-    until_true all_ready
+
+reports_version() { # HOST
+    cli upgrade status --json |
+        jq -e --arg name "h$1" --arg version "$(version "${programs[$1]}")" 'any(.hosts[]; .name == $name and .version == $version)'
+}
+
+switch_to() { # PROGRAM HOST…
+    local host
+    for host in "${@:2}"; do
+        exec 9>"edge$host.lock"
+        flock 9
+        stop "${pids[host]}"
+        programs[host]=$1
+        start "$host" 9>&-
+        [ -z "${edges[host]:-}" ] || until_true ask "$host"
+        exec 9>&-
+        until_true reports_version "$host"
+        until_true all_ready
+    done
+}
+
+stays_well() { # WHEN
     # Longer than a lease, and than the time that a new leader gives nodes to find it.
     sleep 25
     until_true all_ready
     until_true all_answer
-    check "after h$n"
-    [ "$(instances); $(tunnels)" = "$before" ] || fail "after h$n: $before became $(instances); $(tunnels)"
-done
+    check "$1"
+    [ "$(instances); $(tunnels)" = "$before" ] || fail "$1: $before became $(instances); $(tunnels)"
+    say "all is well $1"
+}
+
+switch_to "$NEW" 1
+stays_well "with a new node and the old server"
+switch_to "$NEW" 0
+stays_well "with an old node and the new server"
+if raises_format; then until_true refuses "upgrade --to" cli upgrade finalise --explain; fi
+switch_to "$NEW" 2
+
+switch_to "$OLD" 1 0 2
+stays_well "after the way back"
+
+switch_to "$NEW" 1 2 0
+until_true confirmed cli upgrade finalise
+stays_well "after finalising"
+
 cli restart >>app.log 2>&1
 [ "$(instances); $(tunnels)" != "$before" ] || fail "a restart has made no new instances"
 until_true all_answer
-touch done
+touch finished
 wait "${clients[@]}"
 check "after a restart of the app"
 cli scale web=0 >>app.log 2>&1
 until_true stopped
-kill "${pids[@]}"
-wait "${pids[@]}"
-echo "three hosts: upgraded in the order $*; $(wc -l <answers) requests, none failed; instances and tunnels kept running"
+say "$(wc -l <answers) requests, none failed; instances and tunnels kept running"
+
+if raises_format; then
+    stop "${pids[2]}"
+    refuses "needs Holdfast" on 2 timeout 60 "$OLD" join https://10.77.0.1:7070 --foreground --roles agent \
+        --name late --data-dir late --token "$(join_token)"
+
+    programs[2]=$OLD
+    start 2
+    until_true was_offline
+    if reports_version 2; then fail "the old program has got a lease"; fi
+    say "a host with the old program can neither join nor return"
+fi
+kill "${pids[@]}" || true
+for pid in "${pids[@]}"; do until_true has_ended "$pid"; done
