@@ -19,7 +19,8 @@ cd "$place"
 mkdir packages ended
 (cd packages && apt-get download -qq -o APT::Sandbox::User=root conmon=2.1.6+ds1-1 runc busybox-static libglib2.0-0 libseccomp2)
 for package in packages/*.deb; do dpkg -x "$package" installed; done
-export LD_LIBRARY_PATH=$place/installed/usr/lib/$(uname -m)-linux-gnu
+machine=$(uname -m)
+export LD_LIBRARY_PATH=$place/installed/usr/lib/$machine-linux-gnu
 conmon=$place/installed/usr/bin/conmon runc=$place/installed/usr/sbin/runc
 
 mkdir -p rootfs/bin

@@ -12,7 +12,8 @@ cd "$place"
 apt-get download -qq -o APT::Sandbox::User=root nftables=1.0.6-2+deb12u2 libnftables1=1.0.6-2+deb12u2 \
     libnftnl11 libmnl0 libxtables12 libjansson4 libgmp10 libedit2
 for package in *.deb; do dpkg -x "$package" installed; done
-export LD_LIBRARY_PATH=$place/installed/usr/lib/$(uname -m)-linux-gnu PATH=$place/installed/usr/sbin:$PATH
+machine=$(uname -m)
+export LD_LIBRARY_PATH=$place/installed/usr/lib/$machine-linux-gnu PATH=$place/installed/usr/sbin:$PATH
 
 unshare --net bash <<'END' | tee seen
 nft 'add table inet t; add set inet t a { type ipv4_addr; }; add set inet t b { type ipv4_addr; }'

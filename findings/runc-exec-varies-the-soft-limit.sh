@@ -15,7 +15,8 @@ trap 'runc delete --force "$id"; rm -rf "$place"' EXIT
 cd "$place"
 apt-get download -qq -o APT::Sandbox::User=root runc=1.1.5+ds1-1+deb12u1 busybox-static libseccomp2
 for package in *.deb; do dpkg -x "$package" installed; done
-export LD_LIBRARY_PATH=$place/installed/usr/lib/$(uname -m)-linux-gnu
+machine=$(uname -m)
+export LD_LIBRARY_PATH=$place/installed/usr/lib/$machine-linux-gnu
 
 mkdir -p rootfs/bin
 cp installed/bin/busybox rootfs/bin/sh

@@ -1,4 +1,5 @@
 #!/usr/bin/env bash
+# shellcheck disable=SC2317,SC2329 # Some functions are called by a composed name.
 # Runs the same small stacks under podman-compose and under Holdfast, and compares what their programs see:
 #   HOLDFAST_PROGRAM=path scripts/compare-compose.sh [STACK…]      default: target/debug/holdfast, and all stacks
 # The stacks are in scripts/compose-stacks.sh, with the known differences. Their programs print lines that begin with "saw".
@@ -133,6 +134,7 @@ observe_all() { # PLATFORM IMAGE STACK…
 
 mkdir stacks podman holdfast
 (cd stacks && . "$scripts/compose-stacks.sh")
+# shellcheck disable=SC2046 # Each stack is an argument.
 [ $# -gt 0 ] || set -- $(ls stacks)
 make_image
 prepare_podman

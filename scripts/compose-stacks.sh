@@ -1,3 +1,4 @@
+# shellcheck shell=bash
 # Writes the stacks of compare-compose.sh into the current directory, each into a folder.
 #
 # Their image is busybox with `saw TEXT`, which reports an observation, `count FILE`, which prints how often it was called,

@@ -39,8 +39,8 @@ done
 # A read that waits for an event far ahead is answered after ten seconds: hence the patience, and four runs side by side,
 # each with one thread (CPython 3.11 cannot parse in several at once: python/cpython#106905).
 options=(--url "http://$api" --header "Authorization: Bearer $token" --workers 1 --request-timeout 30)
-options+=(--checks not_a_server_error,status_code_conformance,content_type_conformance,response_headers_conformance,response_schema_conformance)
-options+=(--phases examples,coverage,fuzzing --max-examples "${EXAMPLES:-20}" --continue-on-failure)
+options+=(--checks 'not_a_server_error,status_code_conformance,content_type_conformance,response_headers_conformance,response_schema_conformance')
+options+=(--phases 'examples,coverage,fuzzing' --max-examples "${EXAMPLES:-20}" --continue-on-failure)
 [ -z "${SEED:-}" ] || options+=(--seed "$SEED")
 share() {
     SCHEMATHESIS_HOOKS=scripts/contract_hooks.py HYPOTHESIS_STORAGE_DIRECTORY="$dir/$1" \

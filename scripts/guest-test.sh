@@ -16,7 +16,7 @@ case $steps in
 package) cp "$(COMPRESSION=none scripts/package.sh | sed -n 1p)" "$root/root/holdfast.deb" ;;
 *) install -s "${PROGRAM:-target/debug/holdfast}" "$root/usr/bin/holdfast" ;;
 esac
-[ "$steps" != microvm ] || { scripts/microvm.sh && mkdir "$root/usr/lib/holdfast" && cp -r target/microvm "$_"; }
+[ "$steps" != microvm ] || { scripts/microvm.sh && mkdir "$root/usr/lib/holdfast" && cp -R target/microvm "$_"; }
 layout=$root/root/image
 umoci init --layout "$layout"
 umoci new --image "$layout:web"

@@ -35,7 +35,7 @@ end() {
 }
 until init=$(pgrep -P "$nspawn"); do sleep 0.1; done
 trap end EXIT
-until inside systemctl is-system-running | grep -qE 'running|degraded'; do sleep 0.2; done
+until [[ $(inside systemctl is-system-running) = *@(running|degraded)* ]]; do sleep 0.2; done
 # systemd-nspawn shows control groups of version 1 read-only. If this fails, the first deploy does.
 inside 'mount -o remount,rw /sys/fs/cgroup; for dir in /sys/fs/cgroup/*/; do mount -o remount,rw,bind "$dir"; done' 2>/dev/null || true
 # Builds need loop devices, which do not appear in the container's /dev by themselves.
@@ -87,7 +87,7 @@ for act in 'apt-get install -y -q /root/1.0.1.deb' 'systemctl restart holdfast' 
     [ "$(instance)" = "$before" ] || { echo "the instance was restarted" >&2; exit 1; }
 done
 echo "== the first app of the README"
-cp -r examples/hello "$root/root/first"
+cp -R examples/hello "$root/root/first"
 inside 'buildah tag "$(buildah pull -q oci:/srv/image:base)" docker.io/library/busybox:stable'
 inside 'cd /root/first && holdfast apply --yes'
 printf 'GET / HTTP/1.1\r\nHost: first.localhost\r\nConnection: close\r\n\r\n' |

@@ -90,6 +90,7 @@ sign() {
     rm -f "$out"/SHA256SUMS*
     (cd "$out" && sha256sum -- *) >"$work/SHA256SUMS"
     ssh-keygen -q -Y sign -n holdfast-release -f "$SIGNING_KEY" "$work/SHA256SUMS"
+    # shellcheck disable=SC2001 # Each line gets the prefix.
     sed 's/^/holdfast /' <<<"$public_keys" >"$work/signers"
     ssh-keygen -Y verify -f "$work/signers" -I holdfast -n holdfast-release -s "$work/SHA256SUMS.sig" <"$work/SHA256SUMS" >/dev/null ||
         fail "the public key of $SIGNING_KEY is not in $keys"

@@ -32,12 +32,14 @@ add_to_ufw() {
     for rule in "allow Holdfast" "allow in on $INTERFACES" "route allow in on $INTERFACES"; do
         ! echo "$added" | grep -qxF "ufw $rule" || continue
         undo_with "$UFW ${rule%%allow*}delete allow${rule#*allow}"
+        # shellcheck disable=SC2086 # A rule has several words.
         $UFW $rule
     done
 }
 
 # firewalld_rule ARGUMENT… adds a rule without a reload, which would drop the rules that others have not made permanent.
 firewalld_rule() {
+    # shellcheck disable=SC2046 # A rule has several words.
     ! firewall-cmd --quiet --permanent $(echo "$*" | sed s/--add-/--query-/) || return 0
     undo_with firewalld_remove "$(echo "$*" | sed s/--add-/--remove-/)"
     firewall-cmd --quiet "$@"
@@ -62,6 +64,7 @@ add_to_firewalld() {
     has_docker || return 0
     for family in ipv4 ipv6; do
         firewalld_rule --direct --add-rule $family filter FORWARD 0 -i $INTERFACES -j ACCEPT
+        # shellcheck disable=SC2086 # A rule has several words.
         firewalld_rule --direct --add-rule $family filter FORWARD 0 $REPLIES
     done
 }
@@ -75,6 +78,7 @@ docker_rules() {
     for program in iptables ip6tables; do
         $program --wait -S FORWARD >/dev/null 2>&1 || continue
         for rule in "-i $INTERFACES -j ACCEPT" "$REPLIES"; do
+            # shellcheck disable=SC2086 # A rule has several words.
             if $program --wait -C FORWARD -m comment --comment holdfast $rule 2>/dev/null; then
                 [ "$1" = add ] || $program --wait -D FORWARD -m comment --comment holdfast $rule
             else

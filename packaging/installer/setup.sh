@@ -79,8 +79,8 @@ begin() {
 }
 
 discard_incoming() {
-    rm -rf $INCOMING
-    rmdir $STATE 2>/dev/null || true
+    rm -rf "$INCOMING"
+    rmdir "$STATE" 2>/dev/null || true
 }
 
 # install_release RELEASE_URL KEYS VERSION. An empty version stands for the newest.
@@ -89,8 +89,9 @@ install_release() {
     trap discard_incoming EXIT
     # Without these, a minimal system cannot download from an https:// address.
     [ -e /etc/ssl/certs/ca-certificates.crt ] || install_packages ca-certificates
-    version=${3:-$(newest_version "$1" $INCOMING)}
-    fetch_signed "$1" "$version" "$(trusted_keys && echo "$2")" $INCOMING $(package_files "$version" holdfast holdfast-builder)
+    version=${3:-$(newest_version "$1" "$INCOMING")}
+    # shellcheck disable=SC2046 # Each file is an argument.
+    fetch_signed "$1" "$version" "$(trusted_keys && echo "$2")" "$INCOMING" $(package_files "$version" holdfast holdfast-builder)
     install_incoming "$version"
 }
 
@@ -177,7 +178,7 @@ create_token() {
 join_cluster() {
     lock_installer
     token=$1
-    has_data || [ -z "$2" ] || echo "$2" >$STATE/oldest
+    has_data || [ -z "$2" ] || echo "$2" >"$STATE/oldest"
     shift 2
     result=$(HOLDFAST_TOKEN=$token holdfast join --timeout ${READY_SECONDS}s "$@" 2>&1) || fail "$result"
     echo "$result" | sed -e '/^[^ ]*Z  *INFO /d' -e 's/^/line=/'

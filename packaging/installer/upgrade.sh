@@ -63,16 +63,19 @@ running_units() {
 # obtain VERSION makes sure that this host keeps that version of all its packages.
 obtain() {
     missing=
+    # shellcheck disable=SC2086 # Each package is an argument.
     for file in $(package_files "$1" $packages); do
         [ -e "$KEPT/$1/$file" ] || missing="$missing $file"
     done
     [ -n "$missing" ] || return 0
     clear_incoming
-    fetch_signed "$release_url" "$1" "$(trusted_keys)" $INCOMING $missing
+    # shellcheck disable=SC2086 # Each file is an argument.
+    fetch_signed "$release_url" "$1" "$(trusted_keys)" "$INCOMING" $missing
     keep_incoming "$1"
 }
 
 kept_files() {
+    # shellcheck disable=SC2086 # Each package is an argument.
     package_files "$1" $packages | sed "s|^|$KEPT/$1/|"
 }
 
@@ -83,7 +86,7 @@ prepare() {
     [ -n "$from" ] || fail "The package holdfast is not completely installed. Run: dpkg --configure --pending."
     check_not_too_old "$to"
     for dir in $STATE /usr; do
-        free=$(df --output=avail --block-size=1M $dir | tr -dc 0-9)
+        free=$(df --output=avail --block-size=1M "$dir" | tr -dc 0-9)
         [ "$free" -ge $FREE_MIB_MIN ] || fail "The disk of $dir has $free MiB free, and an upgrade needs $FREE_MIB_MIN MiB."
     done
     obtain "$to"
@@ -100,13 +103,16 @@ prepare() {
 restart_and_wait() {
     units=$(cat $FALLBACK/units)
     rm -f $RUN/server $RUN/agent $RUN/edge $RUN/starts
+    # shellcheck disable=SC2086 # Each unit is an argument.
     systemctl reset-failed $units
+    # shellcheck disable=SC2086 # Each unit is an argument.
     systemctl restart --no-block $units || fail "systemd could not restart Holdfast."
     stable=0 previous=''
     for second in $(seq "$READY_SECONDS"); do
         sleep 1
         roles=$(running_roles) waiting=''
         while read -r role; do
+            # shellcheck disable=SC2126 # `grep -c` prints no number if the file is missing.
             [ "$(grep -sx "$role" $RUN/starts | wc -l)" -le $CRASHES_MAX ] || fail "The $role of $1 keeps crashing."
             [ "$second" -lt $START_SECONDS ] || [ -e "$RUN/$role" ] || fail "The $role of $1 did not start."
             echo "$roles" | grep -qx "$role [0-9]* $1 ready" || waiting=${waiting:-$role}
@@ -122,6 +128,7 @@ restart_and_wait() {
 }
 
 upgrade() {
+    # shellcheck disable=SC2046 # Each file is an argument.
     install_packages $(kept_files "$to")
     timeout 60 /usr/bin/holdfast --version >/dev/null 2>&1 || fail "The program of $to does not run on this host."
     restart_and_wait "$to"
@@ -134,12 +141,14 @@ go_back() {
     journal="To see more, run there: journalctl -u 'holdfast*'"
     echo "Going back to $from: $1"
     INSTALL_LOG=$RUN/fallback.log
+    # shellcheck disable=SC2046 # Each file is an argument.
     logged dpkg --force-confold --install $(cat $FALLBACK/files) ||
         finish failed "$1 The host could NOT go back to $from: $(logged_error)Run there: dpkg --install $KEPT/$from/*.deb"
     # If the old processes were never stopped, they need no restart.
     if [ "$(running_roles | grep " $from ready$" | cut -d' ' -f1)" != "$(cat $FALLBACK/roles)" ]; then
         units=$(cat $FALLBACK/units)
         # Instances are not in the control groups of these services.
+        # shellcheck disable=SC2086 # Each unit is an argument.
         timeout $STOP_SECONDS systemctl stop $units || systemctl kill --signal=KILL $units || true
         second_cause=$(restart_and_wait "$from" 2>&1) || finish failed "$1 The host has $from again, but: $second_cause $journal"
     fi

@@ -1,3 +1,4 @@
+# shellcheck shell=bash
 # In the guest of scripts/guest-test.sh. What depends on a full kernel: its own WireGuard between two hosts, NAT64
 # for an app on 0.0.0.0, the address of edges, exec, run, usage and a changed cap with control groups of version 2, a volume
 # that grows while it is mounted, and a wake through the edge of another host.

@@ -1,3 +1,4 @@
+# shellcheck shell=bash
 # In the guest of scripts/guest-test.sh. QEMU emulates AMD's virtualization, so KVM works here on any machine, if slowly:
 # the agent's probe, then a microVM under KVM with a route, a volume, exec, its memory cap and a verified backup.
 set -x

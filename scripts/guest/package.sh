@@ -1,3 +1,4 @@
+# shellcheck shell=bash
 # In the guest of scripts/guest-test.sh. The package with control groups of version 2: limits, a process killed for
 # memory, a restart, a purge.
 dpkg -i /root/holdfast.deb >/dev/null

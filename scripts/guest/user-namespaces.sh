@@ -1,3 +1,4 @@
+# shellcheck shell=bash
 # In the guest of scripts/guest-test.sh. Real programs in user namespaces: nginx with its logs linked to /dev/stdout,
 # PostgreSQL and MariaDB with volumes, apt-get install, and a user id of 1000650000.
 set -x

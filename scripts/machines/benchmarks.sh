@@ -1,3 +1,4 @@
+# shellcheck disable=SC2154 # test.sh sources this file, and sets its variables.
 # shellcheck shell=bash
 # Steps of test.sh that measure, and write their figures to target/bench. docs/design/benchmarks.md describes them.
 

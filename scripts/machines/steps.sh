@@ -1,3 +1,4 @@
+# shellcheck disable=SC2154 # test.sh sources this file, and sets its variables.
 # shellcheck shell=bash
 # The steps of test.sh.
 

@@ -96,8 +96,8 @@ start_privately() {
 
 stop_privately() {
     trap - EXIT
-    kill -INT $server
-    wait $server
+    kill -INT "$server"
+    wait "$server"
     sync -f $top
 }
 
@@ -226,6 +226,7 @@ fetch_wal() {
     while :; do
         [ -s /tmp/next-segment ] || { read -r line <&3 && echo "$line" >/tmp/next-segment; } || exit 1
         read -r name length </tmp/next-segment
+        # shellcheck disable=SC3012 # Dash and BusyBox compare texts too.
         [ ! "$name" \> "$1" ] || exit 1
         : >/tmp/next-segment
         [ "$name" != "$1" ] || break

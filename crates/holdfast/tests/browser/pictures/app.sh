@@ -1,4 +1,5 @@
 #!/bin/sh
+# shellcheck disable=SC3028 # BusyBox runs this, and has RANDOM.
 # The program of every image in the pictures. It acts as a web app, a worker, a database or a task.
 [ -z "$HEAP_MB" ] || dd if=/dev/zero of=/dev/shm/heap bs=1M count=$((HEAP_MB + RANDOM % 8)) 2>/dev/null
 case $1 in
