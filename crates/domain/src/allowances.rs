@@ -289,7 +289,8 @@ const fn is_tenant(actor: Actor) -> bool {
     matches!(actor, Actor::Token(_) | Actor::Person(_))
 }
 
-fn stored_bytes(event: &Event) -> u64 {
+/// The bytes that an event takes in the log, without its envelope.
+pub fn stored_bytes(event: &Event) -> u64 {
     let bytes: usize = postcard::serialize_with_flavor(event, postcard::ser_flavors::Size::default())
         .expect("an event has no type that postcard refuses");
     bytes as u64

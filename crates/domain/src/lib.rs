@@ -23,8 +23,8 @@
 //! - `decide/mod.rs`: a row in `dispatch`
 //! - `state.rs`: a field of [`State`], and a row in [`State::apply`]
 //!
-//! Servers of an earlier release cannot read new events. If a release has frozen the current format, raise
-//! [`holdfast_types::limits::EVENT_FORMAT`], add a [`Feature`], and begin its decisions with [`State::require`].
+//! Servers of an earlier release cannot read new events. Name them in [`Event::feature`], so that they wait until the
+//! upgrade is finalised.
 
 mod alert_kinds;
 pub mod allowances;
@@ -46,6 +46,8 @@ mod feature_gates;
 pub mod git;
 pub mod images;
 mod instances;
+#[doc(hidden)]
+pub mod internals;
 mod log_backups;
 pub mod memory_caps;
 pub mod microvms;

@@ -85,6 +85,8 @@ where
     F: Future + Send + 'static,
     F::Output: Send + 'static,
 {
+    // With the box, the runtime's code for a task is compiled for each type of output, and not for each caller.
+    let future: Pin<Box<dyn Future<Output = F::Output> + Send>> = Box::pin(future);
     match SimTasks::here() {
         Some(tasks) => tasks.spawn(future),
         None => JoinHandle(Kind::Tokio(tokio::spawn(future))),

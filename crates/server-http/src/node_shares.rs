@@ -123,7 +123,7 @@ fn event_bytes(state: &State, node: NodeId, command: &Command) -> u64 {
     let actor = Actor::Node(node);
     let context = Context { now: state.at, actor, judged: None, request: None, cause: None, random: 0 };
     let events = holdfast_domain::decide(state, command, &context).unwrap_or_default().events;
-    let sizes = events.iter().map(|event| postcard::to_stdvec(event).map_or(0, |bytes| bytes.len() as u64));
+    let sizes = events.iter().map(holdfast_domain::allowances::stored_bytes);
     sizes.map(|size| size + ENVELOPE_BYTES).sum::<u64>().max(ENVELOPE_BYTES)
 }
 

@@ -109,20 +109,47 @@ impl Read {
 /// Sorts rows by their keys and cuts out a page. The cursor is the last key of a page, so rows that are added or
 /// removed between two pages do not shift the others.
 pub fn page<T>(rows: impl IntoIterator<Item = (String, T)>, query: &PageQuery, order: Order) -> Page<T> {
-    let limit = query.limit.unwrap_or(limits::PAGE_ROWS).clamp(1, limits::PAGE_ROWS);
-    let is_after = |key: &String| match (&query.cursor, order) {
-        (None, _) => true,
-        (Some(cursor), Order::Ascending) => key > cursor,
-        (Some(cursor), Order::Descending) => key < cursor,
-    };
-    let mut rows: Vec<(String, T)> = rows.into_iter().filter(|(key, _)| is_after(key)).collect();
-    match order {
-        Order::Ascending => rows.sort_by(|(one, _), (other, _)| one.cmp(other)),
-        Order::Descending => rows.sort_by(|(one, _), (other, _)| other.cmp(one)),
+    let mut keys = Vec::new();
+    let mut all_rows = Vec::new();
+    for (key, row) in rows {
+        keys.push(key);
+        all_rows.push(Some(row));
     }
-    let next = (rows.len() > limit).then(|| rows[limit - 1].0.clone());
-    rows.truncate(limit);
-    Page { rows: rows.into_iter().map(|(_, row)| row).collect(), next }
+
+    let positions = page_of_positions(&keys, query, order);
+    let mut rows = Vec::new();
+    for position in positions.rows {
+        rows.push(all_rows[position].take().expect("a page has each position once"));
+    }
+    Page { rows, next: positions.next }
+}
+
+/// Returns the positions of the keys that are on the page. It is not generic, so that all lists share one copy of the sort.
+fn page_of_positions(keys: &[String], query: &PageQuery, order: Order) -> Page<usize> {
+    let mut positions = Vec::new();
+    for (position, key) in keys.iter().enumerate() {
+        let is_after_cursor = match (&query.cursor, order) {
+            (None, _) => true,
+            (Some(cursor), Order::Ascending) => key > cursor,
+            (Some(cursor), Order::Descending) => key < cursor,
+        };
+        if is_after_cursor {
+            positions.push(position);
+        }
+    }
+
+    positions.sort_by(|&left, &right| match order {
+        Order::Ascending => keys[left].cmp(&keys[right]),
+        Order::Descending => keys[right].cmp(&keys[left]),
+    });
+
+    let limit = query.limit.unwrap_or(limits::PAGE_ROWS).clamp(1, limits::PAGE_ROWS);
+    let mut next = None;
+    if positions.len() > limit {
+        positions.truncate(limit);
+        next = Some(keys[positions[limit - 1]].clone());
+    }
+    Page { rows: positions, next }
 }
 
 #[cfg(test)]

@@ -1,7 +1,7 @@
 //! Starts and stops a server: the cluster member with its log, the core, the reconcilers and HTTP.
 
 use crate::console_host;
-use futures_util::future::BoxFuture;
+use futures_util::{FutureExt as _, future::BoxFuture};
 use holdfast_api::{Fingerprint, ServerAddress};
 use holdfast_domain::{Actor, ClusterCommand, Command, NewToken};
 use holdfast_egress::Policy;
@@ -282,6 +282,7 @@ impl Server {
     pub fn run(mut self, shutdown: CancellationToken) -> BoxFuture<'static, Result<(), ServerError>> {
         Box::pin(async move {
             let stop = shutdown.child_token();
+            // The parts are boxed, so that the runtime's code for a task is compiled once for all of them.
             let mut parts = JoinSet::new();
             reconciler::spawn_all(&mut parts, &self.core, &stop);
             let (audit, recording) = record(&self.cluster, &self.core);
@@ -308,23 +309,23 @@ impl Server {
             };
             let core = self.core;
             let cluster = self.cluster;
-            parts.spawn(webhooks.run(core.clone(), stop.clone()));
-            parts.spawn(self.config.acme.run(core.clone(), stop.clone()));
+            parts.spawn(webhooks.run(core.clone(), stop.clone()).boxed());
+            parts.spawn(self.config.acme.run(core.clone(), stop.clone()).boxed());
             let host = self.config.console_host;
             let tls = certificates.clone();
-            parts.spawn(console_host::run(core.clone(), host, tls, stop.clone()));
+            parts.spawn(console_host::run(core.clone(), host, tls, stop.clone()).boxed());
             let (router, http) = crate::router::with_state(core.clone(), options);
-            parts.spawn(holdfast_resources_apps::git::follow_all(http, stop.clone()));
+            parts.spawn(holdfast_resources_apps::git::follow_all(http, stop.clone()).boxed());
             let backups = self.config.backups.map(Backups::new);
             if let Some(backups) = backups.clone() {
                 let log = Arc::new(cluster.log().clone());
                 let dir = cluster.data_dir().join("log");
-                parts.spawn(backups.run(core.clone(), log, dir, images.clone(), stop.clone()));
+                parts.spawn(backups.run(core.clone(), log, dir, images.clone(), stop.clone()).boxed());
             }
-            parts.spawn(backups::preview_backups::run(core.clone(), stop.clone()));
+            parts.spawn(backups::preview_backups::run(core.clone(), stop.clone()).boxed());
             let pushed = cluster.pushed_images(images.clone());
-            parts.spawn(pushed.run(core.clone(), stop.clone()));
-            parts.spawn(graphs.clone().run(core.clone(), Arc::new(cluster.clone()), stop.clone()));
+            parts.spawn(pushed.run(core.clone(), stop.clone()).boxed());
+            parts.spawn(graphs.clone().run(core.clone(), Arc::new(cluster.clone()), stop.clone()).boxed());
             let services =
                 Services { core: core.clone(), router: router.clone(), audit, backups, images, graphs };
             cluster.spawn_listeners(
@@ -335,9 +336,11 @@ impl Server {
             );
             cluster.start_services(services);
             spawn_member(&mut parts, &cluster, &core, names, &stop);
-            parts.spawn(cluster.clone().keep_api_addresses(core.clone(), self.address, pin, stop.clone()));
+            parts.spawn(
+                cluster.clone().keep_api_addresses(core.clone(), self.address, pin, stop.clone()).boxed(),
+            );
             let transport = transport(self.address, certificates);
-            parts.spawn(serve::serve_with(self.listener, transport, router, stop.clone()));
+            parts.spawn(serve::serve_with(self.listener, transport, router, stop.clone()).boxed());
             let ended = tokio::select! {
                 biased;
                 () = shutdown.cancelled() => None,
@@ -379,13 +382,13 @@ fn spawn_member(
     names: Vec<HostName>,
     stop: &CancellationToken,
 ) {
-    parts.spawn(cluster.clone().keep_members(core.clone(), names, stop.clone()));
-    parts.spawn(cluster.clone().keep_addresses(core.clone(), stop.clone()));
-    parts.spawn(cluster.clone().persist_commit_index(stop.clone()));
-    parts.spawn(cluster.clone().keep_upgrading(core.clone(), stop.clone()));
-    parts.spawn(cluster.clone().scrub_archive(stop.clone()));
-    parts.spawn(cluster.clone().report_fitness(core.clone(), stop.clone()));
-    parts.spawn(cluster.clone().monitor_health(core.clone(), stop.clone()));
+    parts.spawn(cluster.clone().keep_members(core.clone(), names, stop.clone()).boxed());
+    parts.spawn(cluster.clone().keep_addresses(core.clone(), stop.clone()).boxed());
+    parts.spawn(cluster.clone().persist_commit_index(stop.clone()).boxed());
+    parts.spawn(cluster.clone().keep_upgrading(core.clone(), stop.clone()).boxed());
+    parts.spawn(cluster.clone().scrub_archive(stop.clone()).boxed());
+    parts.spawn(cluster.clone().report_fitness(core.clone(), stop.clone()).boxed());
+    parts.spawn(cluster.clone().monitor_health(core.clone(), stop.clone()).boxed());
 }
 
 /// The certificate of the API. Required on addresses that other machines can reach, because plain HTTP would expose

@@ -28,6 +28,7 @@ use crate::{
     },
     volumes::{self, Volumes},
 };
+use futures_util::FutureExt as _;
 use holdfast_agent_host::{
     blocking::blocking,
     disk_pressure,
@@ -256,45 +257,45 @@ impl Agent {
         let inner = self.inner;
         let shared = Arc::clone(&inner.shared);
         let mut tasks = JoinSet::new();
-        tasks.spawn(Arc::clone(&inner).watch_disk());
-        tasks.spawn(Arc::clone(&inner).enforce_firewall());
-        tasks.spawn(Arc::clone(&inner).watch_addresses());
-        tasks.spawn(Arc::clone(&inner).apply_caps());
-        tasks.spawn(Arc::clone(&inner).watch_microvms());
-        tasks.spawn(Arc::clone(&inner).watch_user_namespaces());
-        tasks.spawn(Arc::clone(&inner).check_scratch());
-        tasks.spawn(Arc::clone(&inner).measure_usage());
-        tasks.spawn(Arc::clone(&inner).balance_shares());
+        tasks.spawn(Arc::clone(&inner).watch_disk().boxed());
+        tasks.spawn(Arc::clone(&inner).enforce_firewall().boxed());
+        tasks.spawn(Arc::clone(&inner).watch_addresses().boxed());
+        tasks.spawn(Arc::clone(&inner).apply_caps().boxed());
+        tasks.spawn(Arc::clone(&inner).watch_microvms().boxed());
+        tasks.spawn(Arc::clone(&inner).watch_user_namespaces().boxed());
+        tasks.spawn(Arc::clone(&inner).check_scratch().boxed());
+        tasks.spawn(Arc::clone(&inner).measure_usage().boxed());
+        tasks.spawn(Arc::clone(&inner).balance_shares().boxed());
         let logs = &shared.logs;
-        tasks.spawn(logs::rotate(Arc::clone(logs)));
-        tasks.spawn(logs::compress_and_evict(Arc::clone(logs)));
-        tasks.spawn(logs::receive_access(Arc::clone(logs), inner.plan.subscribe()));
+        tasks.spawn(logs::rotate(Arc::clone(logs)).boxed());
+        tasks.spawn(logs::compress_and_evict(Arc::clone(logs)).boxed());
+        tasks.spawn(logs::receive_access(Arc::clone(logs), inner.plan.subscribe()).boxed());
         let offsets = AgentPaths::new(&inner.config.data_dir).deliveries;
         logs::forget_others(&offsets, &inner.config.logs_to);
         for delivery in &inner.deliveries {
-            tasks.spawn(logs::deliver(Arc::clone(logs), offsets.clone(), Arc::clone(delivery)));
+            tasks.spawn(logs::deliver(Arc::clone(logs), offsets.clone(), Arc::clone(delivery)).boxed());
         }
-        tasks.spawn(Arc::clone(&inner).update_services());
+        tasks.spawn(Arc::clone(&inner).update_services().boxed());
         let helpers = Arc::clone(&shared);
         inner.update_dns_table();
         tasks.spawn(async move { helpers.dns.run().await });
-        tasks.spawn(Arc::clone(&inner).store_reports());
-        tasks.spawn(Arc::clone(&inner).send_reports());
-        tasks.spawn(Arc::clone(&shared.volumes).run());
-        tasks.spawn(Arc::clone(&shared.volumes).watch());
-        tasks.spawn(Arc::clone(&inner).send_volume_reports());
-        tasks.spawn(Arc::clone(&inner).renew_leases());
-        tasks.spawn(Arc::clone(&inner).follow_plans());
-        tasks.spawn(Arc::clone(&inner).reconcile());
-        tasks.spawn(Arc::clone(&shared.sleepers).run());
-        tasks.spawn(Arc::clone(&inner).take_holds());
-        tasks.spawn(Arc::clone(&inner).report_sleep());
+        tasks.spawn(Arc::clone(&inner).store_reports().boxed());
+        tasks.spawn(Arc::clone(&inner).send_reports().boxed());
+        tasks.spawn(Arc::clone(&shared.volumes).run().boxed());
+        tasks.spawn(Arc::clone(&shared.volumes).watch().boxed());
+        tasks.spawn(Arc::clone(&inner).send_volume_reports().boxed());
+        tasks.spawn(Arc::clone(&inner).renew_leases().boxed());
+        tasks.spawn(Arc::clone(&inner).follow_plans().boxed());
+        tasks.spawn(Arc::clone(&inner).reconcile().boxed());
+        tasks.spawn(Arc::clone(&shared.sleepers).run().boxed());
+        tasks.spawn(Arc::clone(&inner).take_holds().boxed());
+        tasks.spawn(Arc::clone(&inner).report_sleep().boxed());
         let plans = inner.plan.subscribe();
         let files = Arc::clone(&shared);
         tasks.spawn(async move { files.config_files.run(plans, &files.paths).await });
         if let Some(metrics) = self.metrics {
             let shown = Arc::clone(&inner);
-            tasks.spawn(metrics.serve(move |audience| shown.metrics(audience)));
+            tasks.spawn(metrics.serve(move |audience| shown.metrics(audience)).boxed());
         }
         tokio::select! {
             () = shutdown.cancelled() => {}

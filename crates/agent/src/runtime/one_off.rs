@@ -110,7 +110,8 @@ impl OneOffs {
             "memory": memory, "cpu": MilliCpu::new(500), "address": Ipv6Addr::LOCALHOST, "stop_grace": limits::STOP_GRACE,
             "volumes": Vec::from_iter(bind.iter().map(|bind| &bind.mount)), "microvm": microvm,
         });
-        let spec = serde_json::from_str(&spec.to_string()).expect("the other fields have defaults");
+        let spec =
+            serde_json::from_slice(spec.to_string().as_bytes()).expect("the other fields have defaults");
         let data = bind.map(|bind| bind.source).unwrap_or_default();
         OneOff { id, name, spec, image, secrets: None, config: None, data, limit: TOOL_TIMEOUT, piped: None }
     }

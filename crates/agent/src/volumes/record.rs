@@ -97,7 +97,7 @@ impl RecordStore {
             if stored.version > VERSION {
                 return Err(RecordError::Newer(stored.version));
             }
-            record = serde_json::from_value(stored.record)?;
+            record = serde_json::from_slice(&serde_json::to_vec(&stored.record)?)?;
             if loaded.fallback.is_some() {
                 record.report.sequence = next_sequence(record.report.sequence + 1, &*clock);
                 store(&mut slot, &record)?;

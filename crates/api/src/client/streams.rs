@@ -26,7 +26,8 @@ impl Wire {
     }
 
     pub(crate) fn read<T: DeserializeOwned>(&self, data: &str) -> Result<T, ClientError> {
-        serde_json::from_str(data).map_err(|error| self.bad(reqwest::StatusCode::OK, error.to_string()))
+        serde_json::from_slice(data.as_bytes())
+            .map_err(|error| self.bad(reqwest::StatusCode::OK, error.to_string()))
     }
 }
 

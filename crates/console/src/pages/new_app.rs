@@ -214,7 +214,9 @@ async fn parse_input(
 
 /// The request of the plan, with the ports that the user agreed to take.
 fn planned_request(form: &FormData) -> Value {
-    let Ok(mut request) = serde_json::from_str::<ApplyRequest>(form.get(PLANNED)) else { return Value::Null };
+    let Ok(mut request) = serde_json::from_slice::<ApplyRequest>(form.get(PLANNED).as_bytes()) else {
+        return Value::Null;
+    };
     request.take_ports.extend(form.all("take_port").into_iter().filter_map(|port| port.parse::<u16>().ok()));
     request.allow_ephemeral.extend(form.all("allow_ephemeral").iter().map(ToString::to_string));
     json!(request)

@@ -20,7 +20,7 @@ pub(crate) mod decide;
 mod event;
 mod rejection;
 mod review_rules;
-mod schema;
+pub(crate) mod schema;
 pub(crate) mod state;
 mod value;
 

@@ -7,7 +7,7 @@ pub(crate) mod new_hosts;
 pub mod overlay;
 pub(crate) mod prefixes;
 pub(crate) mod remote_instances;
-mod service_addresses;
+pub(crate) mod service_addresses;
 pub(crate) mod service_names;
 
 use holdfast_types::{

@@ -18,26 +18,26 @@ use std::{
 const BLOCKS: usize = 1 << u16::BITS;
 /// The addresses of a block: all of a /24 but the first and the last. The two releases that name an environment's
 /// processes have at most 200 of them.
-const HOSTS: u8 = 254;
+pub const HOSTS: u8 = 254;
 
 /// The blocks of service addresses, and who has them.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
-pub(super) struct Blocks {
-    envs: OrdMap<EnvId, Block>,
+pub struct Blocks {
+    pub envs: OrdMap<EnvId, Block>,
     /// The numbers of all blocks that an environment has or had.
-    used: OrdSet<u16>,
+    pub used: OrdSet<u16>,
     /// The blocks of deleted environments, by org, name of the app and number.
     retired: OrdMap<(OrgId, Name, u16), Retired>,
 }
 
 /// The addresses of one environment.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
-struct Block {
-    number: u16,
+pub struct Block {
+    pub number: u16,
     /// The host number that was given out last, or zero. Numbers go round, so each is reused as late as possible.
-    last_host: u8,
+    pub last_host: u8,
     /// The host number of each process. A removed process keeps its number until another process needs it.
-    hosts: BTreeMap<Name, u8>,
+    pub hosts: BTreeMap<Name, u8>,
 }
 
 /// A block whose addresses running clients may still hold.
@@ -49,7 +49,7 @@ struct Retired {
 
 impl Block {
     /// Gives an address to each of the declared processes that has none.
-    fn assign(&mut self, declared: &BTreeSet<Name>) {
+    pub fn assign(&mut self, declared: &BTreeSet<Name>) {
         for process in declared {
             if self.hosts.contains_key(process) {
                 continue;
@@ -68,7 +68,7 @@ impl Block {
 impl Blocks {
     /// Takes a block for a new environment of an app. `oldest_instances` says when the oldest instance of each org was
     /// placed. There is no block only if environments have all of them, which their limit rules out.
-    fn take(
+    pub fn take(
         &mut self,
         env: EnvId,
         (org, app): (OrgId, &Name),
@@ -114,7 +114,7 @@ impl Blocks {
         best.map(|(key, _)| key.clone())
     }
 
-    fn retire(&mut self, env: EnvId, (org, app): (OrgId, &Name), at: Timestamp) {
+    pub fn retire(&mut self, env: EnvId, (org, app): (OrgId, &Name), at: Timestamp) {
         let Some(block) = self.envs.remove(&env) else { return };
         self.retired.insert((org, app.clone(), block.number), Retired { at, last_host: block.last_host });
     }
@@ -162,67 +162,5 @@ impl State {
             }
         }
         oldest
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    const ACME: OrgId = OrgId::from_u128(1);
-    const OTHER: OrgId = OrgId::from_u128(2);
-
-    fn name(text: &str) -> Name {
-        text.parse().expect("a name")
-    }
-
-    /// Creates an environment of an app and deletes it at a time. Returns the number of its block.
-    fn create_and_delete(blocks: &mut Blocks, org: OrgId, app: &str, at_ms: u64) -> u16 {
-        let env = EnvId::from_u128(7);
-        let block = blocks.take(env, (org, &name(app)), BTreeMap::new).expect("a block");
-        let number = block.number;
-        blocks.envs.insert(env, block);
-        blocks.retire(env, (org, &name(app)), Timestamp::from_ms(at_ms));
-        number
-    }
-
-    #[test]
-    fn renaming_processes_never_takes_a_declared_address() {
-        let mut block = Block { number: 0, last_host: 0, hosts: BTreeMap::new() };
-        for round in 0..10 {
-            let renamed = (0..199).map(|index| name(&format!("p{round}-{index}")));
-            let declared: BTreeSet<Name> = renamed.chain([name("db")]).collect();
-            block.assign(&declared);
-            let hosts: BTreeSet<u8> = declared.iter().map(|process| block.hosts[process]).collect();
-            assert_eq!(hosts.len(), declared.len());
-            assert_eq!(block.hosts[&name("db")], 1);
-            assert!(block.hosts.len() <= usize::from(HOSTS));
-        }
-    }
-
-    #[test]
-    fn app_that_recreates_environments_uses_one_block() {
-        let mut blocks = Blocks::default();
-        let of_shop = create_and_delete(&mut blocks, ACME, "shop", 1);
-        let of_blog: BTreeSet<u16> =
-            (2..50).map(|at| create_and_delete(&mut blocks, ACME, "blog", at)).collect();
-        assert_eq!(of_blog.len(), 1);
-        assert!(!of_blog.contains(&of_shop));
-    }
-
-    #[test]
-    fn full_pool_reuses_the_block_that_no_client_can_hold() {
-        let mut blocks = Blocks::default();
-        let of_shop = create_and_delete(&mut blocks, ACME, "shop", 10);
-        let of_first = create_and_delete(&mut blocks, OTHER, "first", 20);
-        create_and_delete(&mut blocks, OTHER, "second", 30);
-        blocks.used = (0..=u16::MAX).collect();
-        let taken = |oldest_of_acme_ms: u64| {
-            let oldest = [(ACME, Timestamp::from_ms(oldest_of_acme_ms)), (OTHER, Timestamp::from_ms(1))];
-            let block = blocks.clone().take(EnvId::from_u128(8), (ACME, &name("blog")), || oldest.into());
-            block.expect("a block").number
-        };
-        assert_eq!(taken(11), of_shop, "every instance of its org is newer");
-        assert_eq!(taken(9), of_first, "the org that has retired the most gives up its oldest block");
     }
 }

@@ -37,6 +37,7 @@ mod host_addresses;
 mod host_owners;
 mod http_routes;
 mod images;
+mod internals;
 mod members;
 mod memory_caps;
 mod microvms;

@@ -9,6 +9,7 @@ mod watchdog;
 
 use crate::{command_result::Answer, sequencer::Proposal, writer::Core};
 use alerts::Pending;
+use futures_util::FutureExt as _;
 use futures_util::future::join_all;
 use holdfast_domain::{
     Actor, Alert, Command, InstanceCommand, State,
@@ -61,8 +62,8 @@ struct Cursor {
 
 /// Starts all reconcilers; they end when `shutdown` is cancelled.
 pub fn spawn_all(parts: &mut JoinSet<()>, core: &Core, shutdown: &CancellationToken) {
-    parts.spawn(rollout(core.clone(), shutdown.clone()));
-    parts.spawn(liveness(core.clone(), shutdown.clone()));
+    parts.spawn(rollout(core.clone(), shutdown.clone()).boxed());
+    parts.spawn(liveness(core.clone(), shutdown.clone()).boxed());
     let reports = core.clone();
     let links = Pending::default();
     let drains = Pending::default();
@@ -76,7 +77,7 @@ pub fn spawn_all(parts: &mut JoinSet<()>, core: &Core, shutdown: &CancellationTo
         ];
         steps.into_iter().flatten().collect()
     }));
-    parts.spawn(run_periodically("requests", core.clone(), shutdown.clone(), plan::garbage));
+    parts.spawn(run_periodically("requests", core.clone(), shutdown.clone(), plan::garbage).boxed());
     parts.spawn(run_periodically("certificates", core.clone(), shutdown.clone(), |state, now| {
         let command = Command::Certificate(CertificateCommand::Tidy);
         let why = "time has passed".to_owned();
@@ -85,13 +86,13 @@ pub fn spawn_all(parts: &mut JoinSet<()>, core: &Core, shutdown: &CancellationTo
     let clock = core.clone();
     let countdown = parking_lot::Mutex::new(Countdown::default());
     let expiry = move |state: &State, now| countdown.lock().steps(state, now, clock.steady());
-    parts.spawn(run_periodically("previews", core.clone(), shutdown.clone(), expiry));
+    parts.spawn(run_periodically("previews", core.clone(), shutdown.clone(), expiry).boxed());
     let observed = core.clone();
     let staging = move |state: &State, now| {
         observed.heartbeats().clients().with_recent(now, |fleet| plan::staging(state, fleet, now))
     };
-    parts.spawn(run_periodically("staged releases", core.clone(), shutdown.clone(), staging));
-    parts.spawn(publish_scheduled(core.clone(), shutdown.clone()));
+    parts.spawn(run_periodically("staged releases", core.clone(), shutdown.clone(), staging).boxed());
+    parts.spawn(publish_scheduled(core.clone(), shutdown.clone()).boxed());
 }
 
 /// Moves every environment towards its declared state.

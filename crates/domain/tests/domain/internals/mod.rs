@@ -1,0 +1,5 @@
+//! Tests of private parts, which `holdfast_domain::internals` opens.
+
+mod request_cache;
+mod schemas;
+mod service_addresses;
