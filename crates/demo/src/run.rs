@@ -6,10 +6,14 @@
 //! network namespaces instead, and with `--app=stack` the app of `examples/stack`. With `--runtime=microvm` the
 //! demo app runs in microVMs, and with `--log=postgres` the log is on PostgreSQL. `DEMO_DIR` names another directory.
 //!
+//! The demo on one host is short, unless it is started with `--full`. With `--no-containers` it runs only
+//! servers, which need no privileges.
+//!
 //! With `--up` it breaks nothing: it runs the first example in `target/up` until Ctrl-C.
 
 mod first_app;
 mod many_hosts;
+mod no_containers;
 mod scenario;
 mod secret;
 mod stack;
@@ -17,7 +21,7 @@ mod summary;
 mod volumes;
 
 use holdfast_testkit::{Failure, Outcome, Stamp, clear_host, interrupt_on_signals, report_waits};
-use scenario::{Log, Runtime, Scenario};
+use scenario::{Length, Log, Runtime, Scenario};
 use std::{
     fs,
     path::{Path, PathBuf},
@@ -26,12 +30,18 @@ use std::{
 };
 use summary::Summary;
 
-const OUTAGE_S: u64 = 20;
+/// Seconds for which the server stays down, in the short demo and in the full one.
+const SHORT_OUTAGE_S: u64 = 5;
+const FULL_OUTAGE_S: u64 = 20;
 
 fn main() -> ExitCode {
     interrupt_on_signals();
     report_waits();
-    if std::env::args().skip(1).any(|argument| argument == "--up") {
+
+    if has_flag("--no-containers") {
+        return no_containers::run();
+    }
+    if has_flag("--up") {
         return match run_first_app() {
             Ok(()) => ExitCode::SUCCESS,
             Err(failure) => {
@@ -40,7 +50,8 @@ fn main() -> ExitCode {
             }
         };
     }
-    let keep = std::env::args().skip(1).any(|argument| argument == "--keep");
+
+    let keep = has_flag("--keep");
     let option = |name| std::env::args().find_map(|argument| argument.strip_prefix(name).map(str::to_owned));
     let runtime = option("--runtime=").unwrap_or_else(|| "container".to_owned());
     let log = option("--log=").unwrap_or_else(|| "embedded".to_owned());
@@ -70,6 +81,12 @@ fn main() -> ExitCode {
     match result {
         Ok(violations) if violations.is_empty() => {
             println!("\nthe demo passed");
+            let has_full_version = option("--app=").is_none() && option("--hosts=").as_deref() != Some("3");
+            if has_full_version && !has_flag("--full") {
+                println!(
+                    "This was the short demo. Add FULL=1 to `make demo` for HTTPS, configuration and more."
+                );
+            }
             ExitCode::SUCCESS
         }
         Ok(violations) => {
@@ -83,15 +100,25 @@ fn main() -> ExitCode {
     }
 }
 
+fn has_flag(flag: &str) -> bool {
+    std::env::args().skip(1).any(|argument| argument == flag)
+}
+
 fn run(keep: bool, runtime: Runtime, log: Log) -> Outcome<Vec<String>> {
     let start = Instant::now();
     let (binary, dir) = paths("demo")?;
     clear(&dir)?;
-    let outage = std::env::var("DEMO_OUTAGE_S").ok().and_then(|text| text.parse().ok()).unwrap_or(OUTAGE_S);
-    let outage = Duration::from_secs(outage.max(OUTAGE_S));
-    let mut scenario = Scenario::prepare(&binary, &dir, outage, runtime, log)?;
-    let result = scenario.run().and_then(|()| match (runtime, log) {
-        (Runtime::Container, Log::Embedded) => volumes::run(&binary, &dir, &mut scenario.summary),
+
+    let length = if has_flag("--full") { Length::Full } else { Length::Short };
+    let min_outage_s = if length == Length::Full { FULL_OUTAGE_S } else { SHORT_OUTAGE_S };
+    let outage_s: u64 = std::env::var("DEMO_OUTAGE_S").ok().and_then(|text| text.parse().ok()).unwrap_or(0);
+    let outage = Duration::from_secs(outage_s.max(min_outage_s));
+
+    let mut scenario = Scenario::prepare(&binary, &dir, outage, runtime, log, length)?;
+    let result = scenario.run().and_then(|()| match (runtime, log, length) {
+        (Runtime::Container, Log::Embedded, Length::Full) => {
+            volumes::run(&binary, &dir, &mut scenario.summary)
+        }
         _ => Ok(()),
     });
     scenario.summary.finish(&dir, start.elapsed())?;

@@ -26,6 +26,8 @@ use std::{
 
 /// The host name of the app.
 const HOST: &str = "demo.example";
+/// The folder of the OCI layout with the images of the app.
+const LAYOUT: &str = "image";
 /// The timeout for expected results. The slowest is a rolling deploy of emulated microVMs.
 const TIMEOUT: Duration = Duration::from_secs(180);
 
@@ -43,21 +45,35 @@ pub enum Log {
     Postgres,
 }
 
+/// Which phases run.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub enum Length {
+    /// Deploys, routes, logs, a rollback and five failures. They need no server besides Holdfast.
+    Short,
+    Full,
+}
+
+/// The servers besides Holdfast that the full demo runs.
+struct Services {
+    registry: Registry,
+    https: Https,
+    /// A server that the app connects to.
+    _outside: Outside,
+}
+
 /// A run of the demo.
 pub struct Scenario {
     pub platform: Platform,
-    pub registry: Registry,
     pub summary: Summary,
     load: Option<Load>,
     routes: Routes,
-    https: Https,
     expected: Expected,
     outage: Duration,
     runtime: Runtime,
     /// The database of the log.
     database: Option<Postgres>,
-    /// A server that the app connects to.
-    _outside: Outside,
+    /// `None` in the short demo.
+    services: Option<Services>,
 }
 
 pub fn heading(line: &str) {
@@ -65,55 +81,90 @@ pub fn heading(line: &str) {
 }
 
 impl Scenario {
-    /// Builds the images, and starts the registry and the platform.
-    pub fn prepare(binary: &Path, dir: &Path, outage: Duration, runtime: Runtime, log: Log) -> Outcome<Self> {
-        heading("making images v1, v2 and a broken v3, and a registry for them");
+    /// Builds the images, and starts the platform. The full demo also gets its services and Redis.
+    pub fn prepare(
+        binary: &Path,
+        dir: &Path,
+        outage: Duration,
+        runtime: Runtime,
+        log: Log,
+        length: Length,
+    ) -> Outcome<Self> {
+        heading("making images v1, v2 and a broken v3");
         let authority = Authority::new()?;
         let recipes = [
             Recipe { version: "v1", behaviour: Behaviour::Healthy },
             Recipe { version: "v2", behaviour: Behaviour::Healthy },
             Recipe { version: "v3", behaviour: Behaviour::Exits },
         ];
-        let layout = dir.join("image");
+        let layout = dir.join(LAYOUT);
         build(&layout, &authority, &[HOST], &recipes)?;
-        let registry = Registry::start(dir)?;
-        for recipe in &recipes {
-            println!("   pushed {}", registry.push(&layout, recipe.version, "demo")?);
-        }
-        heading("starting server, agent and edge as three processes");
+
         let mut platform = Platform::new(binary, dir)?;
-        let https = Https::start(dir, &mut platform, outage, runtime)?;
+        let mut services = None;
+        if length == Length::Full {
+            let registry = Registry::start(dir)?;
+            for recipe in &recipes {
+                println!("   pushed {}", registry.push(&layout, recipe.version, "demo")?);
+            }
+            let https = Https::start(dir, &mut platform, outage, runtime)?;
+            services = Some(Services { registry, https, _outside: Outside::start(dir)? });
+        }
+
+        heading("starting server, agent and edge as three processes");
         let database = (log == Log::Postgres).then(|| database::start(&mut platform)).transpose()?;
-        let (mut summary, expected): (Summary, Expected) = Default::default();
+        let mut summary = Summary { short: length == Length::Short, ..Summary::default() };
         match runtime {
             Runtime::Container => platform.start()?,
             Runtime::MicroVm => summary.microvms = Some(microvms::start(&mut platform)?),
         }
         println!("   API at {}", platform.url());
         let routes = platform.routes(HOST, authority.der())?;
-        let _outside = Outside::start(dir)?;
-        let scenario = Self {
-            platform,
-            registry,
-            summary,
-            load: None,
-            routes,
-            https,
-            expected,
-            outage,
-            runtime,
-            database,
-            _outside,
-        };
-        scenario.deploy_database(&dir.join("store"))?;
+
+        let expected = Expected::default();
+        let scenario =
+            Self { platform, summary, load: None, routes, expected, outage, runtime, database, services };
+        if scenario.is_full() {
+            scenario.deploy_database(&dir.join("store"))?;
+        }
         Ok(scenario)
     }
 
-    /// Runs all phases.
+    /// Runs the phases, and stops the load.
     pub fn run(&mut self) -> Outcome {
+        if self.is_full() {
+            self.run_full()?;
+        } else {
+            self.run_short()?;
+        }
+
+        if let Some(load) = self.load.take() {
+            load.stop();
+        }
+        Ok(())
+    }
+
+    fn run_short(&mut self) -> Outcome {
+        self.deploy_first()?;
+        self.serve()?;
+        self.show_logs()?;
+        self.lose_database()?;
+        self.deploy_with_secret()?;
+        self.deploy_broken()?;
+        self.roll_back()?;
+        self.kill_instance()?;
+        self.eat_memory()?;
+        self.lose_server()?;
+        self.cut_power()?;
+        self.rebuild_views()
+    }
+
+    fn run_full(&mut self) -> Outcome {
+        self.make_namespace()?;
         self.deploy_first()?;
         self.get_certificate()?;
         self.serve()?;
+        self.show_logs()?;
         self.lose_database()?;
         self.deploy_with_secret()?;
         self.publish_value()?;
@@ -132,10 +183,25 @@ impl Scenario {
         self.explain()
     }
 
+    fn is_full(&self) -> bool {
+        self.services.is_some()
+    }
+
+    /// The reference of a version's image: in the registry if there is one, and otherwise on disk.
+    fn image(&self, version: &str) -> String {
+        match &self.services {
+            Some(services) => format!("{}/demo:{version}", services.registry.address()),
+            None => format!("oci:{}:{version}", self.platform.dir().join(LAYOUT).display()),
+        }
+    }
+
     fn start_load(&self, https: Option<&Target>) -> Outcome<Load> {
+        // For `/asks` the app calls Redis and the server outside.
+        let page = if self.is_full() { "/asks" } else { "/" };
         match self.runtime {
-            Runtime::Container => Load::start_with(&self.routes, Some("/asks"), https),
-            Runtime::MicroVm => microvms::start_load(&self.routes, https),
+            Runtime::Container if self.is_full() => Load::start_with(&self.routes, Some(page), https),
+            Runtime::Container => Load::without_lasting_connections(&self.routes),
+            Runtime::MicroVm => microvms::start_load(&self.routes, page, https),
         }
     }
 
@@ -152,15 +218,20 @@ impl Scenario {
     }
 
     fn manifest(&self, version: &str) -> String {
-        let image = format!("{}/demo:{version}", self.registry.address());
+        let image = self.image(version);
         let manifest = Manifest { image: &image, host: HOST, tcp: self.platform.tcp_port(), replicas: 2 };
         let text = match self.runtime {
             Runtime::Container => manifest.text(),
             Runtime::MicroVm => microvms::manifest(manifest),
         };
+        let text = text + configuration::secrets_section(version);
+        if !self.is_full() {
+            return text;
+        }
+
         // The variables belong in the process table, which ends at the first route.
         let text = text.replacen("\n[[routes]]", &format!("{}\n[[routes]]", dependencies::variables()), 1);
-        text + &https::route() + &configuration::manifest_section(version)
+        text + &https::route() + configuration::CONFIG_SECTION
     }
 
     /// Waits until the app answers on both routes.
@@ -171,7 +242,11 @@ impl Scenario {
                 (answer.status == 200).then_some(())
             })?;
         }
-        dependencies::wait_until_connected(self)
+
+        if self.is_full() {
+            dependencies::wait_until_connected(self)?;
+        }
+        Ok(())
     }
 
     /// The instances of the demo app.
@@ -213,7 +288,6 @@ impl Scenario {
 
     fn deploy_first(&mut self) -> Outcome {
         heading("deploy v1 with two replicas: holdfast apply");
-        self.make_namespace()?;
         let start = Instant::now();
         let receipt = self.platform.apply(&self.manifest("v1"))?.executed()?;
         self.wait_responding(TIMEOUT)?;
@@ -226,12 +300,26 @@ impl Scenario {
     }
 
     fn serve(&mut self) -> Outcome {
-        heading(
-            "requests through the edge, by HTTPS, by server name and by port, on new and on keep-alive \
-             connections",
-        );
-        pause("4 s of load", Duration::from_secs(4))?;
+        heading("requests reach the app through the edge; clients keep sending them until the demo ends");
+        let by_name = format!("https://{HOST}:{}", self.platform.tls_port());
+        let by_port = format!("http://127.0.0.1:{}", self.platform.tcp_port());
+        for (url, target) in [(by_name, &self.routes.tls), (by_port, &self.routes.tcp)] {
+            let answer = get_blocking(target, "/", TIMEOUT)?;
+            println!("   {url} answers: {}", String::from_utf8_lossy(&answer.body).trim());
+        }
+
+        pause("2 s of load", Duration::from_secs(2))?;
         self.record("requests by server name and by port", 0, "the platform is idle")
+    }
+
+    fn show_logs(&self) -> Outcome {
+        heading("what the instances have printed: holdfast logs");
+        let logs = wait_for("the first line of both instances", TIMEOUT, || {
+            let logs = self.platform.cli(&["logs", "--app", "demo"]).ok()?.stdout;
+            (logs.matches("demo-app v1 serves").count() >= 2).then_some(logs)
+        })?;
+        println!("{}", indent(&logs));
+        Ok(())
     }
 
     fn deploy_broken(&mut self) -> Outcome {
@@ -316,6 +404,7 @@ impl Scenario {
         self.load()?.settle()?;
         let now = self.platform.metrics()?;
         let cut = now.of_instance(CLOSED_FIRST, id).saturating_sub(before.of_instance(CLOSED_FIRST, id));
+        let routes = if self.is_full() { 3 } else { 2 };
         let (allowed, why) = match self.runtime {
             Runtime::Container => (
                 cut,
@@ -324,7 +413,7 @@ impl Scenario {
                 ),
             ),
             Runtime::MicroVm => (
-                microvms::CLIENTS,
+                routes * microvms::CLIENTS_PER_ROUTE,
                 "a dead guest closes nothing, so each client may lose its connection".to_owned(),
             ),
         };
@@ -352,11 +441,13 @@ impl Scenario {
 
     fn cut_power(&mut self) -> Outcome {
         heading(
-            "power cut: SIGKILL of server, CA, agent, edge and every instance; only agent and edge start again",
+            "power cut: SIGKILL of server, agent, edge and every instance; only agent and edge start again",
         );
         let before = self.platform.running();
         self.platform.cut_power()?;
-        self.https.stop();
+        if let Some(services) = &mut self.services {
+            services.https.stop();
+        }
         if before.iter().any(|running| running.main().runs()) {
             return Err(Failure("an instance survived the power cut".into()));
         }
@@ -364,7 +455,11 @@ impl Scenario {
         self.platform.start_agent()?;
         self.platform.start_edge()?;
         self.wait_responding(TIMEOUT)?;
-        wait_for("an answer over HTTPS, with the certificate from disk", TIMEOUT, || self.https.served())?;
+        if self.is_full() {
+            wait_for("an answer over HTTPS, with the certificate from disk", TIMEOUT, || {
+                self.https().served()
+            })?;
+        }
         self.summary.cold_start_ms = u64::try_from(start.elapsed().as_millis()).unwrap_or(u64::MAX);
         println!(
             "   every route answers {} ms after agent and edge were started",
@@ -377,17 +472,21 @@ impl Scenario {
         self.summary.add_outage("power cut", &tally, START_S + instances_s, why);
         wait_for("both instances to run", TIMEOUT, || (self.instances().len() == 2).then_some(()))?;
         self.wait_expected_values()?;
-        println!("   both have their secret and the last configuration, and no server is there to ask");
-        pause("3 s of load without the server", Duration::from_secs(3))?;
+        let values = if self.is_full() { "their secret and the last configuration" } else { "their secret" };
+        println!("   both instances have {values}, and no server is there to ask");
+        pause("2 s of load without the server", Duration::from_secs(2))?;
         self.record("after the power cut, still no server", 0, "what is on disk is enough")
     }
 
     fn rebuild_views(&mut self) -> Outcome {
-        heading("the server is back; every view is rebuilt from the log");
+        heading("the server is back; its state is rebuilt from its log of events, and compared");
         self.platform.start_server()?;
         self.converged()?;
         let rebuilt = self.platform.cli(&["views", "rebuild", "--json"])?.executed()?.json()?;
         self.summary.add_views(&rebuilt);
+        if !self.is_full() {
+            self.wait_for_enough_requests()?;
+        }
         self.record("server back, views rebuilt", 0, "replaying the log does not affect traffic")
     }
 
@@ -395,16 +494,17 @@ impl Scenario {
         heading("holdfast explain");
         let output = self.platform.cli(&["explain", "--app", "demo"])?.executed()?;
         println!("{}", indent(&output.stdout));
+        self.wait_for_enough_requests()?;
+        self.record("explain", 0, "a read; the load goes on until enough requests are counted")
+    }
+
+    /// Prolongs the last phase on a slow machine.
+    fn wait_for_enough_requests(&self) -> Outcome {
         let counted = self.summary.requests();
         wait_for("enough requests in all", Duration::from_secs(60), || {
             let now = self.load().ok()?.peek().requests;
             (counted + now >= self.summary.min_requests()).then_some(())
-        })?;
-        self.record("explain", 0, "a read; the load goes on until enough requests are counted")?;
-        if let Some(load) = self.load.take() {
-            load.stop();
-        }
-        Ok(())
+        })
     }
 }
 

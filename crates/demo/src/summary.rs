@@ -13,6 +13,9 @@ const MIN_REQUESTS_WITH_HOSTS: u64 = 10_000;
 /// The minimum with microVMs, where the load is light enough for emulation.
 const MIN_REQUESTS_WITH_MICROVMS: u64 = 1_000;
 
+/// The short demo needs this many times fewer requests than the full one.
+const SHORT_DIVISOR: u64 = 5;
+
 /// Seconds to start an instance and route to it. An idle machine needs less than one; the rest is for a busy
 /// one.
 pub const START_S: u64 = 10;
@@ -69,6 +72,8 @@ impl Phase {
 /// The results of a run.
 #[derive(Debug, Default, Serialize)]
 pub struct Summary {
+    /// Whether phases were left out that `--full` adds.
+    pub short: bool,
     /// All phases, in order.
     pub phases: Vec<Phase>,
     /// Milliseconds from the first `holdfast apply` to an answer on every route.
@@ -122,9 +127,8 @@ impl Summary {
         println!("   {} requests, {}: {verdict}; slowest {slowest} ms", phase.requests, phase.result());
         let mut kinds = BTreeMap::<&str, u64>::new();
         for (reason, count) in &tally.reasons {
-            // A reason ends with its cause. The client and the context matter only in a broken phase.
-            let cause = reason.trim_end_matches([':', ' ']).rsplit(": ").next().unwrap_or_default().trim();
-            *kinds.entry(if phase.passed() { cause } else { reason.as_str() }).or_default() += count;
+            // The client and the context matter only in a broken phase.
+            *kinds.entry(if phase.passed() { cause(reason) } else { reason.as_str() }).or_default() += count;
         }
         for (kind, count) in kinds {
             println!("     {count} × {kind}");
@@ -161,11 +165,12 @@ impl Summary {
 
     /// The number of requests that a complete run must have.
     pub fn min_requests(&self) -> u64 {
-        match (self.join_ms, self.microvms) {
+        let full = match (self.join_ms, self.microvms) {
             (Some(_), _) => MIN_REQUESTS_WITH_HOSTS,
             (None, Some(_)) => MIN_REQUESTS_WITH_MICROVMS,
             (None, None) => MIN_REQUESTS,
-        }
+        };
+        if self.short { full / SHORT_DIVISOR } else { full }
     }
 
     /// The phases that have failed, with their results.
@@ -235,10 +240,21 @@ impl Summary {
     }
 }
 
+/// The cause with which the reason of a failed request ends. rustls appends a link to its manual, which is left out.
+fn cause(reason: &str) -> &str {
+    let reason = reason.split(": https://").next().unwrap_or_default();
+    reason.trim_end_matches([':', ' ']).rsplit(": ").next().unwrap_or_default().trim()
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
     use std::time::Instant;
+
+    #[test]
+    fn link_is_not_taken_for_the_cause() {
+        assert_eq!(cause("new tls: read: peer closed: https://manual.example/#eof"), "peer closed");
+    }
 
     #[test]
     fn too_long_outage_is_a_complaint() {

@@ -9,7 +9,8 @@
 
 mod process;
 pub use process::{
-    Process, Stamp, alive, interrupt_on_signals, kill, pause, started, wait_for, wait_for_interrupt,
+    Process, Stamp, alive, interrupt_on_signals, is_interrupted, kill, pause, started, wait_for,
+    wait_for_interrupt,
 };
 
 mod progress;

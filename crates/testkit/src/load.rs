@@ -146,6 +146,17 @@ impl Load {
         Self::of(Self::groups(routes, page, https))
     }
 
+    /// The short demo's load. Every client closes its connection soon, so that no deploy waits for the timeout of
+    /// its drain.
+    ///
+    /// # Errors
+    /// The thread cannot be started.
+    pub fn without_lasting_connections(routes: &Routes) -> Outcome<Self> {
+        let mut groups = Self::groups(routes, None, None);
+        groups.retain(|group| !matches!(group.style, Style::Lasting));
+        Self::of(groups)
+    }
+
     fn groups(routes: &Routes, page: Option<&'static str>, https: Option<&Target>) -> Vec<ClientGroup> {
         let group = |name, target: &Target, style, clients, every_ms| ClientGroup {
             name,

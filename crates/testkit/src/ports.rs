@@ -3,6 +3,7 @@
 use crate::{Failure, Outcome};
 use parking_lot::Mutex;
 use std::{
+    io::ErrorKind,
     net::TcpListener,
     os::{
         linux::net::SocketAddrExt as _,
@@ -29,6 +30,12 @@ fn take(port: u16) -> bool {
     true
 }
 
+/// Whether nothing listens on the port. A machine without IPv6 has free ports too.
+fn is_free(port: u16) -> bool {
+    let is_used_with_ipv6 = TcpListener::bind(("::", port)).is_err_and(|e| e.kind() == ErrorKind::AddrInUse);
+    !is_used_with_ipv6 && TcpListener::bind(("127.0.0.1", port)).is_ok()
+}
+
 /// Returns different free ports on loopback. A port is never returned twice while this process runs,
 /// because its listener may start later.
 ///
@@ -45,8 +52,7 @@ pub fn free_ports<const N: usize>() -> Outcome<[u16; N]> {
         }
         let offset = (start + u32::from(step)) % u32::from(COUNT);
         let port = FIRST + u16::try_from(offset).expect("below the count");
-        let is_free = |address| TcpListener::bind((address, port)).is_ok();
-        if take(port) && is_free("127.0.0.1") && is_free("::") {
+        if take(port) && is_free(port) {
             ports.push(port);
         }
     }

@@ -30,9 +30,14 @@ pub fn interrupt_on_signals() {
     }
 }
 
+/// Whether Ctrl-C or SIGTERM has arrived since [`interrupt_on_signals`].
+pub fn is_interrupted() -> bool {
+    INTERRUPTED.load(Ordering::Relaxed)
+}
+
 /// Waits for Ctrl-C or SIGTERM.
 pub fn wait_for_interrupt() {
-    while !INTERRUPTED.load(Ordering::Relaxed) {
+    while !is_interrupted() {
         sleep(PAUSE_MAX);
     }
 }

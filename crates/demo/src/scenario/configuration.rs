@@ -30,10 +30,12 @@ impl Default for Expected {
     }
 }
 
-/// The manifest's config and secrets sections. All versions read configuration; all but v1 require a secret.
-pub(super) fn manifest_section(version: &str) -> String {
-    let secrets = if version == "v1" { "" } else { "\n[secrets]\nrequired = [\"API_KEY\"]\n" };
-    format!("\n[config]\nnamespaces = [\"demo\"]\n{secrets}")
+/// The manifest's config section.
+pub(super) const CONFIG_SECTION: &str = "\n[config]\nnamespaces = [\"demo\"]\n";
+
+/// The manifest's secrets section. All versions but v1 require a secret.
+pub(super) fn secrets_section(version: &str) -> &'static str {
+    if version == "v1" { "" } else { "\n[secrets]\nrequired = [\"API_KEY\"]\n" }
 }
 
 impl Scenario {

@@ -50,12 +50,16 @@ pub(super) fn route() -> String {
 }
 
 impl Scenario {
+    pub(super) fn https(&self) -> &Https {
+        &self.services.as_ref().expect("only the full demo has phases with HTTPS").https
+    }
+
     /// Waits for the first certificate. From then on the load has HTTPS clients too.
     pub(super) fn get_certificate(&mut self) -> Outcome {
         heading(&format!("{HOST} has an HTTP route, so it gets a certificate from pebble: holdfast certs"));
-        wait_for("an answer over HTTPS with a certificate of pebble", TIMEOUT, || self.https.served())?;
+        wait_for("an answer over HTTPS with a certificate of pebble", TIMEOUT, || self.https().served())?;
         self.show_certificates()?;
-        let next = self.start_load(Some(&self.https.target))?;
+        let next = self.start_load(Some(&self.https().target))?;
         let tally = self.load.replace(next).map(Load::stop).unwrap_or_default();
         self.summary.add("certificate", &tally, 0, "a certificate order does not affect traffic".to_owned());
         Ok(())
@@ -63,14 +67,14 @@ impl Scenario {
 
     /// Waits until the server has renewed the certificate automatically.
     pub(super) fn renew_certificate(&mut self) -> Outcome {
-        let lifetime = self.https.lifetime;
+        let lifetime = self.https().lifetime;
         heading(&format!(
             "the certificate is valid for {} s, and is renewed after two thirds of that",
             lifetime.as_secs()
         ));
         let start = Instant::now();
-        let old = wait_for("the certificate", TIMEOUT, || self.https.served())?;
-        wait_for("a new certificate", lifetime, || self.https.served().filter(|new| *new != old))?;
+        let old = wait_for("the certificate", TIMEOUT, || self.https().served())?;
+        wait_for("a new certificate", lifetime, || self.https().served().filter(|new| *new != old))?;
         println!("   the edge serves a new one after {} s", start.elapsed().as_secs());
         self.show_certificates()?;
         self.record("renewal", 0, "open connections go on, and new ones get the new certificate")

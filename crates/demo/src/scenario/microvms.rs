@@ -7,8 +7,8 @@ use std::{path::Path, time::Duration};
 
 /// Seconds to start both guests. Each takes about 3 s of CPU under emulation; the rest is for a busy machine.
 pub(super) const START_S: u64 = 60;
-/// The clients of the load: two on each of the three routes.
-pub(super) const CLIENTS: u64 = 6;
+/// The clients of the load on each route.
+pub(super) const CLIENTS_PER_ROUTE: u64 = 2;
 /// The time between two requests of a client.
 const REQUEST_INTERVAL: Duration = Duration::from_millis(250);
 
@@ -51,10 +51,10 @@ pub(super) fn manifest(manifest: Manifest<'_>) -> String {
     )
 }
 
-pub(super) fn start_load(routes: &Routes, https: Option<&Target>) -> Outcome<Load> {
+pub(super) fn start_load(routes: &Routes, page: &'static str, https: Option<&Target>) -> Outcome<Load> {
     let mut targets = vec![("tls", routes.tls.clone()), ("tcp", routes.tcp.clone())];
     targets.extend(https.map(|target| ("https", target.clone())));
-    Load::light(&targets, "/asks", REQUEST_INTERVAL)
+    Load::light(&targets, page, REQUEST_INTERVAL)
 }
 
 #[cfg(test)]

@@ -9,9 +9,9 @@ impl Scenario {
         heading("an app with sleep_after = \"1s\" sleeps, and a request wakes it while the server is down");
         let others = self.platform.running().len();
         let manifest = format!(
-            "app = \"sleeper\"\nimage = \"{}/demo:v1\"\nsleep_after = \"1s\"\ndeploy.stable = \"200ms\"\n\
+            "app = \"sleeper\"\nimage = \"{}\"\nsleep_after = \"1s\"\ndeploy.stable = \"200ms\"\n\
              processes.web = {{ memory = \"64Mi\", ports = [8080] }}\nroutes = [{{ process = \"web\" }}]\n",
-            self.registry.address()
+            self.image("v1")
         );
         self.platform.apply(&manifest)?.executed()?;
         let status = wait_for("the app to sleep", TIMEOUT, || {
