@@ -9,9 +9,7 @@ SHELL := /bin/bash
 
 CARGO ?= cargo
 SEEDS ?= 2000
-ROOT := $(if $(filter 0,$(shell id -u)),,sudo -E)
-# With the features of the whole workspace, so that the tests reuse the dependencies.
-BUILD := env RUSTC_WORKSPACE_WRAPPER=$(CURDIR)/scripts/compile.sh $(CARGO) build --workspace --bin holdfast --bin demo-run --bin demo-app
+ROOT := scripts/as-root.sh
 # PROGRAM=path names a program that is built already.
 BUILD_RELEASE := $(if $(PROGRAM),,$(CARGO) build --locked --release -p holdfast --bin holdfast)
 
@@ -25,20 +23,17 @@ setup: ## install what both tiers of tests need and is missing, check the Rust t
 	@scripts/setup.sh
 
 build: ## the program and the demo, in target/debug
-	$(BUILD)
+	scripts/cargo.sh build --workspace --bin holdfast --bin demo-run --bin demo-app
 
 # In a directory of its own, because it has the name of the whole program.
 laptop: ## the command line without the roles, also for macOS: target/laptop/debug/holdfast
 	$(CARGO) build --locked -p holdfast --no-default-features --target-dir target/laptop
 
-demo: ## deploy, break and repair everything on this machine; HOSTS=3: on three hosts; APP=stack: Django with PostgreSQL; RUNTIME=microvm: in microVMs; LOG=postgres: with the log on PostgreSQL; figures in target/demo/summary.json
-	@scripts/setup.sh demo $(APP) $(RUNTIME) -- $(BUILD)
-	$(if $(filter microvm,$(RUNTIME)),scripts/microvm.sh)
-	$(ROOT) target/debug/demo-run $(if $(HOSTS),--hosts=$(HOSTS)) $(if $(APP),--app=$(APP)) $(if $(RUNTIME),--runtime=$(RUNTIME)) $(if $(LOG),--log=$(LOG))
+demo: ## deploy an app on this machine, and break five things; FULL=1: break everything; HOSTS=3: on three hosts; APP=stack: Django with PostgreSQL; RUNTIME=microvm: in microVMs; LOG=postgres: with the log on PostgreSQL; figures in target/demo/summary.json
+	@scripts/demo.sh $(if $(filter-out 0,$(FULL)),--full) $(if $(HOSTS),--hosts=$(HOSTS)) $(if $(APP),--app=$(APP)) $(if $(RUNTIME),--runtime=$(RUNTIME)) $(if $(LOG),--log=$(LOG))
 
 up: ## run Holdfast on this machine with examples/hello, and print its address and a login; Ctrl-C removes everything
-	@scripts/setup.sh up -- $(BUILD)
-	$(ROOT) target/debug/demo-run --up
+	@scripts/demo.sh --up
 
 check: ## before each commit: `make test` without root and packages, for the changed crates (ONLY=text: the tests with it in their name)
 	scripts/test.sh --setup no-root $(ONLY)
@@ -46,22 +41,22 @@ check: ## before each commit: `make test` without root and packages, for the cha
 test: ## format, lints, the tests that start no process, a share of the simulator, and twenty tests with real processes (ONLY=text)
 	scripts/test.sh --setup quick $(ONLY)
 
-test-system: ## all other tests: browsers, runbooks, PostgreSQL, microVMs, real apps, several hosts; builds the benchmarks (ONLY=text)
+test-system: ## one test for each feature and failure: browsers, runbooks, PostgreSQL, microVMs, real apps, several hosts; builds the benchmarks (ONLY=text)
 	scripts/test.sh --setup system $(ONLY)
 
 test-kvm: setup ## the tests of microVMs with KVM; `make test-system` emulates them
 	@[ -e /dev/kvm ] || { echo "test-kvm: this machine has no /dev/kvm; make test-system ONLY=microvm emulates" >&2; exit 1; }
 	HOLDFAST_TEST_KVM=1 scripts/test.sh system microvm
 
-test-long: setup ## the long runs of docs/design/long-runs.md: hours (ONLY=text: the rows that contain it)
+test-long: setup ## the long runs of docs/design/long-runs.md: hours (AREA=name: one area; ONLY=text: the rows that contain it)
 	@scripts/setup.sh long
-	scripts/test-long.sh '$(ONLY)'
+	scripts/test-long.sh '$(AREA)' '$(ONLY)'
 
 verify: test test-system laptop ## both tiers of tests, `make laptop`, licences and advisories of dependencies, and the documentation
 	scripts/deny.sh
 	RUSTDOCFLAGS="-D warnings -A rustdoc::private_intra_doc_links" $(CARGO) doc --workspace --no-deps --document-private-items --quiet
 
-package: ## the Debian packages holdfast, holdfast-builder and holdfast-microvm, in target/debian (VERSION=n: as that version)
+package: ## the Debian packages holdfast, holdfast-builder and holdfast-microvm, in target/debian (VERSION=n: as that version; PACKAGES="holdfast builder": only these)
 	@scripts/setup.sh package
 	scripts/package.sh $(VERSION)
 

@@ -6,6 +6,10 @@ set -eu
 if [ $$ -eq 1 ]; then
     ip link set lo up
     mount -t tmpfs -o mode=755 run /run
+    # A test of the first tier must pass on a machine without privileges, unless it is in the group `root`.
+    if [ "${HOLDFAST_TEST_TIER:-}" = quick ] && [ "${NEXTEST_TEST_GROUP:-}" != root ]; then
+        set -- setpriv --bounding-set -sys_admin,-net_admin --inh-caps -all "$@"
+    fi
     # The kernel shares the CPU among sessions, so a test with many busy processes does not starve another's leader.
     if [ "${NEXTEST_TEST_GROUP:-}" = pure ]; then
         # A low priority for the session, and for the process where the kernel does not group by session.
@@ -13,6 +17,11 @@ if [ $$ -eq 1 ]; then
     fi
     exec setsid tini -g -- "$@"
 fi
+# The pure tests of the first tier start no process and open no port.
+if [ "${HOLDFAST_TEST_TIER:-}" = quick ] && [ "${NEXTEST_TEST_GROUP:-}" = pure ]; then
+    exec nice -n 10 "$@"
+fi
+[ "$(id -u)" -eq 0 ] || exec "${0%/*}/as-root.sh" "$0" "$@"
 # A short path, because that of a socket has at most 107 bytes.
 TMPDIR=$(mktemp -d /tmp/hfXXXX)
 export TMPDIR

@@ -15,7 +15,7 @@ out=target/microvm
 modules=(virtio_ring virtio virtio_mmio virtio_blk failover net_failover virtio_net virtio_balloon libcrc32c erofs overlay)
 
 # At a fixed address, so that an emulator translates it once. The lints run when the tests are built.
-RUSTC_WORKSPACE_WRAPPER= cargo rustc --quiet -p holdfast-guest --bin holdfast-guest --profile guest -- \
+cargo rustc --quiet -p holdfast-guest --bin holdfast-guest --profile guest -- \
     -C target-feature=+crt-static -C relocation-model=static
 program=target/guest/holdfast-guest
 

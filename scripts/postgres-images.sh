@@ -7,7 +7,7 @@ cd "$(dirname "$0")/.."
 umask 022
 out=target/postgres
 [ ! $out/index.json -nt scripts/postgres-images.sh ] || exit 0
-[ "$(id -u)" -eq 0 ] || exec sudo "$0"
+[ "$(id -u)" -eq 0 ] || exec scripts/as-root.sh "$0"
 
 mkdir -p target
 new=$(mktemp -d "$PWD/target/postgres.XXXX")

@@ -1,205 +1,303 @@
 #!/usr/bin/env bash
-# Installs the packages that are missing for a purpose, and checks the Rust toolchain. It says what it does and asks nothing.
+# Installs what is missing for a purpose, and says what it does. What it cannot install, it names before anything else.
 #
 #   scripts/setup.sh [PURPOSE] [-- COMMAND…]
 #
-#   check                    the tools of `make check`, and no package
-#   quick                    what `make test` needs
-#   tests                    what both tiers of tests need; the default
-#   long                     also what the long runs and the benchmarks need
-#   pictures                 also the console's font
-#   up                       what `make up` needs
-#   demo [stack] [microvm]   what that demo needs
-#   package                  what the Debian packages are made with
-#   docs                     mdBook, which builds the manual, and no package
+#   build                           a C compiler, which every other purpose includes
+#   check                           what the tests without containers need; without root it goes on without packages
+#   quick                           what `make test` needs
+#   tests                           what both tiers of tests need; the default
+#   long                            also what the long runs and the benchmarks need
+#   pictures                        also the console's font
+#   up                              what `make up` needs
+#   demo [full] [stack] [microvm]   what that demo needs
+#   package                         what the Debian packages are made with
+#   docs                            mdBook, which builds the manual
 #
-# COMMAND is a build, which needs none of the packages. It runs meanwhile, and the script ends with its status.
+# COMMAND is a build, which needs only the compilers. It runs meanwhile, and the script ends with its status.
 set -euo pipefail
+cd "$(dirname "$0")/.."
+source scripts/machine.sh
 
 words=()
 while [ $# -gt 0 ] && [ "$1" != -- ]; do
     words+=("$1")
     shift
 done
-if [ $# -gt 1 ] && command -v "$2" >/dev/null; then
+purpose=${words[0]:-tests}
+
+# Of these only the programs are wanted: docker-registry, etcd, nginx, haproxy, pgbouncer and rsyslog are started by tests on
+# free ports, the servers run in images, and of prometheus promtool alone is used.
+services=(docker-registry prometheus etcd-server nginx-light redis-server postgresql mosquitto postfix rsyslog haproxy pgbouncer
+    mariadb-server memcached nats-server)
+
+fail() {
+    echo "setup: $1" >&2
+    exit 1
+}
+
+# is_for WORD… succeeds if one of the words is the purpose, or one of its options.
+is_for() {
+    local word
+    for word in "$@"; do
+        [[ " $purpose ${words[*]} " != *" $word "* ]] || return 0
+    done
+    return 1
+}
+
+# Fails if something is missing that apt cannot provide.
+check_prerequisites() {
+    has_program cargo || fail "there is no Rust toolchain; install one from https://rustup.rs"
+
+    local wanted found
+    wanted=$(sed -n 's/^rust-version = "\(.*\)"/\1/p' Cargo.toml)
+    found=$(rustc --version | cut -d' ' -f2)
+    if ! printf '%s\n' "$wanted" "$found" | sort --version-sort --check=quiet; then
+        fail "Rust $wanted or newer is needed, this is $found; run: rustup update stable"
+    fi
+
+    if is_for check quick tests && ! { cargo clippy --version && cargo fmt --version; } &>/dev/null; then
+        fail "the tests need clippy and rustfmt; run: rustup component add clippy rustfmt"
+    fi
+    if is_for microvm && [ "$(uname -m)" != x86_64 ]; then
+        fail "microVMs need an amd64 machine; run the demo without RUNTIME=microvm"
+    fi
+    if is_for tests long pictures package stack microvm && ! has_apt; then
+        fail "this makes packages or images from those of Debian, so it needs a system with apt"
+    fi
+    if is_for tests && ! has_program micromamba; then
+        fail "these tests need micromamba, which fetches Buildah and Gitea; see https://mamba.readthedocs.io"
+    fi
+    if is_for package && [[ ${PACKAGES:-builder} = *builder* ]] && ! has_program micromamba; then
+        fail "the package holdfast-builder needs micromamba, which fetches Buildah; see https://mamba.readthedocs.io
+To make only the main package, run: make package PACKAGES=holdfast"
+    fi
+}
+
+# Sets `packages` to the Debian packages of the purpose.
+choose_packages() {
+    packages=()
+
+    # What Holdfast itself runs, and what images are made and served with.
+    if is_for demo up quick tests long pictures; then
+        packages+=(runc conmon tini nftables iproute2 e2fsprogs umoci)
+    fi
+    if is_for full up quick tests long pictures; then
+        packages+=(btrfs-progs wireguard-go wireguard-tools docker-registry skopeo busybox-static)
+    fi
+    if is_for up quick tests long pictures; then
+        packages+=(buildah)
+    fi
+    if is_for check quick tests; then
+        packages+=(shellcheck git)
+    fi
+    if is_for full tests long pictures; then
+        packages+=(postgresql redis-server pebble curl)
+    fi
+    if is_for stack tests long pictures; then
+        packages+=(python3-django python3-celery python3-psycopg2 python3-redis gunicorn)
+    fi
+
+    if is_for tests long pictures; then
+        packages+=(wrk prometheus etcd-server chromium chromium-headless-shell chromium-driver python3-venv python3-yaml
+            python3-dotenv openssl faketime logrotate mosquitto postfix rsyslog podman dnsmasq-base haproxy
+            nghttp2-client python3-grpcio python3-websockets restic sqlite3 mariadb-server-core mariadb-client-core iperf3
+            sockperf pgbouncer fossil git git-lfs openssh-client procps xz-utils)
+        # Streams are read through it; any build will do, and two of them do not go together.
+        [ -x /usr/sbin/nginx ] || packages+=(nginx-light)
+    fi
+    if is_for long; then
+        packages+=(adminer php-fpm php-mysql node-express node-redis podman-compose iptables containernetworking-plugins
+            golang-github-containernetworking-plugin-dnsname systemd-container mariadb-server memcached nats-server)
+    fi
+    if is_for pictures; then
+        packages+=(fonts-inter)
+    fi
+
+    # What scripts/microvm.sh builds the guest with, and what runs it.
+    if is_for tests microvm package && [ "$(uname -m)" = x86_64 ]; then
+        packages+=(lz4 cpio binutils erofs-utils e2fsck-static tini)
+        is_for package || packages+=(qemu-system-x86)
+    fi
+    # What scripts/machines makes virtual machines with.
+    if is_for tests; then
+        packages+=(mmdebstrap dpkg-dev qemu-utils jq)
+    fi
+    if is_for package; then
+        packages+=(binutils jq openssh-client)
+    fi
+    # Fetches the console's libraries, and what the browser tests judge pages with and log in at; any npm will do.
+    if is_for tests long pictures package && ! has_program npm; then
+        packages+=(npm)
+    fi
+}
+
+# find_missing PACKAGE… sets `missing` to those that are not installed.
+find_missing() {
+    local package
+    missing=()
+    for package in "$@"; do
+        if [ "$(dpkg-query -W -f '${db:Status-Status}' "$package" 2>/dev/null)" != installed ]; then
+            missing+=("$package")
+        fi
+    done
+}
+
+install_packages() {
+    echo "setup: installing $*" >&2
+    scripts/as-root.sh scripts/apt.sh update -q
+
+    # A qemu-utils from backports conflicts with the release's QEMU, and apt would remove it. Keep it, in QEMU's version.
+    local plan version downgrade=()
+    plan=$(apt-get install -s --no-install-recommends "$@" || true)
+    version=$(sed -n 's/^Inst qemu-system-x86 (\([^ ]*\).*/\1/p' <<<"$plan")
+    if [ -n "$version" ] && grep -q '^Remv qemu-utils ' <<<"$plan"; then
+        echo "setup: replacing qemu-utils with version $version, which suits qemu-system-x86" >&2
+        downgrade=(--allow-downgrades "qemu-utils=$version")
+    fi
+
+    # Services that come with the packages stay off, from the first moment. Those that were there before stay as they are.
+    local package service new_services=()
+    for package in "${services[@]}"; do
+        case $package in
+        etcd-server | mariadb-server | nginx-light) service=${package%-*} ;;
+        *) service=$package ;;
+        esac
+        if [[ " $* " = *" $package "* ]]; then
+            new_services+=("$service")
+            try_systemctl mask --runtime "$service"
+        fi
+    done
+
+    scripts/as-root.sh scripts/apt.sh install -y -q --no-install-recommends "${downgrade[@]}" "$@"
+
+    for service in "${new_services[@]}"; do
+        try_systemctl disable "$service"
+        try_systemctl unmask --runtime "$service"
+    done
+}
+
+# A container has no systemd, and starts no service anyway.
+try_systemctl() {
+    scripts/as-root.sh systemctl "$@" &>/dev/null || :
+}
+
+# Rust links with a C compiler, and Cargo downloads over TLS.
+install_compiler() {
+    if ! has_apt; then
+        has_program cc || fail "the build needs a C compiler; install gcc or clang"
+        return
+    fi
+
+    find_missing libc6-dev ca-certificates
+    has_program cc || missing+=(gcc)
+    if [ ${#missing[@]} -gt 0 ]; then
+        can_be_root || fail "the build needs packages that only root can install: apt-get install ${missing[*]}"
+        install_packages "${missing[@]}"
+    fi
+}
+
+# The builder and the guest are made of packages that apt downloads, and a fresh container has no lists of them.
+check_package_lists() {
+    if [ -z "$(apt-get indextargets)" ]; then
+        can_be_root || fail "apt has no lists of packages; as root run: apt-get update"
+        scripts/as-root.sh scripts/apt.sh update -q
+    fi
+
+    if [[ ${PACKAGES:-microvm} = *microvm* && $(uname -m) = x86_64 ]] && ! apt-cache show linux-image-cloud-amd64 &>/dev/null; then
+        fail "microVMs use Debian's linux-image-cloud-amd64, which apt does not know here.
+To make the packages that do not need it, run: make package PACKAGES='holdfast builder'"
+    fi
+}
+
+# The console's plots and terminal. A program in target/debug or target/release looks for them there.
+fetch_console_libraries() {
+    scripts/npm-files.sh target/share/holdfast/console <crates/console/libraries.txt
+}
+
+fetch_tools_of_system_tests() {
+    [ "$(uname -m)" != x86_64 ] || scripts/machines/image.sh trixie short
+
+    # The image that builds run in, and the forge that tests push to. Debian has no Gitea.
+    scripts/builder.sh
+    [ -x target/tools/gitea/bin/gitea ] ||
+        micromamba create --quiet --yes --no-deps --prefix "$PWD/target/tools/gitea" --channel conda-forge gitea=1.25.5 >/dev/null
+
+    # What the browser tests judge pages with. Not in the repository: 550 kB that others keep.
+    scripts/npm-files.sh target/tools \
+        <<<"axe.min.js axe-core@4.14.1 axe.min.js 29348999450cdf2849a8e70b7912fc2da85a849da39c0d0d5394f51d4a9ed95c"
+
+    # What the tests drive, an OpenID provider, a server that speaks S3 and readers of YAML and .env files: each file by
+    # the hash in its lock file, no script run.
+    local source place
+    for source in crates/holdfast/tests/{provider,bucket} crates/formats/tests/readers; do
+        place=target/tools/${source##*/}
+        cmp -s "$source/package-lock.json" "$place/installed.json" && continue
+
+        echo "setup: fetching the ${source##*/} for the tests" >&2
+        rm -rf "$place"
+        mkdir -p "$place"
+        cp "$source/package.json" "$source/package-lock.json" "$place/"
+        (cd "$place" && npm ci --silent --ignore-scripts --no-audit --no-fund >/dev/null)
+        mv "$place/package-lock.json" "$place/installed.json"
+    done
+}
+
+check_prerequisites
+install_compiler
+if is_for package; then
+    check_package_lists
+fi
+
+# Any question of sudo comes before the output of the build. Without apt, the callers look for the programs themselves.
+missing=()
+if has_apt; then
+    choose_packages
+    find_missing "${packages[@]}"
+fi
+if [ ${#missing[@]} -gt 0 ] && ! can_be_root; then
+    is_for check || fail "you are not root and cannot use sudo; as root run: apt-get install ${missing[*]}"
+    missing=()
+fi
+
+if [ $# -gt 1 ]; then
     "${@:2}" &
     build=$!
     trap 'if [ $? -eq 0 ]; then wait $build; exit $?; else kill $build 2>/dev/null || :; fi' EXIT
     # A background command ignores Ctrl-C.
     trap 'kill $build 2>/dev/null; exit 130' INT TERM
 fi
-set -- "${words[@]}"
-
-purpose=${1:-tests}
-# What Holdfast itself runs, and what images are made and served with.
-packages=(runc conmon tini nftables iproute2 e2fsprogs btrfs-progs wireguard-go wireguard-tools
-    docker-registry skopeo umoci busybox-static)
-case $purpose in
-check | docs) packages=() ;;
-quick | up) packages+=(buildah) ;;
-*) packages+=(postgresql redis-server pebble) ;;
-esac
-if [[ $purpose = @(tests|long|pictures) || " $* " = *" stack "* ]]; then
-    packages+=(python3-django python3-celery python3-psycopg2 python3-redis gunicorn)
-fi
-if [[ $purpose = @(tests|long|pictures) ]]; then
-    packages+=(wrk prometheus etcd-server chromium chromium-headless-shell chromium-driver python3-venv python3-yaml
-        python3-dotenv curl openssl faketime logrotate mosquitto postfix rsyslog podman buildah dnsmasq-base haproxy
-        nghttp2-client python3-grpcio python3-websockets restic sqlite3 mariadb-server-core mariadb-client-core iperf3 sockperf
-        pgbouncer fossil git git-lfs openssh-client procps xz-utils)
-    # Streams are read through it; any build will do, and two of them do not go together.
-    [ -x /usr/sbin/nginx ] || packages+=(nginx-light)
-fi
-if [ "$purpose" = long ]; then
-    packages+=(adminer php-fpm php-mysql node-express node-redis podman-compose iptables containernetworking-plugins
-        golang-github-containernetworking-plugin-dnsname systemd-container mariadb-server memcached nats-server)
-fi
-[ "$purpose" != pictures ] || packages+=(fonts-inter)
-# MicroVMs: what scripts/microvm.sh builds the guest with, and what runs it.
-guest=(lz4 cpio binutils erofs-utils e2fsck-static tini)
-if [ "$(uname -m)" != x86_64 ]; then
-    if [[ " $* " = *" microvm "* ]]; then
-        echo "setup: microVMs need an amd64 machine; run the demo without RUNTIME=microvm" >&2
-        exit 1
-    fi
-    guest=()
-elif [ "$purpose" = tests ] || [[ " $* " = *" microvm "* ]]; then
-    packages+=("${guest[@]}" qemu-system-x86)
-fi
-# What scripts/machines makes virtual machines with.
-[ "$purpose" != tests ] || packages+=(mmdebstrap dpkg-dev qemu-utils jq)
-[ "$purpose" != package ] || packages=("${guest[@]}" binutils jq openssh-client)
-# Fetches the console's libraries, and what the browser tests judge pages with and log in at; any npm will do.
-if [[ $purpose = @(tests|long|pictures|package) ]] && ! command -v npm >/dev/null; then
-    packages+=(npm)
-fi
-# Of these only the programs are wanted: docker-registry, etcd, nginx, haproxy, pgbouncer and rsyslog are started by tests on
-# free ports, the servers run in images, and of prometheus promtool alone is used.
-services=(docker-registry prometheus etcd-server nginx-light redis-server postgresql mosquitto postfix rsyslog haproxy pgbouncer
-    mariadb-server memcached nats-server)
-
-if [ ${#packages[@]} -gt 0 ] && ! command -v dpkg-query >/dev/null; then
-    echo "setup: this is not Debian or Ubuntu; install these yourself: ${packages[*]}" >&2
-    exit 1
-fi
-
-missing=()
-for package in "${packages[@]}"; do
-    state=$(dpkg-query -W -f '${db:Status-Status}' "$package" 2>/dev/null || true)
-    [ "$state" = installed ] || missing+=("$package")
-done
 
 if [ ${#missing[@]} -gt 0 ]; then
-    root=()
-    if [ "$(id -u)" -ne 0 ]; then
-        command -v sudo >/dev/null || {
-            echo "setup: not root and no sudo; as root run: apt-get install ${missing[*]}" >&2
-            exit 1
-        }
-        root=(sudo)
-    fi
-    echo "setup: installing ${missing[*]}" >&2
-    "${root[@]}" apt-get update -q >&2
-    # A qemu-utils from backports conflicts with the release's QEMU, and apt would remove it. Keep it, in QEMU's version.
-    plan=$(apt-get install -s --no-install-recommends "${missing[@]}" || true)
-    version=$(sed -n 's/^Inst qemu-system-x86 (\([^ ]*\).*/\1/p' <<<"$plan")
-    downgrade=()
-    if [ -n "$version" ] && grep -q '^Remv qemu-utils ' <<<"$plan"; then
-        echo "setup: replacing qemu-utils with version $version, which suits qemu-system-x86" >&2
-        downgrade=(--allow-downgrades "qemu-utils=$version")
-    fi
-    # Services that come with it now stay off, from the first moment; those that were there before are left
-    # as they are.
-    fresh=()
-    for package in "${services[@]}"; do
-        case $package in
-        etcd-server | mariadb-server | nginx-light) service=${package%-*} ;;
-        *) service=$package ;;
-        esac
-        [[ " ${missing[*]} " = *" $package "* ]] && fresh+=("$service")
-    done
-    [ ${#fresh[@]} -eq 0 ] || "${root[@]}" systemctl mask --runtime "${fresh[@]}" >/dev/null 2>&1 || true
-    "${root[@]}" env DEBIAN_FRONTEND=noninteractive apt-get install -y -q --no-install-recommends \
-        "${downgrade[@]}" "${missing[@]}" >&2
-    for service in "${fresh[@]}"; do
-        "${root[@]}" systemctl disable "$service" >/dev/null 2>&1 || true
-        "${root[@]}" systemctl unmask --runtime "$service" >/dev/null 2>&1 || true
-    done
+    install_packages "${missing[@]}"
 fi
 
-if [[ $purpose = @(quick|tests|up|demo) ]] && [ "$(id -u)" -ne 0 ] && ! command -v sudo >/dev/null; then
-    echo "setup: containers and network namespaces need root; run make as root or install sudo" >&2
-    exit 1
-fi
-
-command -v cargo >/dev/null || {
-    echo "setup: no Rust toolchain; install one from https://rustup.rs" >&2
-    exit 1
-}
-wanted=$(sed -n 's/^rust-version = "\(.*\)"/\1/p' Cargo.toml)
-found=$(rustc --version | cut -d' ' -f2)
-if [ "$(printf '%s\n%s\n' "$wanted" "$found" | sort -V | head -n1)" != "$wanted" ]; then
-    echo "setup: Rust $wanted or newer is needed, this is $found; run: rustup update stable" >&2
-    exit 1
-fi
-
-# The console's plots and terminal. A program in target/debug or target/release looks for them there.
-console_libraries() { scripts/npm-files.sh target/share/holdfast/console <crates/console/libraries.txt; }
-case $purpose in
-check | quick | demo | docs) ;;
-up)
+if is_for tests long pictures package; then
+    fetch_console_libraries
+elif is_for up && ! { has_program npm && fetch_console_libraries; }; then
     # They are not worth the hundreds of packages that Debian's npm brings.
-    { command -v npm >/dev/null && console_libraries; } ||
-        echo "setup: the console will have no plots and no terminal; they are fetched with npm" >&2
-    ;;
-*) console_libraries ;;
-esac
+    echo "setup: the console will have no plots and no terminal; they are fetched with npm" >&2
+fi
 
 mdbook=0.5.2
-if [ "$purpose" = docs ] && [ "$(PATH=target/tools/bin:$PATH mdbook --version 2>/dev/null)" != "mdbook v$mdbook" ]; then
+if is_for docs && [ "$(PATH=target/tools/bin:$PATH mdbook --version 2>/dev/null)" != "mdbook v$mdbook" ]; then
     echo "setup: building mdBook $mdbook, which builds the manual, into target/tools" >&2
     cargo install --locked --quiet --root target/tools "mdbook@$mdbook"
 fi
 
-if [[ $purpose = tests || " $* " = *" stack "* ]]; then
+# Older versions cannot select tests by their group. It only starts and awaits processes, so it is not worth optimising.
+nextest=0.9.143
+if is_for check quick tests; then
+    found=$(PATH=target/tools/bin:$PATH cargo-nextest --version 2>/dev/null | awk 'NR == 1 { print $2 }') || found=0
+    if ! printf '%s\n' $nextest "$found" | sort --version-sort --check=quiet; then
+        echo "setup: building cargo-nextest $nextest, which runs the tests, into target/tools" >&2
+        CARGO_PROFILE_DEV_DEBUG=false cargo install --locked --quiet --debug --root target/tools "cargo-nextest@$nextest"
+    fi
+fi
+
+if is_for tests stack; then
     scripts/postgres-images.sh
 fi
-
-[[ $purpose = @(check|quick|tests) ]] || exit 0
-
-if ! { cargo clippy --version && cargo fmt --version; } >/dev/null 2>&1; then
-    echo "setup: the tests need clippy and rustfmt; run: rustup component add clippy rustfmt" >&2
-    exit 1
+if is_for tests; then
+    fetch_tools_of_system_tests
 fi
-
-if ! PATH=$PATH:target/tools/bin command -v cargo-nextest >/dev/null; then
-    echo "setup: building cargo-nextest, which runs the tests, into target/tools" >&2
-    cargo install --locked --quiet --root target/tools cargo-nextest@0.9.143
-fi
-
-[ "$purpose" = tests ] || exit 0
-
-[ "$(uname -m)" != x86_64 ] || scripts/machines/image.sh trixie short
-
-# The image that builds run in, and the forge that tests push to. Debian has no Gitea.
-scripts/builder.sh
-[ -x target/tools/gitea/bin/gitea ] ||
-    micromamba create --quiet --yes --no-deps --prefix "$PWD/target/tools/gitea" --channel conda-forge gitea=1.25.5 >/dev/null
-
-# What the browser tests judge pages with. Not in the repository: 550 kB that others keep.
-scripts/npm-files.sh target/tools \
-    <<<"axe.min.js axe-core@4.14.1 axe.min.js 29348999450cdf2849a8e70b7912fc2da85a849da39c0d0d5394f51d4a9ed95c"
-
-# What the tests drive, an OpenID provider, a server that speaks S3 and readers of YAML and .env files: each file by
-# the hash in its lock file, no script run.
-for wanted in crates/holdfast/tests/{provider,bucket} crates/formats/tests/readers; do
-    tool=${wanted##*/}
-    place=target/tools/$tool
-    cmp -s "$wanted/package-lock.json" "$place/installed.json" && continue
-    echo "setup: fetching the $tool for the tests" >&2
-    rm -rf "$place"
-    mkdir -p "$place"
-    cp "$wanted/package.json" "$wanted/package-lock.json" "$place/"
-    (cd "$place" && npm ci --silent --ignore-scripts --no-audit --no-fund >/dev/null)
-    mv "$place/package-lock.json" "$place/installed.json"
-done

@@ -2,18 +2,23 @@
 # Checks the format, builds and lints the code, runs tests, and prints the slowest ones.
 #
 #   scripts/test.sh quick [FILTER…]     the first tier, which .config/nextest.toml defines
-#   scripts/test.sh system [FILTER…]    all other tests; without a filter it also builds and lints the benchmarks
-#   scripts/test.sh long [FILTER…]      tests of both tiers, without a time limit and with their output
-#   scripts/test.sh no-root [FILTER…]   the tests of the first tier that need no root
+#   scripts/test.sh system [FILTER…]    all other tests, except the variants; a filter also finds those
+#   scripts/test.sh variants AREA       the variants that .config/variants/AREA.txt lists
+#   scripts/test.sh long [FILTER…]      any tests, without a time limit and with their output
+#   scripts/test.sh no-root [FILTER…]   the tests of the first tier that need no root, for the changed crates
 #
-# Except with `no-root`, each test runs in namespaces of its own, through sudo unless you are root. With `--setup` first,
-# the script installs what the tests need. Further arguments go to `cargo nextest run`.
+# Each test runs in namespaces of its own, through sudo unless you are root. Where that is not allowed, `quick` runs the
+# tests that do without, and ends with what it has left out. With HOLDFAST_TEST_ALL=1 it fails instead.
+# With `--setup` first, the script installs what the tests need. Further arguments go to `cargo nextest run`.
 # MicroVMs are emulated, unless HOLDFAST_TEST_KVM=1.
 set -euo pipefail
 cd "$(dirname "$0")/.."
-export PATH=$PATH:$PWD/target/tools/bin
-usage='usage: scripts/test.sh [--setup] quick|system|long|no-root [FILTER…]'
-setup=''
+source scripts/machine.sh
+# Cargo looks for nextest in its own directory first, unless that is in the path.
+PATH=$PWD/target/tools/bin:$PATH:${CARGO_HOME:-$HOME/.cargo}/bin
+
+usage='usage: scripts/test.sh [--setup] quick|system|variants|long|no-root [FILTER…]'
+setup=no
 if [ "${1:-}" = --setup ]; then
     setup=yes
     shift
@@ -21,29 +26,97 @@ fi
 tier=${1:?$usage}
 shift
 
-# The second tier is the complement of the first, so no test falls between them.
-quick_tests=(--profile tiers)
-system_tests=(--profile tiers --ignore-default-filter -E 'not default()')
+# The filters of the tests that cannot run here, the reason for each, and the lines that the script ends with.
+excluded_filters=()
+excluded_reasons=()
+closing_lines=()
+
+fail() {
+    echo "test: $1" >&2
+    exit 1
+}
+
+# leave_out FILTER REASON
+leave_out() {
+    [ -z "${HOLDFAST_TEST_ALL:-}" ] || fail "no test may be left out of this run, but some cannot run: $2."
+    excluded_filters+=("$1")
+    excluded_reasons+=("$2")
+}
+
+# variants_filter FILE… prints a filter for the tests in these lists.
+variants_filter() {
+    awk 'BEGIN { printf "none()" } /^[^#]/ { printf " | (package(=%s) & test(=%s))", $1, $2 }' "$@"
+}
+
+# If all uncommitted changes are in crates, prints a filter for those crates and the ones that use them.
+changed_crates_filter() {
+    local changed crate
+    changed=$(git status --porcelain --no-renames 2>/dev/null | cut -c4-) || changed=''
+    if [ -z "$changed" ] || grep -qvE '^crates/[^/]+/' <<<"$changed"; then
+        echo 'all()'
+        return
+    fi
+
+    printf 'package(holdfast-tidy)'
+    cut -d/ -f2 <<<"$changed" | sort -u | while read -r crate; do
+        printf ' | rdeps(=%s)' "$(sed -n '0,/^name = "\(.*\)"/s//\1/p' "crates/$crate/Cargo.toml")"
+    done
+}
+
+# count_tests FILTER ARGUMENT…
+count_tests() {
+    scripts/cargo.sh nextest list --workspace --cargo-quiet --message-format oneline --profile tiers \
+        --ignore-default-filter -E "$@" | wc -l
+}
+
+# Lints are warnings while the code compiles, so that a newer Clippy cannot stop the demo. Cargo repeats them from its cache.
+check_lints() {
+    local messages
+    messages=$("${build[@]}" --quiet --message-format json)
+    if grep -q '^{"reason":"compiler-message".*"level":"warning"' <<<"$messages"; then
+        fail "the code has warnings, which are shown above. \`make fix\` mends some of them."
+    fi
+}
+
+check_shell() {
+    if has_program shellcheck; then
+        scripts/lint-shell.sh
+    elif [ -n "${HOLDFAST_TEST_ALL:-}" ]; then
+        fail "shellcheck is not installed."
+    else
+        closing_lines+=("The shell scripts were not linted, because shellcheck is not installed.")
+    fi
+}
+
+# The second tier is what the first tier and the variants leave, so no test falls between them.
+profile=tiers
+purpose=tests
 targets=(--bins --tests --examples)
 case $tier in
-quick) purpose=quick selection=("${quick_tests[@]}") ;;
-system)
-    purpose=tests selection=("${system_tests[@]}")
-    [ $# -gt 0 ] || targets=(--all-targets)
+quick)
+    purpose=quick
+    filter='default()'
     ;;
-long) purpose=tests selection=(--profile long) ;;
 no-root)
-    filter='not (kind(test) & (package(holdfast) | package(holdfast-demo)))'
-    # With uncommitted changes to crates only, `make check` tests those crates and the ones that use them.
-    changed=$(git status --porcelain --no-renames 2>/dev/null | cut -c4-) || changed=
-    if [ $# -eq 0 ] && [ -n "$changed" ] && ! grep -qvE '^crates/[^/]+/' <<<"$changed"; then
-        affected='package(holdfast-tidy)'
-        for crate in $(cut -d/ -f2 <<<"$changed" | sort -u); do
-            affected+=" | rdeps(=$(sed -n '0,/^name = "\(.*\)"/s//\1/p' "crates/$crate/Cargo.toml"))"
-        done
-        filter+=" & ($affected)"
+    purpose=check
+    filter='default() & not group(root)'
+    [ $# -gt 0 ] || filter+=" & ($(changed_crates_filter))"
+    ;;
+system)
+    filter='not default()'
+    if [ $# -eq 0 ]; then
+        filter+=" & not ($(variants_filter .config/variants/*.txt))"
+        targets=(--all-targets)
     fi
-    purpose=check selection=("${quick_tests[@]}" -E "$filter")
+    ;;
+variants)
+    [ -f ".config/variants/${1:-}.txt" ] || fail "name one of these areas: $(basename -s .txt .config/variants/* | xargs)"
+    filter=$(variants_filter ".config/variants/$1.txt")
+    shift
+    ;;
+long)
+    profile=long
+    filter='all()'
     ;;
 *)
     echo "$usage" >&2
@@ -51,65 +124,84 @@ no-root)
     ;;
 esac
 
-wrapper=$PWD/scripts/clippy-and-compile.sh
-build=(cargo build --workspace "${targets[@]}" --profile test)
-# The setup may build cargo-nextest, which is not ours to lint.
-[ -z "$setup" ] || scripts/setup.sh "$purpose" -- env "RUSTC_WORKSPACE_WRAPPER=$wrapper" "${build[@]}"
-export RUSTC_WORKSPACE_WRAPPER=$wrapper
+# Find out what this machine allows before anything is built.
+if [ "$tier" = no-root ]; then
+    export HOLDFAST_CAN_BE_ROOT=no
+elif ! can_run_containers mkfs.btrfs wg docker-registry skopeo busybox buildah; then
+    [ "$tier" = quick ] || fail "these tests need containers, which cannot run because $obstacle. \`make test\` works without."
+    leave_out 'group(root)' "they need containers or namespaces, and $obstacle"
+    echo "test: this machine cannot run containers, because $obstacle. Only the tests that need none will run." >&2
+    purpose=check
+fi
+if [ "$purpose" = tests ] && [ "$(uname -m)" != x86_64 ]; then
+    leave_out 'test(microvm)' "microVMs need an amd64 machine"
+fi
 
-cargo fmt --all --check
+build=(scripts/cargo.sh build --workspace "${targets[@]}")
+if [ $setup = yes ]; then
+    scripts/setup.sh "$purpose" -- "${build[@]}"
+fi
+
+if [ "$purpose" != tests ]; then
+    cargo fmt --all --check &
+    formatter=$!
+    [ $# -gt 0 ] || check_shell
+    wait $formatter
+fi
 # A test reads the dependencies for macOS, and has no network.
 cargo fetch --quiet --locked --target aarch64-apple-darwin
 
-guest='' skipped=()
-if [ "$purpose" = tests ]; then
-    if [ "$(uname -m)" = x86_64 ]; then
-        scripts/microvm.sh &
-        guest=$!
-    else
-        echo "test: skipping the tests of microVMs, which need an amd64 machine" >&2
-        skipped=(-- --skip microvm)
+[ $setup = yes ] || "${build[@]}"
+check_lints
+if [ "$purpose" = tests ] && [ "$(uname -m)" = x86_64 ]; then
+    scripts/microvm.sh
+fi
+
+if [ $# -eq 1 ] && [[ $tier = @(quick|no-root|system) ]]; then
+    other_target=test-system
+    other_filter='not default()'
+    if [ "$tier" = system ]; then
+        other_target='test'
+        other_filter='default()'
     fi
-fi
-"${build[@]}" || { wait; exit 1; }
-[ -z "$guest" ] || wait "$guest"
-
-# Prints a note if the filter also matches tests that another target runs: note_matches TARGET SELECTION…
-note_matches() {
-    local count
-    count=$(cargo nextest list --workspace --cargo-quiet --message-format json "${@:2}" | grep -o '"status":"matches"' | wc -l) || :
-    [ "$count" -eq 0 ] || echo "test: the other tier has tests that match ($count); run them with: make $1"
-}
-note=''
-if [ $# -eq 1 ]; then
-    case $tier in
-    quick | no-root) note=$(note_matches "test-system ONLY=$1" "${system_tests[@]}" "$1") ;;
-    system) note=$(note_matches "test ONLY=$1" "${quick_tests[@]}" "$1") ;;
-    esac
+    count=$(count_tests "$other_filter" "$1")
+    [ "$count" -eq 0 ] || closing_lines+=("The other tier has tests that match ($count). Run them with: make $other_target ONLY=$1")
 fi
 
-root=''
-if [ "$tier" != no-root ]; then
-    [ "$(id -u)" -eq 0 ] || root="sudo -E"
+# The rows of the long runs bring filters of their own, which nextest would add to ours instead of narrowing it.
+selection=(--profile "$profile")
+if [ "$tier" != long ]; then
+    for index in "${!excluded_filters[@]}"; do
+        count=$(count_tests "($filter) & (${excluded_filters[index]})" "$@")
+        [ "$count" -eq 0 ] || closing_lines+=("$count of the tests did not run: ${excluded_reasons[index]}.")
+        filter="($filter) & not (${excluded_filters[index]})"
+    done
+    selection+=(--ignore-default-filter -E "$filter")
+fi
+
+if [ "$purpose" != check ]; then
     host=$(rustc -vV | sed -n 's/^host: //p' | tr a-z- A-Z_)
-    export "CARGO_TARGET_${host}_RUNNER=$root $PWD/scripts/isolate.sh"
+    export "CARGO_TARGET_${host}_RUNNER=$PWD/scripts/isolate.sh"
     HOLDFAST_TEST_IMAGES=$(mktemp -d)
-    export HOLDFAST_TEST_IMAGES
-    trap '$root rm -rf "$HOLDFAST_TEST_IMAGES"' EXIT
+    export HOLDFAST_TEST_IMAGES HOLDFAST_TEST_TIER=$tier
+    trap 'scripts/as-root.sh rm -rf "$HOLDFAST_TEST_IMAGES"' EXIT
 fi
 
-profile=${selection[1]}
-report=target/nextest/$tier.xml
-rm -f "$report" "target/nextest/$profile/junit.xml"
-status=0
 # Tests wait a part of their time, so there is one more of them than cores. Those of `tiers` have weights in twelfths.
 threads=${NEXTEST_TEST_THREADS:-$(($(nproc) + 1))}
 [ "$profile" != tiers ] || threads=$((12 * threads + 2))
-cargo nextest run --workspace "${selection[@]}" --test-threads "$threads" "$@" "${skipped[@]}" || status=$?
+
+report=target/nextest/$tier.xml
+rm -f "$report" "target/nextest/$profile/junit.xml"
+status=0
+scripts/cargo.sh nextest run --workspace "${selection[@]}" --test-threads "$threads" "$@" || status=$?
+
 if mv "target/nextest/$profile/junit.xml" "$report" 2>/dev/null && grep -q '<testcase' "$report"; then
     echo "The slowest tests, in seconds (all are in $report):"
     sed -n 's/.*<testcase name="\([^"]*\)" classname="\([^":]*\).* time="\([0-9.]*\)".*/\3 \2 \1/p' "$report" |
         sort -rn | awk 'NR <= 20 { printf "%7.1f  %s %s\n", $1, $2, $3 }'
 fi
-[ -z "$note" ] || echo "$note" >&2
+for line in "${closing_lines[@]}"; do
+    echo "$line"
+done
 exit $status

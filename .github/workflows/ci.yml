@@ -34,6 +34,8 @@ jobs:
         - /var/tmp
     env:
       CARGO_INCREMENTAL: "0"
+      # No test may be left out, except that arm64 has no microVMs.
+      HOLDFAST_TEST_ALL: ${{ (matrix.arch == 'amd64' || matrix.target == 'test') && '1' || '' }}
     steps:
       - uses: actions/checkout@v4
         with:

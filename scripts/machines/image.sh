@@ -12,7 +12,7 @@ umask 022
 suite=$1 kind=$2
 out=target/machines/$suite-$kind
 [ ! "$out/disk" -nt scripts/machines/image.sh ] || exit 0
-[ "$(id -u)" -eq 0 ] || exec sudo "$0" "$@"
+[ "$(id -u)" -eq 0 ] || exec scripts/as-root.sh "$0" "$@"
 
 work=$(mktemp -d /var/tmp/holdfast-image.XXXXXX)
 trap 'rm -rf --one-file-system "$work"' EXIT
@@ -31,7 +31,7 @@ fi
 mmdebstrap --quiet --variant=apt --dpkgopt=force-unsafe-io "${options[@]}" \
     --dpkgopt='path-exclude=/usr/share/locale/*' --dpkgopt='path-exclude=/usr/share/man/??/*' \
     --essential-hook='mkdir -p $1/etc/tiny-initramfs && chroot $1 dpkg-divert --quiet --no-rename --divert /etc/tiny-initramfs/hook /etc/kernel/postinst.d/tiny-initramfs' \
-    "$suite" "$root" ${DEBIAN_MIRROR:-}
+    "$suite" "$root" ${DEBIAN_MIRROR:+"$DEBIAN_MIRROR"}
 
 mkdir -p "$root/srv/archive"
 (cd "$root/srv/archive" && dpkg-scanpackages . >Packages 2>/dev/null)
