@@ -194,13 +194,13 @@ fn fm_p3_old_primary_follows_after_failover_and_failback() {
 fn fm_p2_promotion_with_in_doubt_epoch_reports_unknown() {
     let cluster = TestCluster::on_real_disk(3, options(Failover::Operator));
     let old = cluster.replicate("before");
-    let term = old.position().term;
-    let last = old.position().last.expect("it has entries").index;
+    // A blank entry of the new leader comes first. It may be sent alone, so its response must not be lost.
+    let epoch_index = old.position().last.expect("it has entries").index + 2;
     drop(old);
     cluster.stop(id(1));
     let chosen = cluster.member(id(2));
     let third = cluster.member(id(3));
-    cluster.network.mute(Some((third.node(), term)));
+    cluster.network.mute(Some((third.node(), epoch_index)));
     let promoted = {
         let chosen = chosen.clone();
         // Retry until the stopped primary's lease has expired.
@@ -213,9 +213,8 @@ fn fm_p2_promotion_with_in_doubt_epoch_reports_unknown() {
             }
         })
     };
-    // A blank entry of the new leader, then that of its epoch.
     wait_until("the epoch at another member", || {
-        third.position().last.is_some_and(|it| it.index >= last + 2)
+        third.position().last.is_some_and(|it| it.index >= epoch_index)
     });
     cluster.network.cut(id(2));
     cluster.network.mute(None);

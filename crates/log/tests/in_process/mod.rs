@@ -16,7 +16,7 @@ use holdfast_log::{
 };
 use holdfast_rt::{Disk, DiskError, Operation, RealDisk, SimDisk, ThreadSpawner};
 use holdfast_testkit::Postgres;
-use holdfast_types::{NodeId, Term};
+use holdfast_types::NodeId;
 use std::{
     collections::{BTreeMap, BTreeSet},
     path::PathBuf,
@@ -243,8 +243,8 @@ pub struct Network {
     members: Mutex<BTreeMap<NodeId, ClusterLog>>,
     /// Partitioned nodes.
     cut: Mutex<BTreeSet<NodeId>>,
-    /// Drops this member's responses once it has an entry of a later term than this one.
-    mute: Mutex<Option<(NodeId, Term)>>,
+    /// Drops this member's responses once it has the entry with this Raft index.
+    mute: Mutex<Option<(NodeId, u64)>>,
     /// How long a message takes.
     delay: Mutex<Duration>,
     paused: Mutex<Option<NodeId>>,
@@ -278,7 +278,7 @@ impl Network {
         self.cut.lock().expect("no panics").clear();
     }
 
-    pub fn mute(&self, mute: Option<(NodeId, Term)>) {
+    pub fn mute(&self, mute: Option<(NodeId, u64)>) {
         *self.mute.lock().expect("no panics") = mute;
     }
 
@@ -298,9 +298,8 @@ impl Network {
     }
 
     fn is_mute(&self, peer: &ClusterLog) -> bool {
-        let mute = *self.mute.lock().expect("no panics");
-        let last = || peer.position().last.map_or(0, |last| last.leader.term);
-        mute.is_some_and(|(node, term)| node == peer.node() && last() > term.get())
+        let Some((node, index)) = *self.mute.lock().expect("no panics") else { return false };
+        node == peer.node() && peer.position().last.is_some_and(|last| last.index >= index)
     }
 }
 

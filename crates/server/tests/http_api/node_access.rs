@@ -193,7 +193,7 @@ async fn one_node_cannot_take_all_streams() {
 
 #[tokio::test]
 async fn node_of_version_1_0_gets_no_plan_once_the_gate_is_open() {
-    let api = TestServer::start().await;
+    let api = TestServer::with_master_key().await;
     for (method, path, secret) in [
         ("POST", routes::ENROL.path(), JOIN),
         ("POST", routes::LEASE.path(), NODE_ONE),
