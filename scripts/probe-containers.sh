@@ -33,6 +33,9 @@ groups=/sys/fs/cgroup
 
 # The tests keep their containers in /tmp, and the demo keeps them in the repository.
 for place in /tmp "$PWD"; do
+    # The smallest Debian gets this program only from scripts/setup.sh.
+    has_program mount || break
+
     layers=$(mktemp -d "$place/.probe.XXXXXX") || refuse "root cannot write to $place"
     mkdir "$layers"/{lower,upper,work,merged}
     status=0
@@ -44,7 +47,7 @@ done
 
 # With apt, scripts/setup.sh installs these.
 if ! has_apt; then
-    for program in runc conmon tini tini-static nft ip mkfs.ext4 umoci "$@"; do
+    for program in runc conmon tini tini-static nft ip mount mkfs.ext4 umoci "$@"; do
         has_program "$program" || missing+=" $program"
     done
     [ -z "$missing" ] || refuse "these programs are missing, and there is no apt to install them:$missing"

@@ -80,7 +80,7 @@ choose_packages() {
 
     # What Holdfast itself runs, and what images are made and served with.
     if is_for demo up quick tests long pictures; then
-        packages+=(runc conmon tini nftables iproute2 e2fsprogs umoci)
+        packages+=(runc conmon tini nftables iproute2 mount e2fsprogs umoci)
     fi
     if is_for full up quick tests long pictures; then
         packages+=(btrfs-progs wireguard-go wireguard-tools docker-registry skopeo busybox-static)

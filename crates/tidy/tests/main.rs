@@ -8,3 +8,4 @@ mod laptop_build;
 mod module_circles;
 mod shared_build;
 mod tidy;
+mod variants;
