@@ -10,7 +10,8 @@ use hyper::{Response, body::Incoming, client::conn::http1};
 use hyper_util::rt::{TokioExecutor, TokioIo};
 use std::{collections::BTreeMap, error::Error as _, time::Duration};
 use tokio::{
-    io::{AsyncRead, AsyncWrite},
+    io::{AsyncRead, AsyncWrite, AsyncWriteExt},
+    sync::watch,
     time::timeout,
 };
 
@@ -37,12 +38,14 @@ pub(crate) struct Request<'a> {
 const REASON_WAIT: Duration = Duration::from_millis(100);
 /// The maximum length of quotes from an answer.
 const QUOTE: usize = 120;
+/// How many interim answers a probe waits through. An app may send one for each style sheet and script of a page.
+const INTERIM_ANSWERS_MAX: usize = 100;
 
 /// Sends the request over a new connection. The caller limits how long this takes.
 ///
 /// # Errors
 /// The problem and its remedy.
-pub(crate) async fn get<S>(stream: S, request: Request<'_>) -> Result<(), String>
+pub(crate) async fn get<S>(mut stream: S, request: Request<'_>) -> Result<(), String>
 where
     S: AsyncRead + AsyncWrite + Unpin + Send + 'static,
 {
@@ -51,17 +54,16 @@ where
         return Err(format!("{path:?} is not a path"));
     }
 
-    let mut headers = request.all_headers();
-    headers.insert("connection".into(), ("Connection", "close"));
-    let mut head = hyper::Request::get(escaped(path));
-    let mut names = Vec::new();
-    for (name, value) in headers.into_values() {
-        head = head.header(name, value);
-        names.push(name.to_owned());
-    }
-    let sent = head.body(String::new()).map_err(|error| format!("GET {path}: {error}"))?;
+    let failed = |error: std::io::Error| format!("GET {path}: {error}");
+    stream.write_all(request.text().as_bytes()).await.map_err(failed)?;
+    stream.flush().await.map_err(failed)?;
 
-    let stream = RecordedStream::new(stream, names, PROBE_RESPONSE_HEAD_BYTES);
+    // `hyper` reads an answer only to a request of its own, which the stream discards.
+    let mut sent = hyper::Request::new(String::new());
+    let (counter, mut interim_answers) = watch::channel(0);
+    hyper::ext::on_informational(&mut sent, move |_| counter.send_modify(|count| *count += 1));
+
+    let stream = RecordedStream::new(stream, PROBE_RESPONSE_HEAD_BYTES);
     let mut recording = stream.recording();
     let handshake = lenient_client().handshake(TokioIo::new(stream));
     let (mut sender, connection) = handshake.await.map_err(|error| format!("GET {path}: {error}"))?;
@@ -79,7 +81,13 @@ where
             return Ok(());
         }
         // The final answer follows an interim one, such as 103 Early Hints.
-        Some(100..200) => Ok(response.await),
+        Some(100..200) => tokio::select! {
+            biased;
+            response = response => Ok(response),
+            Ok(_) = interim_answers.wait_for(|count| *count > INTERIM_ANSWERS_MAX) => {
+                return Err(format!("GET {path}: no final status after {INTERIM_ANSWERS_MAX} interim answers"));
+            }
+        },
         _ => timeout(REASON_WAIT, response).await,
     };
 
@@ -139,11 +147,6 @@ fn lenient_client() -> http1::Builder {
     client
 }
 
-/// Encodes the characters that a manifest allows in a path, and `hyper` does not.
-fn escaped(path: &str) -> String {
-    path.replace('"', "%22").replace('<', "%3C").replace('>', "%3E").replace('`', "%60")
-}
-
 /// Reads the rest of an answer in the background, because some apps log an error if they cannot send it.
 fn drain(response: impl Future<Output = hyper::Result<Response<Incoming>>> + Send + 'static) {
     tokio::spawn(timeout(PROBE_DRAIN_TIMEOUT.into(), async {
@@ -173,6 +176,14 @@ impl Request<'_> {
             headers.insert(name.to_ascii_lowercase(), (name, value));
         }
         headers
+    }
+
+    /// The request for HTTP/1, spelled as in the manifest. `hyper` would change some paths and headers, and refuse others.
+    fn text(&self) -> String {
+        let mut headers = self.all_headers();
+        headers.insert("connection".into(), ("Connection", "close"));
+        let lines: String = headers.values().map(|(name, value)| format!("{name}: {value}\r\n")).collect();
+        format!("GET {} HTTP/1.1\r\n{lines}\r\n", self.path)
     }
 
     /// Compares the status of a final answer with the expected ones.
@@ -250,7 +261,7 @@ mod tests {
     use super::*;
     use holdfast_golden::assert_wording;
     use std::sync::LazyLock;
-    use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _, duplex};
+    use tokio::io::{AsyncReadExt as _, duplex};
 
     fn plain() -> Request<'static> {
         static HEADERS: BTreeMap<String, String> = BTreeMap::new();
@@ -357,8 +368,21 @@ mod tests {
         for letter in ('!'..='~').chain(['ä']) {
             let path = format!("/{letter}?{letter}");
             let request = Request { path: &path, ..plain() };
-            assert_eq!(exchange(b"HTTP/1.1 200 OK\r\n\r\n", request).await.0, Ok(()));
+            let (result, sent) = exchange(b"HTTP/1.1 200 OK\r\n\r\n", request).await;
+            assert_eq!(result, Ok(()));
+            assert!(sent.starts_with(&format!("GET {path} HTTP/1.1")), "{sent}");
         }
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn interim_answers_have_a_limit() {
+        let (near, mut far) = duplex(64 << 10);
+        let hints = "HTTP/1.1 103 Early Hints\r\n\r\n".repeat(INTERIM_ANSWERS_MAX + 1);
+        far.write_all(hints.as_bytes()).await.expect("there is room");
+
+        let result = timeout(REASON_WAIT, get(near, plain())).await.expect("the probe gives up");
+        assert!(result.is_err_and(|message| message.contains("interim answers")));
+        assert!(timeout(REASON_WAIT, far.read_to_end(&mut Vec::new())).await.is_ok());
     }
 
     #[tokio::test]
