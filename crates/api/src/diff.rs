@@ -4,7 +4,10 @@ use similar::{
     DiffOp,
     algorithms::{Capture, myers},
 };
-use std::time::{Duration, Instant};
+use std::{
+    collections::HashSet,
+    time::{Duration, Instant},
+};
 
 /// Texts with at most so many lines together are compared without a deadline, in less than a million steps.
 const UNTIMED_LINES_MAX: usize = 1000;
@@ -15,28 +18,48 @@ const SEARCH_TIMEOUT: Duration = Duration::from_millis(20);
 /// The lines of both texts in order, marked ` ` if unchanged, `-` if deleted and `+` if inserted. Between two unchanged
 /// lines the deleted lines come first.
 pub(crate) fn between<'a>(before: &'a [String], after: &'a [String]) -> Vec<(char, &'a str)> {
-    let is_long = before.len() + after.len() > UNTIMED_LINES_MAX;
+    // A line that only one text has cannot be unchanged. Without those lines, ordinary edits leave almost nothing to search.
+    let (old_positions, old_lines) = lines_also_in(before, after);
+    let (new_positions, new_lines) = lines_also_in(after, before);
+
+    let is_long = old_lines.len() + new_lines.len() > UNTIMED_LINES_MAX;
     let deadline = if is_long { Some(Instant::now() + SEARCH_TIMEOUT) } else { None };
     let mut found = Capture::new();
-    let Ok(()) =
-        myers::diff_deadline_raw(&mut found, before, 0..before.len(), after, 0..after.len(), deadline);
+    let Ok(()) = myers::diff_deadline_raw(
+        &mut found,
+        &old_lines,
+        0..old_lines.len(),
+        &new_lines,
+        0..new_lines.len(),
+        deadline,
+    );
 
     let mut script = Vec::new();
     let mut old_end = 0;
     let mut new_end = 0;
     for operation in found.into_ops() {
         let DiffOp::Equal { old_index, new_index, len } = operation else { continue };
-        script.extend(marked('-', &before[old_end..old_index]));
-        script.extend(marked('+', &after[new_end..new_index]));
+        for offset in 0..len {
+            let old_position = old_positions[old_index + offset];
+            let new_position = new_positions[new_index + offset];
+            script.extend(marked('-', &before[old_end..old_position]));
+            script.extend(marked('+', &after[new_end..new_position]));
+            script.push((' ', before[old_position].as_str()));
 
-        old_end = old_index + len;
-        new_end = new_index + len;
-        script.extend(marked(' ', &before[old_index..old_end]));
+            old_end = old_position + 1;
+            new_end = new_position + 1;
+        }
     }
 
     script.extend(marked('-', &before[old_end..]));
     script.extend(marked('+', &after[new_end..]));
     script
+}
+
+/// The positions and the contents of the lines of `text` that `other_text` has too.
+fn lines_also_in<'a>(text: &'a [String], other_text: &[String]) -> (Vec<usize>, Vec<&'a String>) {
+    let other_lines: HashSet<&String> = other_text.iter().collect();
+    text.iter().enumerate().filter(|(_, line)| other_lines.contains(line)).unzip()
 }
 
 fn marked(sign: char, lines: &[String]) -> impl Iterator<Item = (char, &str)> {
@@ -81,6 +104,18 @@ mod tests {
                 assert_eq!(of([' ', ' ']).len(), common(&before, &after), "{script:?}");
             }
         }
+    }
+
+    #[test]
+    fn many_edits_of_a_long_text_are_shown_exactly() {
+        let before: Vec<String> = (0..30_000).map(|nth| format!("line {nth}")).collect();
+        let mut after = before.clone();
+        for line in after.iter_mut().step_by(10) {
+            line.push_str(" edited");
+        }
+
+        let script = between(&before, &after);
+        assert_eq!(script.iter().filter(|(sign, _)| *sign == '+').count(), 3000);
     }
 
     #[test]
