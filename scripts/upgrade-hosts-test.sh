@@ -23,7 +23,7 @@ all_ready() { [ "$(cli nodes | grep -c ' ready ')" -eq 3 ] && [ "$(cli nodes lin
 instances() { pgrep -f '^/dev/init -- httpd' | xargs; }
 tunnels() { for n in 0 1 2; do on "$n" ip -oneline link | grep -o '^[0-9]*: hfw[0-9a-f]*'; done | xargs; }
 join_token() { cli nodes join-token | grep -o 'hf_[^ ]*'; }
-was_offline() { cli events --limit 1000 | grep '"health":"offline"'; }
+was_offline() { cli events --json --limit 1000 | grep '"health":"offline"'; }
 stopped() { [ -z "$(instances)" ]; }
 
 ip link add br0 up type bridge
@@ -80,7 +80,7 @@ for edge in "${edges[@]}"; do
 done
 check() { # WHEN
     [ ! -s failures ] || fail "$1: requests failed: $(cat failures)"
-    cli events --limit 1000 >events.txt
+    cli events --json --limit 1000 >events.txt
     grep -q node.enrolled events.txt || fail "$1: the list of events is incomplete"
     ! grep '"health":"offline"' events.txt || fail "$1: a node was offline"
 }
@@ -148,6 +148,16 @@ if raises_format; then
     start 2
     until_true was_offline
     if reports_version 2; then fail "the old program has got a lease"; fi
+
+    # A disabled node is answered, so that it can be upgraded.
+    confirmed cli nodes disable h2
+    until_true reports_version 2
+    refuses "needs Holdfast" cli nodes activate h2
+    stop "${pids[2]}"
+    programs[2]=$NEW
+    start 2
+    until_true reports_version 2
+    cli nodes activate h2
     say "a host with the old program can neither join nor return"
 fi
 kill "${pids[@]}" || true

@@ -160,7 +160,7 @@ switch_to "$NEW"
 until_true confirmed cli upgrade finalise
 if raises_format; then
     stop "$pid"
-    refuses "has format version" timeout 60 "$OLD" up --data-dir data --name one --acme-directory off
+    refuses "has format version" timeout 60 "$OLD" server --data-dir data
     up "$NEW" data
     say "the old program does not start after finalising"
 fi

@@ -192,7 +192,19 @@ pub(crate) async fn configure(write: Write<NodeSettings>, node: NodeId) -> Resul
 }
 
 /// `POST /v1/nodes/{node}/activate`
-pub(crate) async fn activate(_: Write, node: NodeId) -> Result<Command> {
+pub(crate) async fn activate(write: Write, node: NodeId) -> Result<Command> {
+    // A disabled node may have missed an upgrade. Once it is active, the servers would refuse all its requests.
+    let required = write.state.required_version();
+    if let Some(cluster) = &write.http.cluster
+        && let Some(version) = cluster.versions().of_node(node)
+        && version < required
+    {
+        let detail = format!("this cluster needs Holdfast {required} or newer, and that node runs {version}");
+        return Err(
+            refused(Code::Conflict, detail).with_hint("upgrade that host first, and then activate it")
+        );
+    }
+
     Ok(Command::Node(NodeCommand::Activate { node }))
 }
 

@@ -72,6 +72,16 @@ impl Versions {
         self.nodes.lock().insert(process, (Instant::now(), report));
     }
 
+    /// The oldest version that the agent or the edge of a node has recently reported.
+    pub fn of_node(&self, node: holdfast_types::NodeId) -> Option<ProgramVersion> {
+        let reports = self.nodes.lock();
+        reports
+            .iter()
+            .filter(|(process, _)| matches!(process, Process::Node(id, _) if *id == node))
+            .map(|(_, (_, report))| report.version)
+            .min()
+    }
+
     fn forget_silent_nodes(&self) {
         self.nodes.lock().retain(|_, (at, _)| at.elapsed() < Duration::from(limits::LEASE_SUSPECT));
     }

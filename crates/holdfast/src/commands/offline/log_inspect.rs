@@ -146,10 +146,19 @@ fn decode_all(dir: &Path) -> Result<Option<String>, Failure> {
     let mut first = None;
     each_event(dir, EventId::ZERO, |id, epoch, bytes| {
         if first.is_none() {
-            first = codec::decode(id, epoch, bytes).err().map(|error| error.to_string());
+            first = codec::decode(id, epoch, bytes).err();
         }
     })?;
-    Ok(first)
+    first.as_ref().map(as_damage).transpose()
+}
+
+/// Describes an unreadable event as damage. Fails if it is merely newer than this program, which no restore would mend.
+fn as_damage(error: &codec::Error) -> Result<String, Failure> {
+    if matches!(error, codec::Error::Newer { version: 1.., .. }) {
+        let what = format!("all records are intact, but {error}");
+        return Err(Failure::new(Code::Conflict, what, "start the newer holdfast that wrote it"));
+    }
+    Ok(error.to_string())
 }
 
 /// Calls `each` with every event after this one, without locking the log.
@@ -294,6 +303,14 @@ mod tests {
     use super::*;
     use holdfast_golden::assert_wording;
     use holdfast_rt::{DiskError, Operation};
+
+    #[test]
+    fn event_of_a_newer_version_is_no_damage() {
+        for (version, is_damage) in [(0, true), (1, true), (200, false)] {
+            let error = codec::decode(EventId::new(1), Epoch::new(1), &[version]).expect_err("no event");
+            assert_eq!(as_damage(&error).is_ok(), is_damage, "{error}");
+        }
+    }
 
     #[test]
     fn suggests_remedy_for_each_error() {
