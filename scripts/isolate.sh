@@ -19,6 +19,7 @@ if [ $$ -eq 1 ]; then
 fi
 # The pure tests of the first tier start no process and open no port.
 if [ "${HOLDFAST_TEST_TIER:-}" = quick ] && [ "${NEXTEST_TEST_GROUP:-}" = pure ]; then
+    [ "$(id -u)" -ne 0 ] || set -- setpriv --bounding-set -sys_admin,-net_admin --inh-caps -all "$@"
     exec nice -n 10 "$@"
 fi
 [ "$(id -u)" -eq 0 ] || exec "${0%/*}/as-root.sh" "$0" "$@"

@@ -129,7 +129,7 @@ if [ "$tier" = no-root ]; then
     export HOLDFAST_CAN_BE_ROOT=no
 elif ! can_run_containers mkfs.btrfs wg docker-registry skopeo busybox buildah; then
     [ "$tier" = quick ] || fail "these tests need containers, which cannot run because $obstacle. \`make test\` works without."
-    leave_out 'group(root)' "they need containers or namespaces, and $obstacle"
+    leave_out 'group(root)' "they need the privileges of root or namespaces, and $obstacle"
     echo "test: this machine cannot run containers, because $obstacle. Only the tests that need none will run." >&2
     purpose=check
 fi
@@ -190,6 +190,9 @@ fi
 # Tests wait a part of their time, so there is one more of them than cores. Those of `tiers` have weights in twelfths.
 threads=${NEXTEST_TEST_THREADS:-$(($(nproc) + 1))}
 [ "$profile" != tiers ] || threads=$((12 * threads + 2))
+
+# On such a terminal nextest hides its progress bar, and with it the failures and the summary.
+[ "${TERM:-dumb}" != dumb ] || export NEXTEST_SHOW_PROGRESS=counter
 
 report=target/nextest/$tier.xml
 rm -f "$report" "target/nextest/$profile/junit.xml"
