@@ -43,8 +43,8 @@ leave_out() {
     excluded_reasons+=("$2")
 }
 
-# variants_filter FILE… prints a filter for the tests in these lists.
-variants_filter() {
+# list_filter FILE… prints a filter for the tests in these lists.
+list_filter() {
     awk 'BEGIN { printf "none()" } /^[^#]/ { printf " | (package(=%s) & test(=%s))", $1, $2 }' "$@"
 }
 
@@ -105,13 +105,13 @@ no-root)
 system)
     filter='not default()'
     if [ $# -eq 0 ]; then
-        filter+=" & not ($(variants_filter .config/variants/*.txt))"
+        filter+=" & not ($(list_filter .config/variants/*.txt))"
         targets=(--all-targets)
     fi
     ;;
 variants)
     [ -f ".config/variants/${1:-}.txt" ] || fail "name one of these areas: $(basename -s .txt .config/variants/* | xargs)"
-    filter=$(variants_filter ".config/variants/$1.txt")
+    filter=$(list_filter ".config/variants/$1.txt")
     shift
     ;;
 long)
@@ -132,6 +132,10 @@ elif ! can_run_containers mkfs.btrfs wg docker-registry skopeo busybox buildah; 
     leave_out 'group(root)' "they need the privileges of root or namespaces, and $obstacle"
     echo "test: this machine cannot run containers, because $obstacle. Only the tests that need none will run." >&2
     purpose=check
+fi
+if [ "$purpose" = check ] && [ "$EUID" -ne 0 ]; then
+    leave_out "(package(holdfast-server) & test(/^http_api::/)) | $(list_filter .config/needs-root-user.txt)" \
+        "they need the user root, mostly for the socket of a local server in /run"
 fi
 if [ "$purpose" = tests ] && [ "$(uname -m)" != x86_64 ]; then
     leave_out 'test(microvm)' "microVMs need an amd64 machine"
