@@ -379,7 +379,7 @@ fn unknown(why: &str, id: RequestId, resolve: &str) -> Failure {
 }
 
 fn summary(done: &ActDone) -> String {
-    let epoch = done.epoch.map(|epoch| format!("epoch {epoch}"));
+    let epoch = done.epoch.map(|epoch| format!("epoch {epoch}")).filter(|epoch| !done.done.contains(epoch));
     let event = done.event.filter(|_| output::is_verbose()).map(|event| format!("event {event}"));
     let gap = done.gap_ms.map(|gap| format!("no writes for {gap} ms"));
     let details: Vec<String> = [epoch, event, gap].into_iter().flatten().collect();

@@ -90,6 +90,13 @@ fn json_outputs_explanation_and_problem() {
 }
 
 #[test]
+fn result_names_its_epoch_once() {
+    let done = json!({ "outcome": "executed", "done": "two is the leader in epoch 4", "epoch": 4 });
+    let output = FakeServer::always(done).cli(&[PROMOTE, &["--confirm", "act_0123"]].concat());
+    assert_eq!(output.stdout, "two is the leader in epoch 4.\n");
+}
+
+#[test]
 fn confirm_token_runs_action_once_non_interactively() {
     let done =
         json!({ "outcome": "executed", "done": "two has authority", "epoch": 4, "event": 12, "gap_ms": 40 });
