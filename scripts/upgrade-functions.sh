@@ -47,6 +47,10 @@ refuses() ( # TEXT COMMAND…
     grep -q "$1" refusal || fail "refused without \"$1\": $(cat refusal)"
 )
 
+says() { # TEXT COMMAND…
+    "${@:2}" &>answer && grep "$1" answer
+}
+
 version() { "$1" --version | awk 'NR == 1 { print $2 }'; }
 
 # Only a new minor version has a new format, which the old program is refused for.

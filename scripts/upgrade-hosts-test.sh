@@ -147,6 +147,7 @@ if raises_format; then
     programs[2]=$OLD
     start 2
     until_true was_offline
+    until_true says "needs Holdfast" cli nodes
     if reports_version 2; then fail "the old program has got a lease"; fi
 
     # A disabled node is answered, so that it can be upgraded.

@@ -70,6 +70,9 @@ pub struct NodeRow {
     /// That it has lately sent more than its share to the server that answers, and what.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub throttled: Option<String>,
+    /// What to install, if the node's program is too old for this cluster. Servers refuse such a node while it is active.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub outdated: Option<String>,
     /// The UDP address of its WireGuard interface. Absent without an overlay network.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub endpoint: Option<std::net::SocketAddr>,

@@ -236,6 +236,7 @@ proptest! {
             unknown: None,
             held: None,
             throttled: None,
+            outdated: None,
             silent: vec![NodeRole::Edge],
             microvms: seed.maybe(holdfast_types::microvm::Support::Unavailable(seed.text.clone())),
             no_user_namespaces: seed.maybe(holdfast_types::plan::NoUserNamespaces { why: seed.text.clone(), is_allowed: true }),

@@ -7,7 +7,7 @@ use crate::{
 use holdfast_domain::{Actor, Command, Context, State};
 use holdfast_rt::{Permit, SharedPool};
 use holdfast_server_core::{COMMAND_QUEUE, Core};
-use holdfast_types::{DurationMs, NodeId, Timestamp};
+use holdfast_types::{DurationMs, NodeId, Timestamp, upgrade::ProgramVersion};
 use parking_lot::Mutex;
 use std::{collections::BTreeMap, time::Duration};
 
@@ -49,6 +49,8 @@ struct Usage {
     paid_at: BTreeMap<&'static str, Timestamp>,
     /// When it was last refused, and what.
     refused: Option<(Timestamp, &'static str)>,
+    /// The time of its last request and the version of its program, if that is too old for this cluster.
+    outdated: Option<(Timestamp, ProgramVersion)>,
 }
 
 impl Usage {
@@ -68,6 +70,17 @@ impl NodeShares {
     pub fn throttled(&self, node: NodeId, now: Timestamp) -> Option<String> {
         let what = self.usage.lock().get(&node)?.refused_lately(now)?;
         Some(format!("it is over its share of the server ({what}), so its requests are delayed"))
+    }
+
+    /// The version of the node's program, if it has lately sent a request and is too old for this cluster.
+    pub fn outdated(&self, node: NodeId, now: Timestamp) -> Option<ProgramVersion> {
+        let (at, version) = self.usage.lock().get(&node)?.outdated?;
+        (now < at.plus(NAMED_FOR)).then_some(version)
+    }
+
+    /// Records the version that has sent a request of the node, or `None` if that version is new enough.
+    pub(crate) fn set_outdated(&self, node: NodeId, version: Option<ProgramVersion>, now: Timestamp) {
+        self.usage.lock().entry(node).or_default().outdated = version.map(|version| (now, version));
     }
 
     /// Counts a command of a node. The permit is held until it is decided.

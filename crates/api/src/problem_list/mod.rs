@@ -296,7 +296,7 @@ pub enum NodeFault {
     Lost,
     /// The node's lease is over.
     Offline {
-        /// Why its instances are not replaced.
+        /// Why the servers refuse it, or else why its instances are not replaced.
         hold: Option<String>,
     },
     /// The node's heartbeats are overdue.
@@ -556,7 +556,9 @@ impl NodeRow {
         match self.state {
             NodeState::Revoked => Some(NodeFault::Revoked),
             NodeState::Lost => Some(NodeFault::Lost),
-            NodeState::Offline => Some(NodeFault::Offline { hold: self.held.clone() }),
+            NodeState::Offline => {
+                Some(NodeFault::Offline { hold: self.outdated.as_ref().or(self.held.as_ref()).cloned() })
+            }
             NodeState::Suspected => Some(NodeFault::Suspected),
             _ => self.apart.clone().map(NodeFault::Apart).or(silent.map(NodeFault::Silent)),
         }

@@ -187,6 +187,7 @@ fn problems(node: &NodeRow) -> Vec<String> {
         (!down.is_empty()).then(|| format!("link down to {}", down.join(", "))),
         node.overlay_error.as_ref().map(|why| format!("no overlay: {why}")),
         node.throttled.clone(),
+        node.outdated.clone(),
         node.unknown_volumes.clone(),
     ];
     all.into_iter().flatten().collect()

@@ -162,7 +162,8 @@ async fn list(context: &Context) -> Result<(), Failure> {
         context.form.note(&format!("note: {node}: {drain}"));
     }
     for row in &rows {
-        for why in row.fault().map(|fault| fault.to_string()).iter().chain(&row.throttled) {
+        let fault = row.fault().map(|fault| fault.to_string());
+        for why in [&fault, &row.outdated, &row.throttled].into_iter().flatten() {
             context.form.note(&format!("note: {}: {why}", row.name));
         }
     }

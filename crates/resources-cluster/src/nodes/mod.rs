@@ -55,7 +55,8 @@ pub(crate) fn rows(read: &Read, observed: &Observed, now: Timestamp) -> Vec<Node
     let leads = read.http.core.leads();
     let nodes = read.state.nodes.iter();
     let rows = nodes.map(|(id, node)| with_loss(&read.state, row(&read.state, *id, node, observed, now)));
-    let rows = rows.map(|row| {
+    let rows = rows.map(|mut row| {
+        row.outdated = outdated(read, row.id);
         if leads {
             overlay::with_links(&read.http.core, &read.state, row)
         } else {
@@ -67,6 +68,15 @@ pub(crate) fn rows(read: &Read, observed: &Observed, now: Timestamp) -> Vec<Node
         }
     });
     rows.collect()
+}
+
+/// Says what to do about a node whose program is too old for this cluster.
+fn outdated(read: &Read, node: NodeId) -> Option<String> {
+    let version = read.http.node_shares.outdated(node, read.http.core.steady())?;
+    let required = read.state.required_version();
+    Some(format!(
+        "upgrade this host, because it runs {version} and the cluster needs Holdfast {required} or newer"
+    ))
 }
 
 /// The progress of a node's drain, while it is draining.
@@ -148,6 +158,7 @@ fn row(state: &Decided, id: NodeId, node: &Node, observed: &Observed, now: Times
         no_user_namespaces: agent.and_then(|role| role.no_user_namespaces.as_deref()).cloned(),
         held: None,
         throttled: None,
+        outdated: None,
         unknown: None,
         apart: seen.and_then(|seen| seen.apart.clone()),
         endpoint: announced.map(|announced| announced.endpoint),

@@ -45,26 +45,26 @@ pub(super) fn check_version(
     caller: Option<&Caller>,
     headers: &HeaderMap,
 ) -> Result<()> {
+    let state = http.core.state();
+    let required = state.required_version();
+    let outdated = program_version(headers).filter(|version| *version < required);
+
     let must_be_current = match caller.map(Caller::actor) {
-        // A disabled node may have missed the upgrade. It still has to stop its instances, and to get its turn.
         Some(Actor::Node(node)) => {
-            !http.core.state().is_disabled(node) || operation.path == routes::EDGE_STREAM.path()
+            http.node_shares.set_outdated(node, outdated, http.core.steady());
+            // A disabled node may have missed the upgrade. It still has to stop its instances, and to get its turn.
+            !state.is_disabled(node) || operation.path == routes::EDGE_STREAM.path()
         }
         _ => operation.path == routes::ENROL.path(),
     };
-    if !must_be_current {
-        return Ok(());
-    }
 
-    let required = http.core.state().required_version();
-    match program_version(headers) {
-        Some(version) if version < required => {
-            let detail =
-                format!("this cluster needs Holdfast {required} or newer, and this host runs {version}");
-            Err(refused(Code::Conflict, detail).with_hint("install the version of the servers on this host"))
-        }
-        _ => Ok(()),
+    if must_be_current && let Some(version) = outdated {
+        let detail = format!("this cluster needs Holdfast {required} or newer, and this host runs {version}");
+        return Err(
+            refused(Code::Conflict, detail).with_hint("install the version of the servers on this host")
+        );
     }
+    Ok(())
 }
 
 /// The version of the Holdfast that has sent a request; `None` for any other client.

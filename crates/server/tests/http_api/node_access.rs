@@ -204,6 +204,13 @@ async fn node_of_version_1_0_gets_no_plan_once_the_gate_is_open() {
         assert!(refusal.detail.contains("needs Holdfast 1.1.0"), "{path}: {refusal:?}");
     }
 
+    // The list of nodes names the cause, until the node speaks with a newer program.
+    let rows = api.owner().rows(routes::NODES, &[]).await.expect("nodes");
+    assert!(rows[0].outdated.as_ref().is_some_and(|why| why.contains("runs 1.0.0")), "{rows:?}");
+    assert_eq!(rows[1].outdated, None);
+    api.renew(NODE_ONE, NodeRole::Agent, Generation::ZERO).await;
+    assert_eq!(api.owner().rows(routes::NODES, &[]).await.expect("nodes")[0].outdated, None);
+
     // A disabled node can still be upgraded, but its edge gets no routes.
     confirm(&api, DISABLE, &explain(&api, DISABLE).await).await;
     let renewal = from_version_1_0(&api, "POST", routes::LEASE.path()).bearer_auth(NODE_ONE);
