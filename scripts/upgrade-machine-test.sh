@@ -160,7 +160,8 @@ switch_to "$NEW"
 until_true confirmed cli upgrade finalise
 if raises_format; then
     stop "$pid"
-    refuses "has format version" timeout 60 "$OLD" server --data-dir data
+    refuses "start the newer holdfast" timeout 60 "$OLD" server --data-dir data
+    refuses "start the newer holdfast" "$OLD" log verify --data-dir data
     up "$NEW" data
     say "the old program does not start after finalising"
 fi

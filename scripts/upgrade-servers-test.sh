@@ -114,6 +114,7 @@ check_keys
 say "all servers have run the new program, and have gone back"
 
 switch_to "$NEW" 1 2 0
+if raises_format; then until_true says "holdfast upgrade finalise" cli 0 upgrade status; fi
 until_true confirmed cli 0 upgrade finalise
 grows acknowledged
 touch written
@@ -124,7 +125,7 @@ say "upgraded again and finalised; each server has all $(wc -l <acknowledged) ac
 if raises_format; then
     refuses "needs Holdfast" join_with "$OLD" 3
     stop "${pids[2]}"
-    refuses "has format version" timeout 60 "$OLD" server --data-dir s2 --listen 127.0.0.1:7162
+    refuses "start the newer holdfast" timeout 60 "$OLD" server --data-dir s2 --listen 127.0.0.1:7162
     start 2
     check_keys
     say "the old program can neither join nor start"

@@ -34,13 +34,24 @@ impl Machine {
         run(&mut self.command(line))
     }
 
-    /// Starts Holdfast on a data directory, and looks for all that the release had stored.
-    fn assert_complete(&self, data_dir: &str) {
+    fn start(&self, data_dir: &str) -> Process {
         let mut command = self.command(&format!("up --acme-directory off --data-dir {data_dir}"));
         let mut up = Process::start(self.0.path(), data_dir, &mut command).expect("it starts");
         let log = up.log().to_owned();
         let is_up = || fs::read_to_string(&log).ok().filter(|text| text.contains("holdfast is up"));
         up.wait_until("its roles", TIMEOUT, is_up).expect("it comes up");
+        up
+    }
+
+    /// The second line of the log's file `format`, by which an older program decides whether it may open the log.
+    fn log_version(&self, data_dir: &str) -> String {
+        let format = fs::read_to_string(self.0.path().join(data_dir).join("log/format")).expect("a log");
+        format.lines().nth(1).expect("a version").to_owned()
+    }
+
+    /// Starts Holdfast on a data directory, and looks for all that the release had stored.
+    fn assert_complete(&self, data_dir: &str) {
+        let up = self.start(data_dir);
         // The log alone would say that the instance is ready.
         let pid = eventually("the app's process", || {
             run(Command::new("pgrep").args(["-x", "pause"])).stdout.trim().parse::<u32>().ok()
@@ -97,4 +108,24 @@ fn backups_of_each_release_are_recovered() {
         machine.cli(&format!("backups recover {HOME}/store --key-file key --data-dir recovered")).success();
         machine.assert_complete("recovered");
     }
+}
+
+#[test]
+fn log_of_1_0_is_marked_as_newer_only_by_finalising() {
+    let machine = Machine::unpack(Path::new(concat!(env!("CARGO_MANIFEST_DIR"), "/../../compat/1.0")));
+    let up = machine.start("data");
+    let explained = eventually("the versions of all roles", || {
+        let output = machine.cli("upgrade finalise --explain --json");
+        (output.code == 0).then_some(output)
+    });
+    machine.cli("upgrade status").success().stdout_has(&["holdfast upgrade finalise", "installing 1.0.0"]);
+    assert_eq!(machine.log_version("data"), "version 1");
+
+    let explained = explained.expect_json();
+    let token = explained["token"].as_str().expect("a token");
+    machine.cli(&format!("upgrade finalise --confirm {token}")).success();
+    up.terminate(TIMEOUT).expect("it ends");
+
+    assert_eq!(machine.log_version("data"), "version 2");
+    machine.cli("log verify --data-dir data").success();
 }

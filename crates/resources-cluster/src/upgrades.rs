@@ -40,11 +40,19 @@ pub(crate) async fn status(read: Read, (): ()) -> Result<UpgradeStatus> {
     };
     Ok(UpgradeStatus {
         hosts: hosts.iter().map(row).collect(),
-        oldest: survey.oldest(state),
+        oldest: oldest_version(&survey, state),
         newest: cluster.versions().newest(),
         release_url: known_url(cluster, state),
         upgrade: state.upgrades.last.as_ref().map(|last| progress(last, &survey, read.http.core.now())),
     })
+}
+
+/// The oldest version that the cluster can go back to. Without an installer, only the log's format shows that there is one.
+fn oldest_version(survey: &Survey, state: &State) -> Option<ProgramVersion> {
+    match survey.oldest(state) {
+        None if state.format < limits::EVENT_FORMAT => Some(state.required_version()),
+        oldest => oldest,
+    }
 }
 
 fn known_url(cluster: &Cluster, state: &State) -> Option<String> {
@@ -219,7 +227,9 @@ fn refusal(obstacle: &Obstacle) -> ApiError {
         Obstacle::TooOld { .. } => {
             "to run the older version, restore a backup from before the upgrade on a new machine".to_owned()
         }
-        Obstacle::Mixed { newest, .. } => format!("holdfast upgrade --to {newest}"),
+        Obstacle::Mixed { newest, .. } => {
+            format!("holdfast upgrade --to {newest} (holdfast upgrade status lists the version of each host)")
+        }
     };
     refused(Code::Conflict, obstacle.to_string()).with_hint(hint)
 }

@@ -85,11 +85,13 @@ fn previous_version(status: &UpgradeStatus) -> Result<ProgramVersion, Failure> {
     last.and_then(|last| last.from.filter(|from| *from < last.to)).ok_or_else(|| {
         let what = "there is no upgrade to undo";
         match status.oldest {
-            Some(oldest) if Some(oldest) < running_version(status) => Failure::new(
-                Code::Conflict,
-                what,
-                format!("name a version, as in: holdfast upgrade --to {oldest}"),
-            ),
+            Some(oldest) if Some(oldest) < running_version(status) => {
+                let next = match status.release_url {
+                    Some(_) => format!("name a version, as in: holdfast upgrade --to {oldest}"),
+                    None => format!("install {oldest} on each host yourself, and restart Holdfast there"),
+                };
+                Failure::new(Code::Conflict, what, next)
+            }
             Some(oldest) => Failure::new(
                 Code::Conflict,
                 format!("{what}, and no way back from {oldest}, which is final"),
@@ -256,6 +258,9 @@ fn summary(status: &UpgradeStatus) -> String {
         lines.push("  When you are sure that all is well: holdfast upgrade finalise".to_owned());
         lines.push(match previous_version(status) {
             Ok(previous) => format!("  Until then you can go back to {previous}: holdfast upgrade rollback"),
+            Err(_) if status.release_url.is_none() => {
+                format!("  Until then you can go back by installing {oldest} on each host.")
+            }
             Err(_) => format!("  Until then you can go back: holdfast upgrade --to {oldest}{url}"),
         });
     }

@@ -11,8 +11,10 @@ use holdfast_types::{Epoch, EventId, Index, NodeId, Term};
 use sha2::{Digest, Sha256};
 use std::path::{Path, PathBuf};
 
-/// The version of everything in the directory. After a release it is raised when any layout changes.
-pub(super) const VERSION: u32 = 1;
+/// The version of a new directory, which every release can open.
+const FIRST_VERSION: u32 = 1;
+/// The newest version. It has the layout of the first, and may hold events that Holdfast 1.0 cannot read.
+pub(super) const VERSION: u32 = 2;
 /// Earlier, unreleased builds had the title `holdfast log`, and the same version.
 const TITLE: &str = "holdfast write-ahead log";
 
@@ -76,6 +78,7 @@ impl Mode {
 /// The content of the file `format`.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) struct Format {
+    pub version: u32,
     pub mode: Mode,
     pub cluster: String,
     pub node: NodeId,
@@ -123,7 +126,7 @@ pub(super) enum FormatProblem {
 impl Format {
     /// The format of a new log.
     pub(super) fn new(mode: Mode, cluster: &str, node: NodeId) -> Self {
-        Self { mode, cluster: cluster.into(), node, origin: None, recovering: None }
+        Self { version: FIRST_VERSION, mode, cluster: cluster.into(), node, origin: None, recovering: None }
     }
 
     /// An id that is stored in every file, so that files of two logs cannot be mixed up.
@@ -138,9 +141,9 @@ impl Format {
     }
 
     pub(super) fn encode(&self) -> String {
-        let Self { mode, cluster, node, origin, recovering } = self;
+        let Self { version, mode, cluster, node, origin, recovering } = self;
         let mode = mode.as_str();
-        let mut body = format!("{TITLE}\nversion {VERSION}\nmode {mode}\ncluster {cluster}\nnode {node}\n");
+        let mut body = format!("{TITLE}\nversion {version}\nmode {mode}\ncluster {cluster}\nnode {node}\n");
         body.extend(origin.iter().map(|origin| format!("origin {origin}\n")));
         body.extend(recovering.iter().map(Recovering::encode));
         format!("{body}checksum {:08x}\n", crc32c::crc32c(body.as_bytes()))
@@ -152,11 +155,11 @@ impl Format {
         // Check the version first: a later version may write the rest differently.
         let known_title = lines.next() == Some(TITLE);
         let version = lines.next().and_then(|line| line.strip_prefix("version ")?.parse::<u32>().ok());
-        match version {
+        let version = match version {
             Some(version) if known_title && version > VERSION => return Err(FormatProblem::Newer(version)),
-            Some(VERSION) if known_title => {}
+            Some(version @ FIRST_VERSION..) if known_title => version,
             _ => return Err(FormatProblem::Unreadable),
-        }
+        };
         let body_end = text.rfind("checksum ").ok_or(FormatProblem::Unreadable)?;
         let (body, checksum) = text.split_at(body_end);
         if checksum != format!("checksum {:08x}\n", crc32c::crc32c(body.as_bytes())) {
@@ -170,7 +173,7 @@ impl Format {
         let (Some(mode), Some(cluster), Some(node)) = (mode, cluster, node) else {
             return Err(FormatProblem::Unreadable);
         };
-        let mut format = Self::new(mode, cluster, node);
+        let mut format = Self { version, ..Self::new(mode, cluster, node) };
         for line in lines.filter(|line| !line.starts_with("checksum ")) {
             if let Some(origin) = line.strip_prefix("origin ") {
                 format.origin = Some(origin.into());

@@ -176,6 +176,7 @@ fn begin(
     }
     let recovering = Recovering { last, members: anew.members.to_vec(), why: anew.why.to_vec() };
     let new = Format {
+        version: format.version,
         mode: Mode::Replicated,
         cluster: anew.cluster.into(),
         node: anew.node,

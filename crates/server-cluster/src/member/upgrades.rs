@@ -5,7 +5,7 @@ use super::Cluster;
 use crate::releases;
 use holdfast_api::{Failover, upgrades::InstallerLink};
 use holdfast_domain::{
-    Actor, Command, State,
+    Actor, Command, Feature, State,
     upgrades::{self, End, Next, Process, Step, Survey, Upgrade, UpgradeCommand},
 };
 use holdfast_server_core::Core;
@@ -26,6 +26,8 @@ use tokio_util::sync::CancellationToken;
 const TICK: Duration = Duration::from_secs(1);
 /// A server whose state may be older than this gives its installer no orders, and does not count as ready.
 const STATE_AGE_MAX: Duration = Duration::from_secs(5);
+/// The pause after the log could not be marked with its format, as on a full disk.
+const MARK_RETRY: Duration = Duration::from_secs(60);
 const RELEASE_CHECK_INTERVAL: Duration = Duration::from_secs(24 * 3600);
 /// The pause after a look for new releases has failed.
 const RELEASE_CHECK_RETRY: Duration = Duration::from_secs(3600);
@@ -144,7 +146,30 @@ impl Cluster {
             tokio::join!(self.lead_upgrades(&core), self.versions().check_releases());
         };
         let all = async { tokio::join!(self.inform_installer(&core), core.while_leading(lead, || {})) };
-        shutdown.run_until_cancelled(all).await;
+        tokio::join!(shutdown.run_until_cancelled(all), self.mark_log_when_finalised(&core, &shutdown));
+    }
+
+    /// Raises the version of the log's directory once the gate is open. Holdfast 1.0 then asks for the newer program.
+    /// Without the mark it would take the first new event for damage, and advise a restore.
+    async fn mark_log_when_finalised(&self, core: &Core, shutdown: &CancellationToken) {
+        while !core.state().supports(Feature::V1_1) {
+            if shutdown.is_cancelled() {
+                return;
+            }
+            shutdown.run_until_cancelled(holdfast_rt::next_tick(TICK)).await;
+        }
+
+        loop {
+            let log = self.log().clone();
+            match tokio::task::spawn_blocking(move || log.raise_version()).await {
+                Ok(Ok(())) => return,
+                Ok(Err(error)) => tracing::warn!(%error, "the log is not marked with its new format yet"),
+                Err(error) => tracing::error!(%error, "marking the log with its new format failed"),
+            }
+            if shutdown.run_until_cancelled(tokio::time::sleep(MARK_RETRY)).await.is_none() {
+                return;
+            }
+        }
     }
 
     async fn inform_installer(&self, core: &Core) {
