@@ -23,6 +23,7 @@ pub mod plan_store;
 #[cfg(target_os = "linux")]
 mod precise_timer;
 mod random;
+mod read_budget;
 mod real_disk;
 mod sealing_key;
 mod shares;
@@ -46,6 +47,7 @@ pub use jitter::jittered;
 pub use listeners::{Listener, Transport, in_network_of, listeners, parse_socket_row};
 pub use password_hash::hash_credentials;
 pub use random::{OsRandom, Random, SimRandom};
+pub use read_budget::poll_read_fairly;
 pub use real_disk::{RealDisk, SpareSpace, open_files};
 pub use sealing_key::SealingKey;
 pub use shares::{

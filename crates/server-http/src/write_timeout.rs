@@ -73,7 +73,7 @@ impl<T: AsyncRead + Unpin> AsyncRead for WriteTimeout<T> {
         cx: &mut Context<'_>,
         to: &mut ReadBuf<'_>,
     ) -> Poll<io::Result<()>> {
-        Pin::new(&mut self.inner).poll_read(cx, to)
+        holdfast_rt::poll_read_fairly(&mut self.inner, cx, to)
     }
 }
 

@@ -259,6 +259,7 @@ fn status(head: &[u8]) -> Option<u16> {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::probe::recorded_stream::ANSWER_BYTES_MAX;
     use holdfast_golden::assert_wording;
     use std::sync::LazyLock;
     use tokio::io::{AsyncReadExt as _, duplex};
@@ -383,6 +384,16 @@ mod tests {
         let result = timeout(REASON_WAIT, get(near, plain())).await.expect("the probe gives up");
         assert!(result.is_err_and(|message| message.contains("interim answers")));
         assert!(timeout(REASON_WAIT, far.read_to_end(&mut Vec::new())).await.is_ok());
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn long_page_passes_and_is_not_read_to_its_end() {
+        let (near, mut far) = duplex(64 << 10);
+        let page = format!("HTTP/1.1 200 OK\r\n\r\n{}", "x".repeat(2 * ANSWER_BYTES_MAX));
+
+        let (result, sent) = tokio::join!(get(near, plain()), far.write_all(page.as_bytes()));
+        assert_eq!(result, Ok(()));
+        assert!(sent.is_err());
     }
 
     #[tokio::test]

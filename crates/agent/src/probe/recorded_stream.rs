@@ -14,10 +14,14 @@ use tokio::{
     sync::watch,
 };
 
+/// A probe closes its connection after about this much of an answer. The status has decided long before.
+pub(super) const ANSWER_BYTES_MAX: usize = 1 << 20;
+
 /// A stream that discards what is written, reads nothing before that, and records the start of the answer.
 pub(super) struct RecordedStream<S> {
     stream: S,
     has_written: bool,
+    bytes_read: usize,
     recording: watch::Sender<Vec<u8>>,
     recording_bytes_max: usize,
 }
@@ -25,7 +29,7 @@ pub(super) struct RecordedStream<S> {
 impl<S> RecordedStream<S> {
     pub(super) fn new(stream: S, recording_bytes_max: usize) -> Self {
         let recording = watch::Sender::default();
-        Self { stream, has_written: false, recording, recording_bytes_max }
+        Self { stream, has_written: false, bytes_read: 0, recording, recording_bytes_max }
     }
 
     /// The first bytes that were read. The channel closes when the stream is dropped.
@@ -45,8 +49,13 @@ impl<S: AsyncRead + Unpin> AsyncRead for RecordedStream<S> {
             return Poll::Pending;
         }
 
+        if self.bytes_read >= ANSWER_BYTES_MAX {
+            return Poll::Ready(Err(io::Error::other("the answer is too long")));
+        }
+
         let start = buffer.filled().len();
-        ready!(Pin::new(&mut self.stream).poll_read(context, buffer))?;
+        ready!(holdfast_rt::poll_read_fairly(&mut self.stream, context, buffer))?;
+        self.bytes_read += buffer.filled().len() - start;
 
         self.recording.send_modify(|recorded| {
             let room = self.recording_bytes_max - recorded.len();

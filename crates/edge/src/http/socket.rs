@@ -20,7 +20,7 @@ impl AsyncRead for Socket {
         context: &mut Context<'_>,
         buffer: &mut ReadBuf<'_>,
     ) -> Poll<io::Result<()>> {
-        Pin::new(&mut self.0).poll_read(context, buffer)
+        holdfast_rt::poll_read_fairly(&mut self.0, context, buffer)
     }
 }
 
