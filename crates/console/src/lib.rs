@@ -53,6 +53,8 @@ struct Console {
     menu_path_of_action: fn(&str) -> &'static str,
     /// The threads that parse pasted text, by org and user.
     parsers: holdfast_rt::SharedPool<String>,
+    /// The threads that render pages with values of configuration, by org and user.
+    value_renderers: holdfast_rt::SharedPool<String>,
 }
 
 /// All pages, over the API that they call.
@@ -63,6 +65,7 @@ pub fn router(http: Http, api: Router) -> Router {
         pages: Router::new(),
         menu_path_of_action: pages::menu_path,
         parsers: pages::new_app::parsers(),
+        value_renderers: pages::config::value_renderers(),
     };
     let pages = pages::router().with_state(console.clone());
     let console = Router::new()

@@ -23,6 +23,8 @@ use unicode_width::UnicodeWidthStr as _;
 const TABLE_COLUMNS: usize = 100;
 /// The width below which no column is cut. A short id or digest has at most so many characters.
 const CELL_COLUMNS_MIN: usize = 12;
+/// No cell is padded beyond this width, so that one very long value does not make every row as long.
+const PADDED_COLUMNS_MAX: usize = 200;
 /// What stands between two columns, and before a cell that has moved below its row.
 const GAP: &str = "  ";
 /// What an empty cell shows.
@@ -45,14 +47,14 @@ impl Shown {
         self.text.width()
     }
 
-    /// The text in exactly so many columns.
+    /// The text, cut or padded to so many columns.
     fn padded(&self, width: usize) -> String {
         let text = if self.width() > width {
             format!("{}…", start_within(&self.text, width - 1))
         } else {
             self.text.clone()
         };
-        let padding = " ".repeat(width.saturating_sub(text.width()));
+        let padding = " ".repeat(width.min(PADDED_COLUMNS_MAX).saturating_sub(text.width()));
         match self.colour {
             Some(colour) => format!("\x1b[{colour}m{text}\x1b[0m{padding}"),
             None => text + &padding,
@@ -306,6 +308,14 @@ db    postgres:17           -
         let table = lines(&[["NAME", "A", "B"], ["日本語です日本語", "a", "b"], ["cafe\u{301}", "a", "b"]]);
         let fitted = "NAME          A  B\n日本語です…   a  b\ncafe\u{301}          a  b\n";
         assert_eq!(layout(&table, Some(18)), fitted);
+    }
+
+    #[test]
+    fn very_long_cell_stays_whole_and_does_not_stretch_other_rows() {
+        let long = "x".repeat(10_000);
+        let text = layout(&lines(&[["VALUE", "A", "B"], [&long, "a", "b"], ["short", "a", "b"]]), None);
+        assert!(text.contains(&long));
+        assert!(text.len() < 11_000);
     }
 
     #[test]

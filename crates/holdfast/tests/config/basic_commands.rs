@@ -77,6 +77,16 @@ fn inherited_value_shows_origin_and_reappears() {
 }
 
 #[test]
+fn wide_list_shortens_no_value() {
+    let server = server();
+    let value = "x".repeat(200);
+    server.owner(&format!("config set shop banner={value}")).success();
+
+    assert!(!server.stdout("config list shop").contains(&value));
+    assert!(server.stdout("config list shop --wide").contains(&value));
+}
+
+#[test]
 fn finds_value_across_namespaces() {
     let server = server();
     server.owner("config set shop db/pool=10 log/level=info").success();

@@ -1,7 +1,7 @@
 //! Changes: proposed values and their way through a review.
 
 use super::{
-    author, changes_table, key_link, namespace_link, namespace_url, namespaces, stage,
+    author, changes_table, key_link, namespace_link, namespace_url, namespaces, render_values, stage,
     values::{
         CHANGE, DESCRIPTION, KEY, TAGS, TYPE, VALUE, check, difference, edit_arguments, editable, edits,
         fill_in, from_file, value, value_up_to,
@@ -24,6 +24,7 @@ use holdfast_api::{
 use holdfast_types::{ChangeStepKind, Stages, Timestamp, limits};
 use maud::{Markup, html};
 use serde_json::json;
+use std::sync::Arc;
 
 /// Earlier revisions whose open pages are told of a newer one. Older pages keep their buttons, and are refused.
 const EARLIER_REVISIONS: u32 = 8;
@@ -138,18 +139,23 @@ pub(crate) async fn show(page: PageContext, Path(id): Path<String>) -> Response 
     let rows = query(&[("cursor", &page.url.param("cursor"))]);
     let view = page.get(&routes::CHANGE, &[&id], &rows).await;
     let title = view.as_ref().map_or("Change", |view| view.change.title.as_str()).to_owned();
-    let content = view.map(|view| {
-        let can_edit = !view.open_steps.is_empty() && page.may(&routes::CHANGE_EDIT);
-        let forms = forms(&page, &view);
-        let (main, rare): (Vec<&Action>, Vec<&Action>) =
-            available(&view).into_iter().partition(|action| TOOLBAR.contains(&action.key));
-        html! {
-            div .head { h1 { (view.change.title) } (toolbar(&page, &view, &forms, &main)) }
-            (render(&view, &page.url, can_edit, page.now))
-            (forms.show(&page, rare))
-        }
-    });
+
+    let page = Arc::new(page);
+    let content = render_values(&page, view, render_with_forms).await;
     page.render(&title, Refresh::OnEvents, content)
+}
+
+fn render_with_forms(page: &PageContext, view: &ChangeView) -> Markup {
+    let can_edit = !view.open_steps.is_empty() && page.may(&routes::CHANGE_EDIT);
+    let forms = forms(page, view);
+    let (main, rare): (Vec<&Action>, Vec<&Action>) =
+        available(view).into_iter().partition(|action| TOOLBAR.contains(&action.key));
+
+    html! {
+        div .head { h1 { (view.change.title) } (toolbar(page, view, &forms, &main)) }
+        (render(view, &page.url, can_edit, page.now))
+        (forms.show(page, rare))
+    }
 }
 
 fn render(view: &ChangeView, url: &PageUrl, can_edit: bool, now: Timestamp) -> Markup {

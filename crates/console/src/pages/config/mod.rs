@@ -6,10 +6,47 @@ pub(crate) mod rollouts;
 pub(crate) mod rules;
 pub(crate) mod values;
 
-use crate::components::{self, Tone, table};
-use holdfast_api::{ByWhom, ChangeRow, routes::fill};
+use crate::{
+    components::{self, Tone, table},
+    page_context::{ApiResult, PageContext},
+};
+use holdfast_api::{ByWhom, ChangeRow, Code, Problem, routes::fill};
+use holdfast_rt::SharedPool;
 use holdfast_types::{NamespacePath, Timestamp};
 use maud::{Markup, html};
+use std::{sync::Arc, time::Duration};
+
+/// How many pages with values are rendered at a time.
+const VALUE_RENDERERS: usize = 4;
+/// How long such a page waits for its turn.
+const RENDERER_WAIT: Duration = Duration::from_secs(10);
+
+/// The pool that bounds the processor time and the memory for pages with values.
+pub(crate) fn value_renderers() -> SharedPool<String> {
+    SharedPool::new("pages of values that are being rendered", VALUE_RENDERERS)
+}
+
+/// Renders whole values and their differences on another thread, because long ones would hold up other requests.
+async fn render_values<T: Send + 'static>(
+    page: &Arc<PageContext>,
+    data: ApiResult<T>,
+    render: fn(&PageContext, &T) -> Markup,
+) -> ApiResult<Markup> {
+    let data = data?;
+    let holders = [format!("org {}", page.org()), page.actor.to_string()];
+    let turn = tokio::time::timeout(RENDERER_WAIT, page.console.value_renderers.take(&holders));
+    let Ok(permit) = turn.await else {
+        let problem = Problem::new(Code::Unavailable, "too many pages with long values are waiting");
+        return Err(problem.with_hint("try again").into());
+    };
+
+    let page = Arc::clone(page);
+    let content = holdfast_rt::blocking(move || {
+        let _permit = permit;
+        render(&page, &data)
+    });
+    content.await.map_err(|_| Problem::new(Code::Internal, "the values could not be shown").into())
+}
 
 /// The page of a namespace.
 fn namespace_url(path: &NamespacePath) -> String {

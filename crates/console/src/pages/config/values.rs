@@ -1,6 +1,6 @@
 //! Values: one key with its history, and the difference between two releases.
 
-use super::{author, key_link, namespace_link, namespace_url};
+use super::{author, key_link, namespace_link, namespace_url, render_values};
 use crate::{
     actions::{Action, repeated},
     components::{self, Tone, badge, card, event_link, head, or_dash, table, time},
@@ -19,6 +19,7 @@ use holdfast_api::{
 use holdfast_types::{ConfigKey, NamespacePath, Timestamp, ValueKind};
 use maud::{Markup, html};
 use serde_json::{Value, json};
+use std::sync::Arc;
 
 /// Bytes of a value that a page shows, and that a form takes.
 const DISPLAY_BYTES_MAX: usize = 16 << 10;
@@ -283,25 +284,30 @@ struct PageData {
 
 /// `GET /config/{namespace}/values/{key}`
 pub(crate) async fn show(page: PageContext, Path((path, key)): Path<(String, String)>) -> Response {
-    let content = collect(&page, &path, &key).await.map(|data| {
-        let newest = data.versions.first().map_or(0, |(row, _)| row.version).to_string();
-        let is_newest = page.url.param("cursor").is_empty();
-        let mut forms = Forms::default()
-            .hidden("namespace", &data.namespace.path)
-            .hidden("key", &data.key)
-            .hidden(VERSION, if is_newest { &newest } else { "" });
-        if let Some(row) = &data.value {
-            forms = fill_in(forms, Side::from(row));
-        }
-        let older = data.versions.get(VERSIONS).map(|_| data.versions[VERSIONS - 1].0.version.to_string());
-        let title = html! { (data.key) span .quiet { " in " } (namespace_link(&data.namespace.path)) };
-        html! {
-            (head(title, &forms.folded(&page, actions(&data.namespace))))
-            (render(&data))
-            (next_page(&page, older.as_deref()))
-        }
-    });
+    let page = Arc::new(page);
+    let data = collect(&page, &path, &key).await;
+    let content = render_values(&page, data, render_with_forms).await;
     page.render(&key, Refresh::OnEvents, content)
+}
+
+fn render_with_forms(page: &PageContext, data: &PageData) -> Markup {
+    let newest = data.versions.first().map_or(0, |(row, _)| row.version).to_string();
+    let is_newest = page.url.param("cursor").is_empty();
+    let mut forms = Forms::default()
+        .hidden("namespace", &data.namespace.path)
+        .hidden("key", &data.key)
+        .hidden(VERSION, if is_newest { &newest } else { "" });
+    if let Some(row) = &data.value {
+        forms = fill_in(forms, Side::from(row));
+    }
+    let older = data.versions.get(VERSIONS).map(|_| data.versions[VERSIONS - 1].0.version.to_string());
+    let title = html! { (data.key) span .quiet { " in " } (namespace_link(&data.namespace.path)) };
+
+    html! {
+        (head(title, &forms.folded(page, actions(&data.namespace))))
+        (render(data))
+        (next_page(page, older.as_deref()))
+    }
 }
 
 async fn collect(page: &PageContext, path: &str, key: &str) -> ApiResult<PageData> {
@@ -396,19 +402,25 @@ fn render(data: &PageData) -> Markup {
 
 /// `GET /config/{namespace}/compare`: what differs between two releases.
 pub(crate) async fn compare(page: PageContext, Path(path): Path<String>) -> Response {
-    let content = compared(&page, &path).await;
+    let page = Arc::new(page);
+    let comparison = compared(&page, &path).await;
+    let content = render_values(&page, comparison, render_comparison).await;
     page.render("Compare releases", Refresh::Never, content)
 }
 
-async fn compared(page: &PageContext, path: &str) -> ApiResult<Markup> {
+async fn compared(page: &PageContext, path: &str) -> ApiResult<(NamespacePath, Page<ComparedRow>)> {
     let [from, to, cursor] = ["from", "to", "cursor"].map(|name| page.url.param(name));
     let path: NamespacePath = path
         .parse()
         .map_err(|error: holdfast_types::ParseError| Problem::new(Code::InvalidRequest, error.to_string()))?;
     let rows = query(&[("from", &from), ("to", &to), ("cursor", &cursor)]);
     let rows = page.get(&routes::COMPARE, &[path.as_str()], &rows).await?;
-    let to = to.parse::<u32>().ok();
-    let from = from.parse::<u32>().ok().or_else(|| to.map(|to| to.saturating_sub(1)));
+    Ok((path, rows))
+}
+
+fn render_comparison(page: &PageContext, (path, rows): &(NamespacePath, Page<ComparedRow>)) -> Markup {
+    let to = page.url.param("to").parse::<u32>().ok();
+    let from = page.url.param("from").parse::<u32>().ok().or_else(|| to.map(|to| to.saturating_sub(1)));
     let name = |release: Option<u32>, otherwise: &str| match release {
         Some(0) => "Before the first release".to_owned(),
         Some(release) => format!("Release {release}"),
@@ -417,9 +429,10 @@ async fn compared(page: &PageContext, path: &str) -> ApiResult<Markup> {
     let before = name(from, "Previous release");
     let after = name(to, "Newest release");
     let numbers: Vec<String> = from.into_iter().chain(to).map(|release| format!(" {release}")).collect();
-    Ok(html! {
-        h1 { (namespace_link(&path)) ": " (before) " and " (after) }
-        form .choose method="get" action={ (namespace_url(&path)) "/compare" } role="search" aria-label="Releases" {
+
+    html! {
+        h1 { (namespace_link(path)) ": " (before) " and " (after) }
+        form .choose method="get" action={ (namespace_url(path)) "/compare" } role="search" aria-label="Releases" {
             @for (name, label, value) in [("from", "From release", from), ("to", "To release", to)] {
                 p {
                     label for=(name) { (label) }
@@ -429,7 +442,7 @@ async fn compared(page: &PageContext, path: &str) -> ApiResult<Markup> {
             p { button { "Compare" } }
         }
         (table("", "Differences", "none", &rows.rows, &[
-            ("Key", &|row: &ComparedRow| key_link(&path, row.key.as_str())),
+            ("Key", &|row: &ComparedRow| key_link(path, row.key.as_str())),
             (&before, &|row| html! { div .diff-old { (value(row.before.as_ref().map(Side::from))) } }),
             (&after, &|row| {
                 let [before, after] = [&row.before, &row.after].map(|row| row.as_ref().map(Side::from));
@@ -438,7 +451,7 @@ async fn compared(page: &PageContext, path: &str) -> ApiResult<Markup> {
         ]))
         (next_page(page, rows.next.as_deref()))
         (components::command(&format!("holdfast config diff {path}{}", numbers.concat())))
-    })
+    }
 }
 
 #[cfg(test)]

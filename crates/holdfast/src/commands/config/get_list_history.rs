@@ -186,7 +186,16 @@ async fn find(context: &Context, query: SearchQuery) -> Result<(), Failure> {
 }
 
 fn cells(row: &ValueRow) -> [String; 4] {
-    [row.key.to_string(), Side::from(row).short(), row.kind.to_string(), row.version.to_string()]
+    [row.key.to_string(), value_cell(row), row.kind.to_string(), row.version.to_string()]
+}
+
+/// A value for a table, which escapes its line breaks. With `--wide` a text is not shortened.
+fn value_cell(row: &ValueRow) -> String {
+    let value = Side::from(row);
+    if output::is_wide() && !value.is_short() {
+        return String::from_utf8_lossy(&value.bytes()).into_owned();
+    }
+    value.short()
 }
 
 /// `holdfast config explain`: the value of each namespace in the order of inheritance
@@ -209,7 +218,7 @@ pub async fn explain(
         vec![
             layer.namespace.to_string(),
             layer.effect.as_str().to_owned(),
-            value.map_or_else(String::new, |row| Side::from(row).short()),
+            value.map_or_else(String::new, value_cell),
             value.map_or_else(String::new, since),
         ]
     });
