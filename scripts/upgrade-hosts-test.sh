@@ -119,7 +119,7 @@ switch_to "$NEW" 1
 stays_well "with a new node and the old server"
 switch_to "$NEW" 0
 stays_well "with an old node and the new server"
-if raises_format; then until_true refuses "upgrade --to" cli upgrade finalise --explain; fi
+if raises_format; then until_true refuses "different versions" cli upgrade finalise --explain; fi
 switch_to "$NEW" 2
 
 switch_to "$OLD" 1 0 2
@@ -148,7 +148,8 @@ if raises_format; then
     start 2
     until_true was_offline
     until_true says "needs Holdfast" cli nodes
-    if reports_version 2; then fail "the old program has got a lease"; fi
+    until_true says "on the others yourself" cli upgrade status
+    says "^h2 .*offline" cli nodes || fail "the old program has got a lease"
 
     # A disabled node is answered, so that it can be upgraded.
     confirmed cli nodes disable h2

@@ -104,7 +104,7 @@ hand_over 1 0
 elect 1 0
 elect 0 1
 check_keys
-if raises_format; then until_true refuses "upgrade --to" cli 0 upgrade finalise --explain; fi
+if raises_format; then until_true refuses "different versions" cli 0 upgrade finalise --explain; fi
 say "each build has handed over to the other, elected it and replicated to it"
 
 switch_to "$NEW" 2 0

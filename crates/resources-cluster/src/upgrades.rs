@@ -12,9 +12,13 @@ use holdfast_domain::{
 use holdfast_log::Log as _;
 use holdfast_server_cluster::{Cluster, releases};
 use holdfast_server_http::{
-    ActionPreview, ApiError, GuardedAction, Read, Result, Write, guarded_action::Confirm, refused,
+    ActionPreview, ApiError, GuardedAction, Http, Read, Result, Write, guarded_action::Confirm, refused,
 };
-use holdfast_types::{Timestamp, limits, upgrade::ProgramVersion, wait::counted};
+use holdfast_types::{
+    Timestamp, limits,
+    upgrade::{Installation, ProgramVersion},
+    wait::counted,
+};
 use serde_json::json;
 use sha2::{Digest as _, Sha256};
 
@@ -25,7 +29,7 @@ const LISTED_HOSTS_MAX: usize = 50;
 pub(crate) async fn status(read: Read, (): ()) -> Result<UpgradeStatus> {
     let cluster = cluster(&read.http)?;
     let state = &read.state;
-    let survey = cluster.survey(state).await;
+    let survey = survey_with_refused_nodes(&read.http, state).await?;
     let hosts = survey.hosts(state);
     // A server that does not answer has a row of its own, beside that of the node on its machine.
     let is_second_row = |host: &Host| {
@@ -45,6 +49,22 @@ pub(crate) async fn status(read: Read, (): ()) -> Result<UpgradeStatus> {
         release_url: known_url(cluster, state),
         upgrade: state.upgrades.last.as_ref().map(|last| progress(last, &survey, read.http.core.now())),
     })
+}
+
+/// The versions of all hosts. A node that is too old cannot send its report, but its refused requests show its version.
+async fn survey_with_refused_nodes(http: &Http, state: &State) -> Result<Survey> {
+    let mut survey = cluster(http)?.survey(state).await;
+    for (id, node) in &state.nodes {
+        if !state.is_disabled(*id)
+            && let Some(version) = http.node_shares.outdated(*id, http.core.steady())
+        {
+            for role in &node.roles {
+                let report = Installation { version, installer: None };
+                survey.reports.insert(upgrades::Process::Node(*id, *role), report);
+            }
+        }
+    }
+    Ok(survey)
 }
 
 /// The oldest version that the cluster can go back to. Without an installer, only the log's format shows that there is one.
@@ -186,7 +206,7 @@ pub(crate) async fn stop(_: Write, (): ()) -> Result<Command> {
 /// `POST /v1/cluster/upgrade/finalise`
 pub(crate) async fn finalise(write: Write<ActRequest>, (): ()) -> Result<GuardedAction> {
     let cluster = cluster(&write.http)?;
-    let survey = cluster.survey(&write.state).await;
+    let survey = survey_with_refused_nodes(&write.http, &write.state).await?;
     let version = survey.common_version(&write.state).map_err(|obstacle| refusal(&obstacle))?;
     let format = limits::EVENT_FORMAT;
     if format > write.state.format && !cluster.log().all_read(format) {
@@ -214,7 +234,7 @@ pub(crate) async fn finalise(write: Write<ActRequest>, (): ()) -> Result<Guarded
 
 fn refusal(obstacle: &Obstacle) -> ApiError {
     let hint = match obstacle {
-        Obstacle::Running(_) | Obstacle::Installing(_) | Obstacle::UpToDate(_) => {
+        Obstacle::Running(_) | Obstacle::Installing(_) | Obstacle::UpToDate(_) | Obstacle::Mixed { .. } => {
             "holdfast upgrade status".to_owned()
         }
         Obstacle::Silent(_) => {
@@ -226,9 +246,6 @@ fn refusal(obstacle: &Obstacle) -> ApiError {
         }
         Obstacle::TooOld { .. } => {
             "to run the older version, restore a backup from before the upgrade on a new machine".to_owned()
-        }
-        Obstacle::Mixed { newest, .. } => {
-            format!("holdfast upgrade --to {newest} (holdfast upgrade status lists the version of each host)")
         }
     };
     refused(Code::Conflict, obstacle.to_string()).with_hint(hint)

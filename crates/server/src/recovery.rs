@@ -10,7 +10,8 @@ use crate::server::{OWNER_FILE, with_core};
 use holdfast_api::{Code, Enrolled, Problem, StoredVolume};
 use holdfast_backup::{Files, Key, NewIdentity, To};
 use holdfast_domain::{
-    Actor, Addressing, Command, Confirmation, Confirmed, Done, NewToken, NodeCommand, Role, TokenCommand,
+    Actor, Addressing, Command, Confirmation, Confirmed, Done, Feature, NewToken, NodeCommand, Role,
+    TokenCommand,
     volumes::{Volume, VolumeCommand},
 };
 use holdfast_resources_apps::volumes::{backup_store, store_check::restore_command};
@@ -221,6 +222,11 @@ impl Recovery {
     ) -> Result<Recovered> {
         let state = core.state();
         recovered.at = state.at;
+        if state.supports(Feature::V1_1) {
+            holdfast_log::wal::raise_version(&RealDisk, &dir.join("log"))
+                .map_err(|error| failed(error.to_string()))?;
+        }
+
         if host.as_ref().is_some_and(|host| host.is_rehearsal) {
             submit(core, Command::Volume(VolumeCommand::Rehearse { of: recovered.from.clone() })).await?;
         }

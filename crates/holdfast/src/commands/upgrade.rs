@@ -209,6 +209,12 @@ fn print_status(context: &Context, status: &UpgradeStatus) {
     }
 }
 
+/// Whether a host is behind, and the cluster knows no release for it, or may refuse it because a newer version is final.
+fn needs_manual_upgrade(status: &UpgradeStatus) -> bool {
+    let lowest = status.hosts.iter().filter_map(|host| host.version).min();
+    lowest < running_version(status) && (status.release_url.is_none() || lowest < status.oldest)
+}
+
 /// Says where the cluster stands, and what can be done next.
 fn summary(status: &UpgradeStatus) -> String {
     let Some(running) = running_version(status) else {
@@ -247,6 +253,9 @@ fn summary(status: &UpgradeStatus) -> String {
             return lines.join("\n");
         }
         _ if is_uniform => lines.push(format!("✓ All hosts run Holdfast {running}.")),
+        _ if needs_manual_upgrade(status) => lines.push(format!(
+            "Only some hosts run {running}. Install it on the others yourself, and restart Holdfast there."
+        )),
         _ if status.hosts.iter().all(|host| host.version.is_some()) => lines.push(format!(
             "Only some hosts run {running}. To upgrade the others: holdfast upgrade --to {running}{url}"
         )),

@@ -408,14 +408,6 @@ impl ClusterLog {
         self.0.log.note_committed()
     }
 
-    /// Marks this member's directory as too new for older programs. It blocks while it writes.
-    ///
-    /// # Errors
-    /// See [`crate::wal::Store::raise_version`].
-    pub fn raise_version(&self) -> Result<(), crate::wal::OpenError> {
-        self.0.log.raise_version()
-    }
-
     /// Sets the callback that receives the duration of each write and sync. It can be set once and
     /// must not block.
     pub fn on_sync(&self, synced: crate::wal::Synced) {

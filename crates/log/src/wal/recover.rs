@@ -330,6 +330,20 @@ pub fn node_of(disk: &dyn Disk, dir: &Path) -> Result<NodeId, OpenError> {
     Ok(read_format(disk, dir)?.node)
 }
 
+/// Durably gives the log in this directory the newest version, so that an older program refuses to open it.
+/// The caller must have that log open, or must have just created it.
+///
+/// # Errors
+/// The file `format` cannot be read or replaced. It then has the old version or the new one.
+pub fn raise_version(disk: &dyn Disk, dir: &Path) -> Result<(), OpenError> {
+    let mut format = read_format(disk, dir)?;
+    if format.version < VERSION {
+        format.version = VERSION;
+        holdfast_rt::replace_file(disk, &dir.join(FORMAT), format.encode().as_bytes())?;
+    }
+    Ok(())
+}
+
 pub(super) fn read_format(disk: &dyn Disk, dir: &Path) -> Result<Format, OpenError> {
     let path = dir.join(FORMAT);
     Format::decode(&disk.read(&path)?).map_err(|problem| match problem {

@@ -15,7 +15,7 @@
 use super::{
     appender::{GroupError, Wal},
     archive_summary::Summary,
-    format::{COMMITTED, CommittedNote, FORMAT, Format, MembersNote, Mode, NOTHING, VERSION, Vote},
+    format::{COMMITTED, CommittedNote, FORMAT, Format, MembersNote, Mode, NOTHING, Vote},
     frame::Frame,
     readable_state::{Store, View},
     recover::{OpenError, read_format},
@@ -363,19 +363,6 @@ impl Store {
         if note.head.index > *noted {
             note.save(&*self.disk, &self.dir)?;
             *noted = note.head.index;
-        }
-        Ok(())
-    }
-
-    /// Durably gives the directory the newest version, so that an older program refuses to open it.
-    ///
-    /// # Errors
-    /// The file `format` cannot be read or replaced. It then has the old version or the new one.
-    pub fn raise_version(&self) -> Result<(), OpenError> {
-        let mut format = read_format(&*self.disk, &self.dir)?;
-        if format.version < VERSION {
-            format.version = VERSION;
-            holdfast_rt::replace_file(&*self.disk, &self.dir.join(FORMAT), format.encode().as_bytes())?;
         }
         Ok(())
     }

@@ -8,6 +8,8 @@ use holdfast_domain::{
     Actor, Command, Feature, State,
     upgrades::{self, End, Next, Process, Step, Survey, Upgrade, UpgradeCommand},
 };
+use holdfast_log::wal;
+use holdfast_rt::RealDisk;
 use holdfast_server_core::Core;
 use holdfast_server_storage::backups::{Backups, before_upgrade};
 use holdfast_types::{
@@ -160,8 +162,8 @@ impl Cluster {
         }
 
         loop {
-            let log = self.log().clone();
-            match tokio::task::spawn_blocking(move || log.raise_version()).await {
+            let dir = self.data_dir().join("log");
+            match tokio::task::spawn_blocking(move || wal::raise_version(&RealDisk, &dir)).await {
                 Ok(Ok(())) => return,
                 Ok(Err(error)) => tracing::warn!(%error, "the log is not marked with its new format yet"),
                 Err(error) => tracing::error!(%error, "marking the log with its new format failed"),

@@ -278,6 +278,14 @@ pub async fn restore(args: RestoreArgs, form: Form) -> Result<(), Failure> {
     })?;
     let mut fold = Fold::default();
     each_event(&log, EventId::ZERO, |id, epoch, bytes| fold.add(id, epoch, bytes))?;
+    if fold.has_newer_events
+        && let Err(error) = holdfast_log::wal::raise_version(&RealDisk, &log)
+    {
+        output::note(&format!(
+            "note: the log will be marked with its format only at its first start: {error}"
+        ));
+    }
+
     print_restored(form, &args.into, &identity, &restored, &fold);
     warn_without_master_key(&args.into);
     if let Some(last) = restored.inside_batch_to {
@@ -372,6 +380,8 @@ pub fn existing(location: &str) -> Result<Store, Failure> {
 struct Fold {
     views: view::Views,
     error: Option<String>,
+    /// Whether there is an event that Holdfast 1.0 cannot read.
+    has_newer_events: bool,
 }
 
 #[derive(Serialize)]
@@ -384,7 +394,10 @@ struct ViewRow {
 impl Fold {
     fn add(&mut self, id: EventId, epoch: Epoch, bytes: &[u8]) {
         match codec::decode(id, epoch, bytes) {
-            Ok(envelope) => self.views.apply(&envelope),
+            Ok(envelope) => {
+                self.has_newer_events |= envelope.event.feature().is_some();
+                self.views.apply(&envelope);
+            }
             Err(error) => {
                 self.error.get_or_insert_with(|| error.to_string());
             }
