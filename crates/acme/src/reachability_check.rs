@@ -151,7 +151,8 @@ async fn by_http(challenge: &Challenge, at: SocketAddr) -> Option<ProbeResult> {
     let client =
         reqwest::Client::builder().no_proxy().redirect(redirects).tls_danger_accept_invalid_certs(true);
     let client = client.user_agent("holdfast").resolve(host, SocketAddr::new(at.ip(), 0)).build().ok()?;
-    let mut answer = client.get(format!("http://{host}:{}{path}", at.port())).send().await.ok()?;
+    let request = client.get(format!("http://{host}:{}{path}", at.port()));
+    let mut answer = holdfast_egress::send(request).await.ok()?;
     let mut body = Vec::new();
     while body.len() <= 2 * expected.len()
         && let Some(chunk) = answer.chunk().await.ok()?

@@ -241,7 +241,7 @@ impl ForgeClient<'_> {
         if let Some(body) = &body {
             request = request.json(body);
         }
-        let mut answer = request.send().await.map_err(|error| error_chain(&error))?;
+        let mut answer = holdfast_egress::send(request).await.map_err(|error| error_chain(&error))?;
         match answer.status().as_u16() {
             200..300 => {}
             404 if body.is_none() => return Ok(None),

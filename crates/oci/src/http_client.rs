@@ -291,7 +291,7 @@ impl Endpoint {
             Some(Authorization::Bearer(token)) => made.bearer_auth(token),
             None => made,
         };
-        made.send().await.map_err(|error| match Refused::of(&error) {
+        holdfast_egress::send(made).await.map_err(|error| match Refused::of(&error) {
             Some(error) => refused(error),
             None => self.broken(error),
         })

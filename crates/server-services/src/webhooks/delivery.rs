@@ -42,7 +42,8 @@ impl Sender {
         let request =
             self.0.request(Method::POST, read(url)?, None).await.map_err(|error| refusal(&error))?;
         let request = request.headers(headers).header(CONTENT_TYPE, "application/json").body(body);
-        let mut answer = request.send().await.map_err(|error| match Refused::of(&error) {
+        let sent = holdfast_egress::send(request).await;
+        let mut answer = sent.map_err(|error| match Refused::of(&error) {
             Some(refused) => refusal(refused),
             None => error_chain(&error.without_url()),
         })?;
