@@ -6,7 +6,7 @@
 #   PACKAGES="holdfast"  makes only these of holdfast, builder and microvm
 #   RELEASE_KEYS=file    has the public keys whose releases a host installs [default: packaging/release-keys.pub]
 #   OUT=directory        gets the packages and the program [default: target/debian and target/package]
-#   COMPRESSION=type     as for dpkg-deb -Z; tests use `none` [default: xz]
+#   COMPRESSION=type     as for dpkg-deb -Z; releases use `xz`, and tests `none` [default: zstd]
 set -euo pipefail
 cd "$(dirname "$0")/.."
 umask 022
@@ -35,7 +35,7 @@ pack() {
         -e "s/@SIZE@/$(du -sk "$root" | cut -f1)/" "$root"/DEBIAN/*
     chmod go-w,a+rX "$root"/DEBIAN/*
     rm -f "$out/$1"_*_"$architecture".deb
-    dpkg-deb --root-owner-group -Z"${COMPRESSION:-xz}" --build "$root" "$file" >/dev/null
+    dpkg-deb --root-owner-group -Z"${COMPRESSION:-zstd}" --build "$root" "$file" >/dev/null
     echo "$file"
 }
 

@@ -40,7 +40,7 @@ programs() {
     local system=macos level=-9
     if [ "$(uname -s)" = Linux ]; then
         system=linux
-        OUT=$work scripts/package.sh "$version" >/dev/null
+        OUT=$work COMPRESSION=${COMPRESSION:-xz} scripts/package.sh "$version" >/dev/null
         mv "$work"/*.deb "$out/"
     fi
     [ -n "${CLI:-}" ] || cargo build --locked --release -p holdfast --no-default-features --target-dir target/laptop
