@@ -54,6 +54,8 @@ struct Reader {
     bytes: BoxStream<'static, reqwest::Result<bytes::Bytes>>,
     parser: SseParser,
     ready: Vec<SseMessage>,
+    /// The id of the last message that had one, from which a new stream resumes.
+    last_id: Option<String>,
 }
 
 impl Reader {
@@ -69,16 +71,29 @@ impl Reader {
         let response = request.fetch().await;
         assert_eq!(response.status(), 200, "{:?}", response.text().await);
         let bytes = response.bytes_stream().boxed();
-        Self { bytes, parser: SseParser::default(), ready: Vec::new() }
+        Self { bytes, parser: SseParser::default(), ready: Vec::new(), last_id: None }
+    }
+
+    /// Waits until a message is ready, or the stream ends.
+    async fn has_ended(&mut self) -> bool {
+        while self.ready.is_empty() {
+            let Some(Ok(piece)) = soon("bytes", self.bytes.next()).await else { return true };
+            self.ready = self.parser.push(&piece).expect("a stream of events");
+        }
+        false
     }
 
     /// The next message; none at the end.
     async fn message(&mut self) -> Option<SseMessage> {
-        while self.ready.is_empty() {
-            let piece = soon("bytes", self.bytes.next()).await?.ok()?;
-            self.ready = self.parser.push(&piece).expect("a stream of events");
+        if self.has_ended().await {
+            return None;
         }
-        Some(self.ready.remove(0))
+
+        let message = self.ready.remove(0);
+        if message.id.is_some() {
+            self.last_id.clone_from(&message.id);
+        }
+        Some(message)
     }
 
     async fn news(&mut self) -> (Option<String>, ConfigNews) {
@@ -323,13 +338,21 @@ async fn stalled_watcher_blocks_no_others_and_misses_nothing() {
     let mut slow = Reader::open(&api, WATCH, None).await;
     let mut quick = Reader::open(&api, WATCH, None).await;
     assert_eq!((slow.summary().await, quick.summary().await), (vec!["whole".into()], vec!["whole".into()]));
+    let stalled_since = std::time::Instant::now();
+
     // Far more than the socket and the server buffer.
     let value = |nth: usize| format!("{nth:03}{}", "x".repeat(200 << 10));
     for nth in 0..150 {
         write(&api, shop, &[("a", text(&value(nth)))]).await;
         assert_eq!(quick.summary().await, [format!("a={} of shop", value(nth))]);
     }
+
+    // The server disconnects a reader that stalls for 30 seconds, and on a busy machine the writes take that long.
+    let may_be_disconnected = stalled_since.elapsed() >= Duration::from_secs(25);
     for nth in 0..150 {
+        if may_be_disconnected && slow.has_ended().await {
+            slow = Reader::open(&api, WATCH, slow.last_id.as_deref()).await;
+        }
         assert_eq!(slow.summary().await, [format!("a={} of shop", value(nth))]);
     }
 }
