@@ -12,7 +12,7 @@
 use super::{
     appender::{Options, Wal},
     fence_marker::{self as marker, Fence},
-    format::{FORMAT, Format, Mode, Recovering, Vote},
+    format::{CommittedNote, FORMAT, Format, Mode, Recovering, Vote},
     readable_state::{Recent, Store, View},
     recover::{self, Inspected, OpenError, read_format},
     replica::{RawEntry, Replica, epoch_payload, founding_error},
@@ -45,7 +45,7 @@ pub struct Position {
 /// # Errors
 /// There is no log, it is damaged, or the disk failed.
 pub fn position(disk: &Arc<dyn Disk>, dir: &Path) -> Result<Position, OpenError> {
-    // A running server may commit more between the reading of its entries and of its commit index: read again.
+    // A running server may archive or cut a segment while it is read: read again.
     for _ in 0..8 {
         match read_position(disk, dir) {
             Err(_) if recover::lock(&**disk, dir).is_err() => {}
@@ -56,6 +56,8 @@ pub fn position(disk: &Arc<dyn Disk>, dir: &Path) -> Result<Position, OpenError>
 }
 
 fn read_position(disk: &Arc<dyn Disk>, dir: &Path) -> Result<Position, OpenError> {
+    // The note is read first. A running server goes on committing, so a later note could name an entry that was not read.
+    let noted = CommittedNote::load(&**disk, dir);
     let Inspected { format, check, archived, segments, .. } =
         recover::inspect_dir(disk, dir, &Options::default())?;
     let tail = segments.all.last().expect("a log has a segment").end;
@@ -65,7 +67,7 @@ fn read_position(disk: &Arc<dyn Disk>, dir: &Path) -> Result<Position, OpenError
     let replica = Replica::default();
     let view = View { head: tail, segments, archived, recent, replica };
     let store = Store::new(Arc::clone(disk), dir, log_id, check, view);
-    let committed = store.known_committed(format.mode == Mode::Standalone)?.committed;
+    let committed = store.known_committed(noted?, format.mode == Mode::Standalone)?.committed;
     let vote = Vote::load(&**disk, dir)?;
     let fence = marker::load(&**disk, &marker::file(dir), committed.epoch);
     let fenced = fence?.map(|fence| fence.epoch);

@@ -220,8 +220,11 @@ impl Store {
     ///
     /// Archived entries and those in a snapshot are committed, whatever the note says. A log without members
     /// is committed to its end.
-    pub(super) fn known_committed(&self, is_plain: bool) -> Result<KnownCommitted, ReadError> {
-        let noted = CommittedNote::load(&*self.disk, &self.dir).map_err(ReadError::Disk)?;
+    pub(super) fn known_committed(
+        &self,
+        noted: Option<CommittedNote>,
+        is_plain: bool,
+    ) -> Result<KnownCommitted, ReadError> {
         let noted = noted.unwrap_or(CommittedNote { head: NOTHING, members: None });
         let mut committed = noted.head;
         let mut members = noted.members;
@@ -251,7 +254,8 @@ impl Store {
 
     /// Makes the committed entries visible. Called before anything is read.
     pub(super) fn show_committed(&self, is_plain: bool) -> Result<(), ReadError> {
-        let known = self.known_committed(is_plain)?;
+        let noted = CommittedNote::load(&*self.disk, &self.dir).map_err(ReadError::Disk)?;
+        let known = self.known_committed(noted, is_plain)?;
         let mut view = self.change();
         view.replica.members = known.members;
         view.replica.hot_from = view.tail().index.get() + 1;
