@@ -139,10 +139,11 @@ async fn unconfirmed_action_is_recorded_as_abandoned() {
 async fn entries_dropped_on_full_disk_are_counted_and_recorded() {
     let fixture = RecorderFixture::start();
     fixture.disk.set_capacity(Some(fixture.disk.used()));
-    fixture.record("nobody", None).await;
-    fixture.record("nobody", None).await;
+    // This write bypasses the recorder. If it came last, it could miss a count that the recorder is already writing.
     let refused = fixture.audit.write(&fixture.core, fixture.attempt("ann", None).note).await;
     refused.expect_err("a guarded act is not let through");
+    fixture.record("nobody", None).await;
+    fixture.record("nobody", None).await;
     assert!(fixture.audit.error().is_some() && !fixture.audit.metrics().is_writable);
     assert_eq!(fixture.audit.metrics().lost, 3);
     fixture.disk.set_capacity(None);
