@@ -134,7 +134,7 @@ elif ! can_run_containers mkfs.btrfs wg docker-registry skopeo busybox buildah; 
     purpose=check
 fi
 if [ "$purpose" = check ] && [ "$EUID" -ne 0 ]; then
-    leave_out "(package(holdfast-server) & test(/^http_api::/)) | $(list_filter .config/needs-root-user.txt)" \
+    leave_out "$(list_filter .config/needs-root-user.txt)" \
         "they need the user root, mostly for the socket of a local server in /run"
 fi
 if [ "$purpose" = tests ] && [ "$(uname -m)" != x86_64 ]; then

@@ -32,7 +32,7 @@ use std::{
 };
 use tokio::{
     io::{AsyncRead, AsyncReadExt as _, AsyncWrite},
-    net::{TcpListener, TcpStream},
+    net::TcpStream,
 };
 use tokio_rustls::{LazyConfigAcceptor, server::TlsStream};
 use tokio_util::{sync::CancellationToken, task::TaskTracker};
@@ -81,19 +81,6 @@ pub enum Transport {
     Either(ApiCertificates),
     /// TLS only.
     Tls(ApiCertificates),
-}
-
-/// Serves plain HTTP on a loopback port and its socket until `shutdown`. Clients can connect from the call on.
-///
-/// # Panics
-/// If the listener is not bound.
-pub fn serve(
-    listener: TcpListener,
-    router: Router,
-    shutdown: CancellationToken,
-) -> impl Future<Output = ()> + Send {
-    let listener = Listener::with_socket(listener).expect("the listener is bound");
-    serve_with(Arc::new(listener), Transport::Plain, router, shutdown)
 }
 
 /// Serves a listener with this transport until `shutdown`. The port is then free if nothing else holds the listener.

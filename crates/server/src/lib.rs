@@ -32,7 +32,7 @@ pub use holdfast_server_http::{
     login_throttle::{LOGIN_FAILURES, LOGIN_FAILURES_PER_NAME, LOGIN_WINDOW},
     openapi::openapi,
     permissions::access,
-    serve::{SERVER_CONNECTIONS, SERVER_RESERVED_FDS, Transport, serve, serve_with},
+    serve::{SERVER_CONNECTIONS, SERVER_RESERVED_FDS, Transport, serve_with},
     sessions::{
         SESSIONS_PER_PRINCIPAL_MAX,
         lifetimes::{REAUTHENTICATION_TTL, SESSION_IDLE, SESSION_TTL},

@@ -1,11 +1,12 @@
 //! The core against a log with injected failures: responses must match the log's contents.
 
+use crate::http_api::test_server::{pinned_url, serve_pinned};
 use holdfast_api::{Client, ViewVerdict, routes};
 use holdfast_domain::{Actor, ClusterCommand, Command, NewToken, RequestCommand, Role, TokenCommand};
 use holdfast_log::{
     AppendError, AppendFuture, Batch, Head, Log, MemoryLog, ReadError, Record, SnapshotError, SnapshotWriter,
 };
-use holdfast_server::{Answer, Core, Options, Secret, router, serve};
+use holdfast_server::{Answer, Core, Options, Secret, router};
 use holdfast_types::{EventId, RequestId, Timestamp};
 use std::sync::{
     Arc, Mutex,
@@ -365,8 +366,12 @@ async fn verifying_views_replaces_none() {
     fixture.log.lose.store(true, Ordering::SeqCst);
     let fixture = fixture.reopen().await;
     let listener = tokio::net::TcpListener::bind("127.0.0.1:0").await.expect("a port");
-    let url = format!("http://{}", listener.local_addr().expect("bound"));
-    tokio::spawn(serve(listener, router(fixture.core.clone(), Options::default()), fixture.stop.clone()));
+    let url = pinned_url(listener.local_addr().expect("bound"));
+    tokio::spawn(serve_pinned(
+        listener,
+        router(fixture.core.clone(), Options::default()),
+        fixture.stop.clone(),
+    ));
     let client = Client::new(&url, Some(OWNER.to_owned())).expect("a client");
     let verdicts = async || {
         let rows = client.rows(routes::VIEWS_VERIFY, &[]).await.expect("verified");

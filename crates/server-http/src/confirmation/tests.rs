@@ -6,7 +6,7 @@ use crate::{
     guarded_action::{self, Finished},
     layers::error,
     response::{Result, Versioned},
-    serve,
+    serve::{Transport, serve_with},
     state::{Http, Options, shared},
 };
 use axum::{
@@ -16,16 +16,17 @@ use axum::{
     response::{IntoResponse, Response},
     routing::post,
 };
-use holdfast_api::{ActDone, Client, ClientError, routes};
+use holdfast_api::{ActDone, Client, ClientError, Fingerprint, routes};
 use holdfast_domain::{Command, Event, NewToken, Role, TokenCommand};
 use holdfast_golden::assert_wording;
 use holdfast_rt::{Clock as _, Disk, Fault, OsRandom, Random as _, SimClock, SimDisk};
+use holdfast_server_cluster::peer::{ApiCertificates, Authority};
 use holdfast_server_core::{
     Secret,
     fixtures::{ORG, START, clock, execute, log_with, open_core},
 };
 use holdfast_server_storage::audit::{FLOOD_LINES, Journal};
-use holdfast_types::{DurationMs, EventId, RequestId, TokenId, limits::CONFIRMATIONS};
+use holdfast_types::{DurationMs, EventId, NodeId, RequestId, TokenId, limits::CONFIRMATIONS};
 use serde_json::json;
 use std::{net::SocketAddr, path::Path, sync::Arc};
 use tokio::{
@@ -59,6 +60,7 @@ pub(crate) struct ConfirmationServer {
     clock: Arc<SimClock>,
     disk: SimDisk,
     address: SocketAddr,
+    fingerprint: Fingerprint,
     shutdown: CancellationToken,
     stop_driver: CancellationToken,
 }
@@ -214,12 +216,19 @@ impl ConfirmationServer {
             .layer(middleware::from_fn_with_state(http.clone(), leave));
         let listener = TcpListener::bind("127.0.0.1:0").await.expect("a port");
         let address = listener.local_addr().expect("bound");
-        tokio::spawn(serve::serve(listener, router, shutdown.clone()));
-        Self { http, target, clock, disk, address, shutdown, stop_driver }
+
+        let authority = Authority::make("test", START).expect("an authority");
+        let identity = authority.issue(NodeId::from_u128(1), START).expect("a certificate");
+        let fingerprint = Fingerprint(identity.fingerprint().expect("a fingerprint"));
+        let transport = Transport::Either(ApiCertificates::fixed(identity.api().expect("a valid identity")));
+        tokio::spawn(serve_with(Arc::new(listener.into()), transport, router, shutdown.clone()));
+
+        Self { http, target, clock, disk, address, fingerprint, shutdown, stop_driver }
     }
 
     fn client(&self, user: &str) -> Client {
-        Client::new(&format!("http://{}", self.address), Some(format!("hf_{user}"))).expect("a client")
+        let url = format!("https://{}#{}", self.address, self.fingerprint);
+        Client::new(&url, Some(format!("hf_{user}"))).expect("a client")
     }
 
     fn target(&self) -> MutexGuard<'_, Target> {

@@ -4,7 +4,7 @@ use crate::http_api::test_server::*;
 use holdfast_api::{ActDone, ActRequest, Client, Code, ConfirmedBy, Explained, Problem, TokenRole, routes};
 use holdfast_domain::{Actor, Event, NodeHealth, state::NodeState};
 use holdfast_golden::assert_wording;
-use holdfast_server::{Options, router, serve};
+use holdfast_server::{Options, router};
 use holdfast_types::{
     DurationMs, EventId, Generation, RequestId, Timestamp, limits,
     plan::{Change, Lease, NodeRole, Transition},
@@ -139,8 +139,8 @@ async fn confirmation_token_is_bound_to_actor_ttl_and_server() {
     // Another server over the same log, as after a restart.
     let token = explain(&api, ENV).await.expect("explained").token;
     let listener = TcpListener::bind("127.0.0.1:0").await.expect("a port");
-    let url = format!("http://{}", listener.local_addr().expect("bound"));
-    tokio::spawn(serve(listener, router(api.core.clone(), Options::default()), api.shutdown.clone()));
+    let url = pinned_url(listener.local_addr().expect("bound"));
+    tokio::spawn(serve_pinned(listener, router(api.core.clone(), Options::default()), api.shutdown.clone()));
     let restarted = Client::new(&url, Some(OWNER.to_owned())).expect("a client");
     let unknown = confirm_as(&restarted, ENV, api.id(), &token, &[]).await.expect_err("not known there");
     assert_eq!(unknown.code, Code::ConfirmationInvalid);

@@ -1,7 +1,7 @@
 //! Black-box tests of the HTTP API: a real listener on loopback, the real client or raw requests, and a core
 //! over an in-memory log whose durability the test controls.
 
-mod test_server;
+pub mod test_server;
 
 mod access;
 mod adoption;

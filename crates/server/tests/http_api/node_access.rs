@@ -137,7 +137,7 @@ async fn agent_token_enrols_no_edge() {
             labels: Default::default(),
             credential: Some(format!("hf_{}", "ab".repeat(32))),
         };
-        NodeClient::enrol(&api.url(), api.id(), &request).await
+        NodeClient::enrol(&pinned_url(api.address), api.id(), &request).await
     };
     assert_eq!(code(enrol(NodeRole::Edge).await), Code::Forbidden);
     let enrolled = enrol(NodeRole::Agent).await.expect("enrolled");

@@ -36,7 +36,7 @@ async fn enrol(api: &TestServer, id: RequestId, token: &str, called: &str) -> Re
         labels: Default::default(),
         credential: None,
     };
-    NodeClient::enrol(&api.url(), id, &request).await
+    NodeClient::enrol(&pinned_url(api.address), id, &request).await
 }
 
 /// Writes events until the log is past this generation.

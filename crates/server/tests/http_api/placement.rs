@@ -22,7 +22,7 @@ async fn labels_are_set_at_enrolment_and_editable() {
         "labels": { "zone": "a", "disk": "hdd" },
     });
     let request: EnrolRequest = serde_json::from_value(request).expect("a request");
-    NodeClient::enrol(&api.url(), api.id(), &request).await.expect("enrolled");
+    NodeClient::enrol(&pinned_url(api.address), api.id(), &request).await.expect("enrolled");
     assert_eq!(row(&api, "three").await.labels, labels("zone=a disk=hdd"));
     let change = NodeSettings {
         labels: labels("gpu=yes"),

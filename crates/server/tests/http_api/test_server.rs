@@ -2,8 +2,9 @@
 
 use futures_util::{Stream, StreamExt};
 use holdfast_api::{
-    ApplyRequest, AuditQuery, AuditRow, Client, ClientError, Code, EventRow, EventsQuery, NodeClient,
-    NodeMessage, Password, PersonRequest, Problem, Receipt, ScaleRequest, TokenRequest, TokenRole,
+    ApplyRequest, AuditQuery, AuditRow, Client, ClientError, Code, EventRow, EventsQuery, Fingerprint,
+    NodeClient, NodeMessage, Password, PersonRequest, Problem, Receipt, ScaleRequest, TokenRequest,
+    TokenRole,
     operation::{Operation, Order, PathParams},
     routes,
 };
@@ -16,9 +17,10 @@ use holdfast_log::{Batch, Log, MemoryLog};
 use holdfast_oci::Trust;
 use holdfast_rt::{Clock, Disk, OsRandom, Random, SimClock, SimDisk};
 use holdfast_server::{
-    Answer, Audit, Core, ImageQuery, Images, Journal, Options, Secret,
+    Answer, Audit, Core, ImageQuery, Images, Journal, Options, Secret, Transport,
     encryption::{Keyring, Source},
-    router, serve,
+    peer::{ApiCertificates, Authority, Identity},
+    router, serve_with,
 };
 use holdfast_types::{
     ByteSize, Digest, DurationMs, EnvId, Epoch, EventId, Generation, InstanceId, MilliCpu, Name, NamespaceId,
@@ -34,7 +36,7 @@ use std::{
     os::unix::fs::PermissionsExt as _,
     path::{Path, PathBuf},
     sync::{
-        Arc,
+        Arc, LazyLock,
         atomic::{AtomicBool, AtomicUsize, Ordering},
     },
     time::Duration,
@@ -70,6 +72,12 @@ pub const TWO: NodeId = NodeId::from_u128(12);
 /// The journal directory of [`TestServer::audited`].
 pub const AUDITED: &str = "/data";
 pub const START: Timestamp = Timestamp::from_ms(1_763_673_600_000);
+
+/// The certificate of every server under test.
+static IDENTITY: LazyLock<Identity> = LazyLock::new(|| {
+    let authority = Authority::make("test-cluster", START).expect("an authority");
+    authority.issue(ONE, START).expect("a certificate")
+});
 
 /// A server under test. Dropping it stops everything.
 pub struct TestServer {
@@ -281,7 +289,7 @@ impl TestServer {
             tokio::spawn(recorder.run(stop_driver.clone()));
             options.audit = audit;
         }
-        let served = tokio::spawn(serve(listener, router(core.clone(), options), shutdown.clone()));
+        let served = tokio::spawn(serve_pinned(listener, router(core.clone(), options), shutdown.clone()));
         Self {
             core,
             log,
@@ -304,12 +312,13 @@ impl TestServer {
         self.core.wait_for(self.head()).await.expect("applied");
     }
 
+    /// The URL for browsers and bare requests.
     pub fn url(&self) -> String {
         format!("http://{}", self.address)
     }
 
     pub fn client(&self, secret: &str) -> Client {
-        Client::new(&self.url(), Some(secret.to_owned())).expect("a client")
+        Client::new(&pinned_url(self.address), Some(secret.to_owned())).expect("a client")
     }
 
     pub fn owner(&self) -> Client {
@@ -317,7 +326,7 @@ impl TestServer {
     }
 
     pub fn node(&self, secret: &str) -> NodeClient {
-        NodeClient::new(&self.url(), secret).expect("a client")
+        NodeClient::new(&pinned_url(self.address), secret).expect("a client")
     }
 
     /// A fresh request id, by the server's clock.
@@ -475,6 +484,22 @@ impl TestServer {
         let method = reqwest::Method::from_bytes(method.as_bytes()).expect("a method");
         http_builder().build().expect("a client").request(method, format!("{}{path}", self.url()))
     }
+}
+
+/// Serves plain HTTP and TLS on one port. There is no local socket, because only root can make one.
+pub fn serve_pinned(
+    listener: TcpListener,
+    router: axum::Router,
+    shutdown: CancellationToken,
+) -> impl Future<Output = ()> {
+    let certificates = ApiCertificates::fixed(IDENTITY.api().expect("a valid identity"));
+    serve_with(Arc::new(listener.into()), Transport::Either(certificates), router, shutdown)
+}
+
+/// The URL by which Holdfast's own clients trust a server of [`serve_pinned`].
+pub fn pinned_url(address: SocketAddr) -> String {
+    let fingerprint = Fingerprint(IDENTITY.fingerprint().expect("a fingerprint"));
+    format!("https://{address}#{fingerprint}")
 }
 
 fn http_builder() -> reqwest::ClientBuilder {

@@ -167,9 +167,10 @@ async fn plain_http_gets_tls_hint_and_idle_peer_does_not_block() {
     );
     assert!(error.to_string().contains("#sha256="), "{error}");
     // The reverse: a TLS client against a plain listener.
-    let known = at(address, &ours);
-    let (_, pin) = known.split_once('#').expect("a fingerprint");
-    let encrypted = format!("{}#{pin}", api.url().replace("http://", "https://"));
+    let listener = TcpListener::bind("127.0.0.1:0").await.expect("a port");
+    let encrypted = at(listener.local_addr().expect("bound"), &ours);
+    let router = router(api.core.clone(), Options::default());
+    tokio::spawn(serve_with(Arc::new(listener.into()), Transport::Plain, router, api.shutdown.clone()));
     let client = Client::new(&encrypted, None).expect("a client");
     let error = client.read(routes::WHOAMI, &[]).await.expect_err("there is no TLS").to_string();
     // The error of the TLS library precedes the last colon.

@@ -227,7 +227,7 @@ async fn brute_force_does_not_lock_out_known_clients() {
     let request = |password: &str| LoginRequest { name: "ann".into(), password: Password::new(password) };
     let before = api.client("").login(&request(PASSWORD), None).await.expect("the first one");
     let device = before.device.as_deref().expect("it is known from now on");
-    assert!(device.starts_with("holdfast-device="), "{device}");
+    assert!(device.starts_with("__Host-holdfast-device="), "{device}");
     let browser = Browser::open(&api, "ann").await;
     for _ in 0..holdfast_server::LOGIN_FAILURES_PER_NAME {
         assert_eq!(code(login(&api, "ann", "a guess at a password").await), Code::Unauthenticated);
@@ -248,8 +248,8 @@ async fn brute_force_does_not_lock_out_known_clients() {
     for forged in [
         format!("{member}.1.{signature}"),
         format!("{member}.{nonce}.00"),
-        format!("holdfast-device={}.{nonce}.{signature}", PersonId::from_u128(1)),
-        "holdfast-device=..".to_owned(),
+        format!("__Host-holdfast-device={}.{nonce}.{signature}", PersonId::from_u128(1)),
+        "__Host-holdfast-device=..".to_owned(),
     ] {
         let refused = api.client("").login(&request(PASSWORD), Some(&forged)).await;
         assert_eq!(code(refused), Code::RateLimited, "{forged}");

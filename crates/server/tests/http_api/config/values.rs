@@ -7,7 +7,7 @@ use super::{
 use crate::http_api::test_server::*;
 use holdfast_api::{
     Client, Code, EditBody, ExplainQuery, LayerEffect, NamespaceSettings, Outcome, Page, PutBody,
-    SearchQuery, ValueBody, ValueQuery, ValueRow, ValuesQuery, local_socket, operation::PathParams, routes,
+    SearchQuery, ValueBody, ValueQuery, ValueRow, ValuesQuery, operation::PathParams, routes,
 };
 use holdfast_golden::assert_wording;
 use holdfast_types::{ValueKind, limits};
@@ -15,7 +15,7 @@ use serde_json::json;
 use std::collections::BTreeSet;
 use tokio::{
     io::copy_bidirectional,
-    net::{TcpListener, TcpStream, UnixListener},
+    net::{TcpListener, TcpStream},
 };
 
 #[tokio::test]
@@ -311,12 +311,8 @@ async fn pagination_is_consistent_under_concurrent_writes() {
     for at in ["shop", "shop/prod"] {
         write(&api, at, both(0)).await.expect("written");
     }
-    let port = TcpListener::bind("127.0.0.1:0").await.expect("a port");
-    let address = port.local_addr().expect("bound");
-    let url = format!("http://{address}");
-    let socket = local_socket::listen(address).expect("root");
-    socket.set_nonblocking(true).expect("a socket");
-    let listener = UnixListener::from_std(socket.try_clone().expect("a socket")).expect("a socket");
+    let listener = TcpListener::bind("127.0.0.1:0").await.expect("a port");
+    let url = pinned_url(listener.local_addr().expect("bound"));
     // Each page is one connection.
     let between = async {
         for value in 1.. {
