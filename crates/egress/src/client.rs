@@ -1,6 +1,11 @@
 //! The HTTP client for URLs from users.
 
-use crate::{Policy, certificates::Verifier, private_ranges::is_private};
+use crate::{
+    Policy,
+    certificates::Verifier,
+    policy::PortKind,
+    private_ranges::{is_inside, is_private},
+};
 use holdfast_types::with_dates;
 use hyper::Uri;
 use hyper_util::client::proxy::matcher::Matcher;
@@ -32,6 +37,17 @@ pub enum Refused {
         /// The address, only for operators.
         address: IpAddr,
     },
+    /// The URL has a public address of this machine, and a port other than 80 and 443.
+    #[error(
+        "{host} is the machine that Holdfast runs on, where only the ports 80 and 443 are allowed; to allow the others, \
+         start Holdfast there with --egress-allow {address}"
+    )]
+    OwnPort {
+        /// The host in the URL.
+        host: String,
+        /// Its public address.
+        address: IpAddr,
+    },
     /// The URL's host name cannot be resolved.
     #[error("{host} cannot be looked up: {why}")]
     Unknown {
@@ -46,6 +62,12 @@ pub enum Refused {
 }
 
 impl Refused {
+    /// The reason why the policy does not allow an address of a host.
+    fn address(host: &str, address: IpAddr) -> Self {
+        let host = host.to_owned();
+        if is_inside(address) { Self::Inside { host, address } } else { Self::OwnPort { host, address } }
+    }
+
     /// The cause of a failed request, if it was refused.
     pub fn of(error: &reqwest::Error) -> Option<&Self> {
         let mut next = error.source();
@@ -65,8 +87,9 @@ pub struct Client {
     settings: fn(ClientBuilder) -> ClientBuilder,
     proxies: Option<Matcher>,
     authorities: Vec<CertificateDer<'static>>,
-    /// One for each [`Transport`]. They are created when they are needed, because reading certificates takes some time.
-    clients: [OnceLock<Result<reqwest::Client, String>>; 3],
+    /// One for each [`Transport`] and [`PortKind`], because a resolver is not told the port. They are created when they
+    /// are needed, because reading certificates takes some time.
+    clients: [[OnceLock<Result<reqwest::Client, String>>; 2]; 3],
 }
 
 #[derive(Clone, Copy)]
@@ -82,7 +105,7 @@ impl Client {
         // This fails if one is installed already.
         drop(rustls::crypto::ring::default_provider().install_default());
         let checker = Arc::new(Checker { policy, neighbours: Mutex::default() });
-        let clients = [const { OnceLock::new() }; 3];
+        let clients = Default::default();
         Self { checker, settings, proxies: None, authorities: Vec::new(), clients }
     }
 
@@ -115,15 +138,17 @@ impl Client {
         let transport = match url.scheme() {
             _ if self.is_proxied(&url) => {
                 // Names that this machine cannot resolve may be known to the proxy.
-                if let Err(inside @ Refused::Inside { .. }) = self.look_up(&url).await {
-                    return Err(inside);
+                if let Err(refused @ (Refused::Inside { .. } | Refused::OwnPort { .. })) =
+                    self.look_up(&url).await
+                {
+                    return Err(refused);
                 }
                 Transport::Proxied
             }
             "http" => Transport::Plain,
             _ => Transport::Tls,
         };
-        Ok(self.client(transport)?.request(method, url))
+        Ok(self.client(transport, PortKind::of(&url))?.request(method, url))
     }
 
     /// Checks whether a URL is allowed, with the current addresses of its host.
@@ -145,7 +170,7 @@ impl Client {
             Some(address) => Ok(vec![address]),
             None => Ok(self
                 .checker
-                .resolve(url.domain().unwrap_or_default())
+                .resolve(url.domain().unwrap_or_default(), PortKind::of(url))
                 .await?
                 .iter()
                 .map(SocketAddr::ip)
@@ -155,7 +180,7 @@ impl Client {
 
     async fn look_up(&self, url: &Url) -> Result<(), Refused> {
         match url.domain() {
-            Some(name) => self.checker.resolve(name).await.map(drop),
+            Some(name) => self.checker.resolve(name, PortKind::of(url)).await.map(drop),
             None => Ok(()),
         }
     }
@@ -167,12 +192,13 @@ impl Client {
         !is_here && url.as_str().parse::<Uri>().is_ok_and(|uri| proxies.intercept(&uri).is_some())
     }
 
-    fn client(&self, transport: Transport) -> Result<&reqwest::Client, Refused> {
-        let client = self.clients[transport as usize].get_or_init(|| self.build(transport));
+    fn client(&self, transport: Transport, port: PortKind) -> Result<&reqwest::Client, Refused> {
+        let client =
+            self.clients[transport as usize][port as usize].get_or_init(|| self.build(transport, port));
         client.as_ref().map_err(|why| Refused::NoCertificates(why.clone()))
     }
 
-    fn build(&self, transport: Transport) -> Result<reqwest::Client, String> {
+    fn build(&self, transport: Transport, port: PortKind) -> Result<reqwest::Client, String> {
         let agent = concat!("holdfast/", env!("CARGO_PKG_VERSION"));
         let builder = (self.settings)(reqwest::Client::builder().user_agent(agent))
             .redirect(redirect::Policy::none())
@@ -183,7 +209,7 @@ impl Client {
         };
         let builder = match transport {
             Transport::Plain | Transport::Tls => {
-                builder.no_proxy().dns_resolver(CheckedResolver(self.checker.clone()))
+                builder.no_proxy().dns_resolver(CheckedResolver { checker: self.checker.clone(), port })
             }
             Transport::Proxied => builder,
         };
@@ -231,38 +257,44 @@ impl Checker {
             }
             return Ok(());
         };
-        let allowed =
-            self.policy.allows(address) || self.policy.names(url) || is_neighbour && is_private(address);
-        if allowed { Ok(()) } else { Err(Refused::Inside { host: host.to_owned(), address }) }
+        let allowed = self.policy.allows(address, PortKind::of(url))
+            || self.policy.names(url)
+            || is_neighbour && is_private(address);
+        if allowed { Ok(()) } else { Err(Refused::address(host, address)) }
     }
 
     /// Resolves a name to its allowed addresses.
-    async fn resolve(&self, host: &str) -> Result<Vec<SocketAddr>, Refused> {
+    async fn resolve(&self, host: &str, port: PortKind) -> Result<Vec<SocketAddr>, Refused> {
         let unknown = |why: String| Refused::Unknown { host: host.to_owned(), why };
         let name: Name = host.parse().map_err(|error| unknown(error_chain(&error)))?;
         let found = self.policy.look_up(name).await.map_err(|error| unknown(error_chain(&*error)))?;
         let found: Vec<SocketAddr> = found.collect();
         let named = self.policy.names_host(host);
         let is_neighbour = self.neighbours.lock().contains(host);
-        let allowed =
-            |address: IpAddr| named || self.policy.allows(address) || is_neighbour && is_private(address);
+        let allowed = |address: IpAddr| {
+            named || self.policy.allows(address, port) || is_neighbour && is_private(address)
+        };
         let usable: Vec<SocketAddr> = found.iter().copied().filter(|found| allowed(found.ip())).collect();
         match (usable.is_empty(), found.first()) {
             (false, _) => Ok(usable),
-            (true, Some(first)) => Err(Refused::Inside { host: host.to_owned(), address: first.ip() }),
+            (true, Some(first)) => Err(Refused::address(host, first.ip())),
             (true, None) => Err(unknown("it has no address".to_owned())),
         }
     }
 }
 
 /// The resolver of the clients.
-struct CheckedResolver(Arc<Checker>);
+struct CheckedResolver {
+    checker: Arc<Checker>,
+    port: PortKind,
+}
 
 impl Resolve for CheckedResolver {
     fn resolve(&self, name: Name) -> Resolving {
-        let checker = self.0.clone();
+        let checker = self.checker.clone();
+        let port = self.port;
         Box::pin(async move {
-            let found = checker.resolve(name.as_str()).await?;
+            let found = checker.resolve(name.as_str(), port).await?;
             Ok(Box::new(found.into_iter()) as Addrs)
         })
     }
@@ -367,7 +399,7 @@ mod tests {
     #[tokio::test]
     async fn checks_hostname_by_resolved_addresses() {
         let find = async |policy: Policy| {
-            let found = checker(policy).resolve("some.example").await;
+            let found = checker(policy).resolve("some.example", PortKind::Web).await;
             found.map(|all| all.iter().map(|each| each.ip().to_string()).collect::<Vec<_>>().join(" "))
         };
         assert_eq!(find(changing(&["10.0.0.1 1.1.1.1 ::1"])).await, Ok("1.1.1.1".to_owned()), "not inside");
@@ -377,8 +409,8 @@ mod tests {
         assert_eq!(find(named).await, Ok("10.0.0.1".to_owned()));
         let neighbour = checker(changing(&["10.0.0.1", "127.0.0.1"]));
         neighbour.check(&url("https://some.example/"), Some([10, 0, 0, 2].into())).expect("a name");
-        neighbour.resolve("some.example").await.expect("in the same network");
-        neighbour.resolve("some.example").await.expect_err("this machine");
+        neighbour.resolve("some.example", PortKind::Web).await.expect("in the same network");
+        neighbour.resolve("some.example", PortKind::Web).await.expect_err("this machine");
     }
 
     #[tokio::test]
@@ -392,6 +424,27 @@ mod tests {
         assert!(matches!(inside, Err(Refused::Inside { .. })));
         let unknown = behind(changing(&[""])).request(Method::GET, target(), None).await;
         assert!(unknown.is_ok(), "the proxy may know it");
+    }
+
+    #[tokio::test]
+    async fn own_public_address_is_open_only_at_the_ports_of_websites() {
+        let mut policy = changing(&["203.0.113.1"]);
+        policy.host_addresses = || BTreeSet::from([IpAddr::from([203, 0, 113, 1])]);
+        let client = Client::new(policy.clone(), |builder| builder);
+        let allowing = Client::new(policy.allowing("203.0.113.1".parse().ok()), |builder| builder);
+
+        for open in ["http://203.0.113.1/", "https://some.example/", "http://203.0.113.2:6001/"] {
+            assert_eq!(client.check(&url(open)).await, Ok(()), "{open}");
+        }
+        for closed in ["http://203.0.113.1:6001/", "https://some.example:6001/"] {
+            assert!(matches!(client.check(&url(closed)).await, Err(Refused::OwnPort { .. })), "{closed}");
+            assert_eq!(allowing.check(&url(closed)).await, Ok(()), "{closed}");
+        }
+
+        // The connection itself is checked too.
+        let request = client.request(Method::GET, url("http://some.example:6001/"), None).await;
+        let error = request.expect("a name").send().await.expect_err("refused");
+        assert!(matches!(Refused::of(&error), Some(Refused::OwnPort { .. })), "{error:?}");
     }
 
     /// A name that leads to the internet when it is checked, and inside when it is connected to.

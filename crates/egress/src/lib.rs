@@ -4,6 +4,7 @@
 //! only this machine can reach. So requests to such URLs use a [`Client`], which applies a [`Policy`]:
 //!
 //! - addresses on the internet are allowed, and in private networks only those that an operator has allowed or configured;
+//! - at a public address of this machine, only the ports 80 and 443 count as the internet;
 //! - a name is resolved once for each connection, and the checked addresses are used;
 //! - redirects are checked too: the caller sends the new request with [`Client::request`] and passes the response.
 //!

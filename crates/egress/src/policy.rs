@@ -5,7 +5,27 @@ use reqwest::{
     Url,
     dns::{Addrs, Name, Resolve, Resolving},
 };
-use std::{fmt, net::IpAddr, sync::Arc};
+use std::{collections::BTreeSet, fmt, net::IpAddr, sync::Arc};
+
+/// The kind of port that a URL names.
+///
+/// A connection from a machine to its own public address passes no firewall in front of it. So at such an address only
+/// the ports of websites count as the internet.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum PortKind {
+    /// 80 or 443.
+    Web,
+    Other,
+}
+
+impl PortKind {
+    pub(crate) fn of(url: &Url) -> Self {
+        match url.port_or_known_default() {
+            Some(80 | 443) => Self::Web,
+            _ => Self::Other,
+        }
+    }
+}
 
 /// The allowed destinations. The internet is always allowed.
 #[derive(Clone)]
@@ -13,12 +33,15 @@ pub struct Policy {
     networks: Vec<Network>,
     named: Vec<Url>,
     lookup: Arc<dyn Resolve>,
+    /// Lists the addresses of this machine. Tests replace it.
+    pub(crate) host_addresses: fn() -> BTreeSet<IpAddr>,
 }
 
 impl Policy {
     /// Allows these networks.
     pub fn new(networks: Vec<Network>) -> Self {
-        Self { networks, named: Vec::new(), lookup: Arc::new(System) }
+        let host_addresses = holdfast_rt::host_addresses;
+        Self { networks, named: Vec::new(), lookup: Arc::new(System), host_addresses }
     }
 
     /// Allows further networks.
@@ -42,8 +65,15 @@ impl Policy {
         self
     }
 
-    pub(crate) fn allows(&self, address: IpAddr) -> bool {
-        !is_inside(address) || self.networks.iter().any(|network| network.contains(address))
+    pub(crate) fn allows(&self, address: IpAddr, port: PortKind) -> bool {
+        if self.networks.iter().any(|network| network.contains(address)) {
+            return true;
+        }
+        if is_inside(address) {
+            return false;
+        }
+
+        port == PortKind::Web || !(self.host_addresses)().contains(&address.to_canonical())
     }
 
     /// Whether the host and port of a URL are allowed explicitly.

@@ -17,7 +17,7 @@ const MAY_USE: &[(&str, &[&str])] = &[
     ("api", &["types"]),
     ("compose", &["types"]),
     ("rt", &["types"]),
-    ("egress", &["types"]),
+    ("egress", &["types", "rt"]),
     // The server pins images, the agent fetches what was pinned.
     ("oci", &["types", "egress"]),
     ("git", &["types", "api", "egress"]),
