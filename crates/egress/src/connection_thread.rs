@@ -36,7 +36,8 @@ pub async fn send(request: RequestBuilder) -> reqwest::Result<Response> {
 }
 
 fn start_thread() -> io::Result<Handle> {
-    let runtime = Builder::new_current_thread().enable_all().build()?;
+    // By default, a busy connection would get 61 turns before the runtime looks at the other sockets again.
+    let runtime = Builder::new_current_thread().enable_all().event_interval(1).build()?;
     let handle = runtime.handle().clone();
     thread::Builder::new().name("egress".into()).spawn(move || runtime.block_on(pending::<()>()))?;
     Ok(handle)
