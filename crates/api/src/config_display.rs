@@ -8,7 +8,7 @@ use base64::{Engine as _, engine::general_purpose::STANDARD};
 use holdfast_types::{ConfigKey, Name, ValueKind};
 use serde_json::Value as Json;
 use sha2::{Digest as _, Sha256};
-use std::borrow::Cow;
+use std::{borrow::Cow, io::Cursor};
 
 /// The maximum length of a value in a table or in a one-line difference.
 const SHOWN: usize = 60;
@@ -18,10 +18,76 @@ const LINES: usize = 40;
 const AROUND: usize = 2;
 /// Bytes of a SHA-256 that are shown.
 const DIGEST: usize = 8;
+/// How many times as long as its compact form an indented JSON value may be.
+const INDENTED_GROWTH_MAX: usize = 8;
+/// The bytes that indentation may add in any case.
+const INDENTED_SLACK_BYTES: usize = 4 << 10;
 
 /// Decodes base64 in JSON.
 pub fn decoded(value: &Json) -> Option<Vec<u8>> {
     STANDARD.decode(value.as_str()?).ok()
+}
+
+/// A text in which each character that a reader could not see is written as an escape, such as `\u{200b}`.
+/// Tabs and line ends stay, and so does a joiner or a variation selector that belongs to a letter or an emoji.
+pub fn visible(text: &str) -> String {
+    let mut shown = String::with_capacity(text.len());
+    let mut follows_symbol = false;
+    for letter in text.chars() {
+        let is_joiner = matches!(letter, '\u{200c}' | '\u{200d}' | '\u{fe0e}' | '\u{fe0f}');
+        if is_invisible(letter) && !(is_joiner && follows_symbol) {
+            shown.extend(letter.escape_unicode());
+            follows_symbol = false;
+        } else {
+            shown.push(letter);
+            // In an emoji, a joiner can follow the selector U+FE0F.
+            follows_symbol = !letter.is_ascii() && (!is_joiner || letter == '\u{fe0f}');
+        }
+    }
+    shown
+}
+
+/// Whether a character is a control, a separator of lines, or one of Unicode's `Default_Ignorable_Code_Point`.
+/// Those include the characters that change the direction of writing.
+fn is_invisible(letter: char) -> bool {
+    if letter.is_control() {
+        return !matches!(letter, '\t' | '\n' | '\r');
+    }
+
+    matches!(
+        u32::from(letter),
+        0xad | 0x34f
+            | 0x61c
+            | 0x115f..=0x1160
+            | 0x17b4..=0x17b5
+            | 0x180b..=0x180f
+            | 0x200b..=0x200f
+            | 0x2028..=0x202e
+            | 0x2060..=0x206f
+            | 0x3164
+            | 0xfe00..=0xfe0f
+            | 0xfeff
+            | 0xffa0
+            | 0xfff0..=0xfff8
+            | 0x1bca0..=0x1bca3
+            | 0x1d173..=0x1d17a
+            | 0xe0000..=0xe0fff
+    )
+}
+
+/// JSON with one field per line. A value that is nested so deeply that it would be mostly indentation stays on one line.
+fn indented(value: &Json) -> String {
+    let compact = value.to_string();
+    let mut buffer = vec![0; compact.len() * INDENTED_GROWTH_MAX + INDENTED_SLACK_BYTES];
+
+    let mut writer = Cursor::new(buffer.as_mut_slice());
+    if serde_json::to_writer_pretty(&mut writer, value).is_err() {
+        return compact;
+    }
+
+    let length = writer.position() as usize;
+    buffer.truncate(length);
+    String::from_utf8(buffer).expect("JSON is UTF-8")
 }
 
 /// A value with its description and tags, current or proposed.
@@ -86,12 +152,13 @@ impl<'a> Side<'a> {
                 let mut lines = text.lines();
                 let first = lines.next().unwrap_or_default();
                 let more = lines.count();
-                match (first.char_indices().nth(SHOWN), more) {
+                let line = match (first.char_indices().nth(SHOWN), more) {
                     (Some((end, _)), 0) => format!("{}…", &first[..end]),
                     (Some((end, _)), more) => format!("{}… (+{more} lines)", &first[..end]),
                     (None, 0) => first.to_owned(),
                     (None, more) => format!("{first} … (+{more} lines)"),
-                }
+                };
+                visible(&line)
             }
         }
     }
@@ -107,11 +174,11 @@ impl<'a> Side<'a> {
         }
     }
 
-    /// The lines to compare: for JSON one per field. Windows line ends keep their `\r`.
+    /// The lines to compare: for JSON one per field. Windows line ends keep their `\r`. To show them, use [`visible`].
     pub fn lines(self) -> Vec<String> {
         let text = match self.kind {
             ValueKind::Binary | ValueKind::Secret => self.short(),
-            ValueKind::Json => serde_json::to_string_pretty(self.value).expect("JSON can be written"),
+            ValueKind::Json => indented(self.value),
             _ => String::from_utf8_lossy(&self.bytes()).into_owned(),
         };
         text.split_terminator('\n').map(str::to_owned).collect()
@@ -127,7 +194,7 @@ impl<'a> Side<'a> {
 pub fn lines(key: &ConfigKey, before: Option<Side<'_>>, after: Option<Side<'_>>) -> Vec<String> {
     let whole = |sign: char, side: Side<'_>| {
         let mut text = vec![format!("  {sign} {key} ({})", side.kind)];
-        text.extend(side.lines().iter().map(|line| format!("      {sign} {line}")));
+        text.extend(side.lines().iter().map(|line| format!("      {sign} {}", visible(line))));
         text
     };
     let mut text = match (before, after) {
@@ -212,7 +279,7 @@ fn changed(before: &[String], after: &[String]) -> Vec<String> {
     for (at, (sign, line)) in script.iter().enumerate() {
         if is_near(at) {
             text.extend(as_before(std::mem::take(&mut left_out)));
-            text.push(format!("      {sign} {line}"));
+            text.push(format!("      {sign} {}", visible(line)));
         } else {
             left_out += 1;
         }
@@ -308,6 +375,32 @@ mod tests {
         assert_eq!(side.short(), format!("{}… (+2 lines)", "ä".repeat(60)));
         assert!(!side.is_short());
         assert_eq!(side.lines().len(), 3);
+    }
+
+    #[test]
+    fn invisible_characters_are_shown_as_escapes() {
+        let text = |text: &str| body(ValueKind::Text, json!(text));
+        let short = rendered(Some(&text("ab")), Some(&text("a\u{200b}b")));
+        assert_eq!(short, r"  ~ db/pool = ab → a\u{200b}b");
+
+        let long = text("a\n\u{202e}b");
+        assert!(rendered(None, Some(&long)).ends_with(r"+ \u{202e}b"));
+        assert!(rendered(Some(&text("a\nb")), Some(&long)).ends_with(r"+ \u{202e}b"));
+
+        let emoji = "\u{2764}\u{fe0f}\u{200d}\u{1f525}\te\u{301}";
+        assert_eq!(visible(emoji), emoji);
+        assert_eq!(visible("a\u{200d}b"), r"a\u{200d}b");
+    }
+
+    #[test]
+    fn deeply_nested_json_is_whole_but_not_indented() {
+        let mut value = json!(vec![0; 1000]);
+        assert_eq!(Side::from(&body(ValueKind::Json, value.clone())).lines().len(), 1002);
+
+        for _ in 0..30 {
+            value = json!([value]);
+        }
+        assert_eq!(Side::from(&body(ValueKind::Json, value.clone())).lines(), [value.to_string()]);
     }
 
     #[test]

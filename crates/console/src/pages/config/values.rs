@@ -213,7 +213,8 @@ pub(super) fn value(side: Option<Side<'_>>) -> Markup {
 /// A value, cut after so many bytes.
 pub(super) fn value_up_to(limit: usize, side: Side<'_>) -> Markup {
     if !side.is_short() {
-        return lines(limit, &side.lines().join("\n"), |text| html! { (text) });
+        let text = config_display::visible(&side.lines().join("\n"));
+        return lines(limit, &text, |text| html! { (text) });
     }
     html! { @if side.bytes().is_empty() { "(empty)" } @else { code { (side.short()) } } }
 }

@@ -193,7 +193,7 @@ fn cells(row: &ValueRow) -> [String; 4] {
 fn value_cell(row: &ValueRow) -> String {
     let value = Side::from(row);
     if output::is_wide() && !value.is_short() {
-        return String::from_utf8_lossy(&value.bytes()).into_owned();
+        return config_display::visible(&String::from_utf8_lossy(&value.bytes()));
     }
     value.short()
 }
