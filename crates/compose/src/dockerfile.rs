@@ -154,7 +154,7 @@ fn exposed_port(text: &str) -> Option<u16> {
                     let (name, default) = word.split_once(":-").unwrap_or((word, word));
                     variables.get(name).unwrap_or(&default).trim_matches('"').parse().ok()
                 };
-                own = own.or(words.iter().filter_map(port).find(|port| ![22, 443].contains(port)));
+                own = own.or(words.iter().filter_map(port).find(|port| ![0, 22, 443].contains(port)));
             }
             _ => {}
         }

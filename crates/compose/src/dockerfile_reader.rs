@@ -1,16 +1,16 @@
 //! Splits a Dockerfile into its instructions.
 //!
-//! Invariant: the reader refuses nothing, and skips only comments. The user's consent to private base images depends on
-//! it, so it must see every instruction that some builder may see. Builders disagree on what a heredoc is, and therefore
-//! the lines of a heredoc are read as instructions too.
+//! The reader refuses nothing, and skips only comments. The user's consent to private base images depends on it, so it
+//! should rather see an instruction too many than miss one. Builders disagree on what a heredoc is, and therefore the
+//! lines of a heredoc are read as instructions too. They also disagree on which lines continue: see [`possible_readings`].
 //!
-//! The crate `parse-dockerfile` 0.1.9 was tried. It stops with an error in the heredoc of `RUN python3 <<EOF`, and it
-//! misses the flags after a quoted space, as in `COPY --exclude="a b" --from=private`.
+//! Three crates were tried, and each refuses valid heredocs: `parse-dockerfile` 0.1.9, `dockerfile-parser` 0.9.0 and
+//! `dockerfile-parser-rs` 3.4.0. The last one also refuses `HEALTHCHECK` and keywords in lower case.
 
 /// An instruction of a Dockerfile. Its words keep their quotes, and their variables are not expanded.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Instruction {
-    /// The first word, in upper case.
+    /// The first word, in upper case. After `ONBUILD` it also has the second, as in `ONBUILD COPY`.
     pub keyword: String,
     /// The words after the keyword that begin with `--`, up to the first argument.
     pub flags: Vec<String>,
@@ -19,12 +19,73 @@ pub struct Instruction {
     pub may_open_heredoc: bool,
 }
 
+/// The rule by which a line continues on the next one.
+#[derive(Clone, Copy)]
+struct Continuation {
+    /// The character at the end of such a line.
+    escape: char,
+    /// Whether the line also continues if it ends with two of them. Buildah says yes, and BuildKit no.
+    after_doubled_escape: bool,
+}
+
+impl Continuation {
+    /// The line without its escape character, if it continues.
+    fn strip(self, line: &str) -> Option<&str> {
+        let start = line.trim_end_matches([' ', '\t']).strip_suffix(self.escape)?;
+        if start.ends_with(self.escape) && !self.after_doubled_escape {
+            return None;
+        }
+        Some(start)
+    }
+}
+
 /// The instructions of a Dockerfile, in their order.
 pub fn read_dockerfile(dockerfile: &str) -> Vec<Instruction> {
+    let escape = if declares_backtick(dockerfile) { '`' } else { '\\' };
+    read_with(dockerfile, Continuation { escape, after_doubled_escape: true })
+}
+
+/// The instructions of a Dockerfile under each rule for continued lines that some builder may apply to it.
+/// For most files all readings are the same.
+pub fn possible_readings(dockerfile: &str) -> Vec<Vec<Instruction>> {
+    // A builder ignores the directive if it comes after a comment, or after a directive that the builder does not know.
+    let mut escapes = vec!['\\'];
+    if declares_backtick(dockerfile) {
+        escapes.push('`');
+    }
+
+    let mut readings = Vec::new();
+    for escape in escapes {
+        for after_doubled_escape in [true, false] {
+            readings.push(read_with(dockerfile, Continuation { escape, after_doubled_escape }));
+        }
+    }
+    readings
+}
+
+/// Whether one of the comments at the top is the directive that makes the backtick the escape character.
+fn declares_backtick(dockerfile: &str) -> bool {
+    for line in lines_of(dockerfile) {
+        let Some(comment) = line.trim_start().strip_prefix('#') else { break };
+        let directive: String = comment.split_whitespace().collect();
+        if directive.to_ascii_lowercase().starts_with("escape=`") {
+            return true;
+        }
+    }
+    false
+}
+
+fn read_with(dockerfile: &str, continuation: Continuation) -> Vec<Instruction> {
     let mut instructions = Vec::new();
-    for line in joined_lines(dockerfile) {
+    for line in joined_lines(dockerfile, continuation) {
         let words = words_of(&line);
-        let Some((keyword, words)) = words.split_first() else { continue };
+        let (keyword, words) = match words.as_slice() {
+            [] => continue,
+            [first, second, rest @ ..] if first.eq_ignore_ascii_case("ONBUILD") => {
+                (format!("{first} {second}"), rest)
+            }
+            [first, rest @ ..] => (first.clone(), rest),
+        };
         let (flags, arguments) =
             words.split_at(words.iter().take_while(|word| word.starts_with("--")).count());
 
@@ -38,22 +99,24 @@ pub fn read_dockerfile(dockerfile: &str) -> Vec<Instruction> {
     instructions
 }
 
-/// The lines of a Dockerfile without comments, each joined with its continuations.
-fn joined_lines(dockerfile: &str) -> Vec<String> {
-    let dockerfile = dockerfile.trim_start_matches('\u{feff}');
-    let mut directives = dockerfile.lines().map(str::trim).take_while(|line| line.starts_with('#'));
-    let has_backtick =
-        directives.any(|line| line.to_ascii_lowercase().contains("escape") && line.ends_with('`'));
-    let escape = if has_backtick { '`' } else { '\\' };
+/// The lines of a Dockerfile, without a byte order mark.
+fn lines_of(dockerfile: &str) -> impl Iterator<Item = &str> {
+    dockerfile.trim_start_matches('\u{feff}').lines().map(|line| line.trim_end_matches('\r'))
+}
 
+/// The lines of a Dockerfile without comments, each joined with its continuations.
+fn joined_lines(dockerfile: &str, continuation: Continuation) -> Vec<String> {
     let mut all = Vec::new();
     let mut current = String::new();
-    for line in dockerfile.lines().map(str::trim_end) {
-        if line.is_empty() || line.trim_start().starts_with('#') {
+    for line in lines_of(dockerfile) {
+        if line.trim().is_empty() || line.trim_start().starts_with('#') {
             continue;
         }
-        current.push_str(line.strip_suffix(escape).unwrap_or(line));
-        if !line.ends_with(escape) {
+
+        if let Some(start) = continuation.strip(line) {
+            current.push_str(start);
+        } else {
+            current.push_str(line);
             all.push(std::mem::take(&mut current));
         }
     }

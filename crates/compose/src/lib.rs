@@ -28,7 +28,7 @@ mod variables;
 mod volumes;
 mod yaml;
 
-pub use dockerfile_reader::{Instruction, read_dockerfile};
+pub use dockerfile_reader::{Instruction, possible_readings};
 pub use dockerfiles::{
     DEFAULT_IGNORE, GENERATED_HEADER, Generated, PROJECT_FILES, declare_build_args, generate_dockerfile,
 };

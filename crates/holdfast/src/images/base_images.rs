@@ -1,7 +1,7 @@
 //! The images that a Dockerfile reads. A builder takes them from its own store if it can, and that store also has the
 //! private images that the user has built.
 
-use holdfast_compose::{Instruction, read_dockerfile};
+use holdfast_compose::{Instruction, possible_readings};
 use std::collections::{BTreeMap, BTreeSet};
 
 /// The longest name that is expanded, in bytes. A longer name stays as it is written.
@@ -13,33 +13,48 @@ const LOCALHOST: &str = "localhost/";
 /// names after `FROM` are replaced by their values.
 pub(super) fn names(dockerfile: &str, args: &BTreeMap<String, String>) -> BTreeSet<String> {
     let mut names = BTreeSet::new();
-    let mut stages = BTreeSet::from(["scratch".to_owned()]);
+    for instructions in possible_readings(dockerfile) {
+        names.extend(names_in(&instructions, args));
+    }
+    names.remove("");
+    names
+}
+
+fn names_in(instructions: &[Instruction], args: &BTreeMap<String, String>) -> BTreeSet<String> {
+    let mut names = BTreeSet::new();
     let mut values = BTreeMap::new();
-    let mut has_stage = false;
+    let mut stages = BTreeSet::from(["scratch".to_owned()]);
+    let mut stage_count = 0;
     // Within a stage its own name still means an image.
     let mut current_stage = None;
     let mut has_heredoc = false;
-    for Instruction { keyword, flags, arguments, may_open_heredoc } in read_dockerfile(dockerfile) {
+
+    for Instruction { keyword, flags, arguments, may_open_heredoc } in instructions {
         match (keyword.as_str(), arguments.as_slice()) {
-            ("ARG", _) if !has_stage => {
-                for word in &arguments {
-                    let (name, default) = word.split_once('=').unwrap_or((word, ""));
-                    let value = args.get(name).cloned().unwrap_or_else(|| expand(default, &values));
-                    values.insert(name.to_owned(), value);
+            ("ARG", _) if stage_count == 0 => {
+                for word in arguments {
+                    declare_argument(word, args, &mut values);
                 }
             }
             ("FROM", [image, after @ ..]) => {
-                has_stage = true;
                 stages.extend(current_stage.take());
-                names.extend(Some(expand(image, &values)).filter(|name| !stages.contains(name)));
+                let name = expand(image, &values);
+                if !stages.contains(&name) {
+                    names.insert(name);
+                }
+
                 // A line in a heredoc only looks like the start of a stage.
-                current_stage = if has_heredoc { None } else { after.get(1).cloned() };
+                if !has_heredoc || stage_count == 0 {
+                    stage_count += 1;
+                    current_stage = stage_name(after);
+                }
             }
-            ("COPY" | "ADD" | "RUN", _) => {
-                for option in flags.iter().flat_map(|flag| flag.split(',')) {
-                    let option = option.replace(['"', '\''], "").to_ascii_lowercase();
-                    let name = option.split_once("from=").map(|(_, name)| name.to_owned());
-                    names.extend(name.filter(|name| !stages.contains(name)));
+            ("COPY" | "ADD" | "RUN" | "ONBUILD COPY" | "ONBUILD ADD" | "ONBUILD RUN", _) => {
+                for name in sources(flags) {
+                    let is_stage_index = name.parse::<u32>().is_ok_and(|index| index < stage_count);
+                    if !is_stage_index && !stages.contains(&name) {
+                        names.insert(name);
+                    }
                 }
             }
             _ => {}
@@ -47,6 +62,37 @@ pub(super) fn names(dockerfile: &str, args: &BTreeMap<String, String>) -> BTreeS
         has_heredoc |= may_open_heredoc;
     }
     names
+}
+
+/// Records the value of `NAME` or `NAME=default`. An argument that is declared again without a default keeps its value.
+fn declare_argument(word: &str, args: &BTreeMap<String, String>, values: &mut BTreeMap<String, String>) {
+    let (name, default) = match word.split_once('=') {
+        Some((name, default)) => (name, Some(expand(default, values))),
+        None => (word, None),
+    };
+    if let Some(value) = args.get(name).cloned().or(default) {
+        values.insert(name.to_owned(), value);
+    }
+}
+
+/// The name of a stage, from the words after its image.
+fn stage_name(words: &[String]) -> Option<String> {
+    match words {
+        [keyword, name] if keyword.eq_ignore_ascii_case("AS") => Some(name.clone()),
+        _ => None,
+    }
+}
+
+/// The values of `--from=` and of a mount's `from=`.
+fn sources(flags: &[String]) -> Vec<String> {
+    let mut sources = Vec::new();
+    for option in flags.iter().flat_map(|flag| flag.split(',')) {
+        let option = option.replace(['"', '\'', '\\'], "").to_ascii_lowercase();
+        if let Some((_, name)) = option.split_once("from=") {
+            sources.push(name.to_owned());
+        }
+    }
+    sources
 }
 
 /// Replaces `$NAME`, `${NAME}` and `${NAME:-default}`. A word with any other form stays as it is written.
@@ -88,8 +134,7 @@ pub(super) fn may_be_private(name: &str, listing: &str) -> bool {
     };
     listing.lines().any(|line| {
         let [id, stored, digest] = line.split_whitespace().collect::<Vec<_>>()[..] else { return false };
-        // A smaller number is the index of a stage.
-        let is_id = name.len() > 2 && (id.starts_with(name) || name.starts_with(id));
+        let is_id = id.starts_with(name) || name.starts_with(id);
         let is_built_here = stored.starts_with(LOCALHOST) || digest == "<none>";
         // Podman also finds `localhost/team/shop` by the name `shop`.
         let is_named = format!("/{}", short(stored)).ends_with(&format!("/{}", short(repository)));
@@ -117,7 +162,7 @@ mod tests {
     #[test]
     fn finds_the_images_that_a_dockerfile_reads() {
         let dockerfile = "ARG V=1 BASE\nFROM --platform=$BUILDPLATFORM node:${V} AS build\nFROM \\\n# why\n $BASE\n\
-                          COPY --from=build /a /a\nCOPY --from=tools /b /b\nRUN --mount=type=bind,from=data true\n\
+                          COPY --from=build /a /a\nCOPY --from=0 /a /a\nCOPY --from=tools /b /b\nRUN --mount=type=bind,from=data true\n\
                           FROM scratch";
         let args = BTreeMap::from([("BASE".to_owned(), "shop:2".to_owned())]);
         assert_eq!(Vec::from_iter(names(dockerfile, &args)), ["data", "node:1", "shop:2", "tools"]);
@@ -136,15 +181,32 @@ mod tests {
     }
 
     #[test]
+    fn image_is_found_however_a_builder_may_spell_it() {
+        for dockerfile in [
+            "# how to escape `x`\nFROM scratch\nCOPY \\\n --from=tools /a /a",
+            "# a comment\n# escape=`\nFROM scratch\nCOPY \\\n --from=tools /a /a",
+            "# escape=`\nFROM scratch\nCOPY `\n --from=tools /a /a",
+            "FROM scratch\nLABEL a=b\\\\\nCOPY --from=tools /a /a",
+            "FROM scratch\nLABEL a=b\\\u{a0}\nCOPY --from=tools /a /a",
+            "FROM scratch AS first\nONBUILD COPY --from=tools /a /a\nFROM first",
+            "FROM scratch\nCOPY --fr\\om=tools /a /a",
+            "ARG BASE=tools\nARG BASE\nFROM $BASE",
+            "FROM scratch not-as tools\nFROM tools",
+        ] {
+            assert_eq!(Vec::from_iter(names(dockerfile, &BTreeMap::new())), ["tools"], "{dockerfile}");
+        }
+    }
+
+    #[test]
     fn images_that_were_built_here_are_private() {
         let listing = "0123456789ab localhost/shop sha256:1\nba9876543210 docker.io/library/node sha256:2\n\
                        aaaaaaaaaaaa tools <none>\nbbbbbbbbbbbb localhost/holdfast/nginx sha256:3";
         for name in
-            ["shop:2", "localhost/shop", "tools", "0123", "$OTHER", "localhost/holdfast/nginx:0123456789ab"]
+            ["shop:2", "localhost/shop", "tools", "01", "$OTHER", "localhost/holdfast/nginx:0123456789ab"]
         {
             assert!(may_be_private(name, listing), "{name}");
         }
-        for name in ["node:22", "nginx:stable", "0"] {
+        for name in ["node:22", "nginx:stable"] {
             assert!(!may_be_private(name, listing), "{name}");
         }
     }
