@@ -190,6 +190,10 @@ impl Removed {
         let is_reference = [".process", ".port", ".depends_on"].iter().any(|key| path.ends_with(key));
         let is_damaged = spans.enclosing(path).any(|table| self.tables.contains(&table));
         let is_removed = spans.around(path).is_some_and(|span| self.values.contains(&span));
-        is_removed || (is_reference && self.has_names) || (is_damaged && !spans.is_plain_value(path))
+        let has_lost_element = self.elements.iter().any(|(list, _)| list.strip_suffix('[') == Some(path));
+        is_removed
+            || has_lost_element
+            || (is_reference && self.has_names)
+            || (is_damaged && !spans.is_plain_value(path))
     }
 }

@@ -255,6 +255,13 @@ fn one_mistake_is_one_error() {
 }
 
 #[test]
+fn list_with_one_invalid_range_is_not_called_empty() {
+    let route = "[[routes]]\nhost = 'a.example'\nprocess = 'web'\nallow_from = ['10.0.0.0/33']";
+    let errors = errors(&format!("[processes.web]\nports = [80]\n{route}"));
+    assert!(errors.len() == 1 && errors[0].contains("10.0.0.0/33"), "{errors:#?}");
+}
+
+#[test]
 fn errors_of_other_environments_are_found_at_their_line() {
     let tables = "[processes.web]
 [environments.staging]
