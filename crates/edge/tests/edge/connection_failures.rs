@@ -101,11 +101,13 @@ async fn a_silent_backend_costs_one_connect_timeout() {
     let begin = Instant::now();
     assert_eq!(visit_tcp(loopback(port)).await.expect("the next is tried"), greeting(&alive.backend));
     assert!(begin.elapsed() >= Duration::from_millis(300));
-    let begin = Instant::now();
     for _ in 0..10 {
         assert_eq!(visit_tcp(loopback(port)).await.expect("served"), greeting(&alive.backend));
     }
-    assert!(begin.elapsed() < Duration::from_millis(300), "it is left alone: {:?}", begin.elapsed());
+
+    // An ejected backend is tried again once a second, and on a busy machine the visits can take that long.
+    let attempts = edge.of("backend_refused_total", silent.backend.instance);
+    assert!((1..=1 + begin.elapsed().as_secs()).contains(&attempts), "{attempts} attempts");
     edge.stop().await;
 }
 
