@@ -146,18 +146,32 @@ fn exposed_port(text: &str) -> Option<u16> {
                 inherited = stages.get(image).copied().unwrap_or(is_server.then_some(80));
                 stage = words.get(2).unwrap_or(&"");
             }
-            ("ENV", [name, value]) if !name.contains('=') => drop(variables.insert(*name, *value)),
-            ("ENV" | "ARG", _) => variables.extend(words.iter().filter_map(|word| word.split_once('='))),
+            ("ENV", [name, value]) if !name.contains('=') => {
+                variables.insert(*name, resolve(value, &variables));
+            }
+            ("ENV" | "ARG", _) => {
+                for (name, value) in words.iter().filter_map(|word| word.split_once('=')) {
+                    variables.insert(name, resolve(value, &variables));
+                }
+            }
             ("EXPOSE", _) => {
-                let port = |word: &&str| {
-                    let word = word.trim_end_matches("/tcp").trim_matches(['$', '{', '}', '"']);
-                    let (name, default) = word.split_once(":-").unwrap_or((word, word));
-                    variables.get(name).unwrap_or(&default).trim_matches('"').parse().ok()
-                };
-                own = own.or(words.iter().filter_map(port).find(|port| ![0, 22, 443].contains(port)));
+                let mut ports = words
+                    .iter()
+                    .filter_map(|word| resolve(word.trim_end_matches("/tcp"), &variables).parse().ok());
+                own = own.or(ports.find(|port| ![0, 22, 443].contains(port)));
             }
             _ => {}
         }
     }
     own.or(inherited)
+}
+
+/// The value of a word that is `$NAME`, `${NAME}` or `${NAME:-default}`. Any other word only loses its quotes.
+fn resolve<'a>(word: &'a str, variables: &BTreeMap<&str, &'a str>) -> &'a str {
+    let word = word.trim_matches('"');
+    let Some(expression) = word.strip_prefix('$') else { return word };
+
+    let expression = expression.trim_matches(['{', '}']);
+    let (name, default) = expression.split_once(":-").unwrap_or((expression, ""));
+    variables.get(name).copied().unwrap_or(default)
 }

@@ -1,8 +1,8 @@
 //! Splits a Dockerfile into its instructions.
 //!
-//! The reader refuses nothing, and skips only comments. The user's consent to private base images depends on it, so it
-//! should rather see an instruction too many than miss one. Builders disagree on what a heredoc is, and therefore the
-//! lines of a heredoc are read as instructions too. They also disagree on which lines continue: see [`possible_readings`].
+//! The reader refuses nothing. Builders disagree on what a heredoc is, and on which lines continue. [`read_dockerfile`]
+//! gives the reading that the author most likely meant. The user's consent to private base images should rather see an
+//! instruction too many than miss one, so it uses [`possible_readings`].
 //!
 //! Three crates were tried, and each refuses valid heredocs: `parse-dockerfile` 0.1.9, `dockerfile-parser` 0.9.0 and
 //! `dockerfile-parser-rs` 3.4.0. The last one also refuses `HEALTHCHECK` and keywords in lower case.
@@ -19,16 +19,18 @@ pub struct Instruction {
     pub may_open_heredoc: bool,
 }
 
-/// The rule by which a line continues on the next one.
+/// The rules on which builders disagree.
 #[derive(Clone, Copy)]
-struct Continuation {
-    /// The character at the end of such a line.
+struct Dialect {
+    /// The character at the end of a line that continues on the next one.
     escape: char,
     /// Whether the line also continues if it ends with two of them. Buildah says yes, and BuildKit no.
     after_doubled_escape: bool,
+    /// Whether the lines of a heredoc are skipped. Otherwise they are read as instructions.
+    has_heredocs: bool,
 }
 
-impl Continuation {
+impl Dialect {
     /// The line without its escape character, if it continues.
     fn strip(self, line: &str) -> Option<&str> {
         let start = line.trim_end_matches([' ', '\t']).strip_suffix(self.escape)?;
@@ -42,11 +44,11 @@ impl Continuation {
 /// The instructions of a Dockerfile, in their order.
 pub fn read_dockerfile(dockerfile: &str) -> Vec<Instruction> {
     let escape = if declares_backtick(dockerfile) { '`' } else { '\\' };
-    read_with(dockerfile, Continuation { escape, after_doubled_escape: true })
+    read_with(dockerfile, Dialect { escape, after_doubled_escape: true, has_heredocs: true })
 }
 
 /// The instructions of a Dockerfile under each rule for continued lines that some builder may apply to it.
-/// For most files all readings are the same.
+/// The lines of heredocs are read as instructions. For most files all readings are the same.
 pub fn possible_readings(dockerfile: &str) -> Vec<Vec<Instruction>> {
     // A builder ignores the directive if it comes after a comment, or after a directive that the builder does not know.
     let mut escapes = vec!['\\'];
@@ -57,7 +59,8 @@ pub fn possible_readings(dockerfile: &str) -> Vec<Vec<Instruction>> {
     let mut readings = Vec::new();
     for escape in escapes {
         for after_doubled_escape in [true, false] {
-            readings.push(read_with(dockerfile, Continuation { escape, after_doubled_escape }));
+            readings
+                .push(read_with(dockerfile, Dialect { escape, after_doubled_escape, has_heredocs: false }));
         }
     }
     readings
@@ -75,9 +78,9 @@ fn declares_backtick(dockerfile: &str) -> bool {
     false
 }
 
-fn read_with(dockerfile: &str, continuation: Continuation) -> Vec<Instruction> {
+fn read_with(dockerfile: &str, dialect: Dialect) -> Vec<Instruction> {
     let mut instructions = Vec::new();
-    for line in joined_lines(dockerfile, continuation) {
+    for line in joined_lines(dockerfile, dialect) {
         let words = words_of(&line);
         let (keyword, words) = match words.as_slice() {
             [] => continue,
@@ -105,23 +108,43 @@ fn lines_of(dockerfile: &str) -> impl Iterator<Item = &str> {
 }
 
 /// The lines of a Dockerfile without comments, each joined with its continuations.
-fn joined_lines(dockerfile: &str, continuation: Continuation) -> Vec<String> {
+fn joined_lines(dockerfile: &str, dialect: Dialect) -> Vec<String> {
     let mut all = Vec::new();
     let mut current = String::new();
-    for line in lines_of(dockerfile) {
+    let mut lines = lines_of(dockerfile);
+    while let Some(line) = lines.next() {
         if line.trim().is_empty() || line.trim_start().starts_with('#') {
             continue;
         }
 
-        if let Some(start) = continuation.strip(line) {
+        if let Some(start) = dialect.strip(line) {
             current.push_str(start);
-        } else {
-            current.push_str(line);
-            all.push(std::mem::take(&mut current));
+            continue;
         }
+
+        current.push_str(line);
+        if dialect.has_heredocs {
+            for delimiter in heredoc_delimiters(&current) {
+                lines.find(|line| line.trim() == delimiter);
+            }
+        }
+        all.push(std::mem::take(&mut current));
     }
     all.push(current);
     all
+}
+
+/// The names that end the heredocs of an instruction, from words such as `<<EOF` and `<<-'END'`.
+fn heredoc_delimiters(instruction: &str) -> Vec<String> {
+    let mut delimiters = Vec::new();
+    for word in words_of(instruction) {
+        let Some(name) = word.strip_prefix("<<") else { continue };
+        let name = name.trim_start_matches('-').trim_matches(['"', '\'']);
+        if !name.is_empty() && name.chars().all(|letter| letter.is_alphanumeric() || letter == '_') {
+            delimiters.push(name.to_owned());
+        }
+    }
+    delimiters
 }
 
 /// Splits an instruction at the spaces that are neither quoted nor escaped.

@@ -380,7 +380,13 @@ fn similar_services_are_written_with_like() {
 fn dockerfile_and_procfile_give_a_routed_web_process() {
     let stages = "FROM a AS build\nEXPOSE 1\nFROM b\nENV PORT=3000\nEXPOSE 53/udp ${PORT}\n";
     let procfile = ("Procfile", "web: serve $PORT\nrelease: migrate\n");
-    let cases: [(&[_], &[_]); 6] = [
+    let cases: [(&[_], &[_]); 9] = [
+        (&[("Dockerfile", "FROM a\nARG P=82\nENV P=$P\nEXPOSE $P")], &["ports = [82]"]),
+        (
+            &[("Dockerfile", "FROM a\nEXPOSE 82\nCOPY <<EOF /a.py\nfrom flask import Flask\nEOF")],
+            &["ports = [82]"],
+        ),
+        (&[("Dockerfile", "FROM a\nRUN cat <<-'END' >a\nEXPOSE 81\n\tEND\nEXPOSE 0 82")], &["ports = [82]"]),
         (&[("Dockerfile", "FROM a\nEXPOSE \\\n# not 81\n 82")], &["ports = [82]"]),
         (&[("Dockerfile", "FROM a\nENV P=82 NOTE=\"not P=81\"\nEXPOSE $P")], &["ports = [82]"]),
         (&[("Dockerfile", stages)], &["ports = [3000]", "!PORT", "\n[[routes]]\nprocess = \"web\""]),
