@@ -33,9 +33,10 @@ pub fn decoded(value: &Json) -> Option<Vec<u8>> {
 pub fn visible(text: &str) -> String {
     let mut shown = String::with_capacity(text.len());
     let mut follows_symbol = false;
-    for letter in text.chars() {
+    for (index, letter) in text.char_indices() {
+        let begins_keycap = text[index..].starts_with("\u{fe0f}\u{20e3}");
         let is_joiner = matches!(letter, '\u{200c}' | '\u{200d}' | '\u{fe0e}' | '\u{fe0f}');
-        if is_invisible(letter) && !(is_joiner && follows_symbol) {
+        if is_invisible(letter) && !(is_joiner && follows_symbol) && !begins_keycap {
             shown.extend(letter.escape_unicode());
             follows_symbol = false;
         } else {
@@ -47,11 +48,12 @@ pub fn visible(text: &str) -> String {
     shown
 }
 
-/// Whether a character is a control, a separator of lines, or one of Unicode's `Default_Ignorable_Code_Point`.
+/// Whether a character is a control, an unusual space, or one of Unicode's `Default_Ignorable_Code_Point`.
 /// Those include the characters that change the direction of writing.
 fn is_invisible(letter: char) -> bool {
-    if letter.is_control() {
-        return !matches!(letter, '\t' | '\n' | '\r');
+    if letter.is_control() || letter.is_whitespace() {
+        // The last is the space of Chinese and Japanese text, which is visibly wider.
+        return !matches!(letter, '\t' | '\n' | '\r' | ' ' | '\u{3000}');
     }
 
     matches!(
@@ -62,7 +64,7 @@ fn is_invisible(letter: char) -> bool {
             | 0x17b4..=0x17b5
             | 0x180b..=0x180f
             | 0x200b..=0x200f
-            | 0x2028..=0x202e
+            | 0x202a..=0x202e
             | 0x2060..=0x206f
             | 0x3164
             | 0xfe00..=0xfe0f
@@ -387,9 +389,9 @@ mod tests {
         assert!(rendered(None, Some(&long)).ends_with(r"+ \u{202e}b"));
         assert!(rendered(Some(&text("a\nb")), Some(&long)).ends_with(r"+ \u{202e}b"));
 
-        let emoji = "\u{2764}\u{fe0f}\u{200d}\u{1f525}\te\u{301}";
+        let emoji = "\u{2764}\u{fe0f}\u{200d}\u{1f525}\te\u{301} 1\u{fe0f}\u{20e3}";
         assert_eq!(visible(emoji), emoji);
-        assert_eq!(visible("a\u{200d}b"), r"a\u{200d}b");
+        assert_eq!(visible("a\u{200d}b\u{a0}c"), r"a\u{200d}b\u{a0}c");
     }
 
     #[test]
