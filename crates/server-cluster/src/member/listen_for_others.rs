@@ -187,8 +187,14 @@ fn opened(
         return Ok(after);
     }
     let known = host_of(&before.peer).parse::<IpAddr>().ok().into_iter().chain([listen.ip()]);
-    let ip =
-        advertise.or_else(|| known.chain(own.routed.iter().copied()).find(is_routable)).filter(is_routable);
+    if let Some(ip) = advertise
+        && !is_routable(&ip)
+    {
+        return Err(format!(
+            "other machines cannot reach {ip}; pass another address of this server to --advertise"
+        ));
+    }
+    let ip = advertise.or_else(|| known.chain(own.routed.iter().copied()).find(is_routable));
     let ip = ip.ok_or("pass --advertise with the address at which other machines reach this server")?;
     // An address that this machine does not have leads here through NAT.
     let routed = own.routed.iter().copied().find(|routed| routed.is_ipv4() == ip.is_ipv4());
