@@ -15,13 +15,14 @@ use crate::{
     prompt::{self, has_terminal},
 };
 use clap::Args;
-pub use holdfast_api::shell::quoted;
 use holdfast_api::{
     ActDone, Client, ClientError, Code, ConfirmedBy, Explained, Outcome, Problem, WriteResult,
 };
 use holdfast_types::{EventId, RequestId};
 use serde_json::{Value as Json, json};
 use std::io::{BufRead, Write};
+
+pub use crate::output::quoted;
 
 /// The advice when a reason is missing.
 const WITH_REASON: &str = "the same command with --reason TEXT";

@@ -239,6 +239,28 @@ pub fn ago(at: Timestamp, now: Timestamp) -> String {
     text.split(' ').take(2).collect::<Vec<_>>().join(" ")
 }
 
+/// Quotes a word of a command that is printed as advice. Advice is one line, so a word with a line break or another
+/// control character is written as `$'…'`, which bash, zsh and POSIX since 2024 turn back into the same bytes.
+pub fn quoted(word: &str) -> String {
+    if !word.contains(is_control) {
+        return holdfast_api::shell::quoted(word);
+    }
+
+    let mut text = String::from("$'");
+    for letter in word.chars() {
+        match letter {
+            '\n' | '\r' | '\t' | '\\' | '\'' => text.extend(letter.escape_default()),
+            _ if is_control(letter) => {
+                for byte in letter.to_string().bytes() {
+                    text.push_str(&format!("\\{byte:03o}"));
+                }
+            }
+            _ => text.push(letter),
+        }
+    }
+    text + "'"
+}
+
 /// The text with a capital at its start.
 pub fn capitalised(text: &str) -> String {
     let mut letters = text.chars();
@@ -251,7 +273,9 @@ pub fn sentence(summary: &str) -> String {
     // A name keeps its spelling, as in `ann has the role viewer`.
     let begins_with_name =
         words.get(1).is_some_and(|verb| ["has", "is", "may", "already"].contains(&verb.as_str()));
-    let text = if begins_with_name { words.join(" ") } else { capitalised(&words.join(" ")) };
+    let begins_with_id = words.first().is_some_and(|word| word.contains('_'));
+    let text =
+        if begins_with_name || begins_with_id { words.join(" ") } else { capitalised(&words.join(" ")) };
     // A full stop would be copied with an address or a command.
     let is_open = text.contains("holdfast ") || words.last().is_some_and(|word| word.contains("://"));
     if is_open || text.ends_with('.') { text } else { text + "." }
@@ -277,6 +301,16 @@ mod tests {
         assert_eq!(sentence("added user ann"), "Added user ann.");
         assert_eq!(sentence("ann has no role on shop"), "ann has no role on shop.");
         assert_eq!(sentence("volumes are backed up to s3://b/x"), "Volumes are backed up to s3://b/x");
+        assert_eq!(sentence("chg_1 of shop will be published"), "chg_1 of shop will be published.");
+    }
+
+    #[test]
+    fn advised_word_reaches_the_program_unchanged() {
+        for word in ["it's", "a\nb\n", "it's\t$HOME \\n \"ä\"", "\u{1b}1\u{202e}"] {
+            let script = format!("printf %s {}", plain(&quoted(word)));
+            let read = std::process::Command::new("bash").args(["-c", &script]).output().expect("a shell");
+            assert_eq!(String::from_utf8_lossy(&read.stdout), word);
+        }
     }
 
     #[test]
