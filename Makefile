@@ -101,7 +101,7 @@ upgrade-test: setup build ## upgrade running clusters from the program of commit
 sim: ## SEEDS=n rounds of each kind in the simulator (FROM=n: from that seed; KIND=disk, cluster or hosts; ONLY=n,n: these troubles of one)
 	SEEDS=$(SEEDS) $(CARGO) run --quiet --profile sim -p holdfast-sim --bin holdfast-sim
 
-fuzz: ## SECONDS=n of each fuzz target (manifest, HTTP heads and bodies, ClientHello, certificates, log reader, events, guest channel)
+fuzz: ## SECONDS=n of each fuzz target (manifest, HTTP heads and bodies, ClientHello, certificates, log reader, events, guest channel, WAL)
 	scripts/fuzz.sh $(or $(SECONDS),60)
 
 contract: setup build ## hold a server against docs/openapi.json with schemathesis (SEED=n: the cases of that run)

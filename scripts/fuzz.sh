@@ -8,7 +8,7 @@ cd "$(dirname "$0")/.."
 seconds=${1:-60}
 [ $# -eq 0 ] || shift
 targets=("$@")
-[ ${#targets[@]} -gt 0 ] || targets=(client_hello http_request certificate event log_reader manifest http_bodies guest_channel)
+[ ${#targets[@]} -gt 0 ] || targets=(client_hello http_request certificate event log_reader manifest http_bodies guest_channel wal_reader)
 
 version=0.13.2
 tool=target/tools/bin/cargo-fuzz

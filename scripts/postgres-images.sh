@@ -39,8 +39,8 @@ unpack() {
 # image VERSION SUITE VOLUME PGDATA
 image() {
     local root=$new/$1
-    unpack "$2" "$root" "postgresql-$1" "postgresql-$1-pgvector" pgbackrest bash dash coreutils sed grep findutils gzip tar \
-        libc-bin locales
+    unpack "$2" "$root" "postgresql-$1" "postgresql-$1-pgvector" "postgresql-$1-cron" pgbackrest bash dash coreutils sed grep \
+        findutils gzip tar libc-bin locales
     mkdir -p "$root"/{proc,sys,dev,usr/lib/locale}
     chroot "$root" localedef -i en_US -f UTF-8 en_US.UTF-8
     chroot "$root" ldconfig

@@ -132,6 +132,10 @@ say "the old program runs an app, a database and its client"
 # Whatever the new program may write before it is finalised belongs in this paragraph.
 switch_to "$NEW"
 deploy_web 2
+sed 's/^\[databases.db\]/[databases.main]/' holdfast.toml >renamed.toml
+refuses "would be left behind" cli apply --file renamed.toml --yes
+sed -i '/^\[databases.main\]/a renamed_from = "db"' renamed.toml
+if raises_format; then refuses "upgrade finalise" cli apply --file renamed.toml --yes; fi
 cli config namespaces create shop
 cli config set shop writer=new
 echo 'correct horse battery' | cli users create ann --role developer
@@ -169,6 +173,10 @@ switch_to "$NEW"
 deploy_web 4
 check_database
 say "upgraded again and finalised; the database has all $(wc -l <expected) acknowledged rows, and was never restarted"
+confirmed cli apps delete web
+cli undelete web
+until_true serves
+say "an app from before the upgrade was deleted and brought back"
 shut_down
 
 # The log has the path of the store.

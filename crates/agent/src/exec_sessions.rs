@@ -85,6 +85,10 @@ impl Sessions {
             }
             let ended = match &grant.action {
                 Action::Port(port) => forward(shared, &grant, &spec, *port, (&sender, &mut receiver)).await,
+                Action::Import => {
+                    let import = shared.volumes.import(grant.instance, &spec, &sender, &mut receiver);
+                    Ok(Box::pin(import).await)
+                }
                 _ => match start(shared, &grant, &spec).await {
                     Ok(execution) => run(execution, &sender, &mut receiver).await,
                     Err(error) => return not_started(&grant, &error),
@@ -94,7 +98,8 @@ impl Sessions {
         };
         tokio::select! {
             last = work => sender.send(last).await,
-            () = sender.closed() => return,
+            // An import has to clean up when its client leaves.
+            () = sender.closed(), if grant.action != Action::Import => return,
         }
         // Closing first could discard what the client has not read.
         sender.closed().await;

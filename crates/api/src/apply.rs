@@ -27,6 +27,12 @@ pub struct ApplyRequest {
     /// Paths that an image declares with `VOLUME`, and whose files may be lost; see `uncovered` in the plan.
     #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
     pub allow_ephemeral: BTreeSet<String>,
+    /// Volumes and databases that may start empty although data is left behind; see `empty_starts` in the plan.
+    #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
+    pub start_empty: BTreeSet<Name>,
+    /// Routes that may be opened although someone else has closed them; see `reopened_routes` in the plan.
+    #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
+    pub reopen: BTreeSet<String>,
     /// The folder that the manifest comes from. The environment remembers it; absent leaves the one that it has.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub project: Option<ProjectId>,
@@ -50,6 +56,8 @@ impl ApplyRequest {
             expires: None,
             take_ports: BTreeSet::new(),
             allow_ephemeral: BTreeSet::new(),
+            start_empty: BTreeSet::new(),
+            reopen: BTreeSet::new(),
             project: None,
             digest: None,
             digests: BTreeMap::new(),
@@ -96,6 +104,18 @@ pub struct PlanAnswer {
     /// Paths where data would miss the volumes from now on, except those that the request names in `allow_ephemeral`.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub uncovered: Vec<UncoveredPath>,
+    /// Volumes and databases that would start empty while data is left behind. The apply is refused unless its request
+    /// names them in `start_empty`, and then they are not listed.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub empty_starts: Vec<EmptyStart>,
+    /// Routes that someone else has closed, and that would be opened. The apply is refused unless its request names them
+    /// in `reopen`, and then they are not listed.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub reopened_routes: Vec<ReopenedRoute>,
+    /// Whether others have changed the environment since the `project` of the request was last applied. If the plan has
+    /// no changes, the file has caught up with them, and an apply only records that.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub has_unseen_changes: bool,
     /// Whether the app is deployed, and not from the `project` of the request.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub is_of_other_project: bool,
@@ -103,16 +123,113 @@ pub struct PlanAnswer {
     pub warnings: Vec<String>,
 }
 
-/// A path that an image declares with `VOLUME` and that nothing covers, while the process has a volume at another path.
+/// A path at which a process keeps data and that nothing covers, while the process has a volume at another path.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct UncoveredPath {
     /// The process that runs the image.
     pub process: Name,
-    /// The path as the image declares it.
+    /// The path as the image declares it with `VOLUME`, or at which the process has had a volume until now.
     pub path: String,
+    /// In the second case: the path to which that volume moves.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub moved_to: Option<String>,
     /// Whether a volume of the process exists already. Then the apply is refused unless it names the path in
     /// `allow_ephemeral`.
     pub has_data: bool,
+}
+
+impl UncoveredPath {
+    /// What is wrong, as a clause for people.
+    pub fn problem(&self) -> String {
+        let Self { process, path, .. } = self;
+        match &self.moved_to {
+            Some(new_path) => format!(
+                "the volume of {process} moves from {path} to {new_path}, but neither the image nor the settings of \
+                 {process} name the new path"
+            ),
+            None => format!(
+                "the image of {process} keeps data in {path}, but {process} has its volume at another path"
+            ),
+        }
+    }
+}
+
+/// A volume or database that an apply would create, while the data of the app stays behind in another one.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+pub struct EmptyStart {
+    /// The volume or database that would start empty.
+    pub name: Name,
+    /// Whether it is a database.
+    pub is_database: bool,
+    /// The volume or database that has the data.
+    pub left_behind: Name,
+    /// Whether `renamed_from` can give that data to the new name.
+    pub can_rename: bool,
+}
+
+impl EmptyStart {
+    /// What is wrong, as a clause for people.
+    pub fn problem(&self) -> String {
+        let kind = if self.is_database { "database" } else { "volume" };
+        format!(
+            "the {kind} {} would start empty, and the data in {} would be left behind",
+            self.name, self.left_behind
+        )
+    }
+
+    /// How to keep the data, as a clause for people.
+    pub fn remedy(&self) -> String {
+        let Self { name, left_behind, .. } = self;
+        if !self.can_rename {
+            return format!(
+                "to keep the data, leave {left_behind} where it is, add {name} beside it, and copy the data over; \
+                 renamed_from cannot do that here"
+            );
+        }
+
+        if self.is_database {
+            format!("to keep the data, add renamed_from = \"{left_behind}\" to [databases.{name}]")
+        } else {
+            format!(
+                "to keep the data, add renamed_from = \"{left_behind}\" to the volume {name} (in a Compose file, at the \
+                 top: x-holdfast: {{ volumes: {{ {name}: {{ renamed_from: {left_behind} }} }} }})"
+            )
+        }
+    }
+
+    /// Both ways on for a user of the command line.
+    pub fn hint(&self) -> String {
+        format!("{}; to start empty, the same command with --start-empty {}", self.remedy(), self.name)
+    }
+}
+
+/// A route that an apply would open, although someone else has closed it since the file was last applied.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+pub struct ReopenedRoute {
+    /// The route's host with its path, or its port, as in `shop.example/admin`, `5432` or `53/udp`.
+    pub route: String,
+    /// What the apply does to it, for people, as in `it loses allow_from`.
+    pub effect: String,
+    /// The name of the user or token that closed it, or `a Git push`.
+    pub closed_by: String,
+    /// When it was closed.
+    pub closed_at: holdfast_types::Timestamp,
+}
+
+impl ReopenedRoute {
+    /// What is wrong, as a clause for people.
+    pub fn problem(&self) -> String {
+        let Self { route, effect, closed_by, closed_at } = self;
+        format!("this opens the route {route}, which {closed_by} closed at {closed_at}: {effect}")
+    }
+
+    /// Both ways on for a user of the command line.
+    pub fn hint(&self) -> String {
+        format!(
+            "to keep the route closed, make the same change in your file; to open it, the same command with --reopen {}",
+            crate::shell::quoted(&self.route)
+        )
+    }
 }
 
 /// One difference between the current and the new declaration.

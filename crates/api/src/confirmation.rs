@@ -42,6 +42,9 @@ impl Explained {
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
 pub struct ActRequest {
+    /// Only for the deletion of an app or an environment: keep nothing for an undelete.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub purge: bool,
     /// The reason, recorded in the log.
     #[serde(default)]
     pub reason: String,

@@ -18,6 +18,9 @@ pub struct VolumeDatabase {
     pub max_connections: Option<u32>,
     /// The times that it can be restored to, oldest first. Restores, upgrades and lost WAL leave gaps between them.
     pub restorable: Vec<TimeRange>,
+    /// For a restored database: it began with every commit up to this time.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub restored_to: Option<Timestamp>,
     /// For recent releases with a migration, by their numbers: the time before that began.
     pub restore_points: BTreeMap<String, Timestamp>,
 }
@@ -40,6 +43,9 @@ pub struct DatabaseRestoreRequest {
     /// The copy has the commits up to this time; absent means all that are archived.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub at: Option<Timestamp>,
+    /// The id of the base backup to begin with, or a prefix of it; absent means the best one. It excludes `at`.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub backup: Option<String>,
     /// The name or id of the copy's node; absent means that of the database, if it is online.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub to: Option<String>,

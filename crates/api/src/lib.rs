@@ -56,6 +56,7 @@ mod problem_codes;
 mod problem_list;
 mod pushed_images;
 mod quotas;
+mod recovery_points;
 mod registries;
 mod requests;
 mod roles;
@@ -70,6 +71,7 @@ mod state_label;
 mod system;
 mod tasks;
 mod tokens;
+mod undelete;
 pub mod upgrades;
 mod users;
 pub mod volume_copy;
@@ -81,8 +83,8 @@ pub use crate::pagination::{Page, PageQuery};
 pub use activity::{ActivityQuery, ActivityRow};
 pub use app_routes::{AppDomain, BackendRow, RouteGrant, RouteGrantWithdrawal, RouteRow, RouteState};
 pub use apply::{
-    ApplyRequest, Difference, EventSummary, PlanAnswer, PlanQuery, Receipt, ReleaseManifest, ResultBody,
-    UncoveredPath,
+    ApplyRequest, Difference, EmptyStart, EventSummary, PlanAnswer, PlanQuery, Receipt, ReleaseManifest,
+    ReopenedRoute, ResultBody, UncoveredPath,
 };
 pub use apps::AppRow;
 pub use audit::{
@@ -154,6 +156,7 @@ pub use problem_list::{
 };
 pub use pushed_images::{IMAGE_COPY_TIMEOUT, PushedImageRow, PushedImages, UPLOAD_OFFSET, UPLOAD_STALL};
 pub use quotas::{QuotaRequest, QuotaRow};
+pub use recovery_points::{RecoveryCopy, RecoveryPointRow};
 pub use registries::{NodeRegistry, NodeRegistryQuery, RegistryLoginRequest, RegistryRow};
 pub use requests::{RequestState, RequestVerdict};
 pub use roles::RoleRow;
@@ -175,6 +178,7 @@ pub use tasks::{
     RunCause, RunConfirmRequest, RunRequest, RunRow, RunState, TaskRow, TaskSelection, TaskTrigger,
 };
 pub use tokens::{OwnTokenRequest, TokenRequest, TokenRow};
+pub use undelete::{DeletedRow, PurgeRequest, UndeleteRequest};
 pub use users::{
     LoginAnswer, LoginRequest, Password, PasswordChange, PersonChange, PersonIdentity, PersonRequest,
     PersonRow,

@@ -94,7 +94,8 @@ impl Subject<'_> {
         let details: Vec<String> = match (mark, self.kind) {
             (_, Kind::Table) if fields.is_empty() => return None,
             ('~', _) | (_, Kind::Table) => fields.iter().map(|field| self.detail(field)).collect(),
-            ('-', Kind::Volume) => vec!["detached, with its files kept".to_owned()],
+            // Only the servers know whether it is renamed or detached, and a warning says that.
+            ('-', Kind::Volume) => vec!["its files are kept".to_owned()],
             ('-', Kind::Route) => fields.iter().filter_map(Field::lost_protection).collect(),
             ('-', _) => Vec::new(),
             _ => self.describe_new(fields),

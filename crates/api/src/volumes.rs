@@ -4,14 +4,16 @@
 
 use crate::state_label::{StateClass, StateLabel};
 use crate::{
-    PageQuery, SecretText,
+    PageQuery, RecoveryCopy, RecoveryPointRow, SecretText,
     pagination::{Cell, Column, Listed},
 };
 use holdfast_types::{
     ByteSize, DurationMs, InstanceId, Name, Timestamp, VolumeId,
+    advice::Advice,
     manifest::BackupPolicy,
     volume::{
-        Backup, Failure, Handover, RepositoryAccess, Snapshot, Task, TaskResult, VolumeReport, percent,
+        Backup, Failure, Handover, Integrity, RepositoryAccess, Snapshot, Task, TaskResult, VolumeReport,
+        percent,
     },
 };
 use schemars::JsonSchema;
@@ -85,6 +87,13 @@ pub struct VolumeRow {
     pub earlier_backups: Vec<Backup>,
     /// The backup that it was restored from; for a snapshot, the last proven one before that.
     pub source: Option<Backup>,
+    /// What is left if its host is lost: the newest data in the store that is not known to be damaged.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub newest_copy: Option<RecoveryPointRow>,
+    /// All states that it can be brought back to: the abandoned ones, then those of its present history, oldest first. Lists
+    /// have none.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub recovery_points: Vec<RecoveryPointRow>,
     /// The volume whose name it took, or takes when it is restored.
     pub replaces: Option<VolumeId>,
     /// The volume that took its name, or takes it when it is restored.
@@ -196,6 +205,22 @@ pub struct VolumeProblem {
     pub what: String,
     /// What to do next, ideally one command.
     pub hint: String,
+    /// The command that the hint advises, if that replaces or deletes data.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub command: Option<Advice>,
+}
+
+impl VolumeProblem {
+    /// A problem whose hint changes no data.
+    pub fn new(what: impl Into<String>, hint: impl Into<String>) -> Self {
+        Self { what: what.into(), hint: hint.into(), command: None }
+    }
+
+    /// Adds the command that its hint advises.
+    #[must_use]
+    pub fn with_command(self, command: Advice) -> Self {
+        Self { command: Some(command), ..self }
+    }
 }
 
 /// The filter and the page of a list of an org's volumes.
@@ -264,8 +289,8 @@ pub struct VolumeTaskRequest {
     pub task: Task,
 }
 
-/// Restore a volume as a new one, which takes its name when it is ready. Without a source, the newest verified backup
-/// is restored.
+/// Restore a volume as a new one, which takes its name when it is ready. Without a source, a lost or damaged volume gets
+/// its newest data that is not known to be damaged, and a healthy one its last proven backup.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
 pub struct VolumeRestoreRequest {
@@ -275,10 +300,13 @@ pub struct VolumeRestoreRequest {
     /// The number of one of its snapshots.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub snapshot: Option<u32>,
-    /// The id of a backup, or a prefix of it. With `repository`, absent means its last proven backup, or else the
-    /// newest that was not found bad.
+    /// The id of a backup, or a prefix of it. With `repository`, absent means its newest backup that was not found
+    /// damaged.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub backup: Option<String>,
+    /// For a database: replay all WAL that was archived after `backup`.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub replay_wal: bool,
     /// The URL of a repository that this cluster has no record of. It is opened with the secrets of the org's store.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub repository: Option<String>,
@@ -306,6 +334,9 @@ pub struct VolumeDeleteRequest {
     /// Delete it although it has no verified backup.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub force: bool,
+    /// Keep nothing for an undelete. This needs an owner, or an operator's fresh login.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub purge: bool,
     /// The reason, recorded in the log.
     #[serde(default)]
     pub reason: String,
@@ -444,12 +475,25 @@ impl VolumeRow {
             ("Growth", growth),
             ("Hand-over", handover),
             ("Backups", Some(policy)),
+            ("Newest", self.newest_copy.as_ref().map(|point| point.description.clone())),
+            ("Damaged", self.damaged_backups()),
         ];
         facts
             .into_iter()
             .filter_map(|(label, text)| Some((label, text?)))
             .chain(self.database_facts(now))
             .collect()
+    }
+
+    /// The short ids of the backups that were found damaged, as a list for people.
+    fn damaged_backups(&self) -> Option<String> {
+        let mut ids = Vec::new();
+        for point in &self.recovery_points {
+            if let (RecoveryCopy::Backup(id), Integrity::Damaged) = (&point.copy, point.integrity) {
+                ids.push(format!("backup {id:.8}"));
+            }
+        }
+        if ids.is_empty() { None } else { Some(ids.join(", ")) }
     }
 
     /// What is known of its database, as labels and texts for people; empty for another volume.
@@ -473,18 +517,34 @@ impl VolumeRow {
             database.size.map(rounded_size),
             connections.map(|(open, max)| format!("{open} of {max} connections")),
         ];
-        let ago = |at| format!("{} ago", rounded_duration(now.since(at)));
-        let proof = self.backups.iter().rev().find_map(|backup| backup.proof);
-        let proven = proof.map_or("not proven yet".to_owned(), |proof| format!("proven {}", ago(proof.at)));
-        let restorable = match (database.restorable.last(), self.backups.last(), &self.policy) {
-            (Some(range), ..) => {
-                format!("restorable from {} to {}, {proven}", range.seconds()[0], ago(range.to))
-            }
-            (None, Some(backup), _) => format!("restorable to its backup of {}, {proven}", ago(backup.at)),
-            (None, None, Some(_)) => "not restorable until its first backup is made".to_owned(),
-            (None, None, None) => "not restorable, because it has no backups".to_owned(),
+        Some([
+            state.into_iter().flatten().collect::<Vec<_>>().join(", "),
+            self.restorable_text(database, now),
+        ])
+    }
+
+    /// What a recovery of its database would bring back, and what the proof of that copy has said.
+    fn restorable_text(&self, database: &crate::VolumeDatabase, now: Timestamp) -> String {
+        let Some(newest) = &self.newest_copy else {
+            let why = match (self.backup_count, &self.policy) {
+                (1.., _) => ", because all its backups were found damaged",
+                (0, Some(_)) => " until its first backup is made",
+                (0, None) => ", because it has no backups",
+            };
+            return format!("not restorable{why}");
         };
-        Some([state.into_iter().flatten().collect::<Vec<_>>().join(", "), restorable])
+
+        let proven = match newest.proof {
+            Some(proof) => format!("proven {} ago", rounded_duration(now.since(proof.at))),
+            None => "not proven yet".to_owned(),
+        };
+        let age = rounded_duration(now.since(newest.at));
+        match (&newest.copy, database.restorable.last()) {
+            (RecoveryCopy::BackupAndWal(_), Some(range)) if range.to == newest.at => {
+                format!("restorable from {} to {age} ago, {proven}", range.seconds()[0])
+            }
+            _ => format!("restorable to its backup of {age} ago, {proven}"),
+        }
     }
 
     /// How full it is: `1.2 GiB (12 %)`.

@@ -166,6 +166,7 @@ proptest! {
             images: seed.release().images,
             image: seed.image(), release_exists: seed.some, rolling: seed.maybe(DeployId::from_u128(seed.bits)),
             uncovered: Vec::new(), is_of_other_project: seed.some,
+            empty_starts: Vec::new(), reopened_routes: Vec::new(), has_unseen_changes: seed.some,
             ports_in_use: [seed.small() as u16].into(), warnings: vec![seed.text.clone()],
         });
         same(ScaleRequest { process: seed.name.clone(), replicas: seed.small(), others: Default::default() });

@@ -14,6 +14,7 @@ use holdfast_types::{Name, manifest::schema};
 use std::sync::LazyLock;
 
 const EXTENSION: &str = "x-holdfast";
+const RENAMED_FROM: &str = "renamed_from";
 /// The tables of a manifest that `x-holdfast` at the top may have, besides `routes` and `volumes`.
 const HEADINGS: [&str; 6] = ["[deploy]", "[network]", "[config]", "[secrets]", "[tasks]", "[environments]"];
 
@@ -55,6 +56,12 @@ fn is_literal(text: &str) -> bool {
 fn sole_secret(text: &str) -> Option<&str> {
     let reference = text.strip_prefix(MARK)?.strip_suffix(MARK)?;
     (reference.starts_with("secrets.") && !reference.contains(MARK)).then_some(reference)
+}
+
+/// Whether `x-holdfast` at the top says that the volume `name` was called `old` before.
+pub(crate) fn is_renamed(project: &Project, name: &Name, old: &Name) -> bool {
+    let keys = project.root.get(EXTENSION).and_then(|own| own.get("volumes")?.get(name.as_str()));
+    keys.and_then(|keys| keys.text_of(RENAMED_FROM)).is_some_and(|text| name_of(text) == *old)
 }
 
 /// The routes that `x-holdfast` at the top has.
@@ -127,6 +134,13 @@ impl Translator<'_> {
         for own in declared.and_then(|declared| declared.get(EXTENSION)).into_iter().chain(named) {
             let new = self.passed_keys(own, &["volumes", "*"], "name process path mounts");
             replace(&mut keys, new);
+        }
+
+        // The old name may be spelt as the Compose file had it.
+        for key in keys.iter_mut().filter(|key| key.name == RENAMED_FROM) {
+            if let Toml::Text(old) = &key.value {
+                key.value = Toml::text(name_of(old));
+            }
         }
         keys
     }

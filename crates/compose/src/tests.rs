@@ -251,6 +251,11 @@ fn deployed_volume_is_not_exchanged_unasked() {
     for keys in ["volumes: ['./data/db:/db']", "volumes: ['other:/db']", "user: app"] {
         assert_eq!(again(keys), Ok(()));
     }
+    let renamed =
+        "volumes: ['./storage:/db']\nx-holdfast: { volumes: { storage: { renamed_from: data_db } } }";
+    assert_eq!(again(renamed), Ok(()));
+    check(&output(&[("compose.yaml", &web(renamed))], &[]), &["renamed_from = \"data-db\""]);
+
     let errors = again("volumes: ['./data/db:/db']\n  backup: { image: a, volumes: ['./data:/data'] }");
     check(&errors.expect_err("refused")[0].text, &["holdfast volumes detach data-db"]);
 }

@@ -2,6 +2,7 @@
 
 use crate::{
     Translator,
+    extension::is_renamed,
     mounts::below,
     name_of,
     project::Project,
@@ -29,7 +30,7 @@ impl Translator<'_> {
         self.name_volumes(project, &mut mounts);
         self.drop_inner(&mut mounts);
         share_folders(&mut mounts);
-        self.keep_data(services, &mounts);
+        self.keep_data(project, services, &mounts);
         // A named volume keeps its name, whatever else is mounted.
         mounts.sort_by_key(|(_, mount)| !matches!(mount.source, Source::Named(_)));
         let mut names = BTreeSet::new();
@@ -67,21 +68,25 @@ impl Translator<'_> {
     }
 
     /// What a folder becomes depends on its files and on other mounts. A change of these must not take its data away.
-    fn keep_data(&mut self, services: &[Service], mounts: &[(usize, Mount)]) {
+    fn keep_data(&mut self, project: &Project, services: &[Service], mounts: &[(usize, Mount)]) {
         for (volume, process, path) in &self.input.deployed.mounts {
             let Some(index) = services.iter().position(|it| it.name == *process) else { continue };
             let Some(at) = services[index].targets.get(path) else { continue };
-            // Another named volume is the user's choice.
-            let is_kept = mounts
-                .iter()
-                .filter(|(user, it)| *user == index && it.target == *path)
-                .any(|(_, it)| matches!(it.source, Source::Named(_)) || name_of(it.source.text()) == *volume);
+            // For another named volume, the servers ask.
+            let is_kept =
+                mounts.iter().filter(|(user, it)| *user == index && it.target == *path).any(|(_, it)| {
+                    let name = name_of(it.source.text());
+                    matches!(it.source, Source::Named(_))
+                        || name == *volume
+                        || is_renamed(project, &name, volume)
+                });
             if !is_kept {
                 self.refuse(
                     at,
                     format!(
                         "{process} has its data at {path} in the volume {volume}, and would start without it; mount \
-                         {volume}:{path} outside of other volumes, or first: holdfast volumes detach {volume}"
+                         {volume}:{path} outside of other volumes, give the new volume renamed_from: {volume} under \
+                         volumes in x-holdfast, or first: holdfast volumes detach {volume}"
                     ),
                 );
             }

@@ -81,6 +81,12 @@ impl State {
         }
     }
 
+    /// Whether nobody but the user and owners of a scope can know what the user logs in with.
+    pub fn is_login_set_by_owners(&self, user: PersonId, scope: &RoleScope) -> bool {
+        let origin = self.inherited_origin(Actor::Person(user), user);
+        origin.setters.iter().all(|setter| can_give(&setter.roles, scope, Role::Owner))
+    }
+
     /// The origin of what a user sets for itself. A session does not say whether the password or the link opened it.
     fn inherited_origin(&self, actor: Actor, user: PersonId) -> Origin {
         let mut origin = Origin::default();

@@ -549,7 +549,7 @@ pub enum Event {
     },
     /// Something was stopped or started, or a schedule was paused or resumed.
     Stop(StopEvent),
-    /// An environment is deployed from this project.
+    /// The file of this project was applied to an environment. Version 1.0 wrote this only for another project than before.
     ProjectSet {
         env: EnvId,
         #[serde(with = "crate::codec::as_text")]
@@ -569,6 +569,8 @@ pub enum Event {
     Git(crate::git::GitEvent),
     /// An event of an upgrade of Holdfast itself.
     Upgrade(crate::upgrades::UpgradeEvent),
+    /// Something is kept after its deletion, brought back, or purged.
+    Undelete(crate::undelete::UndeleteEvent),
 }
 
 impl Event {
@@ -580,6 +582,15 @@ impl Event {
     /// The aggregate that the event belongs to.
     pub fn subject(&self) -> Subject {
         self.describe().1
+    }
+
+    /// Whether the event creates an environment, or brings one back.
+    pub(crate) const fn adds_environment(&self) -> bool {
+        matches!(
+            self,
+            Self::EnvironmentCreated { .. }
+                | Self::Undelete(crate::undelete::UndeleteEvent::EnvUndeleted { .. })
+        )
     }
 
     fn describe(&self) -> (&'static str, Subject) {
@@ -658,6 +669,7 @@ impl Event {
             Self::Run(event) => event.describe(),
             Self::Upgrade(event) => (event.kind(), Subject::Cluster),
             Self::Git(event) => event.describe(),
+            Self::Undelete(event) => event.describe(),
             Self::Stop(event) => event.describe(),
             Self::Image(event) => event.describe(),
             Self::Certificate(event) => (event.kind(), event.subject()),

@@ -9,7 +9,12 @@
 //!
 //! Each variant or field that is added to a stored type of the last release gets an item here. The item begins with its
 //! name in backticks, and says which code asks the gate. `crates/tidy/tests/frozen_shapes.rs` fails without that item.
-//! Version 1.1 has added none so far.
+//!
+//! - `VolumeChange::Damage`: `volumes/agent_reports.rs` and `volumes/cluster_recovery.rs` leave it out while the gate is closed.
+//! - `VolumeChange::Replayed`: `volumes/agent_reports.rs` leaves it out while the gate is closed.
+//! - `Replay.stops_at_known`: it follows from those two changes, and a recovery replaces it by a time while the gate is closed.
+//! - `Event::Undelete`: [`Event::feature`]. Until then [`State::would_keep`] is false, so a deletion keeps nothing.
+//! - `Volume.renamed_from`: [`Event::feature`] asks for it in a new release. Only such a release renames a volume.
 
 use crate::{decide::Rejection, event::Event, state::State};
 use holdfast_types::upgrade::ProgramVersion;
@@ -36,6 +41,13 @@ impl Event {
         match self {
             // Version 1.0 does not check the number in this event. It has to stop here, and not at some later event.
             Self::FormatRaised { format: 2.. } => Some(Feature::V1_1),
+            Self::Volume(event) if event.refines_history() => Some(Feature::V1_1),
+            Self::Undelete(_) => Some(Feature::V1_1),
+            Self::ReleaseCreated { manifest, .. }
+                if manifest.volumes.iter().any(|volume| volume.renamed_from.is_some()) =>
+            {
+                Some(Feature::V1_1)
+            }
             _ => None,
         }
     }

@@ -422,6 +422,7 @@ impl State {
             kept.extend(deploys.filter_map(|deploy| Some(self.deploys.get(&deploy)?.release)));
             kept.extend(self.instances_of(id).map(|(_, instance)| instance.release));
             kept.extend(env.volume_releases.values());
+            kept.extend(self.kept_env(id).and_then(|deleted| deleted.release));
             let volumes =
                 self.volumes.of_env(id).filter(|(_, it)| !it.is_gone() || !it.report.backups.is_empty());
             let databases = volumes.filter_map(|(_, it)| Some(&it.database.as_ref()?.image));
@@ -471,7 +472,7 @@ impl State {
         let verifying = self.volumes.on_node(node).filter_map(|(_, volume)| {
             let release =
                 self.releases.get(self.envs.get(&volume.env)?.volume_releases.get(&volume.name)?)?;
-            let declared = release.manifest.volumes.iter().find(|declared| declared.name == volume.name)?;
+            let declared = release.declared_volume(&volume.name)?;
             Some(release.image_of(declared.users().next()?.0))
         });
         let is_pushed =
@@ -486,7 +487,7 @@ impl State {
             .collect()
     }
 
-    /// Also deleted ones whose instances still stop.
+    /// Also deleted ones whose instances still stop, or that are kept for an undelete.
     fn envs_of_repository<'a>(&'a self, repository: &Repository) -> impl Iterator<Item = EnvId> + use<'a> {
         let owner = self.org_names.get(&repository.org).map(|org| (*org, repository.app.clone()));
         let is_own = move |app| {

@@ -14,7 +14,7 @@
 //! Each resource has a file, or a folder if it is long, with its commands, events, decisions and state:
 //! `access`, `apps`, `certificates`, `cluster`, `config`, `deploys`, `instances`, `log_backups`, `memory_caps`,
 //! `microvms`, `node_loss`, `nodes`, `previews`, `quotas`, `registries`, `requests`, `routes`, `runs`, `secrets`,
-//! `tokens`, `upgrades`, `users`, `volumes`, `webhooks`.
+//! `tokens`, `undelete`, `upgrades`, `users`, `volumes`, `webhooks`.
 //!
 //! To add one, copy `registries.rs`, the smallest, and name it in five places:
 //! - `lib.rs`: the module and its public types
@@ -36,6 +36,7 @@ mod cluster;
 pub mod codec;
 pub mod config;
 mod confirmation;
+mod countdown;
 mod credential_origins;
 mod decide;
 mod deploys;
@@ -48,6 +49,7 @@ pub mod images;
 mod instances;
 #[doc(hidden)]
 pub mod internals;
+mod lifetimes;
 mod log_backups;
 pub mod memory_caps;
 pub mod microvms;
@@ -73,6 +75,7 @@ mod short_list;
 mod sleep;
 pub mod state;
 mod tokens;
+pub mod undelete;
 pub mod upgrades;
 mod users;
 pub mod view;
@@ -84,10 +87,12 @@ pub use apps::{AppCommand, decide::deletion_events};
 pub use cluster::{ClusterCommand, NewMember, SpentRequests};
 pub use config::decide::{approvals, author_of, can_approve};
 pub use confirmation::{Confirmation, Confirmed, Content};
+pub use countdown::Countdown;
 pub use credential_origins::ended_by_grant;
 pub use decide::{Command, Context, Decision, Handled, Rejection, decide, handle};
 pub use deploys::{
     DeployCommand, DeployFailure,
+    recent_changes::{Author, ChangeTarget, RecentChange, RecentChanges, Reopening},
     release_draft::Draft,
     stops::{StopEvent, Stopped},
 };
@@ -95,6 +100,7 @@ pub use event::DeployKind;
 pub use event::{Actor, Envelope, Event, Role, Roles, Subject};
 pub use feature_gates::Feature;
 pub use instances::InstanceCommand;
+pub use lifetimes::Lifetime;
 pub use log_backups::BackupNote;
 pub use network::prefixes::{Addressing, RangeRefusal};
 pub use network::{hosts, overlay};
@@ -106,7 +112,7 @@ pub use nodes::{
 };
 pub use orgs_and_roles::AccessCommand;
 pub use requests::{Done, RequestCommand, Verdict};
-pub use routes::ports::Ports;
+pub use routes::{openings::Opening, ports::Ports};
 pub use sleep::MemorySource;
 pub use state::State;
 pub use tokens::{NewToken, TokenCommand};

@@ -8,49 +8,29 @@
 use crate::{
     apps::decide::deletion,
     decide::{Command, Context, Decision, Rejection, at_most, dispatch, done, missing},
-    deploys::DeployCommand,
+    deploys::{DeployCommand, requirements},
     event::{Actor, Envelope, Event},
-    plan::{PLAN_STEPS, Step},
+    lifetimes::Lifetime,
     runs::RunCommand,
     secrets::SecretsCommand,
     state::State,
 };
 use holdfast_types::{DurationMs, EnvId, EventId, Name, OrgId, RoleScope, Timestamp, manifest::EnvLabel};
-use serde::{Deserialize, Serialize};
-use std::{collections::BTreeMap, sync::Arc};
+use std::{collections::BTreeSet, sync::Arc};
 
 /// Previews of one app.
 pub const PREVIEWS_MAX: usize = 50;
 const LIFETIME_MIN: DurationMs = DurationMs::from_secs(1);
 /// The longest lifetime, which the previews of pull requests get with each push.
 pub const LIFETIME_MAX: DurationMs = DurationMs::from_secs(30 * 86_400);
-/// How often the time that is left is written to the log. A restart or an election delays an expiry by less than this.
-const CHECKPOINT_INTERVAL: DurationMs = DurationMs::from_secs(3600);
 /// The default environment. A forgotten `--env` must not make it expire.
 const NEVER_A_PREVIEW: &str = "prod";
-
-/// The time that a preview has left.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Preview {
-    left: DurationMs,
-    /// When `left` was set, by the log's time.
-    since: Timestamp,
-    /// The event that set it.
-    event: EventId,
-}
-
-impl Preview {
-    /// When it is deleted, if it is not renewed and the cluster has a leader until then.
-    pub const fn expires(&self) -> Timestamp {
-        self.since.plus(self.left)
-    }
-}
 
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum PreviewCommand {
     /// Decides `apply`, whose environment must be new or a preview, and lets that expire after `lifetime`.
     Apply { apply: Box<Command>, lifetime: DurationMs },
-    /// From [`Countdown`]: this much steady time has passed since the event `since` set the time that is left.
+    /// From [`crate::Countdown`]: this much steady time has passed since the event `since` set the time that is left.
     Age { env: EnvId, since: EventId, passed: DurationMs },
 }
 
@@ -150,7 +130,10 @@ fn apply_with_expiry(
         Some(env) if state.is_preview(env) => {}
         Some(_) => return Err(PreviewRefusal::Permanent(label).into()),
         None if label.env.as_str() == NEVER_A_PREVIEW => return Err(PreviewRefusal::Reserved.into()),
-        None => check_count(state, org, &label.app)?,
+        None => {
+            check_count(state, org, &label.app)?;
+            check_secrets(apply)?;
+        }
     }
     let mut decision = dispatch(state, apply, context)?;
     let env = decision.done.env.ok_or_else(|| missing(format!("environment {label}")))?;
@@ -159,6 +142,20 @@ fn apply_with_expiry(
     decision.events.insert(created.map_or(0, |index| index + 1), Event::ExpirySet { env, left: lifetime });
     decision.done.summary = format!("{}; the preview expires in {lifetime}", decision.done.summary);
     Ok(decision)
+}
+
+/// Rejects the apply of a new preview that lacks a secret.
+fn check_secrets(apply: &Command) -> Result<(), Rejection> {
+    let (deploy, given) = match apply {
+        Command::Secrets(SecretsCommand::Prepare(preparation)) => {
+            (preparation.apply.as_ref(), preparation.set.keys().collect())
+        }
+        Command::Deploy(deploy) => (Some(deploy), BTreeSet::new()),
+        _ => return Ok(()),
+    };
+
+    let Some(DeployCommand::Apply { manifest, .. }) = deploy else { return Ok(()) };
+    requirements::secrets_of_new_preview(manifest, &given)
 }
 
 fn check_count(state: &State, org: OrgId, name: &Name) -> Result<(), Rejection> {
@@ -184,39 +181,10 @@ fn age(
     let Some(preview) = preview.filter(|_| context.actor == Actor::System) else {
         return Ok(Decision::default());
     };
-    let passed = passed.min(context.now.since(preview.since));
-    if passed >= preview.left {
+    let Some(left) = preview.left_after(passed, context.now) else {
         return Ok(done(deletion(state, env, None)?, format!("preview {} expired", state.env_label(env))));
-    }
-    let left = DurationMs::from_ms(preview.left.as_ms() - passed.as_ms());
+    };
     Ok(done(vec![Event::ExpirySet { env, left }], "noted"))
-}
-
-/// Measures the lifetimes of previews on one server, by its steady clock.
-#[derive(Debug, Default)]
-pub struct Countdown {
-    /// When this server first saw each event that set the time of a preview.
-    seen: BTreeMap<EventId, Timestamp>,
-}
-
-impl Countdown {
-    /// The previews whose time is over, or is due to be written to the log. `now` is the cluster's time.
-    pub fn steps(&mut self, state: &State, now: Timestamp, steady: Timestamp) -> Vec<Step> {
-        let before = std::mem::take(&mut self.seen);
-        let mut steps = Vec::new();
-        for (env, preview) in state.previews.iter().filter(|(env, _)| !state.is_deleted(**env)) {
-            let seen = before.get(&preview.event).copied().unwrap_or(steady);
-            self.seen.insert(preview.event, seen);
-            let passed = steady.since(seen).min(now.since(preview.since));
-            if passed >= preview.left.min(CHECKPOINT_INTERVAL) && steps.len() < PLAN_STEPS {
-                let command =
-                    Command::Preview(PreviewCommand::Age { env: *env, since: preview.event, passed });
-                let why = format!("{passed} of the preview's {} have passed", preview.left);
-                steps.push(Step { command, cause: preview.event, why });
-            }
-        }
-        steps
-    }
 }
 
 impl State {
@@ -227,7 +195,7 @@ impl State {
 
     /// When a preview expires; none for another environment.
     pub fn expires(&self, env: EnvId) -> Option<Timestamp> {
-        self.previews.get(&env).map(Preview::expires)
+        self.previews.get(&env).map(Lifetime::expires)
     }
 
     /// The scope of all previews of an app that need not exist.
@@ -245,12 +213,11 @@ impl State {
     pub(crate) fn apply_expiry(&mut self, envelope: &Envelope, id: EnvId, left: DurationMs) {
         let Some(env) = self.envs.get_mut(&id) else { return };
         Arc::make_mut(env).sequence = envelope.sequence;
-        self.previews.insert(id, Preview { left, since: envelope.at, event: envelope.id });
+        self.previews.insert(id, Lifetime::new(envelope, left));
     }
 
     /// After a correction of the log's time, previews count from it at the latest.
     pub(crate) fn correct_previews(&mut self, to: Timestamp) {
-        let corrected = |(id, it): (&EnvId, &Preview)| (*id, Preview { since: it.since.min(to), ..*it });
-        self.previews = self.previews.iter().map(corrected).collect();
+        self.previews = self.previews.iter().map(|(id, lifetime)| (*id, lifetime.corrected(to))).collect();
     }
 }

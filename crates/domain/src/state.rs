@@ -82,7 +82,9 @@ pub struct State {
     pub envs: OrdMap<EnvId, Arc<Environment>>,
     pub env_names: OrdMap<(AppId, Name), EnvId>,
     /// The environments that expire.
-    pub previews: OrdMap<EnvId, crate::previews::Preview>,
+    pub previews: OrdMap<EnvId, crate::lifetimes::Lifetime>,
+    /// The deleted environments and volumes that can be brought back.
+    pub kept: OrdMap<crate::undelete::KeptId, crate::undelete::Kept>,
     /// The releases that are kept.
     #[serde(with = "crate::deploys::shared_files")]
     pub releases: OrdMap<ReleaseId, Arc<Release>>,
@@ -156,6 +158,7 @@ impl State {
         self.charge_allowances(envelope);
         self.alert(envelope);
         self.apply_scheduler(envelope);
+        self.note_recent_change(envelope);
         match &envelope.event {
             Event::Node(event) => self.apply_node_access(envelope, event),
             Event::Config(event) => self.apply_config(envelope, event),
@@ -168,11 +171,14 @@ impl State {
             Event::Volume(event) => self.apply_volume(envelope, event),
             Event::Run(event) => self.apply_run(envelope, event),
             Event::Git(event) => self.apply_git(envelope, event),
+            Event::Undelete(event) => self.apply_undelete(envelope, event),
             event => self.apply_to(event.subject(), envelope),
         }
         self.follow_runs(envelope);
         self.follow_git(envelope);
+        self.follow_renames(envelope);
         self.follow_volumes(envelope);
+        self.follow_kept(envelope);
         self.apply_overlay(envelope);
     }
 
@@ -294,8 +300,8 @@ impl State {
         }
     }
 
-    /// Whether an environment was deleted and is here only until its last instance is gone: another may
-    /// have its name.
+    /// Whether an environment was deleted. It is here only until its last instance is gone, or while it is kept for an
+    /// undelete. Another may have its name.
     pub fn is_deleted(&self, id: EnvId) -> bool {
         let Some(env) = self.envs.get(&id) else { return true };
         self.env_names.get(&(env.app, env.name.clone())) != Some(&id)

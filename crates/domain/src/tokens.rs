@@ -164,6 +164,8 @@ pub struct Token {
     pub holder: Option<Holder>,
     /// Who else may know the secret.
     pub origin: Origin,
+    /// Whether its user created it in a session, and so has logged in just before.
+    pub is_of_login: bool,
     /// Whether the token was revoked or used up.
     pub dead: bool,
     /// The number of events about this token so far.
@@ -262,6 +264,7 @@ impl State {
             expires,
             holder,
             origin,
+            is_of_login: user.is_some_and(|person| envelope.actor == Actor::Person(person)),
             dead: false,
             sequence,
         };

@@ -11,10 +11,10 @@ const PROGRAM: &str = "holdfast ";
 const ENDS: [&str; 11] = ["`", ";", " (", ")", ", ", ". ", ": ", "\n", " | ", " < ", " > "];
 /// Words with which a sentence goes on after a command. None of them is a subcommand.
 const PROSE: &str = "or and lists shows prints printed describes does builds asks creates transfers opens submits \
-                     deletes rolls can for in on with without was has is again once there that if ends then makes";
+                     deletes frees rolls can for in on with without was has is again once there that if ends then makes";
 /// The commands that act on one environment, and use all flags that select it.
 const OF_ENVIRONMENT: &str = "apply deploy status explain ps logs releases rollback restart scale stop start exec \
-                              shell run port-forward tasks secrets vars volumes wait git db";
+                              shell run port-forward tasks secrets vars volumes wait git db undelete";
 
 /// Where the commands are in a message. Each begins with the name of the program.
 pub fn commands(message: &str) -> Vec<Range<usize>> {

@@ -116,8 +116,12 @@ fn is_sleeping() -> bool {
 
 /// Starts `port-forward` on a free port, and returns that.
 pub fn port_forward(mut holdfast: Command, process: &str, port: u16) -> (Child, u16) {
-    holdfast.args(["port-forward", process, &format!("0:{port}")]).stdout(Stdio::piped());
-    let mut child = holdfast.spawn().expect("it starts");
+    holdfast.args(["port-forward", process, &format!("0:{port}")]);
+    start_forwarding(holdfast)
+}
+
+fn start_forwarding(mut command: Command) -> (Child, u16) {
+    let mut child = command.stdout(Stdio::piped()).spawn().expect("it starts");
     let mut line = String::new();
     BufReader::new(child.stdout.take().expect("a pipe")).read_line(&mut line).expect("a line");
     let port = find_word(&line, "127.0.0.1:").rsplit(':').next().and_then(|port| port.parse().ok());
@@ -300,15 +304,23 @@ fn assert_ports_are_forwarded(fixture: &Fixture) {
         assert!(std::io::read_to_string(stream).expect("a response").contains("localhost"));
     }
     exchange(nothing, b"").expect_err("it is reset");
-    for child in [&mut web, &mut count] {
-        child.kill().and_then(|()| child.wait()).expect("killed");
-    }
+
+    let first = fixture.platform.running()[0].instance.clone();
+    let mut pinned = fixture.command(&[]);
+    pinned.args(["port-forward", "web", "0:7000", "--instance", &first]);
+    let (mut pinned, pinned_port) = start_forwarding(pinned);
     fixture.platform.run(&["restart"]);
     wait_until("the end of the instance", || fixture.platform.running().len() == 1);
-    exchange(nothing, b"").expect_err("it is reset");
-    eventually("the end of port-forward", || closed.try_wait().expect("its status"));
-    let output = wait_output(closed);
-    assert!(output.code != 0 && output.stderr.contains("Connection refused"), "{output:?}");
+    wait_until("the next instance", || exchange(counter, b"x").is_ok_and(|count| count == "1\n"));
+    exchange(pinned_port, b"").expect_err("it is reset");
+    eventually("the end of port-forward", || pinned.try_wait().expect("its status"));
+
+    for child in [&mut web, &mut count, &mut closed] {
+        child.kill().expect("killed");
+    }
+    assert!(wait_output(closed).stderr.contains("Connection refused"));
+    assert!(wait_output(count).stderr.contains("now forwarding to web"));
+    web.wait().expect("it has ended");
 }
 
 #[test]

@@ -1,5 +1,6 @@
 //! The integration tests of this crate, in one binary to save link time.
 
+mod apply_refusals;
 mod apps;
 mod browser;
 mod builds;

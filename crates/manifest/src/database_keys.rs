@@ -3,7 +3,7 @@
 /// The keys of a database that belong to its process.
 pub const DATABASE_PROCESS_KEYS: [&str; 6] = ["image", "memory", "cpu", "runtime", "placement", "keep_awake"];
 /// The keys of a database that belong to its volume.
-pub const DATABASE_VOLUME_KEYS: [&str; 3] = ["size", "backup", "disposable"];
+pub const DATABASE_VOLUME_KEYS: [&str; 4] = ["size", "backup", "disposable", "renamed_from"];
 /// The memory cap of a database that names none.
 pub const DATABASE_MEMORY: &str = "512Mi";
 /// The size of a database that names none.

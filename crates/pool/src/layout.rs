@@ -39,12 +39,14 @@ pub enum Image {
     Copy(VolumeId),
     /// The plain image with the WAL of the database in this volume.
     Wal(VolumeId),
+    /// The disk of the server that loads a dump for the database in this volume. It is temporary too.
+    Import(VolumeId),
 }
 
 impl Image {
     /// The volume that it belongs to.
     pub fn volume(self) -> VolumeId {
-        let (Self::Volume(id) | Self::Aside(id) | Self::Copy(id) | Self::Wal(id)) = self;
+        let (Self::Volume(id) | Self::Aside(id) | Self::Copy(id) | Self::Wal(id) | Self::Import(id)) = self;
         id
     }
 }
@@ -88,6 +90,7 @@ impl fmt::Display for Image {
             Self::Aside(id) => write!(f, "{id}.aside"),
             Self::Copy(id) => write!(f, "{id}.copy"),
             Self::Wal(id) => write!(f, "{id}.wal"),
+            Self::Import(id) => write!(f, "{id}.import"),
         }
     }
 }
@@ -115,6 +118,8 @@ impl Entry {
             "copy.new" => Self::New(Image::Copy(id)),
             "new" => Self::New(Image::Volume(id)),
             "aside.new" => Self::New(Image::Aside(id)),
+            "import" => Self::Ready(Image::Import(id)),
+            "import.new" => Self::New(Image::Import(id)),
             "backup" => Self::Snapshot(id, Snapshot::Backup),
             number => Self::Snapshot(id, Snapshot::Numbered(number.parse().ok()?)),
         })

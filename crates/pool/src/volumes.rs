@@ -32,10 +32,11 @@ impl Pool {
             .collect())
     }
 
-    /// Creates an empty volume.
-    pub fn create(&self, id: VolumeId, size: ByteSize) -> Result<(), Error> {
-        let scratch = self.layout.subvolume(Entry::New(id.into()));
-        self.create_filled(id, size, |image| ext4::make(image, &scratch))?
+    /// Creates an image with an empty file system.
+    pub fn create(&self, image: impl Into<Image>, size: ByteSize) -> Result<(), Error> {
+        let image = image.into();
+        let scratch = self.layout.subvolume(Entry::New(image));
+        self.create_filled(image, size, |file| ext4::make(file, &scratch))?
     }
 
     /// Creates a volume with the content and size of a snapshot, in constant time.
@@ -67,7 +68,7 @@ impl Pool {
         let _lock = self.lock(image);
         match image {
             Image::Volume(_) | Image::Wal(_) => self.refuse_existing(Entry::Ready(image))?,
-            Image::Aside(_) | Image::Copy(_) => {
+            Image::Aside(_) | Image::Copy(_) | Image::Import(_) => {
                 self.delete_entries(image, |entry| entry == Entry::Ready(image))?
             }
         }
@@ -253,12 +254,12 @@ impl Pool {
         let image = image.into();
         let _lock = self.lock(image);
         match image {
-            Image::Aside(_) | Image::Copy(_) => {
+            Image::Aside(_) | Image::Copy(_) | Image::Import(_) => {
                 self.delete_entries(image, |entry| entry == Entry::Ready(image))?
             }
             Image::Wal(_) => return Err(Error::InUse(Entry::Ready(image).describe())),
             Image::Volume(id) => {
-                let copies = [Image::Aside(id), Image::Copy(id)];
+                let copies = [Image::Aside(id), Image::Copy(id), Image::Import(id)];
                 let _locks = copies.map(|copy| self.lock(copy));
                 copies.into_iter().try_for_each(|copy| self.detach(copy))?;
                 [Image::Wal(id), image].into_iter().try_for_each(|image| self.remove_plain(image))?;

@@ -4,7 +4,9 @@ use crate::{
     deploy_command::{check, check_volume_images, check_volumes, command, existing, existing_id},
     manifest_diff, memory_caps, microvms, previews, projects,
     routes::{self, ports},
-    secrets, variables, volumes,
+    secrets,
+    undone_changes::{self, Applier},
+    variables, volumes,
 };
 use axum::{
     extract::State,
@@ -12,7 +14,7 @@ use axum::{
 };
 use holdfast_api::{ApplyRequest, PlanAnswer, PlanQuery, ReleaseManifest, memory_caps::with_unused};
 use holdfast_domain::{
-    Command, Context, DeployCommand, Draft, Ports, Rejection, memory_caps::shortage_after,
+    Author, Command, Context, DeployCommand, Draft, Ports, Rejection, memory_caps::shortage_after,
     routes::ports::PortRefusal,
 };
 use holdfast_server_http::{
@@ -37,15 +39,16 @@ pub(crate) async fn apply(
         previews::generate_route_passwords(&state, org, &mut body);
         previews::must_apply(&state, &caller, org, &body).map(|()| body)
     };
+    let author = Author::Actor(caller.actor());
     if query.plan {
-        return Ok(plan(&http, &caller, org, body()?).await?.into_response());
+        return Ok(plan(&http, &caller, author, org, body()?).await?.into_response());
     }
     let receipt = write::once(&http, &caller, &request, async |submission| {
         let request = body()?;
         check(&request.manifest)?;
         let version = existing(&http.core.state(), org, &request).map(|env| env.changed);
         submission.precondition.check(version)?;
-        prepare(&http, &caller, org, request).await
+        prepare(&http, &caller, author, org, request).await
     });
     Ok(receipt.await?.into_response())
 }
@@ -54,6 +57,7 @@ pub(crate) async fn apply(
 pub(crate) async fn prepare(
     http: &Http,
     caller: &Caller,
+    author: Author,
     org: OrgId,
     request: ApplyRequest,
 ) -> Result<Prepared> {
@@ -62,7 +66,15 @@ pub(crate) async fn prepare(
         |name: Option<&Name>| name.map_or(request.digest.as_ref(), |it| request.digests.get(it)).cloned();
     let images = image_pinning::pin(http, caller, org, &request.manifest, shown).await?;
     check_volume_images(http, caller, org, &request, &images).await?;
-    volumes::uncovered::check(&http.core.state(), org, &request, &images)?;
+
+    let state = http.core.state();
+    volumes::empty_starts::check(&state, org, &request)?;
+    volumes::uncovered::check(&state, org, &request, &images)?;
+    // The decision refuses a manifest that has no draft.
+    if let Ok(draft) = state.draft(org, &request.env, &request.manifest, &images, ports::now(http).edges) {
+        undone_changes::check_routes(&state, &Applier::new(&state, author, org, &request), &draft.manifest)?;
+    }
+
     let expires = request.expires;
     let project = request.project.clone();
     let given = request.secrets.clone();
@@ -83,6 +95,7 @@ pub(crate) async fn manifest(read: Read, env: EnvironmentRef) -> Result<ReleaseM
 pub(crate) async fn plan(
     http: &Http,
     caller: &Caller,
+    author: Author,
     org: OrgId,
     request: ApplyRequest,
 ) -> Result<Versioned<PlanAnswer>> {
@@ -139,8 +152,12 @@ pub(crate) async fn plan(
     changes.extend(expiry);
     warnings.extend(is_preview);
     warnings.extend(port_warnings);
+    warnings.extend(crate::keeping::warning_of_apply(&state, caller, org, &request));
     warnings.extend(no_room.filter(|_| !changes.is_empty()));
     warnings.extend(routes::missing_passwords(&state, env_id, &request));
+    let applier = Applier::new(&state, author, org, &request);
+    warnings.extend(undone_changes::warnings(&state, &applier, &changes));
+    let reopened_routes = undone_changes::reopened_routes(&state, &applier, &manifest);
     let uncovered = volumes::uncovered::paths(&state, org, &request, &images);
     let is_of_other_project = projects::is_of_other(&state, caller, org, &request);
     let image = images.main().clone();
@@ -153,6 +170,9 @@ pub(crate) async fn plan(
         rolling,
         ports_in_use,
         uncovered,
+        empty_starts: volumes::empty_starts::find(&state, org, &request),
+        reopened_routes,
+        has_unseen_changes: applier.has_unseen_changes(&state),
         is_of_other_project,
         warnings,
     };

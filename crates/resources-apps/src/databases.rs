@@ -75,6 +75,17 @@ fn restore_of(volume: &VolumeRef, from: Source) -> Restore {
     Restore { env: volume.env.id, name, replica: 0, of: Some(volume.id), from, to: None, size: None }
 }
 
+fn source(request: &DatabaseRestoreRequest) -> Result<Source> {
+    match (request.at, &request.backup) {
+        (None, None) => Ok(Source::Default),
+        (Some(time), None) => Ok(Source::Time(time)),
+        (None, Some(id)) => Ok(Source::BackupAndWal(id.clone())),
+        (Some(_), Some(_)) => {
+            Err(refused(Code::InvalidRequest, "a time needs no other source").with_path("at"))
+        }
+    }
+}
+
 /// `POST …/volumes/{volume}/restore-beside`
 pub(crate) async fn restore_beside(
     write: Write<DatabaseRestoreRequest>,
@@ -95,7 +106,7 @@ pub(crate) async fn restore_beside(
     let rooms = rooms(http);
     let own_node = Some(record.node).filter(|node| rooms.takes(state, *node, record.size).is_ok());
     let to = body.to.as_ref().map(|text| lookup::node_named(state, text)).transpose()?.or(own_node);
-    let restore = Restore { to, ..restore_of(&volume, body.at.map_or(Source::LastProven, Source::Time)) };
+    let restore = Restore { to, ..restore_of(&volume, source(body)?) };
     let server = restore.database(state, &rooms).map_err(|rejection| would_be_refused(&rejection))?;
     let server = server.as_deref().unwrap_or(present);
     let manifest = only_database(state, &volume, &server.image.reference, server.database.version)?;

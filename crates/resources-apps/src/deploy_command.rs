@@ -35,11 +35,12 @@ pub(crate) async fn check_volume_images(
 ) -> Result<()> {
     let state = http.core.state();
     let Some(env) = existing_id(&state, org, request) else { return Ok(()) };
+    let names = state.volume_names_for(env, &request.manifest);
     if caller.pulls_as_operator(&state) {
         let restricted = state.restricted_images(caller.actor(), env, images);
-        return image_access::check_fallback(http, env, &request.manifest, images, &restricted).await;
+        return image_access::check_fallback(http, env, &request.manifest, images, &names, &restricted).await;
     }
-    instance_access::check_manifest(http, caller, env, &request.manifest, images).await
+    instance_access::check_manifest(http, caller, env, &request.manifest, images, &names).await
 }
 
 /// Validates a manifest by itself, before a registry is asked.

@@ -16,7 +16,7 @@ use holdfast_api::{
     exec::{Action, Ask, Frame, Grant, Request},
 };
 use holdfast_domain::{
-    NodeHealth, State as Decided,
+    Feature, NodeHealth, State as Decided,
     runs::Run,
     state::{Instance, InstanceState},
 };
@@ -29,6 +29,7 @@ use holdfast_server_http::{
     lookup::EnvironmentRef,
     missing, refused,
     sessions::shells,
+    submission::would_be_refused,
     websocket::{Socket, Upgrade},
 };
 use holdfast_types::{DurationMs, InstanceId, Name, NodeId, limits};
@@ -189,6 +190,10 @@ impl Session {
             self.await_run(request.instance.ok_or_else(|| missing("the run"))?).await?;
         }
         let state = self.http.core.state();
+        if action == Action::Import {
+            // An agent of version 1.0 cannot read this grant.
+            state.require(Feature::V1_1).map_err(|why| would_be_refused(&why))?;
+        }
         let (id, instance) = match self.own_build(&state, request) {
             Some(build) => build,
             None => {

@@ -16,6 +16,7 @@ mod graphs;
 mod images;
 mod instance_state;
 pub mod instances;
+mod keeping;
 mod logs;
 pub mod manifest_diff;
 mod memory_caps;
@@ -30,6 +31,8 @@ mod remote_agents;
 mod routes;
 mod secrets;
 mod tasks;
+mod undelete;
+mod undone_changes;
 mod variables;
 pub mod volumes;
 
@@ -43,6 +46,9 @@ handlers! {
     APPS: read(apps::list),
     APP: read(apps::show),
     APP_DELETE: guarded(apps::delete::app),
+    DELETED: read(undelete::list),
+    UNDELETE: write(undelete::undelete),
+    PURGE: guarded(undelete::purge),
     ENVS: read(environments::list),
     ENV: read(environments::show),
     ENV_MANIFEST: read(apply::manifest),

@@ -29,6 +29,9 @@ use holdfast_types::{
 };
 use std::collections::{BTreeMap, BTreeSet};
 
+/// What a plan shows in place of a value that an apply sets.
+pub(crate) const NEW_VALUE: &str = "(new value)";
+
 /// Values of secrets by their names.
 type Values = BTreeMap<SecretKey, SecretText>;
 
@@ -245,6 +248,11 @@ pub(crate) async fn set(write: Write<SecretsRequest>, org: OrgId) -> Result<Prep
         let detail = format!("{name} is the login of a database, which would not know the new value");
         return Err(refused(Code::Conflict, detail).with_hint("holdfast db rotate-password"));
     }
+    for (name, value) in secrets.clone() {
+        for other in state.logins_under_other_names(env, &name) {
+            secrets.entry(other).or_insert_with(|| value.clone());
+        }
+    }
     let next = NextVersion::open(&http, &state, org, Some(env)).await?;
     let mut variables = variables::choose(&state, Some(env), &secrets, options.as_ref())?;
     if let Some(current) = state.secrets.bundles.get(&env).and_then(|bundle| bundle.current()) {
@@ -312,6 +320,7 @@ pub(crate) async fn with_generated(
         let earlier = state.secrets.bundles.get(&next.env).and_then(|bundle| bundle.rolled_back(name));
         reused.extend(earlier.map(|_| name.clone()));
         let value = earlier.map(|known| next.decrypt(name, known)).transpose()?;
+        let value = next.login_before_rename(&state, manifest, name)?.or(value);
         let format = manifest.secrets.formats.get(name).copied();
         values.insert(name.clone(), value.unwrap_or_else(|| generate(http, format)));
     }
@@ -400,7 +409,7 @@ pub(crate) async fn plan_given(
         let before = state.has_secret(env, &name).then(|| "(hidden)".to_owned());
         let path = format!("secrets.{name}");
         manifest.secrets.required.extend(before.is_none().then_some(name));
-        changes.push(Difference { path, before, after: Some("(new value)".to_owned()) });
+        changes.push(Difference { path, before, after: Some(NEW_VALUE.to_owned()) });
     }
     changes.extend(confirmed.iter().map(|name| Difference {
         path: format!("secrets.{name}"),
@@ -425,9 +434,15 @@ pub(crate) fn plan(
     env: Option<EnvId>,
     manifest: &Manifest,
 ) -> (Vec<Difference>, Option<String>) {
-    let generated = manifest.secrets.generate.iter().filter(|name| !state.has_secret(env, name));
-    let after = Some("(generated)".to_owned());
-    let change = |name| Difference { path: format!("secrets.{name}"), before: None, after: after.clone() };
+    let mut generated = Vec::new();
+    for name in manifest.secrets.generate.iter().filter(|name| !state.has_secret(env, name)) {
+        let after = match env.and_then(|env| state.login_before_rename(env, manifest, name)) {
+            Some(old_name) => format!("(the value of {old_name})"),
+            None => "(generated)".to_owned(),
+        };
+        generated.push(Difference { path: format!("secrets.{name}"), before: None, after: Some(after) });
+    }
+
     let named: BTreeSet<SecretKey> = manifest.secret_names().into_values().flatten().collect();
     let mut expected = manifest.needed_secrets();
     // Until now its instances get all secrets.
@@ -448,7 +463,7 @@ pub(crate) fn plan(
             unused.join(", ")
         )
     });
-    (generated.map(change).collect(), warning)
+    (generated, warning)
 }
 
 /// What encrypts the next version of an environment's secrets. The keyring must be locked.
@@ -478,6 +493,19 @@ impl NextVersion {
 
     fn decrypt(&self, name: &SecretKey, value: &SecretValue) -> Result<SecretText> {
         decrypt(&self.key, (self.org, self.env), name, value)
+    }
+
+    /// The value that a login secret of the manifest has under the old name of its database, if that is renamed.
+    fn login_before_rename(
+        &self,
+        state: &Decided,
+        manifest: &Manifest,
+        name: &SecretKey,
+    ) -> Result<Option<SecretText>> {
+        let Some(old_name) = state.login_before_rename(self.env, manifest, name) else { return Ok(None) };
+        let current = state.secrets.bundles.get(&self.env).and_then(|bundle| bundle.current());
+        let value = current.and_then(|current| current.values.get(&old_name));
+        value.map(|value| self.decrypt(&old_name, value)).transpose()
     }
 
     fn encrypt(&self, http: &Http, values: BTreeMap<SecretKey, SecretText>) -> BTreeMap<SecretKey, Sealed> {

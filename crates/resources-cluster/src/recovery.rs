@@ -1,7 +1,10 @@
 //! What the loss of a machine would cost now. The leader answers, since it knows how far its backups are.
 
 use holdfast_api::{RecoveryStatus, VolumeProblem, rounded_duration};
-use holdfast_domain::{State, volumes::Volume};
+use holdfast_domain::{
+    State,
+    volumes::{Rooms, Volume},
+};
 use holdfast_resources_apps::volumes::store_check;
 use holdfast_server_core::LISTED_NAMES_MAX;
 use holdfast_server_http::{Http, Read, Result};
@@ -28,14 +31,14 @@ pub(crate) async fn status(read: &Read) -> RecoveryStatus {
         let hint =
             "for real use: holdfast backups recover URL --key-file FILE, without --rehearse".to_owned();
         status.losses.push("all that this rehearsal has written".to_owned());
-        status.problems.push(VolumeProblem { what, hint });
+        status.problems.push(VolumeProblem::new(what, hint));
         return status;
     }
     // Other servers have the log, the master key and the images.
     if http.cluster.as_ref().is_none_or(|cluster| cluster.log().status().voters.len() < 2) {
         of_server(http, state, now, &mut status);
     }
-    of_volumes(state, now, &mut status);
+    of_volumes(state, &Rooms::of(&http.core.heartbeats().snapshot()), now, &mut status);
     let stores = state.volumes.stores.values().chain(&state.volumes.cluster_store);
     let urls: BTreeSet<String> = stores.map(|store| store.url.clone()).collect();
     for url in urls {
@@ -47,7 +50,7 @@ pub(crate) async fn status(read: &Read) -> RecoveryStatus {
                 "holdfast volumes store set URL --replace"
             };
             let hint = format!("choose a store on another machine: {command}");
-            status.problems.push(VolumeProblem { what, hint });
+            status.problems.push(VolumeProblem::new(what, hint));
         }
     }
     status
@@ -69,7 +72,7 @@ fn of_server(http: &Http, state: &State, now: Timestamp, status: &mut RecoverySt
             status.losses.push("all apps and settings".to_owned());
             let hint = if report.is_some() { "holdfast cluster backup" } else { ENABLE };
             let what = "the log has no backup".to_owned();
-            status.problems.push(VolumeProblem { what, hint: hint.to_owned() });
+            status.problems.push(VolumeProblem::new(what, hint));
         }
     }
     if status.store.is_none() && state.secrets.keys().next().is_some() {
@@ -83,28 +86,30 @@ fn of_server(http: &Http, state: &State, now: Timestamp, status: &mut RecoverySt
 }
 
 /// Names the volumes that would lose most.
-fn of_volumes(state: &State, now: Timestamp, status: &mut RecoveryStatus) {
-    let newest = |it: &Volume| it.report.backups.last().map(|backup| backup.at).or(it.as_of);
-    let all = state.volumes.all.values().map(|volume| &**volume);
-    let mut all: Vec<&Volume> =
-        all.filter(|it| it.is_current() && !state.is_disposable(it.env, &it.name)).collect();
-    all.sort_by_key(|volume| newest(volume));
-    for volume in all.iter().take(LISTED_NAMES_MAX) {
-        let part = newest(volume).map_or_else(|| "all".to_owned(), |at| rounded_duration(now.since(at)));
+fn of_volumes(state: &State, rooms: &Rooms, now: Timestamp, status: &mut RecoveryStatus) {
+    let mut all: Vec<(Option<Timestamp>, &Volume)> = Vec::new();
+    for (id, volume) in &state.volumes.all {
+        if volume.is_current() && !state.is_disposable(volume.env, &volume.name) {
+            all.push((state.history(*id, rooms).newest_stored().map(|point| point.at), volume));
+        }
+    }
+    all.sort_by_key(|(stored_until, _)| *stored_until);
+
+    for (stored_until, volume) in all.iter().take(LISTED_NAMES_MAX) {
+        let part = stored_until.map_or_else(|| "all".to_owned(), |at| rounded_duration(now.since(at)));
         status.losses.push(format!("{part} of volume {}", volume.label));
     }
     if all.len() > LISTED_NAMES_MAX {
         status.losses.push(format!("no more than that of {} other volumes", all.len() - LISTED_NAMES_MAX));
     }
-    let count = all.iter().filter(|volume| newest(volume).is_none()).count();
-    if let Some(first) = all.first().filter(|_| count > 0) {
-        let more = match count {
-            0 | 1 => String::new(),
-            2 => ", nor has one other".to_owned(),
-            _ => format!(", nor have {} others", count - 1),
-        };
-        let hint = if first.backup.is_some() { "holdfast volumes backup NAME" } else { ENABLE };
-        let what = format!("volume {} has no backup{more}", first.label);
-        status.problems.push(VolumeProblem { what, hint: hint.to_owned() });
-    }
+
+    let Some((None, first)) = all.first() else { return };
+    let more = match all.iter().filter(|(stored_until, _)| stored_until.is_none()).count() {
+        0 | 1 => String::new(),
+        2 => ", nor has one other".to_owned(),
+        count => format!(", nor have {} others", count - 1),
+    };
+    let lacks = if first.report.backups.is_empty() { "no backup" } else { "no undamaged backup" };
+    let hint = if first.backup.is_some() { "holdfast volumes backup NAME" } else { ENABLE };
+    status.problems.push(VolumeProblem::new(format!("volume {} has {lacks}{more}", first.label), hint));
 }

@@ -92,9 +92,10 @@ impl Catalog {
                 env.is_none_or(|env| state.is_deleted(env))
             }
             Subject::Route(id) => !state.routes.contains_key(&id),
-            Subject::Volume(id) => {
-                state.volumes.get(id).is_none_or(|volume| volume.is_gone() || state.is_deleted(volume.env))
-            }
+            Subject::Volume(id) => state
+                .volumes
+                .get(id)
+                .is_none_or(|volume| volume.is_gone_or_kept() || state.is_deleted(volume.env)),
             Subject::Node(id) => !state.nodes.contains_key(&id),
             Subject::Member(id) => state.members.get(&id).is_none_or(|member| member.removed.is_some()),
             Subject::Person(id) => state.people.get(&id).is_none_or(|person| person.removed.is_some()),

@@ -31,6 +31,7 @@ impl Repository {
         let begun = Instant::now();
         let lock = Lock::take(&self.objects, &self.key, Mode::Shared)?;
         let index = self.exact_index(&lock)?;
+        let number = self.next_number()?;
         let packer = Packer::new(self, &lock, source.rate);
         let content = chunker::read(source.image, progress, |chunks| {
             let new = chunks.iter().filter(|(id, _)| index.get(BlobType::Data, id).is_none());
@@ -58,7 +59,7 @@ impl Repository {
         };
         let id = self
             .objects
-            .add(Kind::Snapshot, self.key.seal_file(&SnapshotFile::new(source, tree, &backup)))?;
+            .add(Kind::Snapshot, self.key.seal_file(&SnapshotFile::new(source, tree, &backup, number)))?;
         Ok(Backup { id: id.to_hex().as_str().into(), ..backup })
     }
 }

@@ -5,8 +5,12 @@ use crate::{
     error::{Error, Result},
     objects::Kind,
     parallel,
+    wal::stored_parts,
 };
-use holdfast_types::volume::{Backup, Proof};
+use holdfast_types::{
+    database::StoredWal,
+    volume::{Backup, Proof},
+};
 use rustic_core::Id;
 use serde::{Deserialize, Serialize};
 use std::collections::{BTreeMap, BTreeSet};
@@ -24,6 +28,8 @@ pub struct Contents {
     pub failed: BTreeSet<String>,
     /// The number of snapshot files that cannot be read. Each may be a newer backup.
     pub damaged: usize,
+    /// The parts of its archived WAL, by series and position.
+    pub wal: Vec<StoredWal>,
 }
 
 /// Encrypted as restic's files are. It names its backup, so a copy under another name proves nothing.
@@ -34,7 +40,7 @@ struct ProofFile {
 }
 
 impl Repository {
-    /// Reads all snapshots and proofs.
+    /// Reads all snapshots and proofs, and lists the archived WAL.
     ///
     /// # Errors
     /// The store fails.
@@ -63,10 +69,16 @@ impl Repository {
         let backups = ours
             .into_iter()
             .map(|(backup, _)| Backup { proof: proofs.get(&backup.id).copied().flatten(), ..backup });
-        Ok(Contents { label, cluster, backups: backups.collect(), failed, damaged })
+        let backups: Vec<Backup> = backups.collect();
+
+        let mut wal = Vec::new();
+        if backups.iter().any(|backup| backup.wal.is_some()) {
+            wal = stored_parts(&self.list_wal()?);
+        }
+        Ok(Contents { label, cluster, backups, failed, damaged, wal })
     }
 
-    /// The backup to restore if none is named: the last proven one, or else the newest that was not found bad. With
+    /// The backup to restore if none is named: the newest that was not found damaged, as for any lost volume. With
     /// `cluster`, that one must have made it.
     ///
     /// # Errors
@@ -75,8 +87,7 @@ impl Repository {
         // This fails if there is no backup, or if a snapshot file that cannot be read may be a newer one.
         self.find("latest", None)?;
         let Contents { backups, failed, .. } = self.contents()?;
-        let proven = backups.iter().rfind(|backup| backup.proof.is_some());
-        let preferred = proven.or_else(|| backups.iter().rfind(|backup| !failed.contains(&backup.id)));
+        let preferred = backups.iter().rfind(|backup| !failed.contains(&backup.id));
         let preferred = preferred.ok_or_else(|| Error::AllBad { url: self.objects.url.clone() })?;
         self.find(&preferred.id, cluster)
     }

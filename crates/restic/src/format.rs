@@ -10,7 +10,6 @@ use holdfast_rt::{OsRandom, Random};
 use holdfast_types::Timestamp;
 use rustic_core::Id;
 use serde::{Serialize, de::DeserializeOwned};
-use sha2::{Digest, Sha256};
 use std::io::Read;
 
 /// The largest file of a volume's repository that is read whole, also after decompression.
@@ -25,7 +24,9 @@ pub(crate) const ZSTD_LEVEL: i32 = 1;
 
 /// The id of a file or blob.
 pub(crate) fn hash(bytes: &[u8]) -> Id {
-    Id::new(Sha256::digest(bytes).into())
+    // On processors without the SHA extensions, ring's assembly is about twice as fast as the crate sha2.
+    let digest = ring::digest::digest(&ring::digest::SHA256, bytes);
+    Id::new(digest.as_ref().try_into().expect("SHA-256 has 32 bytes"))
 }
 
 /// A time as restic writes it.

@@ -35,7 +35,7 @@ pub use chunker::content_hash;
 pub use contents::Contents;
 pub use error::Error;
 pub use snapshot::Source;
-pub use wal::WalChunk;
+pub use wal::{SealedWal, WAL_CHUNK_BYTES_MAX, WalChunk, stored_parts};
 
 use error::Result;
 use objects::Kind;

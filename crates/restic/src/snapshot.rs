@@ -66,7 +66,7 @@ impl Tree {
 }
 
 impl SnapshotFile {
-    pub(crate) fn new(source: &Source<'_>, tree: Id, backup: &Backup) -> Self {
+    pub(crate) fn new(source: &Source<'_>, tree: Id, backup: &Backup, number: u64) -> Self {
         let mut tags = vec![
             FORMAT.into(),
             format!("cluster={}", source.cluster),
@@ -76,6 +76,7 @@ impl SnapshotFile {
             format!("size={}", backup.size.bytes()),
             format!("added={}", backup.added.bytes()),
             format!("took_ms={}", backup.took.as_ms()),
+            format!("number={number}"),
         ];
         tags.extend(source.is_guest_written.then(|| GUEST_WRITTEN.into()));
         tags.extend(
@@ -90,6 +91,11 @@ impl SnapshotFile {
 
     pub(crate) fn tag(&self, name: &str) -> Option<&str> {
         self.tags.iter().find_map(|tag| tag.strip_prefix(name)?.strip_prefix('='))
+    }
+
+    /// Its place among the backups of its repository, from 1. Version 1.0 did not number them.
+    fn number(&self) -> Option<u64> {
+        self.tag("number")?.parse().ok()
     }
 
     /// `None` if it is not one of ours, or was copied here from another volume.
@@ -192,14 +198,39 @@ impl Repository {
         })
     }
 
+    /// The number of the next backup.
+    pub(crate) fn next_number(&self) -> Result<u64> {
+        let ours = self.ours(self.snapshots("")?);
+        let last = ours.iter().filter_map(|(_, file)| file.number()).max();
+        Ok(last.unwrap_or(0).saturating_add(1))
+    }
+
+    /// The backups among these snapshots, in the order in which they were made.
     pub(crate) fn ours(&self, snapshots: Vec<(Id, Option<SnapshotFile>)>) -> Vec<(Backup, SnapshotFile)> {
-        let ours = snapshots.into_iter().filter_map(|(id, file)| {
-            let file = file?;
-            Some((file.backup(&id, &self.objects.url)?, file))
-        });
-        let mut ours: Vec<_> = ours.collect();
+        let mut ours = Vec::new();
+        for (id, file) in snapshots {
+            if let Some(file) = file
+                && let Some(backup) = file.backup(&id, &self.objects.url)
+            {
+                ours.push((backup, file));
+            }
+        }
         ours.sort_by(|(a, _), (b, _)| (a.at, &a.id).cmp(&(b.at, &b.id)));
-        ours
+
+        // A clock may jump, so the numbered backups take each other's places in the order of their numbers. The others may
+        // be older or, after a return to version 1.0, newer.
+        let is_numbered: Vec<bool> = ours.iter().map(|(_, file)| file.number().is_some()).collect();
+        let (mut numbered, unnumbered): (Vec<_>, Vec<_>) =
+            ours.into_iter().partition(|(_, file)| file.number().is_some());
+        numbered.sort_by_key(|(_, file)| file.number());
+
+        let mut numbered = numbered.into_iter();
+        let mut unnumbered = unnumbered.into_iter();
+        let mut ordered = Vec::new();
+        for has_number in is_numbered {
+            ordered.extend(if has_number { numbered.next() } else { unnumbered.next() });
+        }
+        ordered
     }
 }
 

@@ -5,10 +5,21 @@
 
 use crate::{Repository, error::Result, format::ZSTD_LEVEL, objects::Kind, parallel};
 use holdfast_types::{
-    Timestamp,
-    database::{Lsn, SEGMENT_BYTES},
+    DurationMs, Timestamp,
+    database::{Lsn, SEGMENT_BYTES, StoredWal, WalEnd},
 };
 use rustic_core::Id;
+
+/// No chunk crosses a multiple of this, and so none crosses a segment.
+pub const WAL_CHUNK_BYTES_MAX: u64 = 8 << 20;
+/// The time between the archiver's look at the end of the WAL and its look at the clock is taken to be shorter than this.
+const STAMP_DELAY_MAX: DurationMs = DurationMs::from_secs(1);
+
+/// A chunk that is compressed and encrypted, and ready for the store.
+pub struct SealedWal {
+    chunk: WalChunk,
+    bytes: Vec<u8>,
+}
 
 /// A range of the WAL within one segment.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -44,21 +55,27 @@ impl WalChunk {
 }
 
 impl Repository {
+    /// Compresses and encrypts a chunk. It does not ask the store, so it can run while the chunk before is uploaded.
+    pub fn seal_wal(&self, chunk: WalChunk, bytes: &[u8]) -> SealedWal {
+        let mut plain = zstd::bulk::compress(bytes, ZSTD_LEVEL).expect("compression in memory does not fail");
+        plain.extend(chunk.name());
+        SealedWal { chunk, bytes: self.key.seal(&plain) }
+    }
+
     /// Stores a chunk durably.
     ///
     /// # Errors
     /// The store fails, or no longer has this repository: a disk may have been unmounted, or a bucket emptied.
-    pub fn add_wal(&self, chunk: WalChunk, bytes: &[u8]) -> Result<()> {
-        let check_presence = || {
-            let config = self.read_file::<serde::de::IgnoredAny>(Kind::Config, &Id::default())?;
-            config.map(drop).ok_or_else(|| self.objects.gone())
-        };
-        check_presence()?;
-        let mut plain = zstd::bulk::compress(bytes, ZSTD_LEVEL).expect("compression in memory does not fail");
-        plain.extend(chunk.name());
-        self.objects.put(Kind::Wal, &chunk.id(), self.key.seal(&plain))?;
+    pub fn add_wal(&self, sealed: SealedWal) -> Result<()> {
+        self.check_presence()?;
+        self.objects.put(Kind::Wal, &sealed.chunk.id(), sealed.bytes)?;
         // The chunk may have gone into the empty mount point.
-        check_presence()
+        self.check_presence()
+    }
+
+    fn check_presence(&self) -> Result<()> {
+        let config = self.read_file::<serde::de::IgnoredAny>(Kind::Config, &Id::default())?;
+        config.map(drop).ok_or_else(|| self.objects.gone())
     }
 
     /// The bytes of a chunk.
@@ -108,4 +125,28 @@ impl Repository {
         });
         parallel(&chunks, |(): &mut (), chunk| self.remove_wal(*chunk).map(|()| Vec::<()>::new())).map(drop)
     }
+}
+
+/// Joins chunks, which are ordered by series and position, into the parts that have no hole.
+pub fn stored_parts(chunks: &[WalChunk]) -> Vec<StoredWal> {
+    let mut parts: Vec<StoredWal> = Vec::new();
+    for chunk in chunks {
+        // A chunk that was cut at the size limit has the time of later WAL, which may never have arrived.
+        let mut at = Timestamp::ZERO;
+        if !chunk.end.0.is_multiple_of(WAL_CHUNK_BYTES_MAX) {
+            at = chunk.written.minus(STAMP_DELAY_MAX);
+        }
+
+        match parts.last_mut() {
+            Some(part) if part.series == chunk.series && chunk.start <= part.end.lsn => {
+                part.end = WalEnd { lsn: part.end.lsn.max(chunk.end), at: part.end.at.max(at) };
+            }
+            _ => parts.push(StoredWal {
+                series: chunk.series,
+                start: chunk.start,
+                end: WalEnd { lsn: chunk.end, at },
+            }),
+        }
+    }
+    parts
 }

@@ -140,7 +140,8 @@ async fn decide(
 }
 
 fn without_token(act: String, explained: ActionPreview) -> Explained {
-    let ActionPreview { will, touches, irreversible, invariants, overrides, facts, .. } = explained;
+    let ActionPreview { will, remarks, touches, irreversible, invariants, overrides, facts, .. } = explained;
+    let will = [will, remarks].concat();
     let token = String::new();
     let expires_ms = 0;
     Explained { act, will, touches, irreversible, invariants, overrides, facts, token, expires_ms }

@@ -10,7 +10,7 @@ use crate::{
     state::Http,
 };
 use holdfast_api::Code;
-use holdfast_domain::state::Release;
+use holdfast_domain::{state::Release, volumes::VolumeNames};
 use holdfast_oci::repository_of;
 use holdfast_types::{EnvId, Name, OrgId, image::Pins, manifest::Manifest, plan::PinnedImage};
 use std::{collections::BTreeSet, sync::Arc};
@@ -57,11 +57,13 @@ pub(crate) async fn check_manifest(
     env: EnvId,
     manifest: &Manifest,
     images: &Pins,
+    names: &VolumeNames,
 ) -> Result<()> {
     for volume in &manifest.volumes {
-        let Some((org, last)) = last_release(http, env, &volume.name) else { continue };
+        let name = names.present(&volume.name);
+        let Some((org, last)) = last_release(http, env, name) else { continue };
         let next = mounting(manifest, images, &volume.name);
-        let mut exposed = mounting(&last.manifest, &last.images, &volume.name);
+        let mut exposed = mounting_in(&last, name);
         exposed.retain(|image| next.iter().any(|other| is_other_repository(image, other)));
         check_images(http, caller, org, &last, exposed).await?;
     }
@@ -75,17 +77,19 @@ pub async fn check_fallback(
     env: EnvId,
     manifest: &Manifest,
     images: &Pins,
+    names: &VolumeNames,
     restricted: &[PinnedImage],
 ) -> Result<()> {
     let state = http.core.state();
     let (Some(org), Some(env)) = (state.org_of(env), state.envs.get(&env)) else { return Ok(()) };
     for volume in &manifest.volumes {
-        let name = &volume.name;
-        let (shared, filling): (Vec<_>, Vec<_>) =
-            mounting(manifest, images, name).into_iter().partition(|image| restricted.contains(image));
+        let name = names.present(&volume.name);
+        let (shared, filling): (Vec<_>, Vec<_>) = mounting(manifest, images, &volume.name)
+            .into_iter()
+            .partition(|image| restricted.contains(image));
         let mut running = Vec::new();
         for release in [env.serving, env.rolling].into_iter().filter_map(|deploy| state.release_of(deploy)) {
-            let all = mounting(&release.manifest, &release.images, name);
+            let all = mounting_in(release, name);
             running.extend(all.into_iter().filter(|image| release.restricted.contains(image)));
         }
         for image in filling {
@@ -114,12 +118,14 @@ pub async fn check_fallback(
     Ok(())
 }
 
+/// The images of a release that mount the volume which has this name now.
+pub(crate) fn mounting_in<'a>(release: &'a Release, name: &Name) -> BTreeSet<&'a PinnedImage> {
+    let Some(declared) = release.declared_volume(name) else { return BTreeSet::new() };
+    mounting(&release.manifest, &release.images, &declared.name)
+}
+
 /// The images of the processes and tasks that mount a volume.
-pub(crate) fn mounting<'a>(
-    manifest: &Manifest,
-    images: &'a Pins,
-    volume: &Name,
-) -> BTreeSet<&'a PinnedImage> {
+fn mounting<'a>(manifest: &Manifest, images: &'a Pins, volume: &Name) -> BTreeSet<&'a PinnedImage> {
     let mounts = |name: &&Name| manifest.mounts_of(name).any(|(mounted, _)| mounted.name == *volume);
     manifest.workloads().map(|(name, _)| name).filter(mounts).map(|name| images.of(name)).collect()
 }

@@ -11,7 +11,7 @@ use crate::{
     response::{Result, missing},
     state::Http,
 };
-use holdfast_domain::{State, state::Release};
+use holdfast_domain::{State, state::Release, volumes::VolumeNames};
 use holdfast_types::{EnvId, Name, image::Pins, manifest::Manifest};
 use std::sync::Arc;
 
@@ -42,7 +42,7 @@ pub async fn check(http: &Http, caller: &Caller, env: EnvId, through: Through<'_
         Through::Volume(name) => {
             for release in releases_with_volume(&state, env, name) {
                 check_namespaces(&state, caller, &release)?;
-                let images = image_access::mounting(&release.manifest, &release.images, name);
+                let images = image_access::mounting_in(&release, name);
                 image_access::check_images(http, caller, org, &release, images).await?;
             }
             Ok(())
@@ -61,14 +61,15 @@ pub async fn check_manifest(
     env: EnvId,
     manifest: &Manifest,
     images: &Pins,
+    names: &VolumeNames,
 ) -> Result<()> {
     let state = http.core.state();
     for volume in &manifest.volumes {
-        for release in releases_with_volume(&state, env, &volume.name) {
+        for release in releases_with_volume(&state, env, names.present(&volume.name)) {
             check_namespaces(&state, caller, &release)?;
         }
     }
-    image_access::check_manifest(http, caller, env, manifest, images).await
+    image_access::check_manifest(http, caller, env, manifest, images, names).await
 }
 
 /// Fails unless the caller may read the namespaces of the releases that would get new secrets of an environment. A secret
@@ -102,7 +103,7 @@ fn releases_with_volume(state: &State, env: EnvId, name: &Name) -> Vec<Arc<Relea
     let mut releases: Vec<Arc<Release>> = Vec::new();
     for release in [last, state.release_of(env.serving), state.release_of(env.rolling)].into_iter().flatten()
     {
-        let has_volume = release.manifest.volumes.iter().any(|volume| volume.name == *name);
+        let has_volume = release.declared_volume(name).is_some();
         if has_volume && releases.iter().all(|other| other.number != release.number) {
             releases.push(Arc::clone(release));
         }

@@ -37,6 +37,7 @@ mod node_shares;
 pub mod openapi;
 mod operation_by_path;
 pub mod permissions;
+pub mod purge_access;
 pub mod rate_limit;
 pub mod read;
 pub mod receipt;

@@ -10,12 +10,11 @@ use crate::server::{OWNER_FILE, with_core};
 use holdfast_api::{Code, Enrolled, Problem, StoredVolume};
 use holdfast_backup::{Files, Key, NewIdentity, To};
 use holdfast_domain::{
-    Actor, Addressing, Command, Confirmation, Confirmed, Done, Feature, NewToken, NodeCommand, Role,
+    Actor, Addressing, Command, Confirmation, Confirmed, Done, Feature, NewToken, NodeCommand, Role, State,
     TokenCommand,
-    volumes::{Volume, VolumeCommand},
+    volumes::{StoredCopies, Volume, VolumeCommand, VolumeRecovery},
 };
 use holdfast_resources_apps::volumes::{backup_store, store_check::restore_command};
-use holdfast_restic::Contents;
 use holdfast_rt::{Clock as _, OsRandom, Random as _, RealDisk, SystemClock};
 use holdfast_server_cluster::Settings;
 use holdfast_server_core::{Answer, Core, Secret};
@@ -86,11 +85,37 @@ pub struct Recovered {
     pub at: Timestamp,
     /// The volumes that are restored, each with its backup if that is known.
     pub volumes: Vec<(String, Option<Backup>)>,
+    /// For each of them by its label: the copy that it gets, for people.
+    pub copies: BTreeMap<String, String>,
     /// What did not come back.
     pub warnings: Vec<String>,
     /// The identity of this machine's node.
     #[serde(skip)]
     pub node: Option<Enrolled>,
+}
+
+impl Recovered {
+    /// Notes what a volume is about to be restored from, and what that leaves out.
+    fn note_volume(&mut self, state: &State, id: VolumeId, node: NodeId, stored: &StoredCopies) {
+        // The command that follows is refused for the same reason as this plan.
+        let (Some(volume), Ok(plan)) = (state.volumes.get(id), VolumeRecovery::plan(state, id, node, stored))
+        else {
+            return;
+        };
+        let label = &volume.label;
+        self.copies.insert(label.clone(), plan.copy);
+
+        let mut parts = label.split('/');
+        let scope =
+            format!(" --app {} --env {}", parts.next().unwrap_or_default(), parts.next().unwrap_or_default());
+        for passed in plan.passed_over {
+            self.warnings.push(format!("volume {label}: {passed}{scope}"));
+        }
+        if let Some(time) = plan.wal_broken_after {
+            let warning = format!("volume {label}: its archived WAL is missing or damaged after {time}");
+            self.warnings.push(format!("{warning}, so later commits are lost"));
+        }
+    }
 }
 
 impl Recovery {
@@ -251,9 +276,10 @@ impl Recovery {
             let later = later_volumes(core, &recovered.from).await?;
             recovered.warnings.extend(later);
             let node = replace_nodes(core, host).await?;
-            for (volume, Contents { backups: found, failed, .. }) in volumes {
-                let confirmed = confirmed(core);
-                let recover = VolumeCommand::Recover { volume, node: node.node, found, failed, confirmed };
+            for (volume, stored) in volumes {
+                recovered.note_volume(&core.state(), volume, node.node, &stored);
+                let recover =
+                    VolumeCommand::Recover { volume, node: node.node, stored, confirmed: confirmed(core) };
                 submit(core, Command::Volume(recover)).await?;
             }
             let after = core.state();
@@ -279,7 +305,7 @@ async fn find_backups(
     core: &Core,
     host: &Host,
     warnings: &mut Vec<String>,
-) -> Result<Vec<(VolumeId, Contents)>> {
+) -> Result<Vec<(VolumeId, StoredCopies)>> {
     let state = core.state();
     let mut restorable = Vec::new();
     let mut lost = Vec::new();
@@ -318,13 +344,13 @@ async fn backups_of(
     id: VolumeId,
     volume: &Volume,
     warnings: &mut Vec<String>,
-) -> std::result::Result<Contents, String> {
+) -> std::result::Result<StoredCopies, String> {
     // Other nodes can write below their own folders.
     let is_own = |name: &RepositoryName, url: &String| {
         let own = [format!("{}/{name}", store.url), format!("{}/{}/{name}", store.url, volume.node)];
         name.volume == id && own.contains(url)
     };
-    let mut found = Contents::default();
+    let mut found = StoredCopies::default();
     let mut generation = None;
     for (name, url) in listed.iter().rev().filter(|(name, url)| is_own(name, url)) {
         if !found.backups.is_empty() && generation != Some(name.generation) {
@@ -337,22 +363,18 @@ async fn backups_of(
         if contents.damaged > 0 {
             warnings.push(format!("{} snapshots in {url} are damaged, and may be newer", contents.damaged));
         }
-        found.backups.extend(contents.backups);
-        found.failed.extend(contents.failed);
         generation = Some(name.generation);
+
+        // A volume whose node got a key of its own has two repositories of one generation. Each has its own order, and only
+        // their times can tell which came first.
+        let is_older =
+            contents.backups.last().map(|newest| newest.at) < found.backups.last().map(|newest| newest.at);
+        let index = if is_older { 0 } else { found.backups.len() };
+        found.backups.splice(index..index, contents.backups);
+        found.damaged.extend(contents.failed);
+        found.wal.extend(contents.wal);
     }
-    found.backups.sort_by_key(|backup| backup.at);
-    if let Some(Backup { id, at, .. }) = found.backups.last().filter(|it| found.failed.contains(&it.id)) {
-        let next = if found.backups.iter().all(|it| found.failed.contains(&it.id)) {
-            "it is restored, since no other is better".to_owned()
-        } else {
-            format!("to take it anyway: holdfast volumes restore {} --backup {id:.8}", volume.short_name())
-        };
-        warnings.push(format!(
-            "volume {}: its newest backup, of {at}, failed its verification; {next}",
-            volume.label
-        ));
-    }
+
     let was_restored = volume.source.is_some() || matches!(volume.origin, Origin::Backup { .. });
     if found.backups.is_empty() && !(was_restored && volume.report.backups.is_empty()) {
         return Err(format!("{} has no backup of it", store.url));

@@ -13,6 +13,7 @@ const MAY_USE: &[(&str, &[&str])] = &[
     // Small, because every microVM has it in memory.
     ("guest", &["archive"]),
     ("archive", &[]),
+    ("dump", &[]),
     ("domain", &["types"]),
     ("api", &["types"]),
     ("compose", &["types"]),
@@ -117,6 +118,7 @@ const MAY_USE: &[(&str, &[&str])] = &[
             "pool",
             "restic",
             "guest",
+            "dump",
             "agent-host",
             "agent-images",
             "agent-network",
@@ -128,7 +130,7 @@ const MAY_USE: &[(&str, &[&str])] = &[
         "holdfast",
         &[
             "types", "domain", "api", "formats", "rt", "egress", "oci", "log", "backup", "server", "console",
-            "agent", "edge", "client", "acme", "archive", "compose", "manifest", "git",
+            "agent", "edge", "client", "acme", "archive", "compose", "manifest", "git", "dump",
         ],
     ),
     ("sim", &["types", "domain", "api", "rt", "oci", "log", "backup", "server-core", "agent", "edge"]),

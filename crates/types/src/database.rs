@@ -119,6 +119,52 @@ pub struct Replay {
     pub until: Option<Timestamp>,
     /// How far the series is known to reach. The store alone cannot tell an idle database from lost WAL.
     pub known: Option<WalEnd>,
+    /// The replay ends at `known`, although the store may have more. What follows there is damaged, or was written by a
+    /// volume that a restore had replaced.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub stops_at_known: bool,
+}
+
+impl Replay {
+    /// Replays all that the store has of a series.
+    pub const fn all(known: Option<WalEnd>) -> Self {
+        Self { until: None, known, stops_at_known: false }
+    }
+
+    /// Replays the commits up to a time.
+    pub const fn until(time: Timestamp, known: Option<WalEnd>) -> Self {
+        Self { until: Some(time), known, stops_at_known: false }
+    }
+
+    /// Replays the WAL before a position, and no more.
+    pub const fn stopping_at(end: WalEnd) -> Self {
+        Self { until: None, known: Some(end), stops_at_known: true }
+    }
+
+    /// Whether it goes on as far as the store does.
+    pub const fn is_open_ended(&self) -> bool {
+        self.until.is_none() && !self.stops_at_known
+    }
+}
+
+/// A place in a series at which its WAL is missing or damaged. Base backups from before it can be replayed only so far.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+pub struct WalBreak {
+    /// The number of the series.
+    pub series: u64,
+    /// The end of the WAL that is intact. Its time is zero if no commit was read before the break.
+    pub end: WalEnd,
+}
+
+/// A part of a series that a store has without a hole.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct StoredWal {
+    /// The number of the series.
+    pub series: u64,
+    /// The position of its first byte.
+    pub start: Lsn,
+    /// Its end. The time is zero if the store does not tell it.
+    pub end: WalEnd,
 }
 
 /// The state of a database's archive that goes into the log. It changes with backups and faults, and not with commits.

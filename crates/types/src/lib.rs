@@ -4,6 +4,7 @@
 //! these types or refused with a [`ParseError`].
 
 pub mod access_log;
+pub mod advice;
 mod backoff;
 pub mod backup_retention;
 mod backup_step;

@@ -6,13 +6,16 @@
 
 use crate::{
     ByteSize, Digest, DurationMs, EnvId, InstanceId, Timestamp, VolumeId,
-    database::{ArchiveReport, DatabaseServer, DatabaseUsage, Replay, WalStart},
+    database::{ArchiveReport, DatabaseServer, DatabaseUsage, Replay, WalBreak, WalEnd, WalStart},
     manifest::{BackupPolicy, SnapshotPolicy},
     microvm::MicroVm,
 };
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
-use std::{collections::BTreeMap, fmt};
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    fmt,
+};
 
 /// A volume in an instance.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -115,7 +118,7 @@ pub enum DesiredVolume {
     Deleted,
 }
 
-/// In the place of a backup's id: the last proven backup of a repository, or else the newest that was not found bad.
+/// In the place of a backup's id: the newest backup of a repository that was not found damaged.
 pub const PREFERRED_BACKUP: &str = "preferred";
 
 /// The content that a new volume is filled with.
@@ -190,6 +193,64 @@ pub struct VolumeReport {
     /// The archive of a database's WAL.
     #[serde(default)]
     pub archive: ArchiveReport,
+    /// What its proofs have found damaged. While it is being restored: what that restore has found.
+    #[serde(default, skip_serializing_if = "Damage::is_empty")]
+    pub damage: Damage,
+    /// For a restored database: where the replay of the archived WAL ended. Its own history begins there.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub replayed: Option<WalEnd>,
+}
+
+/// The copies of a volume that were read and found damaged. A proof that could not be run adds nothing to it.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+pub struct Damage {
+    /// The ids of damaged backups.
+    pub backups: BTreeSet<String>,
+    /// The breaks in archived WAL, in the order in which they were found.
+    pub wal: Vec<WalBreak>,
+}
+
+impl Damage {
+    /// The breaks that are remembered: the newest ones.
+    pub const BREAKS_MAX: usize = 64;
+
+    /// Whether no damage is known.
+    pub fn is_empty(&self) -> bool {
+        self.backups.is_empty() && self.wal.is_empty()
+    }
+
+    /// Remembers a break, unless it is known already.
+    pub fn add_break(&mut self, found: WalBreak) {
+        if self.wal.contains(&found) {
+            return;
+        }
+        if self.wal.len() >= Self::BREAKS_MAX {
+            self.wal.remove(0);
+        }
+        self.wal.push(found);
+    }
+}
+
+/// What is known of the soundness of a copy, from worst to best.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize, JsonSchema)]
+#[serde(rename_all = "snake_case")]
+pub enum Integrity {
+    /// A proof or a restore has read it and found damage.
+    Damaged,
+    /// It has had no proof, or its proof could not be run.
+    Unproven,
+    /// It was restored aside and checked.
+    Proven,
+}
+
+impl fmt::Display for Integrity {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str(match self {
+            Self::Damaged => "found damaged",
+            Self::Unproven => "not proven",
+            Self::Proven => "proven",
+        })
+    }
 }
 
 /// The condition of a volume on its node.

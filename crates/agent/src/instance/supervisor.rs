@@ -35,7 +35,10 @@ use crate::{
         subsystems::Subsystems,
     },
     metrics::add_one,
-    runtime::{Created, Exit, StartError, bind_mounts::Access, folders::Layers, secrets_file::SecretsFile},
+    runtime::{
+        Created, Exit, StartError, bind_mounts::Access, database::Preflight, folders::Layers,
+        secrets_file::SecretsFile,
+    },
     sleep::Sleeper,
     volumes::Attachment,
 };
@@ -432,6 +435,11 @@ impl Supervisor {
         let secrets = shared.secrets.ensure(self.id, spec).await?;
         shared.config_files.ready(spec).await?;
         let volumes = shared.volumes.attach(self.id, spec, |why| self.waits(why)).await?;
+
+        let preflight = Preflight { id: self.id, spec, image: Arc::clone(&image), secrets: secrets.clone() };
+        if volumes.predecessor().is_some_and(|previous| preflight.differs_from(&previous)) {
+            preflight.run(&shared.volumes.context.one_offs).await?;
+        }
         Ok(Prepared { image, layers, secrets, volumes, cache: None })
     }
 

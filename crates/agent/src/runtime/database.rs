@@ -1,35 +1,81 @@
 //! What an agent adds to the instance of a database: its script, its settings, and the rules that isolate a copy.
 
+mod settings;
+
+pub(crate) mod findings;
+mod preflight;
+mod script_run;
+
+pub(crate) use preflight::Preflight;
+pub(crate) use script_run::{ScriptRun, run_script};
+pub(crate) use settings::{SESSION_OPTIONS, preloaded_libraries};
+
 use holdfast_types::{
+    InstanceId,
     database::{DATA_DIR, PORT, SCRIPT, VOLUME_PATH},
     manifest::File,
     plan::InstanceSpec,
 };
 
+/// The statement that copies the settings of the role `app` to its login roles. It does no harm under the script of 1.0.
+pub(crate) const COPY_ROLE_SETTINGS: &str = include_str!("database/copy_role_settings.sql");
+
+/// The script and the SQL that it runs, by their paths in the instance.
+const FILES: [(&str, &str); 11] = [
+    (SCRIPT, include_str!("postgres.sh")),
+    ("/etc/holdfast/roles.sql", include_str!("database/roles.sql")),
+    ("/etc/holdfast/copy_role_settings.sql", COPY_ROLE_SETTINGS),
+    ("/etc/holdfast/login_trigger.sql", include_str!("database/login_trigger.sql")),
+    ("/etc/holdfast/extension_grants.sql", include_str!("database/extension_grants.sql")),
+    ("/etc/holdfast/maintain.sql", include_str!("database/maintain.sql")),
+    ("/etc/holdfast/reindex.sql", include_str!("database/reindex.sql")),
+    ("/etc/holdfast/analyze.sql", include_str!("database/analyze.sql")),
+    ("/etc/holdfast/confine_functions.sql", include_str!("database/confine_functions.sql")),
+    ("/etc/holdfast/release_functions.sql", include_str!("database/release_functions.sql")),
+    ("/etc/holdfast/amcheck.sql", include_str!("database/amcheck.sql")),
+];
+
 /// Adds files and variables to the specification of a database, after its secrets are filled in.
 pub(super) fn complete(spec: &mut InstanceSpec) {
     let Some(database) = &spec.database else { return };
-    let line = |(name, value): (&String, &String)| {
-        format!("{name} = '{}'\n", value.replace('\\', "\\\\").replace('\'', "''"))
-    };
-    let settings: String = database.settings.iter().map(line).collect();
+
+    let configuration = settings::configuration(database, spec.memory);
     for (path, content) in
-        [(SCRIPT, include_str!("postgres.sh")), ("/etc/holdfast/postgresql.conf", &settings)]
+        FILES.into_iter().chain([("/etc/holdfast/postgresql.conf", configuration.as_str())])
     {
         spec.files.push(File { path: path.to_owned(), content: content.into(), executable: false });
     }
+
     let variables = [
         ("PGDATA", format!("{VOLUME_PATH}/{DATA_DIR}")),
         ("PGHOST", "/tmp".to_owned()),
         ("PGDATABASE", "app".to_owned()),
         // The history of psql must not go into copies of the volume.
         ("HOME", "/tmp".to_owned()),
-        ("HOLDFAST_MEMORY_MB", (spec.memory.bytes() >> 20).to_string()),
         ("HOLDFAST_PG_VERSION", database.version.to_string()),
         ("HOLDFAST_PG_EXTENSIONS", database.extensions.join(" ")),
-        ("HOLDFAST_PG_ISOLATED", if database.isolated { "yes" } else { "" }.to_owned()),
+        ("HOLDFAST_PG_PORTABLE_EXTENSIONS", settings::portable_extensions(database).join(" ")),
+        ("HOLDFAST_PG_SERVING_OPTIONS", settings::serving_options(database)),
+        ("HOLDFAST_PG_PRIVATE_OPTIONS", settings::private_options()),
+        ("HOLDFAST_PG_SESSION_OPTIONS", SESSION_OPTIONS.to_owned()),
+        // `db shell` reads this. An instance of version 1.0 has neither the variable nor the role.
+        ("HOLDFAST_PG_SHELL_ROLE", "app_shell".to_owned()),
     ];
     spec.variables.extend(variables.map(|(name, value)| (name.to_owned(), value)));
+
+    if let Some(mount) = spec.volumes.first() {
+        // No instance that has used this volume has a lower id.
+        let first_instance = InstanceId::from_parts(mount.volume.time(), 0);
+        spec.variables.insert("HOLDFAST_VOLUME".to_owned(), mount.volume.to_string());
+        spec.variables.insert("HOLDFAST_VOLUME_FIRST_INSTANCE".to_owned(), first_instance.to_string());
+    }
+}
+
+/// The command that gives the database `app` its extensions and its login trigger. It does nothing in an instance that has the
+/// script of version 1.0, which knows neither that step nor this variable.
+pub(crate) fn prepare_database_command() -> Vec<String> {
+    let text = format!(r#"[ -z "$HOLDFAST_PG_SHELL_ROLE" ] || exec /bin/sh {SCRIPT} prepare-database app"#);
+    vec!["/bin/sh".to_owned(), "-c".to_owned(), text]
 }
 
 /// The rules for the network namespace of an isolated database, which only answers its clients.

@@ -36,6 +36,11 @@ impl ExitCode {
         self.0 == 0
     }
 
+    /// Whether a shell or an init has not found the program (127), or could not execute it (126).
+    pub(crate) const fn is_missing_program(self) -> bool {
+        matches!(self.0, 126 | 127)
+    }
+
     /// The signal that killed the program.
     pub(crate) fn signal(self) -> Option<i32> {
         (129..=128 + 64).contains(&self.0).then(|| self.0 - 128)

@@ -16,7 +16,7 @@ mod bundle;
 mod conmon;
 mod container;
 mod daemon_hints;
-mod database;
+pub(crate) mod database;
 mod disk_and_pid_shares;
 mod exec;
 mod exit_reason;

@@ -58,9 +58,10 @@ pub(crate) struct Piped {
 /// A command did not succeed.
 #[derive(Debug)]
 pub(crate) enum OneOffError {
-    /// The command was not started, it was cancelled, or its microVM has failed.
+    /// The command has reached no result: it was not started, it was cancelled, it ran out of time or memory, or its
+    /// microVM has failed.
     NotRun(String),
-    /// The command ended with an error, or took too long.
+    /// The command ended with an error. A [`Piped`] command may also have taken too long.
     Failed(String),
 }
 
@@ -86,6 +87,20 @@ impl OneOffs {
             tracing::warn!(%error, "cannot remove the instance of {name}; retried before the next run");
         }
         ended
+    }
+
+    /// Starts an instance and leaves it running, for commands through [`Self::runtime`]. The caller holds its image, and calls
+    /// [`Self::remove`], also after an error.
+    pub(crate) async fn start(&self, one_off: OneOff) -> Result<(), OneOffError> {
+        let id = one_off.id;
+        self.remove(id).await.map_err(|error| OneOffError::NotRun(error.to_string()))?;
+        let spec = self.create(one_off).await?;
+        self.runtime.start(id, &spec).await.map_err(|error| OneOffError::NotRun(error.detail))
+    }
+
+    /// The runtime of these instances.
+    pub(crate) fn runtime(&self) -> &dyn Runtime {
+        &*self.runtime
     }
 
     /// A command of our own in a microVM, with the image of a volume as its disk.
@@ -125,8 +140,9 @@ impl OneOffs {
         }
     }
 
-    async fn run_to_end(&self, one_off: OneOff, cancel: &CancellationToken) -> Result<(), OneOffError> {
-        let OneOff { id, name, spec, image, secrets, config, data, limit, piped } = one_off;
+    /// Creates the instance, and returns the specification that it has.
+    async fn create(&self, one_off: OneOff) -> Result<Arc<InstanceSpec>, OneOffError> {
+        let OneOff { id, spec, image, secrets, config, data, .. } = one_off;
         let spec = Arc::new(InstanceSpec { address: Ipv6Addr::LOCALHOST, init: true, run: None, ..spec });
         let bind = |mount: &Mount| Bind { source: data.clone(), mount: mount.clone() };
         let parts = Parts {
@@ -141,6 +157,13 @@ impl OneOffs {
             on_prepared: Box::new(|_| Ok(())),
         };
         self.runtime.create(id, parts).await.map_err(|error| OneOffError::NotRun(error.detail))?;
+        Ok(spec)
+    }
+
+    async fn run_to_end(&self, mut one_off: OneOff, cancel: &CancellationToken) -> Result<(), OneOffError> {
+        let OneOff { id, name, limit, .. } = one_off;
+        let piped = one_off.piped.take();
+        let spec = self.create(one_off).await?;
         let cancelled = || OneOffError::NotRun("cancelled".into());
         let started =
             cancel.run_until_cancelled(self.runtime.start(id, &spec)).await.ok_or_else(cancelled)?;
@@ -156,20 +179,29 @@ impl OneOffs {
         let ended = cancel.run_until_cancelled(timeout(limit.into(), self.runtime.wait(id))).await;
         let ended = ended.ok_or_else(cancelled)?;
         self.runtime.kill(id).await;
-        let how = match (ended, self.runtime.exit(id, 0).await) {
-            (Err(_), _) => format!("did not end within {limit} and was killed"),
-            (Ok(()), Exit { code: Some(code), .. }) if code.is_success() => return Ok(()),
-            (Ok(()), exit) if spec.microvm.is_some() && is_fault_of_machine(&exit, &spec) => {
-                return Err(OneOffError::NotRun(exit.detail));
-            }
-            (Ok(()), Exit { code: None, detail, .. }) => return Err(OneOffError::NotRun(detail)),
-            (Ok(()), Exit { code: Some(code), .. }) => format!("ended with {code}"),
-        };
+        let exit = self.runtime.exit(id, 0).await;
+
         let log = tokio::fs::read(self.paths.instance(id).log).await.unwrap_or_default();
-        Err(OneOffError::Failed(format!("{name} {how}{}", last_output(&String::from_utf8_lossy(&log)))))
+        let output = last_output(&String::from_utf8_lossy(&log));
+        if ended.is_err() {
+            return Err(OneOffError::NotRun(format!("it did not end within {limit} and was killed{output}")));
+        }
+
+        let Some(code) = exit.code else { return Err(OneOffError::NotRun(exit.detail)) };
+        if code.is_success() {
+            return Ok(());
+        }
+        if exit.reason == Reason::OomKilled || (spec.microvm.is_some() && is_fault_of_machine(&exit)) {
+            return Err(OneOffError::NotRun(exit.detail));
+        }
+        if code.is_missing_program() {
+            return Err(OneOffError::NotRun(format!("a program is missing or cannot be executed{output}")));
+        }
+        Err(OneOffError::Failed(format!("{name} ended with {code}{output}")))
     }
 
-    async fn remove(&self, id: InstanceId) -> Result<(), ToolError> {
+    /// Ends an instance, if there is one, and removes its files.
+    pub(crate) async fn remove(&self, id: InstanceId) -> Result<(), ToolError> {
         self.runtime.remove(id).await?;
         self.runtime.clean_up();
         let removed = remove_trees(vec![self.paths.instance(id).dir]).await;
@@ -178,13 +210,11 @@ impl OneOffs {
 }
 
 /// Whether the end of a microVM says nothing about the data that its command has read.
-fn is_fault_of_machine(exit: &Exit, spec: &InstanceSpec) -> bool {
+fn is_fault_of_machine(exit: &Exit) -> bool {
     match exit.reason {
         Reason::GuestHung | Reason::GuestPanicked | Reason::RuntimeFailed => true,
         // The machine's QEMU was killed.
         Reason::Killed => exit.code == Some(ExitCode(128 + libc::SIGKILL)),
-        // The memory of a tool is our guess.
-        Reason::OomKilled => spec.command.first().is_some_and(|program| program == TOOL),
         _ => false,
     }
 }

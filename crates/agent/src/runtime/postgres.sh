@@ -1,53 +1,66 @@
 #!/bin/sh
 # Runs PostgreSQL for Holdfast, in the official image or one like it. An agent puts this script into each database instance.
+# It runs programs in order. The agent chooses the settings (database/settings.rs) and judges the results (database/findings.rs).
 #
 #   start                      the instance's program
 #   set-password ROLE          sets the password on standard input; an empty line locks the role
-#   import                     replaces the app's database by the dump on standard input
+#   prepare-database NAME      gives a database the declared extensions and the login trigger
 #
-# The others work on a copy of the volume, in an instance without a network:
+# The others run in an instance without a network, and print their findings on standard output. All but the first work on a
+# copy of the volume:
 #
+#   preflight                  tries the image, the settings and the extensions on an empty database
 #   restore LSN, prove LSN     replay the WAL on standard input, which must reach LSN
 #   scrub                      removes credentials and subscriptions, for a preview
 #   pack STAGE, upgrade STAGE  the old and the new image's part of a major upgrade; STAGE is rehearsal or final
 set -eu
 umask 077
 top=/var/lib/postgresql
+files=/etc/holdfast
 segment_bytes=16777216
-# The app owns its database, so it can set anything there for all sessions.
-export PGOPTIONS='-c search_path=pg_catalog -c role=none -c statement_timeout=0 -c transaction_timeout=0 -c lock_timeout=0
-    -c idle_session_timeout=0 -c default_transaction_read_only=off -c client_min_messages=error -c log_statement=none
-    -c log_min_duration_statement=-1 -c local_preload_libraries= -c client_encoding=UTF8'
-export PGDATABASE=postgres PGUSER=postgres
+export PGOPTIONS="$HOLDFAST_PG_SESSION_OPTIONS" PGDATABASE=postgres PGUSER=postgres
 cd /tmp
+# Findings go to this descriptor, each as a line with a step, an SQLSTATE and a text.
+exec 4>/dev/null
 
 fail() {
     echo "$*" >&2
     exit 1
 }
 
+# fail_at STEP TEXT: fails with a finding that has no SQLSTATE.
+fail_at() {
+    echo "$1 00000 $2" >&4
+    fail "$2"
+}
+
 sql() { psql -XAtqw -v ON_ERROR_STOP=1 "$@"; }
 
 has_database() { [ -n "$(sql -c "select 1 from pg_database where datname = '$1' and datconnlimit <> -2")" ]; }
 
-# Runs statements in every database. Names pass through the variable, where libpq takes them literally.
-in_each_database() {
+# Runs psql with these arguments in every database. Names pass through the variable, where libpq takes them literally.
+each_database() {
     oids=$(sql -c 'select oid from pg_database where datallowconn and datconnlimit <> -2')
     for oid in $oids; do
         name=$(sql -c "select datname || '.' from pg_database where oid = $oid")
-        printf '%s\n' "$1" | PGDATABASE=${name%.} psql -XAtqw -v ON_ERROR_STOP=1
+        PGDATABASE=${name%.} psql -XAtqw -v ON_ERROR_STOP=1 "$@"
     done
+}
+
+in_each_database() {
+    printf '%s\n' "$1" >/tmp/statements.sql
+    each_database -f /tmp/statements.sql
 }
 
 check_image() {
     found=$(postgres --version 2>/dev/null | sed 's/[^0-9]*\([0-9]*\).*/\1/')
-    [ -n "$found" ] || fail "This image has no postgres in its PATH. Use the official image, or one that is built on it."
+    [ -n "$found" ] || fail_at image "This image has no postgres in its PATH. Use the official image, or one that is built on it."
     [ "$found" = "$HOLDFAST_PG_VERSION" ] ||
-        fail "This image has PostgreSQL $found, but the database has version = $HOLDFAST_PG_VERSION. Name an image of that version."
+        fail_at image "This image has PostgreSQL $found, but the database has version = $HOLDFAST_PG_VERSION. Name an image of that version."
 }
 
 check_data() {
-    [ -s "$PGDATA/PG_VERSION" ] || fail "The volume has no database in $PGDATA."
+    [ -s "$PGDATA/PG_VERSION" ] || fail_at data "The volume has no database in $PGDATA."
     [ "$(cat "$PGDATA/PG_VERSION")" = "$HOLDFAST_PG_VERSION" ] ||
         fail "The volume has the data of PostgreSQL $(cat "$PGDATA/PG_VERSION"), which version $HOLDFAST_PG_VERSION cannot open."
     # No other instance has this volume, and the process id in this file may be that of any process here.
@@ -57,26 +70,13 @@ check_data() {
 # mebibytes FIELD PATH: the size (b) or the free space (a) of a file system.
 mebibytes() { echo $(($(stat -f -c "%$1 * %S" "$2") / 1048576)); }
 
-# The shares of memory are those that PostgreSQL's manual suggests under "Resource Consumption". WAL that waits for the
-# store gets half of the WAL's room. Checkpoints get a quarter, and the rest is for what is written while one runs.
+# Only the instance can measure the room of its WAL. WAL that waits for the store gets half of it. Checkpoints get a quarter,
+# and the rest is for what is written while one runs.
 configure() {
     wal_mb=$(mebibytes b $top/wal)
     [ "$(stat -c %d $top/wal)" != "$(stat -c %d $top)" ] || wal_mb=$((wal_mb / 4))
-    preload=$(echo "$HOLDFAST_PG_EXTENSIONS" | tr ' ' '\n' | grep -xE 'pg_stat_statements|pgaudit|timescaledb' | paste -sd, -)
-    cat - /etc/holdfast/postgresql.conf >/tmp/holdfast.conf <<END
-shared_buffers = $((HOLDFAST_MEMORY_MB / 4))MB
-effective_cache_size = $((HOLDFAST_MEMORY_MB * 3 / 4))MB
-maintenance_work_mem = $((HOLDFAST_MEMORY_MB > 16384 ? 1024 : HOLDFAST_MEMORY_MB / 16))MB
-work_mem = $((HOLDFAST_MEMORY_MB * 4))kB
-max_wal_size = $((wal_mb / 4))MB
-min_wal_size = 32MB
-backend_flush_after = 2MB
-random_page_cost = 1.1
-tcp_keepalives_idle = 60
-log_checkpoints = off
-${preload:+shared_preload_libraries = '$preload'}
-END
-    fixed="-c port=5432 -c fsync=on -c full_page_writes=on -c archive_mode=off -c max_slot_wal_keep_size=$((wal_mb / 2))MB"
+    echo "max_wal_size = $((wal_mb / 4))MB" | cat - $files/postgresql.conf >/tmp/holdfast.conf
+    fixed="-c max_slot_wal_keep_size=$((wal_mb / 2))MB"
 }
 
 # Starts a server that no client can reach and that begins no work by itself. The arguments are further options.
@@ -84,12 +84,16 @@ start_privately() {
     export PGHOST=/tmp/private
     rm -rf $PGHOST && mkdir $PGHOST
     # shellcheck disable=SC2086
-    postgres $fixed -c listen_addresses= -c unix_socket_directories=$PGHOST -c max_logical_replication_workers=0 \
-        -c autovacuum=off -c cron.launch_active_jobs=off -c log_min_messages=fatal -c log_line_prefix= "$@" &
+    postgres $fixed $HOLDFAST_PG_PRIVATE_OPTIONS -c unix_socket_directories=$PGHOST -c log_line_prefix='start %e ' "$@" \
+        2>$PGHOST/log 4>&- &
     server=$!
     trap 'kill -QUIT $server 2>/dev/null' EXIT
     until grep -qs '^ready' "$PGDATA/postmaster.pid"; do
-        kill -0 $server 2>/dev/null || fail "PostgreSQL did not start."
+        if ! kill -0 $server 2>/dev/null; then
+            sed '/^start /!s/^/start 00000 /' $PGHOST/log | tail -n 20 >&4
+            sed 's/^start ..... //' $PGHOST/log | tail -n 20 >&2
+            fail "PostgreSQL did not start."
+        fi
         sleep 0.02
     done
 }
@@ -145,7 +149,7 @@ END
 
 # Both login roles act as the role app, so it owns all that either of them creates.
 set_password() {
-    ROLE=$1 PASSWORD=$2 psql -XAtqw -v ON_ERROR_STOP=1 <<'END'
+    ROLE=$1 PASSWORD=$2 psql -XAtqw -v ON_ERROR_STOP=1 -f - -f $files/copy_role_settings.sql <<'END'
 \getenv role ROLE
 \getenv password PASSWORD
 begin;
@@ -157,36 +161,71 @@ commit;
 END
 }
 
+# create_extensions DATABASE. Some extensions can exist only in the database app.
 create_extensions() {
-    for extension in $HOLDFAST_PG_EXTENSIONS; do
-        sql -d "$1" -c 'set search_path = public' -c "create extension if not exists \"$extension\" cascade" ||
+    extensions=$HOLDFAST_PG_PORTABLE_EXTENSIONS
+    [ "$1" != app ] || extensions=$HOLDFAST_PG_EXTENSIONS
+    for extension in $extensions; do
+        if ! error=$(sql -d "$1" -v VERBOSITY=verbose -c 'set search_path = public' \
+            -c "create extension if not exists \"$extension\" cascade" 2>&1); then
+            echo "$error" | sed -n "s/^ERROR: *\(.....\): /extension \1 $extension: /p" >&4
+            echo "$error" | sed '/^LOCATION: /d' >&2
             fail "The extension $extension cannot be created. If this image lacks it, name one that has it with image = \"…\"."
+        fi
     done
 }
 
-# Rebuilds the indexes whose collation sorts by another version of glibc or ICU now; with "true", those of all such
-# collations. It is one transaction, so after a failure the earlier image still finds its own order.
-reindex() {
-    in_each_database "begin;
-with changed as (
-    select oid from pg_collation
-    where collversion is distinct from pg_collation_actual_version(oid) and collprovider in ('c', 'i')
-        or $1 and collversion is not null and collprovider <> 'b'
-    union select 'default'::regcollation::oid from pg_database
-    where datname = current_database() and datlocprovider <> 'b'
-        and (datcollversion is distinct from pg_database_collation_actual_version(oid) or $1 and datcollversion is not null)
-)
-select format('reindex index %s', indexrelid::regclass),
-    format('select %L', format('Rebuilt the index %s for the collations of this image.', indexrelid::regclass))
-from pg_index join pg_class on pg_class.oid = indexrelid
-where relkind = 'i' and relpersistence <> 't' and indisvalid and (indcollation::oid[] && array(table changed) or indexrelid in (
-    select objid from pg_depend where refclassid = 'pg_collation'::regclass and refobjid in (table changed)
-)) \\gexec
-update pg_collation set collversion = pg_collation_actual_version(oid)
-where collprovider in ('c', 'i') and collversion is distinct from pg_collation_actual_version(oid);
-update pg_database set datcollversion = pg_database_collation_actual_version(oid)
-where datname = current_database() and datcollversion is distinct from pg_database_collation_actual_version(oid);
-commit;"
+# Gives a database the declared extensions, and what else the app expects there. It may run again.
+prepare_database() {
+    create_extensions "$1"
+    sql -d "$1" -f $files/login_trigger.sql -f $files/extension_grants.sql
+}
+
+# reindex ALL: see reindex.sql.
+reindex() { each_database -v all="$1" -f $files/reindex.sql; }
+
+# Whether the files were written in another volume, and have come here by a restore, a recovery or a copy. Version 1.0 did not
+# note the volume, but it noted its instance, and ids sort by their time.
+is_from_other_volume() {
+    if [ -L $top/volume ]; then
+        [ "$(readlink $top/volume)" != "$HOLDFAST_VOLUME" ]
+    else
+        # shellcheck disable=SC3012 # Dash and BusyBox compare texts too.
+        [ "$(readlink $top/prepared)" \< "$HOLDFAST_VOLUME_FIRST_INSTANCE" ]
+    fi
+}
+
+# Makes the next start treat the files as those of another volume.
+forget_volume() { ln -sfn none $top/volume; }
+
+# Runs before the first start of each instance. Whichever way the data has come back, this makes its logins today's.
+prepare() {
+    if is_from_other_volume; then
+        forget_volume
+        rm -f $top/prepared
+        drop_slots
+    fi
+    start_privately
+
+    if [ "$(readlink $top/volume)" = none ]; then
+        sql -c "update pg_authid set rolpassword = null where rolname in ('app_a', 'app_b', 'holdfast')" \
+            -c "update pg_authid set rolcanlogin = false where rolname in ('app_a', 'app_b')"
+    fi
+    could_read_statements=$(sql -c "select pg_has_role('app', 'pg_read_all_stats', 'usage')")
+    sql -f $files/roles.sql -f $files/copy_role_settings.sql
+    # A later start of the same instance must not bring back a password that was rotated meanwhile.
+    [ "$(readlink $top/prepared)" = "$HOLDFAST_INSTANCE" ] || set_password "$APP_USER" "$APP_PASSWORD"
+
+    reindex false
+    ! has_database app || prepare_database app
+    # For the databases that the app creates, as test runners do.
+    prepare_database template1
+
+    ln -sfn "$HOLDFAST_INSTANCE" $top/prepared
+    ln -sfn "$HOLDFAST_VOLUME" $top/volume
+    stop_privately
+    # Under version 1.0 this has recorded the statements of superusers, with their passwords.
+    [ "$could_read_statements" = t ] || rm -f "$PGDATA/pg_stat/pg_stat_statements.stat"
 }
 
 start() {
@@ -201,42 +240,66 @@ start() {
     elif [ ! -s $top/wal/spare ]; then
         head -c $((2 * segment_bytes)) /dev/zero >$top/wal/spare
     fi
-    # Only once for each instance: a later start must not bring back a password that was rotated meanwhile.
-    if [ "$(readlink $top/prepared)" != "$HOLDFAST_INSTANCE" ]; then
-        start_privately
-        set_password "$APP_USER" "$APP_PASSWORD"
-        reindex false
-        ! has_database app || create_extensions app
-        # For the databases that the app creates, as test runners do.
-        create_extensions template1
-        ln -sfn "$HOLDFAST_INSTANCE" $top/prepared
-        stop_privately
+    if [ "$(readlink $top/prepared) $(readlink $top/volume)" != "$HOLDFAST_INSTANCE $HOLDFAST_VOLUME" ]; then
+        prepare
     fi
     # Foreign servers and subscriptions would connect with these.
     unset PGOPTIONS PGHOST PGUSER PGDATABASE APP_PASSWORD
     # shellcheck disable=SC2086
-    exec postgres $fixed -c listen_addresses='*' -c unix_socket_directories=/tmp \
-        ${HOLDFAST_PG_ISOLATED:+-c max_logical_replication_workers=0}
+    exec postgres $fixed $HOLDFAST_PG_SERVING_OPTIONS -c listen_addresses='*' -c unix_socket_directories=/tmp 4>&-
+}
+
+preflight() {
+    check_image
+    top=/tmp/preflight
+    export PGDATA=$top/new
+    mkdir -p $top
+    : >/tmp/holdfast.conf
+    new_cluster
+    cp $files/postgresql.conf /tmp/holdfast.conf
+    # A private server logs too little to name the setting.
+    if ! error=$(postgres -C port -c log_line_prefix= -c log_min_messages=warning -c lc_messages=C 2>&1 >/dev/null); then
+        echo "$error" | sed 's/^/setting 00000 /' >&4
+        fail "$error"
+    fi
+
+    fixed=
+    start_privately -c fsync=off
+    if [ -n "$HOLDFAST_PG_EXTENSIONS" ]; then
+        sql -c 'create database app strategy file_copy'
+        create_extensions app
+    fi
 }
 
 # The restore_command. Descriptor 3 has the segments in order, each after a line with its name and its length. The last
 # one may be short. It is laid over the backup's own file, which can reach further.
 fetch_wal() {
-    case $1 in *.history) exit 1 ;; esac
+    # PostgreSQL takes status 1 for the end of the WAL. A full disk must stop it instead, which a status above 125 does.
+    trap 'exit 200' EXIT
+    case $1 in *.history) no_such_segment ;; esac
     while :; do
-        [ -s /tmp/next-segment ] || { read -r line <&3 && echo "$line" >/tmp/next-segment; } || exit 1
+        if [ ! -s /tmp/next-segment ]; then
+            read -r line <&3 || no_such_segment
+            echo "$line" >/tmp/next-segment
+        fi
         read -r name length </tmp/next-segment
         # shellcheck disable=SC3012 # Dash and BusyBox compare texts too.
-        [ ! "$name" \> "$1" ] || exit 1
+        [ ! "$name" \> "$1" ] || no_such_segment
         : >/tmp/next-segment
         [ "$name" != "$1" ] || break
         dd of=/dev/null bs=1M count="$length" iflag=fullblock,count_bytes status=none <&3
     done
     cd "$PGDATA"
     if [ "$length" -lt $segment_bytes ]; then
-        cp "pg_wal/$1" "$2" 2>/dev/null || head -c $segment_bytes /dev/zero >"$2"
+        if [ -e "pg_wal/$1" ]; then cp "pg_wal/$1" "$2"; else head -c $segment_bytes /dev/zero >"$2"; fi
     fi
     dd of="$2" bs=1M count="$length" iflag=fullblock,count_bytes conv=notrunc status=none <&3
+    trap - EXIT
+}
+
+no_such_segment() {
+    trap - EXIT
+    exit 1
 }
 
 # The agent ends the WAL after the last commit that is wanted. PostgreSQL takes any end for a good one, so it is checked.
@@ -244,22 +307,34 @@ replay() {
     check_data
     drop_slots
     : >"$PGDATA/recovery.signal"
-    open_copy -c hot_standby=off -c recovery_target_timeline=current -c restore_command="/bin/sh $0 fetch-wal %f %p" 3<&0
-    [ "$(sql -c "select pg_last_wal_replay_lsn() >= '$1'")" = t ] ||
-        fail "The replay of the WAL ended at $(sql -c 'select pg_last_wal_replay_lsn()'), and not at $1."
+    # The WAL has an image of each page that it changes, so prefetching only reads what is then overwritten
+    # (findings/postgres-prefetches-overwritten-pages.sh).
+    open_copy -c hot_standby=off -c recovery_prefetch=off -c recovery_target_timeline=current \
+        -c restore_command="/bin/sh $0 fetch-wal %f %p" 3<&0
+    end=$(sql -c 'select pg_last_wal_replay_lsn()')
+    has_reached=$(sql -c "select '$end'::pg_lsn >= '$1'")
+    [ "$has_reached" = t ] || fail_at replay "The replay of the WAL ended at $end, and not at $1."
 }
 
 restore() {
     replay "$1"
     has_database app || fail "The database was already dropped at that time. Choose an earlier time."
-    sql -c "update pg_authid set rolpassword = null where rolname in ('app_a', 'app_b', 'holdfast')"
+    forget_volume
     stop_privately
 }
 
-check_indexes() { pg_amcheck --all --install-missing --heapallindexed || fail "pg_amcheck has found damage."; }
+check_indexes() { each_database -f $files/amcheck.sql >&4; }
+
+# An index that was built with the collations of an earlier image would look damaged. A start rebuilds it too.
+prove() {
+    replay "$1"
+    reindex false >/dev/null
+    check_indexes
+}
 
 # Earlier versions of the changed rows would stay in the files of the catalogs, in their statistics and in the WAL.
 scrub() {
+    forget_volume
     drop_slots
     : >"$PGDATA/postgresql.auto.conf"
     open_copy
@@ -286,6 +361,7 @@ vacuum full pg_user_mapping, pg_foreign_server, pg_foreign_data_wrapper, pg_stat
 pack() {
     [ "$1" = final ] || drop_slots
     open_copy
+    each_database -f $files/confine_functions.sql
     bin=$(sql -c "select setting from pg_config where name = 'BINDIR'")
     modules=$(sql -c "select setting from pg_config where name = 'PKGLIBDIR'")
     shared=$(sql -c "select setting from pg_config where name = 'SHAREDIR'")
@@ -338,87 +414,25 @@ upgrade() {
     mv $top/new "$PGDATA"
     open_copy
     [ ! -e update_extensions.sql ] || sql -f update_extensions.sql
+    each_database -f $files/release_functions.sql
     # pg_upgrade records the new image's versions of collations, whatever the indexes were built with.
     reindex true
     # This reads every table. The check of all indexes takes longer, and so it does not run while clients wait.
-    vacuumdb --all --analyze-only --quiet
+    each_database -f $files/analyze.sql
     [ "$1" = final ] || check_indexes
+    # The data goes on without a break, so it keeps its logins and its logical slots.
+    ln -sfn "$HOLDFAST_VOLUME" $top/volume
     stop_privately
 }
 
-unpack() { pg_restore --format="$1" --no-owner --no-acl --no-subscriptions --no-tablespaces --file=-; }
-
-# Writes the dump on standard input as SQL, whatever its format.
-as_sql() {
-    head=$(mktemp -p "$work")
-    dd of="$head" bs=1 count=5 status=none
-    case $(od -An -tx1 "$head" | tr -d ' ') in
-    '') fail "The dump is empty." ;;
-    5047444d50) cat "$head" - | unpack custom ;;
-    746f632e64) cat "$head" - | unpack tar ;;
-    1f8b*) cat "$head" - | { gzip -d || : >"$work/failed"; } | as_sql ;;
-    *) cat "$head" - ;;
-    esac
-}
-
-# Removes what names the roles and the database of another server, and moves each extension to its schema in the dump.
-# The hold space has the heading of the present entry.
-only_content() {
-    # With the commands of psql, a dump could run programs and connect as the superuser.
-    printf '\\restrict %s\n' "$(od -An -N16 -tx1 /dev/urandom | tr -d ' ')"
-    LC_ALL=C sed -E -e '/^COPY .* FROM stdin;$/,/^\\\.$/b' -e "/^-- PostgreSQL database dump/w $work/marks" -e '
-        /^\\(un)?restrict /d
-        /^(ALTER [A-Z]+ .* OWNER TO|COMMENT ON (EXTENSION|DATABASE)|DROP EXTENSION IF EXISTS) .*;$/d
-        s/^CREATE EXTENSION IF NOT EXISTS "?([a-z0-9_-]+)"? WITH SCHEMA "?([a-z0-9_]+)"?;$/& CALL holdfast_move($$\1$$, $$\2$$);/
-        /^-- .*; Type: /h
-        x
-        /; Type: (ACL|DEFAULT ACL|DATABASE|DATABASE PROPERTIES); /{
-            x
-            /^(GRANT|REVOKE|ALTER|CREATE DATABASE|\\connect|SET SESSION) /d
-            x
-        }
-        x'
-}
-
-# The dump is loaded into a new database, by a role that has no rights in the app's. Only then are the names exchanged.
-import() {
-    work=$(mktemp -d)
-    sql -c 'drop database if exists app_import' -c 'create database app_import owner app_import template template0' ||
-        fail "Another import may be running. The database is as it was."
-    trap 'rm -r "$work"; sql -c "drop database if exists app_import with (force)"' EXIT
-    create_extensions app_import
-    sql -d app_import <<'END'
-create procedure pg_catalog.holdfast_move(extension text, schema text) security definer set search_path = pg_catalog, pg_temp
-language plpgsql as $$ begin execute format('alter extension %I set schema %I', extension, schema); end $$;
-END
-    { (as_sql) || : >"$work/failed"; } | only_content |
-        PGOPTIONS='-c client_min_messages=warning -c statement_timeout=0' psql -Xqw -v ON_ERROR_STOP=1 -U app_import \
-            -d app_import -f - -o /dev/null || fail "The import has failed. The database is as it was."
-    [ ! -e "$work/failed" ] && { [ ! -s "$work/marks" ] || grep -q complete "$work/marks"; } ||
-        fail "The dump is damaged or incomplete. The database is as it was."
-    sql -d app_import -c 'drop procedure holdfast_move' -c 'reassign owned by app_import to app' -c analyze \
-        -c "insert into pg_db_role_setting select new.oid, setrole, setconfig from pg_db_role_setting, pg_database old, pg_database new
-            where setdatabase = old.oid and old.datname = 'app' and new.datname = 'app_import' and not exists
-                (select from pg_db_role_setting where setdatabase = new.oid)"
-    sql -c 'drop database if exists app_before_import with (force)'
-    has_database app || sql -c 'drop database if exists app' -c 'create database app'
-    # The rename keeps new sessions out, and waits for the open ones. Those are ended meanwhile.
-    sql -c 'alter database app rename to app_before_import; alter database app_import rename to app' &
-    rename=$!
-    oid=$(sql -c "select oid from pg_database where datname in ('app', 'app_before_import') order by datname desc limit 1")
-    while kill -0 $rename 2>/dev/null; do
-        sql -o /dev/null -c "select pg_terminate_backend(pid) from pg_stat_activity where datid = $oid"
-    done
-    wait $rename || fail "The import has failed. The database is as it was."
-}
-
 case ${1:-} in
-start | scrub | import) $1 ;;
-restore | pack | upgrade) $1 "$2" ;;
-prove)
-    replay "$2"
-    check_indexes
+start) start ;;
+import) fail "This cluster needs the command line of Holdfast 1.1 or later for an import. The database is as it was." ;;
+preflight | scrub | restore | prove | pack | upgrade)
+    exec 4>&1 >&2
+    "$@"
     ;;
+prepare-database) prepare_database "$2" ;;
 set-password)
     read -r password
     set_password "$2" "$password"

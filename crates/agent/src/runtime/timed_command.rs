@@ -63,6 +63,16 @@ pub(crate) async fn run_command<F: Future<Output = io::Result<Box<dyn Execution>
     supervise(name, start, timeouts, Keep::End, None).await
 }
 
+/// As [`run_command`], for a program that names its cause first and then quotes its input. Errors have the start of its output.
+pub(crate) async fn run_step<F: Future<Output = io::Result<Box<dyn Execution>>>>(
+    name: &str,
+    start: impl FnOnce(Streams) -> F,
+    limit: DurationMs,
+) -> Result<(), String> {
+    let timeouts = Timeouts { start: AGENT_COMMAND_TIMEOUT, run: limit.into() };
+    supervise(name, start, timeouts, Keep::Start, None).await
+}
+
 async fn supervise<F>(
     name: &str,
     start: impl FnOnce(Streams) -> F,

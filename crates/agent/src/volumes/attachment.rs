@@ -90,6 +90,12 @@ impl Attachment {
         }
     }
 
+    /// The specification of the other instance that has last started with its first volume.
+    pub(crate) fn predecessor(&self) -> Option<InstanceSpec> {
+        let last = self.volumes().next()?.record().writer.clone()?;
+        if last.id == self.writer.id { None } else { Some(last.spec) }
+    }
+
     /// Whether the instance is the writer of all its volumes.
     pub(crate) fn access(&self) -> Access {
         if self.claims.iter().all(Claim::is_held) { Access::Writer } else { Access::Waiting }

@@ -7,6 +7,7 @@
 mod attachment;
 mod copy;
 mod growth;
+mod import;
 mod jobs;
 mod lifecycle;
 #[cfg(test)]
@@ -47,6 +48,7 @@ pub(crate) struct Volumes {
     new: Mutex<Vec<Arc<Volume>>>,
     applied: Notify,
     copies: copy::Copies,
+    imports: import::Imports,
     measured: Mutex<NodeVolumes>,
     /// Notified when a volume has got or given back its room.
     pub(crate) room_changed: Notify,
@@ -63,6 +65,7 @@ impl Volumes {
             new: Mutex::default(),
             applied: Notify::new(),
             copies: copy::Copies::default(),
+            imports: import::Imports::default(),
             measured: Mutex::default(),
             room_changed: Notify::new(),
         };

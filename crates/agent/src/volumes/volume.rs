@@ -61,6 +61,8 @@ pub(crate) struct Volume {
     pub(super) activity: Mutex<Option<String>>,
     /// Also marked as changed when the plan or the record has changed.
     pub(super) state: watch::Sender<State>,
+    /// Held during an import into its database.
+    pub(super) importing: Arc<tokio::sync::Mutex<()>>,
     /// Locked while it is mounted, unmounted, created, grown or deleted.
     operation: Mutex<()>,
 }
@@ -118,6 +120,7 @@ impl Volume {
             record,
             activity: Mutex::default(),
             state: watch::Sender::default(),
+            importing: Arc::default(),
             operation: Mutex::default(),
         }
     }
@@ -169,20 +172,23 @@ impl Volume {
 
     /// A command of our own in a microVM, on one of its images that has the mark of guests.
     pub(super) fn tool(&self, image: Image, name: &'static str, command: &[&str]) -> OneOff {
-        // A verification may run beside a copy. The pool has no room for writes to the snapshot of a copy.
-        let id = if image == Image::Aside(self.id) { self.id.as_u128() } else { !self.id.as_u128() };
+        // The pool has no room for writes to the snapshot of a copy.
         let sharing =
             (image == Image::Copy(self.id)).then(|| Sharing { read_only: true, ..Sharing::default() });
         let mount = Mount { sharing, ..Mount::new(self.id, "/volume") };
         let bind = Bind { source: self.context.pool.image_path(image), mount };
         let plan = self.plan.borrow().clone();
-        self.context.one_offs.tool(
-            InstanceId::from_u128(id),
-            Some((&plan, bind)),
-            self.microvm(),
-            name,
-            command,
-        )
+        self.context.one_offs.tool(self.tool_id(image), Some((&plan, bind)), self.microvm(), name, command)
+    }
+
+    /// The id of the instance that works on one of its images. A verification, an import and a copy may run side by side.
+    pub(super) fn tool_id(&self, image: Image) -> InstanceId {
+        let id = self.id.as_u128();
+        InstanceId::from_u128(match image {
+            Image::Aside(_) => id,
+            Image::Import(_) => id.rotate_left(64),
+            Image::Volume(_) | Image::Copy(_) | Image::Wal(_) => !id,
+        })
     }
 
     /// Freezes it if a guest has it. The error is for users.

@@ -58,6 +58,8 @@ pub enum Action {
     Attach,
     /// Connects to a TCP port.
     Port(u16),
+    /// Replaces the content of a database by the dump that the client sends. The crate `holdfast-dump` has the messages.
+    Import,
 }
 
 /// The terminal of a client.

@@ -75,6 +75,12 @@ operations! {
     APP: One<AppRow> = one("/v1/orgs/{org}/apps/{app}").filtered();
     /// Delete an app with its environments and their volumes
     APP_DELETE: Act = guarded("/v1/orgs/{org}/apps/{app}/delete");
+    /// List the deleted environments and volumes that can be brought back
+    DELETED: List<crate::DeletedRow> = list("/v1/orgs/{org}/deleted", Read).filtered();
+    /// Bring back a deleted app, environment or volume
+    UNDELETE: Write<crate::UndeleteRequest> = write("/v1/orgs/{org}/undelete", Operate).filtered();
+    /// Remove a deleted app, environment or volume for good (an admin or operator: only just after a login)
+    PURGE: Act<crate::PurgeRequest> = guarded("/v1/orgs/{org}/purge").reauthenticated().filtered();
     /// List the environments of an app
     ENVS: List<EnvRow> = list("/v1/orgs/{org}/apps/{app}/envs", Read).filtered();
     /// Get the status of an environment

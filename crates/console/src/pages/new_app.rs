@@ -212,13 +212,17 @@ async fn parse_input(
     draft.map_err(Refusal::Input)
 }
 
-/// The request of the plan, with the ports that the user agreed to take.
+/// The request of the plan, with what the user has agreed to.
 fn planned_request(form: &FormData) -> Value {
     let Ok(mut request) = serde_json::from_slice::<ApplyRequest>(form.get(PLANNED).as_bytes()) else {
         return Value::Null;
     };
     request.take_ports.extend(form.all("take_port").into_iter().filter_map(|port| port.parse::<u16>().ok()));
     request.allow_ephemeral.extend(form.all("allow_ephemeral").iter().map(ToString::to_string));
+    request
+        .start_empty
+        .extend(form.all("start_empty").into_iter().filter_map(|name| name.parse::<Name>().ok()));
+    request.reopen.extend(form.all("reopen").iter().map(ToString::to_string));
     json!(request)
 }
 
@@ -469,6 +473,19 @@ fn deploy_form(page: &PageContext, input: &FormData, plan: &Plan) -> Markup {
                     input type="checkbox" name="allow_ephemeral" value=(uncovered.path) required;
                     " Deploy although " (uncovered.process) " loses the files in " (uncovered.path)
                     " whenever an instance ends"
+                } }
+            }
+            @for empty in &plan.answer.empty_starts {
+                p .notice.warn { "With this change, " (empty.problem()) "; " (empty.remedy()) "." }
+                p { label {
+                    input type="checkbox" name="start_empty" value=(empty.name) required;
+                    " Start " (empty.name) " empty, without the data in " (empty.left_behind)
+                } }
+            }
+            @for reopened in &plan.answer.reopened_routes {
+                p { label {
+                    input type="checkbox" name="reopen" value=(reopened.route) required;
+                    " Deploy although " (reopened.problem())
                 } }
             }
             p { button .primary #new-app-deploy { (action.title) } " " span .note { (action.note) } }

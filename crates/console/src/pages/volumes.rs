@@ -43,7 +43,14 @@ pub(crate) static ACTIONS: &[Action] = &[
         )
         .note("What was written since the backup is lost to the app. The old copy is kept and fenced.")
         .fields(&[
-            Field::new("backup", "Backup", Kind::Choice(&[("", "the last proven one")])),
+            Field::new(
+                "backup",
+                "Backup",
+                Kind::Choice(&[(
+                    "",
+                    "the last proven one; if the volume is lost or damaged, its newest data",
+                )]),
+            ),
             Field::new("to", "Host, if another", Kind::Optional),
             REASON,
         ]),

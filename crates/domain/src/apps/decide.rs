@@ -83,7 +83,8 @@ fn check(now: &Content, shown: &Content, confirmed: Option<&Confirmed>) -> Resul
 /// How many events the deletion of these environments is. A command causes at most
 /// [`holdfast_types::limits::COMMAND_EVENTS`], an app's own among them.
 pub fn deletion_events(state: &State, envs: impl IntoIterator<Item = EnvId>) -> usize {
-    envs.into_iter().map(|env| deletion(state, env, None).map_or(0, |events| events.len())).sum()
+    // One more event may keep each of them.
+    envs.into_iter().map(|env| deletion(state, env, None).map_or(0, |events| events.len() + 1)).sum()
 }
 
 /// The events that delete an environment.

@@ -1,4 +1,4 @@
-//! Apps. A deleted app or environment is forgotten once nothing of it runs.
+//! Apps. A deleted app or environment is forgotten once nothing of it runs, and it is not kept for an undelete.
 
 use crate::{
     event::{Envelope, Event},
@@ -54,7 +54,9 @@ impl State {
             env.sequence = envelope.sequence;
         });
         deploys.into_iter().flatten().for_each(|deploy| drop(self.deploys.remove(&deploy)));
-        self.secrets.bundles.remove(&id);
+        if self.kept_env(id).is_none() {
+            self.secrets.bundles.remove(&id);
+        }
         self.touch_sleepers(envelope, id);
         self.end_grants(envelope, id, |_| true);
         self.forget_env(id);
@@ -70,10 +72,13 @@ impl State {
         self.forget_app(id);
     }
 
-    /// Forgets an environment that was deleted and of which nothing runs.
+    /// Forgets an environment that was deleted, is not kept, and of which nothing runs.
     pub(crate) fn forget_env(&mut self, id: EnvId) {
         let has_build = || self.runs.of(id).any(|(run, _)| self.instances.contains_key(&run));
         if !self.is_deleted(id) || self.instances_of(id).next().is_some() || has_build() {
+            return;
+        }
+        if self.kept_env(id).is_some() {
             return;
         }
         self.retire_service_addresses(id);
@@ -91,7 +96,7 @@ impl State {
     }
 
     /// Forgets an app that was deleted, with the last of its environments.
-    fn forget_app(&mut self, id: AppId) {
+    pub(crate) fn forget_app(&mut self, id: AppId) {
         let Some(app) = self.apps.get(&id) else { return };
         let is_deleted = self.app_names.get(&(app.org, app.name.clone())) != Some(&id);
         if is_deleted && !self.envs.values().map(Arc::as_ref).any(|env| env.app == id) {

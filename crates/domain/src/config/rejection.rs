@@ -40,6 +40,11 @@ pub enum ConfigRefusal {
     Inherited { path: NamespacePath, children: String },
     #[error("the manifest of {env} uses {path}: deploy {env} without it, or delete {env} first")]
     Named { path: NamespacePath, env: String },
+    #[error(
+        "the deleted {label} needs {path} to come back. Wait until it expires, or give it up with: holdfast undelete {env} \
+         --purge"
+    )]
+    NamedByDeleted { path: NamespacePath, label: String, env: holdfast_types::EnvId },
     #[error("the value of {key} is not valid: {why}")]
     InvalidValue { key: ConfigKey, why: InvalidValue },
     #[error("{}", listed(.0))]
@@ -93,7 +98,7 @@ impl ConfigRefusal {
             Self::PathTaken(_) => "name_taken",
             Self::NoParent { .. } => "not_found",
             Self::Cycle(_) => "inheritance_cycle",
-            Self::Inherited { .. } | Self::Named { .. } => "conflict",
+            Self::Inherited { .. } | Self::Named { .. } | Self::NamedByDeleted { .. } => "conflict",
             Self::InvalidValue { .. } => "invalid_value",
             Self::Versions(_) => "version_conflict",
             Self::OtherState { .. } => "precondition_failed",

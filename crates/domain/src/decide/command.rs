@@ -42,6 +42,7 @@ pub enum Command {
     Scheduler(SchedulerCommand),
     Secrets(SecretsCommand),
     Token(TokenCommand),
+    Undelete(crate::undelete::UndeleteCommand),
     Upgrade(crate::upgrades::UpgradeCommand),
     User(UserCommand),
     Volume(crate::volumes::VolumeCommand),

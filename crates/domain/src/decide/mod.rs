@@ -15,7 +15,7 @@ use crate::{
     certificates,
     cluster::{ClusterCommand, decide as cluster},
     config::decide as config,
-    deploys::{decide as deploys, stops::StopEvent},
+    deploys::{decide as deploys, recent_changes::Author, stops::StopEvent},
     event::{Actor, Envelope, Event},
     instances::decide as instances,
     log_backups, node_loss,
@@ -26,12 +26,13 @@ use crate::{
     secrets::decide as secrets,
     state::{Decided, Person, State},
     tokens,
+    undelete::UndeleteEvent,
     upgrades::UpgradeCommand,
     users::decide as users,
     volumes::VolumeEvent,
     webhooks,
 };
-use holdfast_types::{AppId, EnvId, Epoch, NodeId, OrgId, TokenId, limits, volume::Task};
+use holdfast_types::{AppId, EnvId, Epoch, NodeId, OrgId, TokenId, limits, project::ProjectId, volume::Task};
 
 /// The events and the answer that a command causes.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -49,16 +50,25 @@ impl Decision {
         self
     }
 
-    /// Records the project of an apply, unless its environment has that project already.
-    fn with_project(mut self, state: &State, project: &holdfast_types::project::ProjectId) -> Self {
+    /// Records that the file of a project was applied, unless that tells nothing new.
+    fn with_project(mut self, state: &State, project: &ProjectId, context: &Context) -> Self {
         let Some(env) = self.done.env else { return self };
-        let known = state.envs.get(&env).and_then(|env| env.project.as_ref());
-        // Another clone changes nothing, but a folder that has got a remote is known by that from now on.
-        let is_known = known.is_some_and(|known| {
-            known.is_same(project) && (known.repository.is_some() || project.repository.is_none())
-        });
-        if !is_known {
-            self.events.push(Event::ProjectSet { env, project: project.clone() });
+        let record = state.envs.get(&env);
+        let known = record.and_then(|env| env.project.as_ref()).filter(|known| known.is_same(project));
+
+        // A folder that has got a remote is known by that from now on.
+        let mut project = project.clone();
+        project.repository = project.repository.or_else(|| known?.repository.clone());
+        let is_new = known.is_none_or(|known| known.repository != project.repository);
+
+        let is_push = context.request.is_none() && state.has_built_push(env);
+        let author = if is_push { Author::Push } else { Author::Actor(context.actor) };
+        let catches_up =
+            record.is_some_and(|env| !env.recent_changes.unseen(author, Some(&project)).is_empty());
+        let deploys = self.events.iter().any(|event| matches!(event, Event::DeployStarted { .. }));
+
+        if is_new || catches_up || deploys {
+            self.events.push(Event::ProjectSet { env, project });
         }
         self
     }
@@ -232,7 +242,7 @@ pub(crate) fn dispatch(state: &State, command: &Command, context: &Context) -> R
         Command::Deploy(command) => deploys::decide(state, command, context),
         Command::Domain(domain) => crate::routes::generated::decide(state, domain),
         Command::FromProject { apply, project } => {
-            Ok(dispatch(state, apply, context)?.with_project(state, project))
+            Ok(dispatch(state, apply, context)?.with_project(state, project, context))
         }
         Command::Git(command) => crate::git::decide::decide(state, command, context),
         Command::Grant(command) => crate::routes::owners::decide(state, command),
@@ -249,6 +259,7 @@ pub(crate) fn dispatch(state: &State, command: &Command, context: &Context) -> R
         Command::Scheduler(command) => node_loss::decide(state, command),
         Command::Secrets(command) => secrets::decide(state, command, context),
         Command::Token(command) => tokens::decide(state, command, context),
+        Command::Undelete(command) => crate::undelete::decide(state, command, context),
         Command::Upgrade(command) => crate::upgrades::decide(state, command, context),
         Command::User(command) => users::decide(state, command, context),
         Command::Volume(command) => crate::volumes::decide::decide(state, command, context),
@@ -312,6 +323,7 @@ fn charged_env(state: &State, event: &Event) -> Option<EnvId> {
         Event::DeployStarted { env, .. }
         | Event::ScaleSet { env, .. }
         | Event::CapSet { env, .. }
+        | Event::Undelete(UndeleteEvent::EnvUndeleted { env, .. })
         | Event::Stop(StopEvent::Started { env, .. })
         | Event::Run(RunEvent::Created { new: NewRun { env, .. }, .. })
         | Event::Volume(VolumeEvent::Created { env, .. }) => Some(*env),
@@ -321,7 +333,10 @@ fn charged_env(state: &State, event: &Event) -> Option<EnvId> {
         Event::Volume(
             VolumeEvent::Resized { volume, .. }
             | VolumeEvent::TaskRequested { volume, task: Task::Snapshot, .. },
-        ) => state.volumes.get(*volume).map(|volume| volume.env),
+        )
+        | Event::Undelete(UndeleteEvent::VolumeUndeleted { volume, .. }) => {
+            state.volumes.get(*volume).map(|volume| volume.env)
+        }
         _ => None,
     }
 }

@@ -107,6 +107,8 @@ pub enum Rejection {
     #[error(transparent)]
     Run(#[from] crate::runs::RunRefusal),
     #[error(transparent)]
+    Undelete(#[from] crate::undelete::UndeleteRefusal),
+    #[error(transparent)]
     Volume(#[from] crate::volumes::VolumeRefusal),
 }
 
@@ -149,6 +151,7 @@ impl Rejection {
             Self::Port(refusal) => refusal.code(),
             Self::Host(refusal) => refusal.code(),
             Self::Name(refusal) => refusal.code(),
+            Self::Undelete(refusal) => refusal.code(),
             Self::Volume(refusal) => refusal.code(),
         }
     }

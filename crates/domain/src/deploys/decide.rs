@@ -239,6 +239,18 @@ fn restart(state: &State, id: EnvId, ports: &Ports, context: &Context) -> Result
     redeploy(state, request, ports, context)
 }
 
+/// Fresh instances of a release, with those of its routes that the environment has or can get.
+pub(crate) fn restart_release(
+    state: &State,
+    id: EnvId,
+    release: ReleaseId,
+    ports: &Ports,
+    context: &Context,
+) -> Result<Decision, Rejection> {
+    let env = find_env(state, id)?;
+    redeploy(state, Redeploy { id, env, release, kind: DeployKind::Restart, only: None }, ports, context)
+}
+
 /// Replaces the instances of one process. Those of others stay, unless they lack the newest secrets.
 fn restart_process(
     state: &State,
@@ -331,6 +343,7 @@ fn redeploy(
     let org = state.org_of(id).ok_or_else(|| missing(format!("environment {id}")))?;
     if kind == DeployKind::Rollback {
         requirements::variable_authors(state, org, id, &known.manifest)?;
+        state.check_rollback_has_its_data(release)?;
     }
     microvms::check_deploy(state, org, &env.name, &known.manifest)?;
     let routes = RouteRequest { org, env: id, env_name: &env.name, manifest: &known.manifest, ports, kind };

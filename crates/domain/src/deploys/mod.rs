@@ -4,6 +4,7 @@ mod crash_counts;
 mod deadline_extension;
 pub(crate) mod decide;
 mod progress;
+pub(crate) mod recent_changes;
 pub(crate) mod release_draft;
 pub(crate) mod releases;
 mod replica_counts;

@@ -4,6 +4,7 @@ use super::DeployFailure;
 use crate::{
     deploys::releases::has_same_spec,
     event::{DeployKind, Envelope, Event},
+    secret_versions::SecretEvent,
     state::{Deploy, DeployState, Environment, Instance, Release, State},
 };
 use holdfast_types::{
@@ -45,7 +46,8 @@ impl State {
         let alike = || {
             let releases = [instance.release, deploy.release].map(|release| self.releases.get(&release));
             let [Some(one), Some(other)] = releases else { return false };
-            has_same_spec(one.spec(), other.spec(), &instance.process)
+            has_same_spec(self, one.spec(), other.spec(), &instance.process)
+                && one.means_same_volumes(other, &instance.process)
         };
         instance.deploy == id
             || (!restarts
@@ -102,19 +104,35 @@ impl State {
             self.assign_service_addresses(env);
             self.touch_services(envelope, &self.callers(env));
         }
-        if let Event::DeployStarted { env, release, kind: DeployKind::Apply | DeployKind::Rollback, .. } =
-            envelope.event
-            && let Some(known) = self.releases.get(&release).cloned()
-        {
-            let names = known.manifest.volumes.iter().map(|volume| (volume.name.clone(), release));
-            self.with_env(env, envelope, |env| env.volume_releases.extend(names));
-        }
+        self.note_volumes_of_deploy(envelope);
         // Nodes get new plans even if no instance changes.
         let after = allowed(self);
         if let Some(env) = env.filter(|_| after != before) {
             self.change_grants(envelope, env, &before.unwrap_or_default(), &after.unwrap_or_default());
             let nodes: BTreeSet<NodeId> = self.instances_of(env).map(|(_, found)| found.node).collect();
             nodes.into_iter().for_each(|node| self.touch_node(envelope, node));
+        }
+    }
+
+    /// Renames volumes if an event has changed the release for which instances are placed.
+    pub(crate) fn follow_renames(&mut self, envelope: &Envelope) {
+        let deploy = match &envelope.event {
+            // The deploy that takes over follows in the same write, and was decided with the present names.
+            Event::DeployFailed { failure: DeployFailure::Superseded { .. }, .. } => return,
+            Event::DeployStarted { deploy, .. }
+            | Event::DeployFailed { deploy, .. }
+            | Event::Secrets(SecretEvent::RolloutScheduled { deploy, .. }) => deploy,
+            _ => return,
+        };
+        let Some(env) = self.deploys.get(deploy).map(|deploy| deploy.env) else { return };
+        let placed = self.envs.get(&env).and_then(|env| self.placed_for(env));
+        let Some(release) = placed.and_then(|id| self.deploys.get(&id)).map(|deploy| deploy.release) else {
+            return;
+        };
+
+        // The plan of a node has the labels of its volumes.
+        for node in self.name_volumes_as(release) {
+            self.touch_node(envelope, node);
         }
     }
 

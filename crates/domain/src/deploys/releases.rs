@@ -4,16 +4,17 @@ use super::DeployFailure;
 use crate::{
     codec::as_text,
     event::{Actor, Envelope, Event},
+    feature_gates::Feature,
     routes::backends::routed,
     state::State,
-    volumes::mounts::mounted,
+    volumes::{VolumeNames, mounts::mounted},
 };
 use holdfast_types::{
     DurationMs, EnvId, Name, ReleaseId, SecretKey, Timestamp,
     database::DatabaseServer,
     image::Pins,
     manifest::{self, Manifest, Process},
-    plan::{PinnedImage, registry_of},
+    plan::{PinnedImage, RoutedPort, registry_of},
     registry::Repository,
 };
 use serde::{Deserialize, Serialize};
@@ -63,6 +64,8 @@ pub struct Release {
     pub(crate) declared: Option<Box<Manifest>>,
     /// [`Manifest::secret_names`], which planners need for each instance.
     pub secret_names: BTreeMap<Name, BTreeSet<SecretKey>>,
+    /// The names that its volumes have now, if other releases have renamed them.
+    pub volume_names: VolumeNames,
     /// The image of each process and task.
     #[serde(with = "as_text")]
     pub images: Pins,
@@ -98,8 +101,8 @@ impl Release {
     }
 
     /// Whether a deploy of this manifest with these images keeps the instances that a process has of this release.
-    pub fn has_same_spec(&self, manifest: &Manifest, images: &Pins, process: &Name) -> bool {
-        has_same_spec(self.spec(), ReleaseSpec { manifest, images }, process)
+    pub fn has_same_spec(&self, state: &State, manifest: &Manifest, images: &Pins, process: &Name) -> bool {
+        has_same_spec(state, self.spec(), ReleaseSpec { manifest, images }, process)
     }
 
     /// The image of a process or task.
@@ -179,6 +182,7 @@ impl State {
             number,
             commit: None,
             secret_names: manifest.secret_names(),
+            volume_names: VolumeNames::default(),
             manifest,
             declared,
             restricted: if self.is_of_push(envelope, env) {
@@ -236,15 +240,20 @@ impl State {
 /// Whether an instance of a process under one manifest and image is as good as one under another: all that makes its
 /// specification is equal. Numbers of instances, placement, order, aliases, policies of deploys and other processes
 /// do not matter.
-pub(crate) fn has_same_spec(old: ReleaseSpec<'_>, new: ReleaseSpec<'_>, name: &Name) -> bool {
+pub(crate) fn has_same_spec(state: &State, old: ReleaseSpec<'_>, new: ReleaseSpec<'_>, name: &Name) -> bool {
     let one = old.manifest;
     let other = new.manifest;
     let [Some(was), Some(is)] = [one, other].map(|manifest| manifest.processes.get(name)) else {
         return false;
     };
+    // A restart of a database ends all its connections, and edges find its port without one.
+    let ignores_routes = state.supports(Feature::V1_1)
+        && is.database.is_some()
+        && has_only_plain_routes(one, name)
+        && has_only_plain_routes(other, name);
     old.images.of(name) == new.images.of(name)
         && one.config == other.config
-        && routed(one, name) == routed(other, name)
+        && (ignores_routes || routed(one, name) == routed(other, name))
         && mounted(one, name) == mounted(other, name)
         && one.when_idle(name) == other.when_idle(name)
         && Process {
@@ -262,4 +271,10 @@ pub(crate) fn has_same_spec(old: ReleaseSpec<'_>, new: ReleaseSpec<'_>, name: &N
             }),
             ..was.clone()
         } == *is
+}
+
+/// Whether the routes to a process only pass bytes over TCP. Edges speak to an instance as its own release has declared.
+fn has_only_plain_routes(manifest: &Manifest, process: &Name) -> bool {
+    let ports = routed(manifest, process);
+    ports.values().all(|port| RoutedPort { host: None, ..port.clone() } == RoutedPort::default())
 }

@@ -3,7 +3,7 @@
 use crate::{
     deploys::DeployFailure,
     placement::spare_host::Demand,
-    state::{Deploy, DeployState, Environment, State},
+    state::{Deploy, DeployState, Environment, Release, State},
 };
 use holdfast_types::{DeployId, EnvId, Name, manifest::Manifest};
 use std::collections::BTreeMap;
@@ -58,6 +58,11 @@ impl State {
 
     /// What an environment may come to run: the deploy under way, and what serves until that has cut over.
     pub(crate) fn demands(&self, env: EnvId) -> Vec<Demand<'_>> {
+        self.demands_by_release(env).into_iter().map(|(_, demand)| demand).collect()
+    }
+
+    /// The same, each with its release.
+    pub(crate) fn demands_by_release(&self, env: EnvId) -> Vec<(&Release, Demand<'_>)> {
         let Some(env) = self.envs.get(&env) else { return Vec::new() };
         let rolling = env.rolling.and_then(|id| self.deploys.get(&id));
         let serving = env.serving.filter(|_| rolling.is_none_or(|it| it.state != DeployState::Cutover));
@@ -69,7 +74,7 @@ impl State {
             let processes = release.manifest.processes.iter();
             let counts = processes.map(|(name, process)| (name.clone(), capped(process, scale.get(name))));
             let counts = env.stopped.limit(counts.collect());
-            demands.push(Demand { manifest: &release.manifest, counts });
+            demands.push((release.as_ref(), Demand { manifest: &release.manifest, counts }));
         }
         demands
     }

@@ -14,6 +14,7 @@ use holdfast_types::{
     manifest::{Manifest, Secrets, Strategy, ValidationError},
     secret_reference,
 };
+use std::collections::BTreeSet;
 
 /// Rejects a rolling deploy whose new instances fit only in place of the old ones: it would wait for ever. If
 /// they fit nowhere, the deploy waits for a node. `only` is the process of a restart that does not replace all.
@@ -48,7 +49,7 @@ pub(crate) fn room(
         let is_kept = |found: &Instance| {
             let restarts = kind == DeployKind::Restart && only.is_none_or(|only| only == name);
             let release = state.releases.get(&found.release).filter(|_| !restarts);
-            release.is_some_and(|own| has_same_spec(own.spec(), spec, name))
+            release.is_some_and(|own| has_same_spec(state, own.spec(), spec, name))
         };
         let is_replaced = |found: &Instance| found.env == id && found.process == *name && !is_kept(found);
         // Whether a node has room for a new instance and those that stay.
@@ -88,20 +89,61 @@ pub(crate) fn secrets(
     env_name: &Name,
     manifest: &Manifest,
 ) -> Result<(), Rejection> {
-    let Secrets { required, generate, .. } = &manifest.secrets;
-    let mut unknown = &(&manifest.needed_secrets() - required) - generate;
-    unknown.retain(|name| !state.has_secret(Some(env), name));
-    let first =
-        |(path, text)| Some((path, secret_reference::names(text).find(|name| unknown.contains(name))?));
-    let Some((path, name)) = manifest.templates().find_map(first) else { return Ok(()) };
-    let names: Vec<&str> = unknown.iter().map(SecretKey::as_str).collect();
+    let Some(UnsetSecrets { path, first, all }) =
+        unset_secrets(manifest, |name| state.has_secret(Some(env), name))
+    else {
+        return Ok(());
+    };
+
+    let names: Vec<&str> = all.iter().map(SecretKey::as_str).collect();
     let problem = format!(
-        "the secret {name} is not set: holdfast secrets set {} --app {} --env {env_name}; for a random value, add it to \
+        "the secret {first} is not set: holdfast secrets set {} --app {} --env {env_name}; for a random value, add it to \
          secrets.generate",
         names.join(" "),
         manifest.app
     );
     Err(ValidationError { path, problem }.into())
+}
+
+/// The same for a preview that does not exist yet, and so has only the secrets that come with its apply. Setting one
+/// beforehand would create a lasting environment of that name.
+pub(crate) fn secrets_of_new_preview(
+    manifest: &Manifest,
+    given: &BTreeSet<&SecretKey>,
+) -> Result<(), Rejection> {
+    let Some(UnsetSecrets { path, first, all }) = unset_secrets(manifest, |name| given.contains(name)) else {
+        return Ok(());
+    };
+
+    let flags: Vec<String> = all.iter().map(|name| format!("--secret {name}")).collect();
+    let problem = format!(
+        "the secret {first} is not set, because a preview gets no secret of another environment: export its value in \
+         your shell, and run the same command with {}; for a random value, add it to secrets.generate",
+        flags.join(" ")
+    );
+    Err(ValidationError { path, problem }.into())
+}
+
+/// The secrets that a manifest refers to, and neither has, generates nor waits for.
+struct UnsetSecrets {
+    /// The path of the first reference to one of them.
+    path: String,
+    /// The secret of that reference.
+    first: SecretKey,
+    all: BTreeSet<SecretKey>,
+}
+
+fn unset_secrets(manifest: &Manifest, is_set: impl Fn(&SecretKey) -> bool) -> Option<UnsetSecrets> {
+    let Secrets { required, generate, .. } = &manifest.secrets;
+    let mut all = &(&manifest.needed_secrets() - required) - generate;
+    all.retain(|name| !is_set(name));
+
+    for (path, text) in manifest.templates() {
+        if let Some(first) = secret_reference::names(text).find(|name| all.contains(name)) {
+            return Some(UnsetSecrets { path, first, all });
+        }
+    }
+    None
 }
 
 /// Whether the org has every namespace of configuration that a manifest names, and its author may read it.
@@ -155,6 +197,19 @@ pub(crate) fn variable_authors(
 /// Whether an actor may read a namespace of configuration now.
 pub(crate) fn may_read(state: &State, actor: Actor, org: OrgId, path: &NamespacePath) -> bool {
     actor == Actor::System || state.has_role(actor, &Role::PEOPLE, state.named_namespace_scope(org, path))
+}
+
+/// A deleted environment that needs a namespace of configuration to come back, if there is one.
+pub(crate) fn kept_with_config(state: &State, org: OrgId, path: &NamespacePath) -> Option<EnvId> {
+    for kept in state.kept.values().filter(|kept| kept.org == org) {
+        let release = kept.env.as_ref().and_then(|env| state.releases.get(&env.release?));
+        if let Some(release) = release
+            && release.manifest.config.namespaces.contains(path)
+        {
+            return Some(release.env);
+        }
+    }
+    None
 }
 
 /// An environment whose current or next release uses a namespace of configuration, if there is one.

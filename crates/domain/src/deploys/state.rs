@@ -5,7 +5,7 @@
 //!      └───────────┴───────────┴──────▶ failed      (never rolls back by itself)
 //! ```
 
-use super::{DeployFailure, retention::ForgottenImages, stops::Stopped};
+use super::{DeployFailure, recent_changes::RecentChanges, retention::ForgottenImages, stops::Stopped};
 use crate::{
     event::{DeployKind, Envelope, Event},
     state::{Cap, State},
@@ -146,6 +146,8 @@ pub struct Environment {
     pub volume_releases: BTreeMap<Name, ReleaseId>,
     /// The project that it was last deployed from; none if no apply has named one.
     pub project: Option<holdfast_types::project::ProjectId>,
+    /// Who has changed it lately, and who has applied a file since.
+    pub recent_changes: Arc<RecentChanges>,
     /// The nodes that have or once had an instance of it. Only they can have its logs.
     pub past_hosts: BTreeSet<NodeId>,
     /// Failures in a row of instances that were to replace others, and the last one's time.
@@ -191,6 +193,7 @@ impl State {
                     paused_schedules: BTreeSet::new(),
                     volume_releases: BTreeMap::new(),
                     project: None,
+                    recent_changes: Arc::default(),
                     past_hosts: BTreeSet::new(),
                     failed_in_a_row: 0,
                     last_failed: Timestamp::default(),

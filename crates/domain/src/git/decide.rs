@@ -61,8 +61,7 @@ fn connect(
         let cannot = "connect a repository, whose pushes would get the user's rights";
         return Err(conflict("this token", "limited to a lower role than its user has", cannot));
     }
-    let others = state.git.keys().filter(|other| **other != env && state.org_of(**other) == Some(org));
-    at_most("environments of an org that follow a branch", others.count() + 1, CONNECTIONS_MAX)?;
+    check_count(state, org, env)?;
     if let Some(connection) = state.git.get(&env) {
         let old = Connected { state, env, connection, context };
         if !connection.settings.deploys_like(settings) {
@@ -77,6 +76,12 @@ fn connect(
         .push(Event::Git(GitEvent { env, change: GitChange::Connected(Box::new(settings.clone())) }));
     let summary = format!("connected {label} to the branch {}", settings.source.branch);
     Ok(done(target.events, summary).with_env(target.app, env))
+}
+
+/// Rejects a connection of an environment whose org has too many others.
+pub(crate) fn check_count(state: &State, org: OrgId, env: EnvId) -> Result<(), Rejection> {
+    let others = state.git.keys().filter(|other| **other != env && state.org_of(**other) == Some(org));
+    at_most("environments of an org that follow a branch", others.count() + 1, CONNECTIONS_MAX)
 }
 
 /// A connected environment while a command is decided.

@@ -108,6 +108,19 @@ impl Connection {
         Some((number, self.pushes.get(&number)?))
     }
 
+    /// The connection as it is kept with its deleted environment, whose builds and deploys end.
+    pub(crate) fn without_open_pushes(&self) -> Self {
+        let mut kept = self.clone();
+        for (number, push) in &self.pushes {
+            if push.state.is_pending() || push.state == PushState::Deploying {
+                let why = "its environment was deleted; deploy it anyway with: holdfast git deploy";
+                kept.edit(*number, |push| push.set(PushState::Skipped, Some(why)));
+                kept.deployed_files = None;
+            }
+        }
+        kept
+    }
+
     fn edit(&mut self, number: u64, change: impl FnOnce(&mut Push)) {
         if let Some(push) = self.pushes.get_mut(&number) {
             change(Arc::make_mut(push));
@@ -200,12 +213,14 @@ impl State {
 
     /// Whether an event of a deploy to `env` comes from a push. Those who push are no operators, whoever has connected it.
     pub(crate) fn is_of_push(&self, envelope: &Envelope, env: EnvId) -> bool {
+        envelope.request.is_none() && self.has_built_push(env)
+    }
+
+    /// Whether a push is built, and waits for its apply to `env`.
+    pub(crate) fn has_built_push(&self, env: EnvId) -> bool {
         let mut heads =
             self.git.values().flat_map(|it| it.heads.values().filter_map(|head| it.pushes.get(head)));
-        envelope.request.is_none()
-            && heads.any(|push| {
-                push.state == PushState::Built && push.run.is_some_and(|(_, target)| target == env)
-            })
+        heads.any(|push| push.state == PushState::Built && push.run.is_some_and(|(_, target)| target == env))
     }
 
     /// Whether an actor may connect an environment with these settings. Previews need a role on the whole app.

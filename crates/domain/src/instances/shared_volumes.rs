@@ -99,8 +99,7 @@ impl State {
     /// Whether the release of an instance declares one of its volumes as shared.
     pub(crate) fn shares(&self, instance: InstanceId, volume: &Volume) -> bool {
         let release = self.instances.get(&instance).and_then(|it| self.releases.get(&it.release));
-        let mut declared = release.into_iter().flat_map(|release| &release.manifest.volumes);
-        declared.any(|it| it.name == volume.name && it.is_shared())
+        release.and_then(|release| release.declared_volume(&volume.name)).is_some_and(|it| it.is_shared())
     }
 
     /// Whether an instance was allocated with any volume, its own or shared. It cannot move to another node then.

@@ -17,7 +17,9 @@ use crate::{
     volumes::{self, VolumeEvent, VolumeRefusal},
 };
 use holdfast_types::{
-    ByteSize, DeployId, EnvId, InstanceId, Name, NodeId, VolumeId, limits,
+    ByteSize, DeployId, EnvId, InstanceId, Name, NodeId, VolumeId,
+    advice::Advice,
+    limits,
     manifest::{Manifest, Placement},
     plan::Reason,
     volume::Condition,
@@ -155,9 +157,8 @@ pub(crate) fn common_node(
     let one = first.short_name();
     let volume = other.short_name();
     let is = format!("is on {there}, and {user} also mounts {one}, which is on {here}");
-    let instead = format!(
-        "bring them to one node: holdfast volumes restore {volume} --to {here}, or restore {one} --to {there}"
-    );
+    let steps = Advice::in_order(&Advice::move_volume(&volume, None, &here));
+    let instead = format!("to bring them to one node, run {steps}");
     Err(VolumeRefusal::Busy { volume, is, instead }.into())
 }
 

@@ -154,6 +154,22 @@ impl State {
         }
     }
 
+    /// Begins the relations of an environment that was undeleted again.
+    pub(crate) fn resume_relations(&mut self, envelope: &Envelope, env: EnvId) {
+        for target in self.targets(env) {
+            self.touch_relation(envelope, env, target);
+        }
+
+        let allowed: BTreeSet<EnvLabel> = self.allows(env).into_iter().cloned().collect();
+        self.change_grants(envelope, env, &BTreeSet::new(), &allowed);
+        self.touch_services(envelope, &self.callers(env));
+
+        let nodes: BTreeSet<NodeId> = self.instances_of(env).map(|(_, instance)| instance.node).collect();
+        for node in nodes {
+            self.touch_node(envelope, node);
+        }
+    }
+
     /// Notes that a node has entered the overlay: names resolve to more instances.
     pub(crate) fn note_announced(&mut self, envelope: &Envelope) {
         self.network.all_changed = self.generation_of(envelope.id);

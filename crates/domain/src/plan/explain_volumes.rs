@@ -11,6 +11,7 @@ use crate::{
 };
 use holdfast_types::{
     ByteSize, DurationMs, EnvHealth, Name, NodeId, VolumeId,
+    advice::{ANY_NODE, Advice, VolumeSource},
     env_fault::{EnvFault, VolumeFault},
     volume::Condition,
 };
@@ -26,13 +27,9 @@ pub(super) fn staying_text(inventory: &Inventory<'_>, group: &Group<'_>, node: N
         state.is_pinned(it.id, it.instance) || (group.shares_volumes && state.has_volumes(it.id))
     })?;
     let name = state.volumes.of_instance(stays.id).next()?.1.short_name();
-    let users = if group.shares_volumes { "all that share it" } else { "it" };
-    let process = if group.shares_volumes { String::new() } else { format!(" {}", stays.instance.process) };
-    Some(format!(
-        "it stays, because volume {name} is on this node; to move it, stop {users} with holdfast stop{process}, run \
-         holdfast volumes backup {name}, then holdfast volumes restore {name} --backup latest --to NODE, then \
-         holdfast start{process}"
-    ))
+    let process = if group.shares_volumes { None } else { Some(stays.instance.process.as_str()) };
+    let steps = Advice::in_order(&Advice::move_volume(&name, process, ANY_NODE));
+    Some(format!("it stays, because volume {name} is on this node; to move it, run {steps}"))
 }
 
 /// The snapshots from before a deploy's release got its volumes.
@@ -42,7 +39,8 @@ pub(super) fn snapshots_text(state: &State, deploy: &Deploy) -> Option<String> {
     let commands = own.filter_map(|(_, volume)| {
         let taken = volume.report.snapshots.iter().filter(|it| it.at.plus(CLOCK_SKEW) >= deploy.started);
         let snapshot = taken.rev().find(|it| it.before_release == Some(number))?;
-        Some(format!("holdfast volumes restore {} --snapshot {}", volume.short_name(), snapshot.number))
+        let from = VolumeSource::Snapshot(snapshot.number);
+        Some(Advice::RestoreVolume { volume: volume.short_name(), from, to: None }.to_string())
     });
     let commands: Vec<String> = commands.take(ALERT_LISTED_NODES_MAX).collect();
     (!commands.is_empty())
@@ -65,7 +63,7 @@ pub(super) fn volume_lines(inventory: &Inventory<'_>) -> Vec<Difference> {
                 continue;
             };
             let size = declared.size.max(volume.size);
-            let trouble = unusable(inventory.state, id, volume, process);
+            let trouble = unusable(inventory, id, volume, process);
             let too_small = VolumeFault::TooSmall { desired: size, actual: volume.report.size };
             let small = || Some((too_small, small(inventory, volume, size)?));
             let is_new = volume.report.condition == Condition::Creating;
@@ -79,48 +77,32 @@ pub(super) fn volume_lines(inventory: &Inventory<'_>) -> Vec<Difference> {
     lines
 }
 
-fn unusable(state: &State, id: VolumeId, volume: &Volume, process: &Name) -> Option<(VolumeFault, String)> {
-    let name = volume.short_name();
+/// Why a process cannot have its volume, with the way on; `None` if it can.
+fn unusable(
+    inventory: &Inventory<'_>,
+    id: VolumeId,
+    volume: &Volume,
+    process: &Name,
+) -> Option<(VolumeFault, String)> {
+    let state = inventory.state;
     let node = state.node_name(volume.node);
-    let restore = |to: &str| match (
-        state.volumes.replacement(id),
-        volume.last_proven(),
-        volume.report.backups.last(),
-    ) {
-        (Some((_, new)), ..) => match &new.report.condition {
-            Condition::Failed(why) => format!("its restore on {} failed: {why}", state.node_name(new.node)),
-            _ => format!("it is being restored on {}", state.node_name(new.node)),
-        },
-        (None, Some(backup), _) => {
-            let at = backup.at;
-            let id = backup.id.get(..8).unwrap_or(&backup.id);
-            format!("its last proven backup is from {at}: holdfast volumes restore {name} --backup {id}{to}")
-        }
-        (None, None, Some(backup)) => {
-            let at = backup.at;
-            let id = backup.id.get(..8).unwrap_or(&backup.id);
-            format!(
-                "its last backup is from {at}, and is not proven: holdfast volumes restore {name} --backup \
-                 {id}{to}"
-            )
-        }
-        (None, None, None) => format!("it has no backup (holdfast volumes show {name})"),
-    };
+
+    if !state.is_reachable(volume.node) {
+        let is_lost = state.scheduler.is_lost(volume.node);
+        let fault = if is_lost { VolumeFault::OnLostNode } else { VolumeFault::OnOfflineNode };
+        let way_back = way_back(inventory, id, volume);
+        let detail = format!(
+            "{process} is not started elsewhere, and resumes when {node} returns; if that host is gone, {way_back}"
+        );
+        return Some((fault, detail));
+    }
+
     Some(match &volume.report.condition {
-        _ if !state.is_reachable(volume.node) => (
-            if state.scheduler.is_lost(volume.node) {
-                VolumeFault::OnLostNode
-            } else {
-                VolumeFault::OnOfflineNode
-            },
-            format!(
-                "{process} is not started elsewhere, and resumes when {node} returns; if that host is \
-                 gone, {}",
-                restore(" --to NODE")
-            ),
-        ),
         Condition::Damaged(why) => {
-            (VolumeFault::Damaged, format!("{why}; it is kept as it is; {}", restore("")))
+            (VolumeFault::Damaged, format!("{why}; it is kept as it is; {}", way_back(inventory, id, volume)))
+        }
+        Condition::Failed(why) if !volume.report.damage.is_empty() => {
+            (VolumeFault::NotCreated, format!("{why}; {}", way_back(inventory, id, volume)))
         }
         Condition::Failed(why) => {
             (VolumeFault::NotCreated, format!("{why}; the agent of {node} tries again"))
@@ -128,11 +110,30 @@ fn unusable(state: &State, id: VolumeId, volume: &Volume, process: &Name) -> Opt
         Condition::Creating => {
             (VolumeFault::BeingCreated, format!("{process} starts when it is ready on {node}"))
         }
-        Condition::Deleted => {
-            (VolumeFault::Gone, format!("nothing of it is left on {node}; {}", restore("")))
-        }
+        Condition::Deleted => (
+            VolumeFault::Gone,
+            format!("nothing of it is left on {node}; {}", way_back(inventory, id, volume)),
+        ),
         Condition::Ready => return None,
     })
+}
+
+/// How far the restore of a lost or damaged volume has got, or how to start one.
+fn way_back(inventory: &Inventory<'_>, id: VolumeId, volume: &Volume) -> String {
+    let state = inventory.state;
+    let advice = state.recovery_advice(id, volume, &Rooms::of(inventory.observed));
+    let Some((_, new)) = state.volumes.replacement(id) else { return advice.to_string() };
+
+    let node = state.node_name(new.node);
+    match &new.report.condition {
+        Condition::Failed(why) if new.report.damage.is_empty() => {
+            format!("its restore on {node} failed: {why}")
+        }
+        Condition::Failed(why) | Condition::Damaged(why) => {
+            format!("its restore on {node} failed: {why}; {advice}")
+        }
+        _ => format!("it is being restored on {node}"),
+    }
 }
 
 /// Why a volume has not grown to this size.

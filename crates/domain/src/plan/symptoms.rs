@@ -15,6 +15,7 @@ use crate::{
 use holdfast_types::{
     EnvHealth::{Degraded, Down, Healthy, Unknown},
     InstanceNote, Name, NodeId, NoteKind, Timestamp,
+    advice::{ANY_NODE, Advice},
     env_fault::{EnvFault, Symptom, Unreachable, VolumeFault},
     limits,
     plan::NodeRole,
@@ -246,10 +247,15 @@ pub(super) fn of_sleep(inventory: &Inventory<'_>) -> Option<Difference> {
                       until one of those is idle. Lower memory caps let more apps be awake at once";
         return Some(note(Degraded, Symptom::NoRoomToWake, detail));
     }
-    let detail = "an app sleeps only while it runs on one host. If its volumes are on several hosts, bring them together \
-                  with holdfast volumes restore NAME --to HOST";
-    (inventory.env.rolling.is_none() && state.is_split(env_id))
-        .then(|| note(Healthy, Symptom::CannotSleep, detail))
+    if inventory.env.rolling.is_some() || !state.is_split(env_id) {
+        return None;
+    }
+
+    let steps = Advice::in_order(&Advice::move_volume("NAME", None, ANY_NODE));
+    let detail = format!(
+        "an app sleeps only while it runs on one host. If its volumes are on several hosts, bring them together with {steps}"
+    );
+    Some(note(Healthy, Symptom::CannotSleep, &detail))
 }
 
 /// The alerts of declared volumes, except those that are differences too.

@@ -6,7 +6,7 @@ use crate::{
     observed::Observed,
     plan::Step,
     state::State,
-    volumes::{Volume, VolumeCommand},
+    volumes::{Rooms, Volume, VolumeCommand},
 };
 use holdfast_types::{DurationMs, Timestamp, VolumeId, volume::Condition};
 
@@ -43,18 +43,23 @@ fn findings(
     volume: &Volume,
     now: Timestamp,
 ) -> [(Alert, Option<String>); 6] {
-    let copy = || match volume.last_proven() {
-        Some(backup) => format!("its last proven copy is from {}", backup.at),
-        None => "it has no proven copy".to_owned(),
-    };
     let damage = match &volume.report.condition {
-        Condition::Damaged(why) => Some(format!("is damaged: {why}; {}", copy())),
-        Condition::Deleted => Some(format!("is gone from its node; {}", copy())),
+        Condition::Damaged(why) => {
+            Some(format!("is damaged: {why}; {}", newest_copy(state, observed, id, volume)))
+        }
+        Condition::Deleted => {
+            Some(format!("is gone from its node; {}", newest_copy(state, observed, id, volume)))
+        }
         _ => None,
     };
-    let lost = volume
-        .offline
-        .map(|_| format!("is on node {}, which is offline; {}", state.node_name(volume.node), copy()));
+    let mut lost = None;
+    if volume.offline.is_some() {
+        let node = state.node_name(volume.node);
+        lost = Some(format!(
+            "is on node {node}, which is offline; {}",
+            newest_copy(state, observed, id, volume)
+        ));
+    }
     let failed = match &volume.report.backup_failure {
         Some(failure) => Some(format!("could not be backed up: {}", failure.error)),
         None if volume.backup.is_some() && state.volumes.store_of(volume.org).is_none() => {
@@ -63,11 +68,13 @@ fn findings(
         None => None,
     };
     let unproven = match &volume.report.verify_failure {
-        Some(failure) => Some(format!("failed its verification: {}; {}", failure.error, copy())),
+        Some(failure) => {
+            Some(format!("failed its verification: {}; {}", failure.error, last_proven_copy(volume)))
+        }
         None => volume
             .proof_due()
             .filter(|due| now > *due)
-            .map(|_| format!("is overdue for verification: {}", copy())),
+            .map(|_| format!("is overdue for verification: {}", last_proven_copy(volume))),
     };
     let is_raised = volume.alerts.contains_key(&Alert::VolumeFull);
     let hysteresis = if is_raised { VOLUME_FULL_HYSTERESIS_PERCENT } else { 0 };
@@ -91,6 +98,17 @@ fn findings(
         (Alert::VolumeFull, full),
         (Alert::DatabaseArchive, volume.archive_problem()),
     ]
+}
+
+fn newest_copy(state: &State, observed: &Observed, id: VolumeId, volume: &Volume) -> String {
+    state.recovery_advice(id, volume, &Rooms::of(observed)).finding
+}
+
+fn last_proven_copy(volume: &Volume) -> String {
+    match volume.last_proven() {
+        Some(backup) => format!("its last proven copy is from {}", backup.at),
+        None => "it has no proven copy".to_owned(),
+    }
 }
 
 impl Volume {

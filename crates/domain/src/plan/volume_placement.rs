@@ -181,6 +181,7 @@ pub fn check_volumes(
     let env = app.and_then(|app| state.env_names.get(&(*app, env.clone()))).copied();
     // An environment that does not exist yet has no volumes.
     let env = env.unwrap_or(EnvId::from_u128(0));
+    let state = &state.with_renames(env, manifest);
     let counts = state.replicas(state.envs.get(&env).map(Arc::as_ref), manifest);
     let mut placer = VolumePlacer::new(observed);
     for declared in &manifest.volumes {

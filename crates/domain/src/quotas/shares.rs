@@ -60,8 +60,10 @@ impl Tenant {
 
     /// Rejects events that create more than its share of environments.
     pub(crate) fn check_environments(self, state: &State, events: &[Event]) -> Result<(), QuotaRefusal> {
-        let new_envs = events.iter().filter(|event| matches!(event, Event::EnvironmentCreated { .. }));
-        self.take(state, ("environments", ENVIRONMENTS_MAX), state.envs.keys().copied(), new_envs.count())
+        let new_envs = events.iter().filter(|event| event.adds_environment());
+        // Deleted environments that are kept have a limit of their own.
+        let taken = state.envs.keys().copied().filter(|env| state.kept_env(*env).is_none());
+        self.take(state, ("environments", ENVIRONMENTS_MAX), taken, new_envs.count())
     }
 
     /// Rejects `more` units of a pool with this name and size. `taken` has the environment of each unit in use.

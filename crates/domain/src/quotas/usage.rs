@@ -143,10 +143,10 @@ fn largest_deploy_task(state: &State, id: EnvId, env: &Environment) -> Option<By
 /// its volume, since it can come to hold that much.
 fn volume_space(state: &State, env: EnvId) -> Usage {
     let mut planned = BTreeMap::<(&Name, u32), u64>::new();
-    for Demand { manifest, counts } in state.demands(env) {
+    for (release, Demand { manifest, counts }) in state.demands_by_release(env) {
         for volume in &manifest.volumes {
             for replica in 0..volume.count(&counts) {
-                let size = planned.entry((&volume.name, replica)).or_default();
+                let size = planned.entry((release.volume_names.present(&volume.name), replica)).or_default();
                 *size = volume.size.bytes().max(*size);
             }
         }

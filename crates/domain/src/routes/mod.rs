@@ -4,6 +4,7 @@ pub(crate) mod backends;
 pub mod coalescing;
 pub(crate) mod decide;
 pub mod generated;
+pub(crate) mod openings;
 pub mod owners;
 pub mod ports;
 pub mod server_names;

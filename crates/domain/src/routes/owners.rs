@@ -154,6 +154,11 @@ impl HostNames {
     pub fn grants_of(&self, owner: EnvId) -> impl Iterator<Item = &Grant> {
         self.grants.iter().filter(move |grant| grant.owner == owner)
     }
+
+    /// Those of them whose host is a name that the environment owns.
+    pub(crate) fn grants_of_own_names(&self, owner: EnvId) -> Vec<Grant> {
+        self.grants_of(owner).filter(|grant| self.owners.get(&grant.host) == Some(&owner)).cloned().collect()
+    }
 }
 
 /// Decides a command about grants.
@@ -273,6 +278,22 @@ impl State {
         for grant in ended {
             self.host_names.grants.remove(&grant);
             self.release_host(envelope, &grant.host);
+        }
+    }
+
+    /// Gives an undeleted environment its grants again, with their names. It takes a name back only from a grantee, which
+    /// has inherited it at the deletion.
+    pub(crate) fn restore_grants(&mut self, owner: EnvId, grants: &[Grant]) {
+        let Some(org) = self.org_of(owner) else { return };
+        let mut heirs: BTreeSet<EnvId> =
+            grants.iter().filter_map(|grant| self.env_of(org, &grant.to())).collect();
+        heirs.insert(owner);
+
+        for grant in grants {
+            if self.host_names.owners_of(&grant.host).is_subset(&heirs) {
+                self.host_names.owners.insert(grant.host.clone(), owner);
+                self.host_names.grants.insert(grant.clone());
+            }
         }
     }
 

@@ -60,6 +60,13 @@ impl Runs {
         self.schedules().iter().for_each(|(env, task)| self.advance(*env, task, time));
     }
 
+    /// The same for the schedules of one environment.
+    pub(crate) fn skip_env_to(&mut self, env: EnvId, time: Timestamp) {
+        for (_, task) in self.schedules().iter().filter(|(other, _)| *other == env) {
+            self.advance(env, task, time);
+        }
+    }
+
     /// Continues schedules from a corrected time. Instants that ran too early do not run again.
     pub(super) fn set_back(&mut self, to: Timestamp) {
         for (env, task) in self.schedules() {

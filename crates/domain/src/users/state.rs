@@ -4,7 +4,7 @@ use crate::{
     event::{Envelope, Event, Role},
     state::{Granted, Origin, State},
 };
-use holdfast_types::{EventId, Name, OrgId, ParseError, PersonId, TokenId};
+use holdfast_types::{EventId, Name, OrgId, ParseError, PersonId, Timestamp, TokenId};
 use serde::{Deserialize, Serialize};
 use std::{collections::BTreeSet, fmt, str::FromStr};
 
@@ -31,6 +31,8 @@ pub struct Person {
     pub link: Option<Link>,
     /// The event that last changed it.
     pub changed: EventId,
+    /// The time of that event.
+    pub changed_at: Timestamp,
     pub removed: Option<EventId>,
     /// The number of events about this user so far.
     pub sequence: u64,
@@ -180,6 +182,7 @@ impl State {
                 password_origin: origin,
                 link,
                 changed,
+                changed_at: envelope.at,
                 removed,
                 sequence,
             };
@@ -188,6 +191,7 @@ impl State {
         }
         let Some(person) = self.people.get_mut(&id) else { return };
         person.changed = envelope.id;
+        person.changed_at = envelope.at;
         person.sequence = envelope.sequence;
         match envelope.event.clone() {
             Event::UserRoleChanged { role, .. } => {

@@ -25,11 +25,13 @@ pub const DELETED_TOPICS_KEPT: usize = 50;
 const TOKEN_TOPICS_KEPT: usize = 200;
 
 /// The kinds that are listed although no user caused them.
-const OF_SYSTEM: [&str; 21] = [
+const OF_SYSTEM: [&str; 23] = [
     "deploy.started",
     "deploy.succeeded",
     "deploy.failed",
     "environment.deleted",
+    "environment.purged",
+    "volume.purged",
     "run.ended",
     "memory.cap_set",
     "alert.raised",
@@ -49,7 +51,9 @@ const OF_SYSTEM: [&str; 21] = [
     "webhook.suspended",
 ];
 /// Prefixes of kinds that only ever accompany what a user asked for.
-const STEPS: [&str; 12] = [
+const STEPS: [&str; 14] = [
+    "environment.kept",
+    "volume.kept",
     "git.pushed",
     "git.building",
     "git.applied",
@@ -226,6 +230,7 @@ impl ActivityIndex {
         let is_deletion = match envelope.event.kind() {
             "app.deleted" | "environment.deleted" | "namespace.deleted" => true,
             "app.created" | "environment.created" | "environment.expiry_set" | "namespace.created" => false,
+            "app.undeleted" | "environment.undeleted" => false,
             _ => return None,
         };
         let scope = envelope.scope.as_ref()?;

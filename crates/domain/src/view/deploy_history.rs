@@ -4,6 +4,7 @@ use crate::{
     deploys::DeployFailure,
     event::{Actor, DeployKind, Envelope, Event, Subject},
     state::DeployState,
+    undelete::{KeptId, UndeleteEvent},
     view::{
         ActivityIndex, Fault, Mark, View,
         deploy_timeline::{InstancePlacement, Timeline},
@@ -52,6 +53,8 @@ pub struct DeployHistory {
     /// The deploys of each environment, oldest first.
     pub envs: OrdMap<EnvId, Vec<DeployId>>,
     pub deploys: OrdMap<DeployId, Arc<DeployRow>>,
+    /// The deleted environments that keep their deploys, because they can be brought back.
+    pub(super) kept: imbl::OrdSet<EnvId>,
     /// The instances that are not collected yet, for the deploy that drains them.
     pub(super) placed: OrdMap<InstanceId, Arc<InstancePlacement>>,
     /// The index of what users and Holdfast did in all apps.
@@ -71,7 +74,18 @@ impl View for DeployHistory {
                 self.start(envelope);
                 return Ok(());
             }
-            Event::EnvironmentDeleted { env, .. } => {
+            Event::Undelete(UndeleteEvent::EnvKept { env, .. }) => {
+                self.kept.insert(*env);
+                return Ok(());
+            }
+            Event::Undelete(UndeleteEvent::EnvUndeleted { env, .. }) => {
+                self.kept.remove(env);
+                return Ok(());
+            }
+            Event::EnvironmentDeleted { env, .. } if self.kept.contains(env) => return Ok(()),
+            Event::EnvironmentDeleted { env, .. }
+            | Event::Undelete(UndeleteEvent::Purged { id: KeptId::Env(env), .. }) => {
+                self.kept.remove(env);
                 for deploy in self.envs.remove(env).unwrap_or_default() {
                     self.deploys.remove(&deploy);
                 }

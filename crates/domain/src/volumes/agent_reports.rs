@@ -1,15 +1,16 @@
 //! Reports of agents: each is whole, and only its differences from what the log knows become events.
 
-use super::{Volume, VolumeChange, VolumeEvent, backup_history};
+use super::{Volume, VolumeChange, VolumeEvent, backup_history, state::LastSnapshot};
 use crate::{
     decide::{Decision, Rejection, at_most, done},
     event::Event,
+    feature_gates::Feature,
     state::{InstanceState, State},
     volumes::decide::BACKUP_STORE_URL_BYTES,
 };
 use holdfast_types::{
     NodeId, Timestamp, VolumeId, limits,
-    volume::{Backup, Condition, DesiredVolume, Failure, Task, TaskResult, VolumeReport},
+    volume::{Backup, Condition, Damage, DesiredVolume, Failure, Task, TaskResult, VolumeReport},
 };
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -28,6 +29,10 @@ pub(super) fn decide(
     // The agent of a fenced volume does not know what another has pruned.
     let is_known = |backup: &Backup| volume.report.backups.iter().any(|it| it.id == backup.id);
     report.backups.retain(|backup| Some(backup.at) > volume.pruned_until || is_known(backup));
+    if !state.supports(Feature::V1_1) {
+        report.damage = Damage::default();
+        report.replayed = None;
+    }
     let changes = match &report.condition {
         _ if report.sequence > volume.report.sequence => differences(volume, &report),
         // An agent that lost its record counts anew. That the data is gone holds whenever it is said.
@@ -78,6 +83,11 @@ fn bounded(report: &VolumeReport) -> Result<VolumeReport, Rejection> {
     for Backup { id, repository, .. } in &report.backups {
         at_most("bytes of a backup's id", id.len(), 64)?;
         at_most("bytes of a repository's URL", repository.len(), 2 * BACKUP_STORE_URL_BYTES)?;
+    }
+    at_most("damaged backups in a report", report.damage.backups.len(), 2 * max)?;
+    at_most("breaks of WAL in a report", report.damage.wal.len(), Damage::BREAKS_MAX)?;
+    for id in &report.damage.backups {
+        at_most("bytes of a backup's id", id.len(), 64)?;
     }
     while report.results.len() > 4 * limits::VOLUME_TASKS {
         report.results.pop_first();
@@ -132,6 +142,10 @@ fn differences(volume: &Volume, new: &VolumeReport) -> Vec<VolumeChange> {
     }
     backups(old, new, &mut add);
     add(old.archive != new.archive, VolumeChange::Archive(new.archive.clone()));
+    add(old.damage != new.damage, VolumeChange::Damage(new.damage.clone()));
+    if let Some(end) = new.replayed {
+        add(old.replayed != new.replayed, VolumeChange::Replayed(end));
+    }
     // An attempt that fails as the last one did is no news.
     let differs = |old: &Option<Failure>, new: &Option<Failure>| {
         old.as_ref().map(|it| &it.error) != new.as_ref().map(|it| &it.error)
@@ -179,6 +193,35 @@ fn backups(old: &VolumeReport, new: &VolumeReport, add: &mut impl FnMut(bool, Vo
 }
 
 impl Volume {
+    /// Appends backups, and notes where each stands among the snapshots.
+    fn add_backups(&mut self, made: Vec<Backup>, sequence: u64) {
+        for backup in made {
+            // The backups of a store that was moved are removed and added again, and keep their places.
+            if !self.snapshot_before.contains_key(&backup.id) {
+                self.snapshot_before.insert(backup.id.clone(), self.last_snapshot_before(&backup, sequence));
+            }
+            self.report.backups.push(backup);
+        }
+
+        let ids: BTreeSet<&String> = self.report.backups.iter().map(|backup| &backup.id).collect();
+        self.snapshot_before.retain(|id, _| ids.contains(id));
+    }
+
+    /// The number of the last snapshot that is older than a backup which the report `sequence` tells of.
+    ///
+    /// The order of the reports decides, since the node's clock may jump. Only where that order says nothing does the clock
+    /// count: for a snapshot that was taken during the upload, or that came with the same report.
+    fn last_snapshot_before(&self, backup: &Backup, sequence: u64) -> u32 {
+        let uploaded = backup.at.plus(backup.took);
+        let is_same_report = self.last_snapshot.report == sequence;
+        for snapshot in &self.report.snapshots {
+            if snapshot.at > backup.at && (is_same_report || snapshot.at <= uploaded) {
+                return snapshot.number.saturating_sub(1);
+            }
+        }
+        self.last_snapshot.number
+    }
+
     /// Applies one change of a report.
     pub(super) fn note(&mut self, sequence: u64, change: VolumeChange, at: Timestamp) {
         let report = &mut self.report;
@@ -202,10 +245,13 @@ impl Volume {
             VolumeChange::SnapshotsTaken(taken) => {
                 report.snapshots.extend(taken);
                 report.snapshots.sort_by_key(|snapshot| snapshot.number);
+                let number = report.snapshots.last().map_or(0, |snapshot| snapshot.number);
+                self.last_snapshot =
+                    LastSnapshot { number: number.max(self.last_snapshot.number), report: sequence };
             }
             VolumeChange::SnapshotsRemoved(gone) => report.snapshots.retain(|it| !gone.contains(&it.number)),
             // In the agent's order: its clock may have jumped.
-            VolumeChange::BackedUp(made) => report.backups.extend(made),
+            VolumeChange::BackedUp(made) => self.add_backups(made, sequence),
             VolumeChange::BackupsRemoved(gone) => {
                 if self.desired != DesiredVolume::Active {
                     let times = report.backups.iter().filter(|it| gone.contains(&it.id)).map(|it| it.at);
@@ -222,6 +268,8 @@ impl Volume {
             VolumeChange::BackupFailure(failure) => report.backup_failure = failure,
             VolumeChange::VerifyFailure(failure) => report.verify_failure = failure,
             VolumeChange::Archive(archive) => report.archive = archive,
+            VolumeChange::Damage(damage) => report.damage = damage,
+            VolumeChange::Replayed(end) => report.replayed = Some(end),
             VolumeChange::HandedOver(handover) => report.handover = Some(handover),
             VolumeChange::TasksEnded(ended) => {
                 // Not when a backup is removed: one of a store that was moved comes back.

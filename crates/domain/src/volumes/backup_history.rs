@@ -6,7 +6,7 @@
 use super::{
     Volume, VolumeChange, VolumeEvent,
     decide::{busy, find},
-    restore::LATEST,
+    restore_sources::LATEST,
 };
 use crate::{
     decide::{Rejection, missing},
@@ -15,6 +15,7 @@ use crate::{
 };
 use holdfast_types::{
     VolumeId,
+    advice::{Advice, VolumeSource},
     backup_retention::expired_backups,
     volume::{Backup, DesiredVolume, Origin, RepositoryName},
 };
@@ -106,7 +107,9 @@ impl State {
         if prefix != LATEST && matching.next().is_some() {
             return Err(Rejection::Invalid { what, why: "matches several; give more digits" });
         }
-        let restore = format!("restore it with holdfast volumes restore {id} --backup {:.8}", backup.id);
+        let from = VolumeSource::Backup(backup.id.clone());
+        let restore =
+            format!("restore it with {}", Advice::RestoreVolume { volume: id.to_string(), from, to: None });
         // The host's kernel would mount what that node has crafted.
         if self.is_revoked(find(self, owner)?.node) {
             return Err(busy(volume, "was on a revoked node when that backup was made", restore));

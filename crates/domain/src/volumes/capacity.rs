@@ -16,7 +16,7 @@ use std::{collections::BTreeMap, sync::Arc};
 
 /// The room that is left on a node: what its lease says, less the volumes and the growth that it does not count yet.
 pub fn room(state: &State, node: NodeId, seen: &NodeVolumes) -> ByteSize {
-    let wanted = state.volumes.on_node(node).filter(|(_, volume)| volume.desired == DesiredVolume::Active);
+    let wanted = state.volumes.on_node(node).filter(|(_, volume)| volume.planned() == DesiredVolume::Active);
     let promised = wanted.map(|(id, volume)| match (seen.usage.contains_key(&id), volume.ready) {
         (true, Some(_)) => volume.size.bytes().saturating_sub(volume.report.size.bytes()),
         (true, None) => 0,
@@ -69,12 +69,18 @@ impl Rooms {
     /// The node is unknown, offline, without support for volumes, or too full.
     pub fn fits(&self, state: &State, id: NodeId, wanted: ByteSize) -> Result<ByteSize, Rejection> {
         let node = state.nodes.get(&id).ok_or_else(|| missing(format!("node {id}")))?;
-        match self.left(state, id, node)? {
-            room if room < wanted => {
-                Err(VolumeRefusal::NoRoom { node: node.name.clone(), room, wanted }.into())
-            }
-            room => Ok(room),
+        let room = self.left(state, id, node)?;
+        if room >= wanted {
+            return Ok(room);
         }
+
+        let node = node.name.clone();
+        let kept = state.volumes.on_node(id).filter(|(_, volume)| volume.is_kept());
+        let kept = ByteSize::from_bytes(kept.map(|(_, volume)| volume.size.bytes()).sum());
+        if kept.bytes() > 0 {
+            return Err(VolumeRefusal::RoomIsKept { node, room, wanted, kept }.into());
+        }
+        Err(VolumeRefusal::NoRoom { node, room, wanted }.into())
     }
 
     /// Rejects a node that takes no new volume of this size. Gives the node's room.
@@ -103,6 +109,10 @@ impl Rooms {
                     "has less than {wanted} of room for volumes (delete snapshots or volumes, or free its disk)"
                 )
             }
+            Rejection::Volume(VolumeRefusal::RoomIsKept { wanted, .. }) => format!(
+                "has less than {wanted} of room for volumes, and keeps deleted ones (holdfast undelete lists yours, and \
+                 holdfast undelete NAME --purge frees their room)"
+            ),
             Rejection::Volume(VolumeRefusal::Node { why, .. }) => format!("cannot take volumes: {why}"),
             _ => "cannot take volumes".to_owned(),
         }

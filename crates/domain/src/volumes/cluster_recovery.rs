@@ -4,10 +4,12 @@
 //! from a backup. No app starts before its volume is ready. The new volumes have new ids and so new repositories.
 
 use super::{
-    Restored, Store, VolumeChange, VolumeEvent, Volumes,
+    PassedOver, Restored, Rooms, Store, Volume, VolumeChange, VolumeEvent, Volumes,
     decide::{check_url, decided, find},
+    restore_sources::ResolvedSource,
 };
 use crate::{
+    Feature,
     confirmation::Confirmed,
     decide::{Context, Decision, Rejection, at_most, conflict, done, missing},
     event::{Envelope, Event},
@@ -15,15 +17,40 @@ use crate::{
     state::State,
 };
 use holdfast_types::{
-    NodeId, OrgId, VolumeId,
-    database::Replay,
+    NodeId, OrgId, Timestamp, VolumeId,
+    database::{ArchiveReport, Replay, SERIES_MAX, StoredWal, WalBreak, WalEnd},
     limits,
-    volume::{Backup, DesiredVolume, Origin},
+    volume::{Backup, Damage, DesiredVolume, Origin},
 };
 use std::collections::BTreeSet;
 
 /// Bytes of the URL of the cluster's store. Notes of backups add a folder to it.
 const URL_BYTES: usize = limits::BACKUP_TEXT_CHARS - 100;
+
+/// What the store has of a volume. It may be ahead of the log that was recovered from it.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct StoredCopies {
+    /// The backups with their proofs, in the order in which they were made.
+    pub backups: Vec<Backup>,
+    /// The ids of those that were found damaged.
+    pub damaged: BTreeSet<String>,
+    /// The parts of its archived WAL, by series and position.
+    pub wal: Vec<StoredWal>,
+}
+
+/// How a recovery brings back one volume: with the newest data that is not known to be damaged, or else the newest.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct VolumeRecovery {
+    /// The copy that is restored, for people.
+    pub copy: String,
+    /// The newer copies that are not.
+    pub passed_over: Vec<PassedOver>,
+    /// The last time before a break in the WAL that is replayed. Later commits are lost.
+    pub wal_broken_after: Option<Timestamp>,
+    /// What the record of the old volume learns from the store, so that any of its copies can be restored later.
+    changes: Vec<VolumeChange>,
+    restored: Restored,
+}
 
 impl Volumes {
     /// The store that an org's volumes are backed up to: its own, else the cluster's.
@@ -89,60 +116,195 @@ pub(super) fn recover(
     state: &State,
     id: VolumeId,
     node: NodeId,
-    (found, failed): (&[Backup], &BTreeSet<String>),
+    stored: &StoredCopies,
     confirmed: &Confirmed,
     context: &Context,
 ) -> Result<Decision, Rejection> {
     let old = find(state, id)?;
-    let what = format!("volume {}", old.label);
-    if !old.is_gone() || state.volumes.named(old.env, &old.name, old.replica).is_some() {
-        return Err(conflict(what, "still on a node", "be recovered"));
+    let VolumeRecovery { changes, restored, .. } = VolumeRecovery::plan(state, id, node, stored)?;
+
+    let mut events = Vec::new();
+    for change in changes {
+        events.push(VolumeEvent::Changed { volume: id, report: old.report.sequence, change });
     }
-    if !state.nodes.contains_key(&node) {
-        return Err(missing(format!("node {node}")));
-    }
-    let is_good = |backup: &Backup| !failed.contains(&backup.id);
-    // The log may be older than the verification that failed.
-    let known = |backup: &Backup| old.report.backups.iter().find(|own| own.id == backup.id && is_good(own));
-    let with_proof = |it: &Backup| Backup { proof: it.proof.or_else(|| known(it)?.proof), ..it.clone() };
-    let newest = &found[found.len().saturating_sub(limits::VOLUME_BACKUPS as usize)..];
-    let found: Vec<Backup> = newest.iter().map(with_proof).collect();
-    let source =
-        found.iter().rfind(|backup| is_good(backup)).or(found.last()).or(old.source.as_ref()).cloned();
-    let replay = match &old.origin {
-        // It has no history of its own yet, and must not get what its restore has left out.
-        Origin::Backup { replay, .. } if found.is_empty() => *replay,
-        _ => found
-            .last()
-            .and(source.as_ref())
-            .and_then(|backup| backup.wal)
-            .map(|wal| Replay { until: None, known: old.report.archive.ends.get(&wal.series).copied() }),
-    };
-    let origin = match (&source, &old.origin) {
-        (Some(Backup { repository, id, .. }), _) | (None, Origin::Backup { repository, id, .. }) => {
-            Origin::Backup { repository: repository.clone(), id: id.clone(), cluster: None, replay }
+    let volume = VolumeId::from_parts(context.now, context.random_bits(0));
+    events.push(VolumeEvent::RestoreStarted {
+        volume,
+        restore: Box::new(restored),
+        confirmed: confirmed.clone(),
+    });
+    Ok(decided(state, old.env, events, format!("recovering volume {} as {volume}", old.label)))
+}
+
+impl VolumeRecovery {
+    /// Plans the recovery of a volume of an abandoned node on `node`. It changes nothing.
+    ///
+    /// # Errors
+    /// The volume is still on a node, `node` is unknown, or there is no backup.
+    pub fn plan(state: &State, id: VolumeId, node: NodeId, stored: &StoredCopies) -> Result<Self, Rejection> {
+        let old = find(state, id)?;
+        let what = format!("volume {}", old.label);
+        if !old.is_gone() || state.volumes.named(old.env, &old.name, old.replica).is_some() {
+            return Err(conflict(what, "still on a node", "be recovered"));
         }
-        (None, _) => return Err(missing(format!("a backup of {what}"))),
-    };
-    let restore = Box::new(Restored {
+        if !state.nodes.contains_key(&node) {
+            return Err(missing(format!("node {node}")));
+        }
+
+        // The choice is made on the record as it will be when it has learnt what the store has.
+        let mut changes = changes_from_store(old, stored);
+        let mut informed = state.clone();
+        let record = informed.volumes.edit(id).expect("the volume was found");
+        record.report.verify_failure = None;
+        for change in changes.clone() {
+            record.note(old.report.sequence, change, state.at);
+        }
+        if !state.supports(Feature::V1_1) {
+            changes.retain(|change| !matches!(change, VolumeChange::Damage(_)));
+        }
+
+        let history = informed.history(id, &Rooms::default());
+        let newest_in_store = history.present.iter().rfind(|point| {
+            point.backup().is_some_and(|backup| stored.backups.iter().any(|found| found.id == backup.id))
+        });
+        let mut recovery = Self {
+            copy: "the backup that it came from".to_owned(),
+            passed_over: Vec::new(),
+            wal_broken_after: None,
+            changes,
+            restored: first_restore_again(old, node),
+        };
+
+        let Some(point) = history.newest_stored().or(newest_in_store.copied()) else {
+            // It was restored from a repository that the log does not know, and has had no backup since.
+            if matches!(old.origin, Origin::Backup { .. }) && old.report.backups.is_empty() {
+                return Ok(recovery);
+            }
+            return Err(missing(format!("a backup of {what}")));
+        };
+
+        recovery.copy = point.to_string();
+        recovery.passed_over = informed.passed_over(old, &history, &point, None);
+        recovery.take(state, old, &ResolvedSource::of_point(&informed, &history, point));
+        Ok(recovery)
+    }
+
+    /// Makes the new volume from this source.
+    fn take(&mut self, state: &State, old: &Volume, resolved: &ResolvedSource<'_>) {
+        let restored = &mut self.restored;
+        restored.origin = resolved.origin.clone();
+        restored.as_of = resolved.as_of();
+        restored.source.clone_from(&resolved.source);
+        restored.size = resolved.size.unwrap_or(old.size).min(limits::VOLUME_MAX).max(old.size);
+        restored.database = resolved.database.clone().or_else(|| old.database.clone());
+
+        let Origin::Backup { replay: Some(replay), .. } = &mut restored.origin else { return };
+        let Replay { known: Some(end), stops_at_known: true, .. } = *replay else { return };
+        if resolved
+            .point
+            .is_some_and(|point| point.owner.report.damage.wal.iter().any(|found| found.end == end))
+        {
+            self.wal_broken_after = restored.as_of;
+        }
+
+        // An agent of version 1.0 can stop only at a time, which must be after the base backup.
+        if !state.supports(Feature::V1_1) {
+            let start = resolved.source.as_ref().and_then(|base| base.wal);
+            let time = end.at.max(start.map_or(end.at, |start| start.finished));
+            *replay = Replay::until(time, Some(WalEnd { at: time, ..end }));
+        }
+    }
+}
+
+/// A volume that is filled as `old` was.
+fn first_restore_again(old: &Volume, node: NodeId) -> Restored {
+    let mut origin = old.origin.clone();
+    if let Origin::Backup { cluster, .. } = &mut origin {
+        // The recovered cluster has a new id.
+        *cluster = None;
+    }
+
+    Restored {
         env: old.env,
         name: old.name.clone(),
         replica: old.replica,
         node,
-        size: source.as_ref().map_or(old.size, |backup| backup.size.min(limits::VOLUME_MAX).max(old.size)),
+        size: old.size,
         origin,
-        as_of: source.as_ref().map(|backup| backup.at),
-        source,
+        as_of: None,
+        source: None,
         replaces: None,
         database: old.database.clone(),
-    });
-    // The old record lists them all, at their present URL, so that any of them can be restored later.
-    let ids = found.iter().map(|backup| backup.id.clone()).collect();
-    let mut events = Vec::from(
-        [VolumeChange::BackupsRemoved(ids), VolumeChange::BackedUp(found)]
-            .map(|change| VolumeEvent::Changed { volume: id, report: old.report.sequence, change }),
-    );
-    let volume = VolumeId::from_parts(context.now, context.random_bits(0));
-    events.push(VolumeEvent::RestoreStarted { volume, restore, confirmed: confirmed.clone() });
-    Ok(decided(state, old.env, events, format!("recovering {what} as {volume}")))
+    }
+}
+
+/// The changes that bring the record of a volume up to date with the store. Its backups get their present URL.
+fn changes_from_store(old: &Volume, stored: &StoredCopies) -> Vec<VolumeChange> {
+    let oldest = stored.backups.len().saturating_sub(limits::VOLUME_BACKUPS as usize);
+    let mut backups = stored.backups[oldest..].to_vec();
+    let mut damage = old.report.damage.clone();
+
+    for backup in &mut backups {
+        // The log may be older than the proof that found damage, or than the one that passed.
+        if stored.damaged.contains(&backup.id) {
+            damage.backups.insert(backup.id.clone());
+        } else if backup.proof.is_some() {
+            damage.backups.remove(&backup.id);
+        } else if let Some(recorded) = old.report.backups.iter().find(|recorded| recorded.id == backup.id) {
+            backup.proof = recorded.proof;
+        }
+    }
+
+    // What the store does not list has expired after the end of the log, or is in a repository that the volume has left.
+    let present_repository = backups.last().map(|newest| &newest.repository);
+    for recorded in &old.report.backups {
+        let is_listed = stored.backups.iter().any(|found| found.id == recorded.id);
+        if !is_listed && present_repository.is_none_or(|url| *url == recorded.repository) {
+            damage.backups.insert(recorded.id.clone());
+        }
+    }
+
+    let archive = archive_in_store(&old.report.archive, &backups, &stored.wal, &mut damage);
+    let ids = backups.iter().map(|backup| backup.id.clone()).collect();
+    let mut changes = vec![VolumeChange::BackupsRemoved(ids), VolumeChange::BackedUp(backups)];
+    if archive != old.report.archive {
+        changes.push(VolumeChange::Archive(archive));
+    }
+    if damage != old.report.damage {
+        changes.push(VolumeChange::Damage(damage));
+    }
+    changes
+}
+
+/// How far each series reaches in the store. Where its WAL has a hole, or ends before the log says, `damage` gets a break.
+fn archive_in_store(
+    recorded: &ArchiveReport,
+    backups: &[Backup],
+    wal: &[StoredWal],
+    damage: &mut Damage,
+) -> ArchiveReport {
+    let mut archive = recorded.clone();
+    for part in wal {
+        let end = archive.ends.entry(part.series).or_insert(part.end);
+        *end = WalEnd { lsn: end.lsn.max(part.end.lsn), at: end.at.max(part.end.at) };
+    }
+
+    for backup in backups {
+        let Some(start) = backup.wal else { continue };
+        let Some(series_end) = archive.ends.get(&start.series) else { continue };
+
+        let mut parts = wal.iter().filter(|part| part.series == start.series);
+        let intact = match parts.find(|part| part.start <= start.lsn && start.lsn <= part.end.lsn) {
+            Some(part) => part.end,
+            None => WalEnd { lsn: start.lsn, at: Timestamp::ZERO },
+        };
+        if intact.lsn < series_end.lsn && Some(backup.at) >= recorded.kept_from {
+            damage.add_break(WalBreak { series: start.series, end: intact });
+        }
+    }
+
+    while archive.ends.len() > SERIES_MAX {
+        archive.ends.pop_first();
+    }
+    archive
 }

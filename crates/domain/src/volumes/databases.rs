@@ -3,16 +3,18 @@
 //! Invariant: once a volume has data, its major version never changes. An upgrade makes a new volume.
 
 use super::{
-    Restore, Restored, Rooms, VolumeEvent,
+    PassedOver, Restoration, Restore, Restored, Rooms, VolumeEvent,
     decide::{database_refusal, may_create},
 };
 use crate::{
     decide::{Command, Context, Decision, Rejection, applied, dispatch, missing},
     event::{DeployKind, Envelope, Event},
+    feature_gates::Feature,
     state::State,
 };
 use holdfast_types::{
     DeployId, EnvId, InstanceId, Name, StopSignal, Timestamp, VolumeId,
+    advice::{Advice, DatabaseSource},
     database::script,
     manifest::{Database, Manifest},
     plan::{Change, InstanceSpec},
@@ -42,11 +44,21 @@ pub(crate) fn complete(state: &State, decision: &mut Decision, context: &Context
     let Some(manifest) = created.or(state.releases.get(&release).map(|it| &it.manifest)) else {
         return Ok(());
     };
-    check_deploy(state, env, manifest, kind)?;
+    if manifest.volumes.is_empty() {
+        return Ok(());
+    }
+    if kind == DeployKind::Apply {
+        super::renames::check(state, env, manifest)?;
+    }
+
+    // A deploy that waits for secrets renames its volumes only later.
+    let mut after = applied(state, &decision.events, context);
+    after.name_volumes_as(release);
+    check_deploy(&after, env, manifest, kind)?;
+
     let mut copies = Vec::new();
     for ((name, database), nth) in manifest.databases().zip(FIRST_VOLUME_BITS..) {
-        if let (Some(from), None) = (&database.copy_from, state.volumes.named(env, name, 0)) {
-            let after = applied(state, &decision.events, context);
+        if let (Some(from), None) = (&database.copy_from, after.volumes.named(env, name, 0)) {
             let restore = Box::new(copy(&after, env, (name, database), from, context.now)?);
             let volume = VolumeId::from_parts(context.now, context.random_bits(nth));
             copies.push(Event::Volume(VolumeEvent::CopyStarted { volume, restore }));
@@ -87,6 +99,8 @@ fn check_deploy(state: &State, env: EnvId, manifest: &Manifest, kind: DeployKind
                             .as_ref()
                             .filter(|it| **it != Database::default_image(wanted));
                         let image = image.map(|image| format!(" --image {image}")).unwrap_or_default();
+                        let declared = serving.and_then(|release| release.declared_volume(name));
+                        let name = declared.map_or(name, |declared| &declared.name);
                         format!("first upgrade it with: holdfast db upgrade {name} --to {wanted}{image}")
                     }
                     Ordering::Less if kind == DeployKind::Rollback => {
@@ -117,17 +131,22 @@ fn copy(
     if !state.is_preview(env) {
         return Err(refusal("only a preview can have copy_from, so move it to [environments.preview]"));
     }
+    let source = state.env_names.get(&(state.envs[&env].app, from.clone())).copied();
+    let source_name = source.and_then(|source| name_in_source(state, env, source, name)).unwrap_or(name);
     let allows = |source: &EnvId| {
         let source_env = &state.envs[source];
-        let server = |deploy| state.release_of(deploy)?.database_server(name);
+        let server = |deploy| {
+            let release = state.release_of(deploy)?;
+            release.database_server(&release.declared_volume(source_name)?.name)
+        };
         !state.is_preview(*source)
             && [source_env.serving, source_env.target()]
                 .map(server)
                 .iter()
                 .all(|it| it.as_ref().is_some_and(|it| it.database.copy_to_previews))
     };
-    let source = state.env_names.get(&(state.envs[&env].app, from.clone())).copied().filter(allows);
-    let Some((id, source)) = source.and_then(|source| state.volumes.named(source, name, 0)) else {
+    let source = source.filter(allows);
+    let Some((id, source)) = source.and_then(|source| state.volumes.named(source, source_name, 0)) else {
         return Err(refusal(&format!(
             "{from} has to allow that: deploy it with databases.{name}.copy_to_previews = true in [environments.{from}]"
         )));
@@ -156,6 +175,23 @@ fn copy(
     })
 }
 
+/// The other name under which `source` has a database of a preview, if only one of the two has renamed it yet.
+fn name_in_source<'a>(state: &'a State, preview: EnvId, source: EnvId, name: &Name) -> Option<&'a Name> {
+    if state.has_volume(source, name) {
+        return None;
+    }
+
+    let own = state.release_of(state.envs.get(&preview)?.target())?.declared_volume(name)?;
+    if let Some(old) = &own.renamed_from {
+        return Some(old);
+    }
+
+    let release = state.release_of(state.envs.get(&source)?.target())?;
+    let renamed =
+        release.manifest.volumes.iter().find(|volume| volume.renamed_from.as_ref() == Some(name))?;
+    Some(release.volume_names.present(&renamed.name))
+}
+
 /// Decides `apply`, which creates an environment, and fills its database from the one that `restore` names.
 pub(super) fn restore_beside(
     state: &State,
@@ -168,11 +204,29 @@ pub(super) fn restore_beside(
     let env = decision.done.env.filter(|env| !state.envs.contains_key(env));
     let env = env.ok_or_else(|| missing("a new environment for the copy"))?;
     let after = applied(state, &decision.events, context);
-    let restore = Box::new(Restore { env, ..restore.clone() }.plan(&after, rooms)?.new);
-    decision.done.summary = format!("restoring the database {} into {}", restore.name, after.env_label(env));
+    let planned = Restore { env, ..restore.clone() }.plan(&after, rooms)?;
+    decision.done.summary = copy_summary(&planned, &after.env_label(env));
+
+    let restore = Box::new(planned.new);
     let volume = VolumeId::from_parts(context.now, context.random_bits(FIRST_VOLUME_BITS));
     decision.events.push(Event::Volume(VolumeEvent::CopyStarted { volume, restore }));
     Ok(decision)
+}
+
+/// Says what the copy of a database is made from. Nothing explains it beforehand, since it changes no data.
+fn copy_summary(planned: &Restoration, env_label: &str) -> String {
+    let mut summary = format!("restoring the database {} into {env_label}", planned.new.name);
+    if let Some(copy) = &planned.copy {
+        summary += &format!(" from {copy}");
+    }
+
+    for passed in &planned.passed_over {
+        if let Advice::RestoreDatabase { database, from, .. } = passed.command.clone() {
+            let command = Advice::CopyDatabase { database, from };
+            summary += &format!(". {}", PassedOver { command, ..passed.clone() });
+        }
+    }
+    summary
 }
 
 impl State {
@@ -190,6 +244,12 @@ impl State {
             spec.restricted_pull = server.restricted_pull;
         }
         database.isolated |= self.volumes.is_rehearsal;
+
+        let has_cron = database.extensions.iter().any(|extension| extension == "pg_cron");
+        if has_cron && self.is_preview(spec.env_id) && self.supports(Feature::V1_1) {
+            database.settings.insert("cron.launch_active_jobs".to_owned(), "off".to_owned());
+        }
+
         spec.command = script(&["start"]);
         spec.user = Some("postgres".to_owned());
         spec.stop_signal = Some(StopSignal::INT);
@@ -233,14 +293,17 @@ impl State {
             .get(&deploy.release)
             .filter(|_| !self.envs[&deploy.env].promoted.contains(&deploy.release))?;
         let point = *self.restore_points(deploy.env).get(&release.number)?;
-        let offer = |(name, _)| {
-            let (_, volume) = self.volumes.named(deploy.env, name, 0)?;
-            volume.report.backups.iter().find(|it| it.wal.is_some_and(|wal| wal.finished <= point))?;
-            Some(format!(
-                "; to get the data from before the migration: holdfast db restore {name} --before-release {}",
-                release.number
-            ))
-        };
-        Some(release.manifest.databases().filter_map(offer).collect())
+
+        let mut offers = String::new();
+        for (name, _) in release.manifest.databases() {
+            let name = release.volume_names.present(name);
+            let Some((id, _)) = self.volumes.named(deploy.env, name, 0) else { continue };
+            if self.history(id, &Rooms::default()).has_base_before(point) {
+                let from = DatabaseSource::BeforeRelease(release.number);
+                let command = Advice::CopyDatabase { database: name.to_string(), from };
+                offers += &format!("; to get the data from before the migration: {command}");
+            }
+        }
+        Some(offers)
     }
 }

@@ -13,7 +13,9 @@ use crate::{
     state::State,
 };
 use holdfast_types::{
-    ByteSize, EnvId, InstanceId, Name, NodeId, VolumeId, limits,
+    ByteSize, EnvId, InstanceId, Name, NodeId, VolumeId,
+    advice::{ANY_NODE, Advice},
+    limits,
     volume::{Condition, DesiredVolume, Origin, Task},
 };
 use std::sync::Arc;
@@ -74,8 +76,8 @@ pub(crate) fn decide(
         VolumeCommand::AbandonNode { node, confirmed } => {
             cluster_recovery::abandon_node(state, *node, confirmed)
         }
-        VolumeCommand::Recover { volume, node, found, failed, confirmed } => {
-            cluster_recovery::recover(state, *volume, *node, (found.as_slice(), failed), confirmed, context)
+        VolumeCommand::Recover { volume, node, stored, confirmed } => {
+            cluster_recovery::recover(state, *volume, *node, stored, confirmed, context)
         }
         VolumeCommand::ExpireBackups { volume } => preview_backups::expire(state, *volume, context),
         VolumeCommand::RecordRemoval { volume, was_gone } => {
@@ -218,7 +220,7 @@ fn reader(state: &State, id: VolumeId, snapshot: Option<u32>) -> Option<VolumeId
     };
     let mut others = state.volumes.on_node(state.volumes.get(id)?.node);
     others
-        .find(|(_, it)| it.desired == DesiredVolume::Active && it.ready.is_none() && reads(it))
+        .find(|(_, it)| it.planned() == DesiredVolume::Active && it.ready.is_none() && reads(it))
         .map(|it| it.0)
 }
 
@@ -279,7 +281,7 @@ fn attached_to<'a>(state: &'a State, volume: &Volume) -> Option<&'a Name> {
     let env = state.envs.get(&volume.env).filter(|_| volume.is_current());
     let mut deploys = env.into_iter().flat_map(|env| [(env.serving, Some(&env.scale)), (env.rolling, None)]);
     let declared = deploys.find_map(|(deploy, scale)| {
-        let declared = state.release_of(deploy)?.manifest.volumes.iter().find(|it| it.name == volume.name)?;
+        let declared = state.release_of(deploy)?.declared_volume(&volume.name)?;
         let scale = scale.or_else(|| Some(&state.deploys.get(&deploy?)?.scale))?;
         declared.users().next().map(|(user, _)| user).filter(|_| volume.replica < declared.count(scale))
     });
@@ -374,7 +376,7 @@ impl Content {
 fn remaining<'a>(
     what: String,
     volumes: impl Iterator<Item = (VolumeId, &'a Arc<Volume>)>,
-    instead: &'static str,
+    instead: String,
 ) -> Result<(), Rejection> {
     let kept = volumes.filter(|(_, volume)| volume.desired != DesiredVolume::Deleted);
     let names =
@@ -390,14 +392,31 @@ fn remaining<'a>(
 }
 
 impl State {
-    /// Rejects the removal of a node that has volumes. Fenced ones on an offline node go with it.
+    /// Rejects the removal of a node that has volumes. Fenced and kept ones go with an offline node, and a
+    /// volume that is both goes with any node.
     ///
     /// # Errors
-    /// One of its volumes is not deleted.
+    /// One of its volumes is not deleted, or is kept for an undelete.
     pub fn node_has_no_volumes(&self, node: NodeId) -> Result<(), Rejection> {
         let kept = self.volumes.on_node(node);
         let kept = kept.filter(|(_, it)| it.desired == DesiredVolume::Active || it.offline.is_none());
-        let instead = "move them with holdfast volumes restore NAME --to NODE, or delete them";
-        remaining(format!("node {}", self.node_name(node)), kept, instead)
+        let steps = Advice::in_order(&Advice::move_volume("NAME", None, ANY_NODE));
+        let instead = format!("delete them, or move each with {steps}");
+        let what = format!("node {}", self.node_name(node));
+        remaining(what.clone(), kept, instead)?;
+
+        let mut deleted = Vec::new();
+        for (id, volume) in self.volumes.on_node(node) {
+            if let Some(keeper) = self.keeper_of(id)
+                && volume.planned() == DesiredVolume::Active
+                && volume.offline.is_none()
+            {
+                deleted.push(format!("{} ({keeper})", volume.label));
+            }
+        }
+        let Some(volumes) = crate::short_list::listed(deleted.into_iter()) else { return Ok(()) };
+        let instead = "they are deleted, and kept for an undelete. Wait until they expire, or give each up with holdfast \
+                       undelete ID --purge";
+        Err(VolumeRefusal::Remaining { what, volumes, instead: instead.to_owned() }.into())
     }
 }

@@ -3,7 +3,7 @@
 //! The deletion has no event for each volume. The state deletes a volume of a deleted environment when its last instance
 //! has stopped, so that no disk is removed under a running program. Only a preview takes its backups along.
 
-use super::{Loss, Volume, VolumeRefusal};
+use super::{Loss, Volume, VolumeRefusal, recovery_points::proven_until};
 use crate::{
     confirmation::{Confirmed, Content},
     decide::Rejection,
@@ -23,9 +23,10 @@ impl Volume {
         !self.is_pending && self.last_proven().is_none()
     }
 
-    /// The writes that its deletion loses: all since its last proven backup.
+    /// The writes that its deletion loses: all since its newest proven backup, or since the WAL that the log knows to follow it.
     pub fn deletion_loss(&self) -> Loss {
-        Loss::of(self, self.last_proven().map(|backup| backup.at))
+        let own = proven_until(self);
+        Loss::of(self, own.or(self.last_proven().map(|backup| backup.at)))
     }
 }
 

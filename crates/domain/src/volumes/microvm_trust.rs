@@ -81,16 +81,19 @@ impl State {
 
     /// Notes that an instance has started with its volumes. One that was only placed has not touched them.
     pub(super) fn note_start(&mut self, envelope: &Envelope) {
-        let Event::InstanceChanged { instance, seen, change: Change::Booting | Change::Ready, .. } =
-            envelope.event
+        let Event::InstanceChanged {
+            instance, seen, change: change @ (Change::Booting | Change::Ready), ..
+        } = &envelope.event
         else {
             return;
         };
+        let instance = *instance;
         let is_guest = self.instances.get(&instance).is_some_and(|it| it.microvm.is_some());
         for id in self.volumes.of_instance(instance).map(|(id, _)| id).collect::<Vec<_>>() {
             let Some(volume) = self.volumes.edit(id) else { continue };
+            volume.has_served |= matches!(change, Change::Ready);
             if is_guest {
-                volume.guest_since.get_or_insert(seen);
+                volume.guest_since.get_or_insert(*seen);
             } else if volume.is_trusted
                 && (volume.writer == Some(instance) || volume.sharers.contains(&instance))
             {

@@ -12,7 +12,6 @@
 //! and none for a fenced one.
 
 mod agent_reports;
-mod archives;
 mod backup_history;
 mod capacity;
 mod cluster_recovery;
@@ -20,16 +19,27 @@ pub(crate) mod databases;
 pub(crate) mod decide;
 mod default_backup_policy;
 mod env_deletion;
+mod kept;
+mod left_behind;
 mod microvm_trust;
 pub(crate) mod mounts;
 mod preview_backups;
+mod recovery_advice;
+mod recovery_points;
+mod renames;
 mod restore;
+mod restore_sources;
 pub(crate) mod retention;
 pub(crate) mod state;
 
 pub use capacity::{Rooms, room};
+pub use cluster_recovery::{StoredCopies, VolumeRecovery};
 pub use decide::deletion;
 pub use env_deletion::HAS_PROVEN_COPY;
+pub use left_behind::LeftBehind;
+pub use recovery_advice::{PassedOver, RecoveryAdvice};
+pub use recovery_points::{DataCopy, History, RecoveryPoint};
+pub use renames::VolumeNames;
 pub use restore::{Loss, Restoration, Restore, Source};
 pub use state::{Store, Volume, Volumes};
 
@@ -41,12 +51,14 @@ use crate::{
 };
 use holdfast_types::{
     ByteSize, EnvId, InstanceId, Name, NodeId, OrgId, Timestamp, VolumeId,
-    database::{ArchiveReport, DatabaseServer},
+    database::{ArchiveReport, DatabaseServer, WalEnd},
     manifest::EnvLabel,
-    volume::{Backup, Condition, Failure, Handover, Origin, Proof, Snapshot, Task, TaskResult, VolumeReport},
+    volume::{
+        Backup, Condition, Damage, Failure, Handover, Origin, Proof, Snapshot, Task, TaskResult, VolumeReport,
+    },
 };
 use serde::{Deserialize, Serialize};
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 
 /// Events of volumes. Stored: see [`crate::Event`].
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -154,6 +166,10 @@ pub enum VolumeChange {
     TasksEnded(BTreeMap<u64, TaskResult>),
     /// The archive of its database has changed.
     Archive(ArchiveReport),
+    /// These copies are now known to be damaged, and no others.
+    Damage(Damage),
+    /// The restore of its database has replayed the archived WAL up to here.
+    Replayed(WalEnd),
 }
 
 impl VolumeChange {
@@ -179,11 +195,26 @@ impl VolumeChange {
             Self::HandedOver(_) => "volume.handed_over",
             Self::TasksEnded(_) => "volume.task_ended",
             Self::Archive(_) => "volume.archive_changed",
+            Self::Damage(_) => "volume.damage_changed",
+            Self::Replayed(_) => "volume.wal_replayed",
         }
     }
 }
 
 impl VolumeEvent {
+    /// Whether it tells of damage or of a fork in a way that version 1.0 cannot read or follow.
+    pub(crate) fn refines_history(&self) -> bool {
+        match self {
+            Self::Changed { change, .. } => {
+                matches!(change, VolumeChange::Damage(_) | VolumeChange::Replayed(_))
+            }
+            Self::RestoreStarted { restore, .. } | Self::CopyStarted { restore, .. } => {
+                matches!(restore.origin, Origin::Backup { replay: Some(replay), .. } if replay.stops_at_known)
+            }
+            _ => false,
+        }
+    }
+
     /// The stable name of the event, and its aggregate.
     pub(crate) const fn describe(&self) -> (&'static str, Subject) {
         let (kind, volume) = match self {
@@ -244,16 +275,8 @@ pub enum VolumeCommand {
     Rehearse { of: String },
     /// From a recovery: removes a revoked node with its instances and volumes. Their backups stay.
     AbandonNode { node: NodeId, confirmed: Confirmed },
-    /// From a recovery: restores a volume of an abandoned node on `node`, under its name. `found` is what the store has
-    /// of it, oldest first; `failed` has the ids of those that were found bad. The newest of the others is restored, else
-    /// the newest, else what the volume itself was restored from.
-    Recover {
-        volume: VolumeId,
-        node: NodeId,
-        found: Vec<Backup>,
-        failed: BTreeSet<String>,
-        confirmed: Confirmed,
-    },
+    /// From a recovery: restores a volume of an abandoned node on `node`, under its name. [`VolumeRecovery`] says from what.
+    Recover { volume: VolumeId, node: NodeId, stored: StoredCopies, confirmed: Confirmed },
     /// From the leader, before it removes the repositories of one of [`crate::State::volumes_with_expired_backups`].
     ExpireBackups { volume: VolumeId },
     /// From the leader, after it has removed them. `was_gone` is [`Volume::is_gone`] from before it began.
@@ -281,6 +304,12 @@ pub enum VolumeRefusal {
         mebibytes(.room.bytes() >> 20)
     )]
     NoRoom { node: Name, room: ByteSize, wanted: ByteSize },
+    #[error(
+        "node {node} has room for {} of volumes, and {wanted} more are needed. Deleted volumes still take {kept} there: \
+         holdfast undelete lists yours, and holdfast undelete NAME --purge frees their room for good",
+        mebibytes(.room.bytes() >> 20)
+    )]
+    RoomIsKept { node: Name, room: ByteSize, wanted: ByteSize, kept: ByteSize },
     #[error("node {node} cannot take volumes: {why}")]
     Node { node: Name, why: String },
     #[error("no node can take a volume of {wanted}: {why}")]
@@ -297,7 +326,7 @@ pub enum VolumeRefusal {
     #[error("the database {name} {is}; {instead}")]
     Database { name: Name, is: String, instead: String },
     #[error("{what} still has volumes: {volumes}; {instead}")]
-    Remaining { what: String, volumes: String, instead: &'static str },
+    Remaining { what: String, volumes: String, instead: String },
 }
 
 impl VolumeRefusal {
@@ -305,7 +334,7 @@ impl VolumeRefusal {
     pub const fn code(&self) -> &'static str {
         match self {
             Self::Size { .. } => "invalid_request",
-            Self::NoRoom { .. } | Self::NoNode { .. } => "no_room",
+            Self::NoRoom { .. } | Self::RoomIsKept { .. } | Self::NoNode { .. } => "no_room",
             Self::Unproven { .. } => "no_proven_backup",
             _ => "conflict",
         }

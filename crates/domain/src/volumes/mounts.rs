@@ -12,13 +12,14 @@ impl State {
     /// A volume in the plan of its node; none once it is gone.
     pub(super) fn volume_plan(&self, id: VolumeId) -> Option<VolumePlan> {
         let volume = self.volumes.get(id).filter(|volume| !volume.is_gone())?;
-        let is_active = volume.desired == DesiredVolume::Active;
+        let desired = volume.planned();
+        let is_active = desired == DesiredVolume::Active;
         let origin: Option<&Origin> = (is_active && volume.ready.is_none()).then_some(&volume.origin);
         let backup = volume.backup.clone().filter(|_| is_active && !self.volumes.is_rehearsal);
         Some(VolumePlan {
             env: volume.env,
             label: format!("{}/{}", self.orgs.get(&volume.org)?.name, volume.label),
-            desired: volume.desired,
+            desired,
             size: volume.size,
             origin: origin.cloned(),
             writer: volume.writer,
@@ -26,7 +27,7 @@ impl State {
             snapshot: volume.snapshot.clone(),
             backup,
             tasks: volume.tasks.clone(),
-            microvm: self.required_microvm(volume.env).filter(|_| volume.desired != DesiredVolume::Deleted),
+            microvm: self.required_microvm(volume.env).filter(|_| desired != DesiredVolume::Deleted),
             is_trusted: volume.is_trusted,
             database: volume.database.clone(),
             is_disposable: volume.is_disposable,
@@ -42,8 +43,10 @@ pub(crate) fn planned(state: &State, node: NodeId) -> BTreeMap<VolumeId, VolumeP
 /// The volumes of an instance, where its own release mounts them, in order of path.
 pub(crate) fn mounts(state: &State, instance: InstanceId, manifest: &Manifest) -> Vec<Mount> {
     let Some(found) = state.instances.get(&instance) else { return Vec::new() };
+    let release = state.releases.get(&found.release);
     let own = mounted(manifest, &found.process).into_iter().filter_map(
         |(path, MountedVolume { name, owner, sharing })| {
+            let name = release.map_or(name, |release| release.volume_names.present(name));
             let (volume, _) = state.volumes.of_instance(instance).find(|(_, volume)| volume.name == *name)?;
             Some(Mount { volume, path: path.to_owned(), owner: owner.map(str::to_owned), sharing })
         },
@@ -54,7 +57,7 @@ pub(crate) fn mounts(state: &State, instance: InstanceId, manifest: &Manifest) -
 /// A volume as one process mounts it.
 #[derive(PartialEq, Eq)]
 pub(crate) struct MountedVolume<'a> {
-    name: &'a Name,
+    pub(super) name: &'a Name,
     owner: Option<&'a str>,
     sharing: Option<Sharing>,
 }

@@ -50,6 +50,7 @@ impl State {
         // An instance that has stopped is still in the plan of its node, with its volumes.
         let is_in_plan = |instance| self.volumes.of_instance(instance).any(|(other, _)| other == id);
         volume.is_gone()
+            && volume.kept_as.is_none()
             && volume.report.backups.is_empty()
             && volume.alerts.is_empty()
             && !awaits_removal

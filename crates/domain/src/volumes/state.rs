@@ -43,24 +43,33 @@ pub struct Volume {
     /// The size that it is to have.
     pub size: ByteSize,
     /// The content that the volume was first filled with.
+    #[serde(with = "crate::codec::as_text")]
     pub origin: Origin,
     /// The time of the snapshot or backup that it was filled with, if the log knows it.
     pub as_of: Option<Timestamp>,
     /// The backup that it comes from; for a snapshot, the last proven one before that.
     pub source: Option<Backup>,
     /// The volumes whose `source` is one of its backups.
-    heirs: Vec<VolumeId>,
+    pub(super) heirs: Vec<VolumeId>,
     /// How often another node was given one of its passwords, to restore a volume that is forgotten now.
     pub forgotten_loans: u32,
     /// The time of the newest backup that was ever proven.
     best_proven: Option<Timestamp>,
     pub desired: DesiredVolume,
+    /// Present if its node keeps it after its deletion: the state that it had before.
+    pub(super) kept_as: Option<DesiredVolume>,
     /// The volume is being restored, and takes the name of `replaces` when it is ready.
     pub is_pending: bool,
     /// The time at which the volume was first reported ready.
     pub ready: Option<Timestamp>,
     /// The last report of the volume's agent.
+    #[serde(with = "crate::codec::as_text")]
     pub report: VolumeReport,
+    /// For each of its backups: the number of the last snapshot that was taken before it, or 0.
+    pub(super) snapshot_before: BTreeMap<String, u32>,
+    pub(super) last_snapshot: LastSnapshot,
+    /// An instance has been ready with it.
+    pub(super) has_served: bool,
     /// The ids of its backups that users asked for.
     pub(super) manual: BTreeSet<String>,
     /// The time of the newest backup that was removed after it lost its name.
@@ -105,6 +114,8 @@ pub struct Volume {
     pub backup: Option<BackupPolicy>,
     /// Whether that release says that its data can be lost.
     pub(super) is_disposable: bool,
+    /// Whether it began empty, and every release has said so. Only then a deletion removes it at once.
+    pub(super) was_always_disposable: bool,
     /// Present if it holds a database: the server that has last answered with it.
     #[serde(with = "crate::codec::as_text")]
     pub database: Option<Box<DatabaseServer>>,
@@ -115,6 +126,14 @@ pub struct Volume {
     pub alerts: BTreeMap<Alert, RaisedAlert>,
     /// The number of events about this volume so far.
     pub sequence: u64,
+}
+
+/// The newest snapshot that a volume has had. It may be deleted by now.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub(super) struct LastSnapshot {
+    pub(super) number: u32,
+    /// The sequence number of the report that told of it.
+    pub(super) report: u64,
 }
 
 /// What has become of the repositories of a volume.
@@ -189,7 +208,7 @@ pub struct Volumes {
     /// The cluster is a copy beside one that runs. It schedules no backups or tasks, sends no webhooks or notifications,
     /// and orders no certificates.
     pub is_rehearsal: bool,
-    names: OrdMap<(EnvId, Name, u32), VolumeId>,
+    pub(super) names: OrdMap<(EnvId, Name, u32), VolumeId>,
     by_env: OrdSet<(EnvId, VolumeId)>,
     /// The volumes of each node, without those that are gone.
     by_node: OrdSet<(NodeId, VolumeId)>,
@@ -269,6 +288,13 @@ impl Volumes {
         }
     }
 
+    /// Lets a volume have its name, which must be free or its own.
+    pub(super) fn give_name(&mut self, id: VolumeId) {
+        if let Some(volume) = self.all.get(&id) {
+            self.names.insert((volume.env, volume.name.clone(), volume.replica), id);
+        }
+    }
+
     pub(super) fn edit(&mut self, id: VolumeId) -> Option<&mut Volume> {
         self.all.get_mut(&id).map(Arc::make_mut)
     }
@@ -288,13 +314,15 @@ impl State {
     /// What the serving release declares of a volume; else what the release that is being deployed does.
     pub fn declared_volume(&self, env: EnvId, name: &Name) -> Option<&manifest::Volume> {
         let env = self.envs.get(&env)?;
-        let releases = [env.serving, env.rolling].into_iter().filter_map(|deploy| self.release_of(deploy));
-        releases.flat_map(|release| &release.manifest.volumes).find(|declared| declared.name == *name)
+        [env.serving, env.rolling]
+            .into_iter()
+            .find_map(|deploy| self.release_of(deploy)?.declared_volume(name))
     }
 
     /// The database of this name in the release that an environment runs or is deploying.
     pub(super) fn declared_database(&self, env: EnvId, name: &Name) -> Option<Box<DatabaseServer>> {
-        self.release_of(self.envs.get(&env)?.target())?.database_server(name).map(Box::new)
+        let release = self.release_of(self.envs.get(&env)?.target())?;
+        release.database_server(&release.declared_volume(name)?.name).map(Box::new)
     }
 
     /// Whether an instance is on an offline node, and a restore that declared that node off has fenced its volume.
@@ -442,12 +470,14 @@ impl State {
         if replaces.is_none() {
             self.volumes.names.insert((env, name.clone(), replica), id);
         }
+        let is_disposable = self.declared_volume(env, &name).is_some_and(|declared| declared.disposable);
         let volume = Volume {
             org,
             env,
             is_of_preview: self.is_preview(env),
             repositories: Repositories::Present,
-            is_disposable: self.declared_volume(env, &name).is_some_and(|it| it.disposable),
+            is_disposable,
+            was_always_disposable: is_disposable && origin == Origin::Empty,
             has_database_files: database.is_some() && origin != Origin::Empty,
             database,
             label: format!("{}/{}", self.env_label(env), replica_name(&name, replica)),
@@ -462,9 +492,13 @@ impl State {
             heirs: Vec::new(),
             forgotten_loans: 0,
             desired: DesiredVolume::Active,
+            kept_as: None,
             is_pending: replaces.is_some(),
             ready: None,
             report: VolumeReport::default(),
+            snapshot_before: BTreeMap::new(),
+            last_snapshot: LastSnapshot::default(),
+            has_served: false,
             manual: BTreeSet::new(),
             pruned_until: None,
             tasks: BTreeMap::new(),
@@ -522,7 +556,7 @@ impl State {
     }
 
     /// Decides which instances may run with a volume. Returns whether that has changed.
-    fn choose_writers(&mut self, id: VolumeId) -> bool {
+    pub(super) fn choose_writers(&mut self, id: VolumeId) -> bool {
         let Some(volume) = self.volumes.get(id) else { return false };
         let instance = |id: &InstanceId| self.instances.get(id);
         let keeps = |id: &InstanceId| {
@@ -624,6 +658,7 @@ impl State {
                 != (&declared.snapshot, &declared.backup, declared.disposable)
             {
                 volume.is_disposable = declared.disposable;
+                volume.was_always_disposable &= declared.disposable;
                 if volume.backup.is_none() {
                     volume.scheduled = envelope.at;
                 }

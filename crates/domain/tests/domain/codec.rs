@@ -501,6 +501,7 @@ fn every_event() -> Vec<Event> {
     events.extend(crate::memory_caps::events());
     events.extend(crate::git::events());
     events.extend(crate::upgrades::events());
+    events.extend(crate::undelete::events());
     events
 }
 

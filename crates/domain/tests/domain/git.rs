@@ -255,3 +255,16 @@ fn push_does_not_pull_images_as_the_operator_who_connected_it() {
         state.release_of(state.envs[&fixture.env].serving).expect("a release").is_restricted(&name("web"))
     );
 }
+
+#[test]
+fn connection_comes_back_with_its_environment() {
+    let mut fixture = Fixture::new();
+    let open = fixture.see("a", None);
+    fixture.sim.keep_app_of(fixture.env).expect("deleted");
+    assert!(fixture.sim.state.git.is_empty(), "its repository is not polled");
+
+    fixture.sim.undelete(holdfast_domain::undelete::KeptId::Env(fixture.env), None).expect("undeleted");
+    assert_eq!(fixture.push(open).state, PushState::Skipped);
+    let next = fixture.see("b", None);
+    assert_eq!(fixture.push(next).state, PushState::Queued);
+}

@@ -281,3 +281,18 @@ pub fn events() -> Vec<Event> {
     let Grant { owner, host, app, env, .. } = given.clone();
     [GrantEvent::Given(given), GrantEvent::Withdrawn { owner, host, app, env }].map(Event::Grant).into()
 }
+
+#[test]
+fn upload_comes_back_with_its_environment() {
+    let mut sim = sim();
+    route(&mut sim, "early", "bank.test").expect("free");
+    let actor = developer_of(&mut sim, 10, "early");
+    upload(&mut sim, actor, &["bank.test"]).expect("uploaded");
+    let before = sim.state.certificates.uploaded.clone();
+
+    let env = sim.env("early", "prod");
+    sim.keep_app_of(env).expect("deleted");
+    assert!(sim.state.certificates.uploaded.is_empty());
+    sim.undelete(holdfast_domain::undelete::KeptId::Env(env), None).expect("undeleted");
+    assert_eq!(sim.state.certificates.uploaded, before);
+}

@@ -5,10 +5,10 @@ use crate::{
     sim_cluster::{SimCluster, kinds, manifest, name, new_token, pins, scale},
 };
 use holdfast_domain::{
-    AccessCommand, Actor, AppCommand, ClusterCommand, Command, Content, DeployCommand, Event, Ports,
-    Rejection, Role, SpentRequests, TokenCommand,
+    AccessCommand, Actor, AppCommand, ClusterCommand, Command, Content, Countdown, DeployCommand, Event,
+    Ports, Rejection, Role, SpentRequests, TokenCommand,
     previews::PreviewRefusal,
-    previews::{Countdown, PREVIEWS_MAX, PreviewCommand},
+    previews::{PREVIEWS_MAX, PreviewCommand},
     quotas::QuotaRefusal,
 };
 use holdfast_types::{

@@ -1,9 +1,11 @@
 //! Deploys of processes with volumes: placement, hand-overs, failures, lost nodes.
 
+mod databases;
 mod lent;
 mod memory_caps;
 mod microvms;
 mod previews;
+mod renames;
 mod shared;
 mod sleeping;
 
@@ -251,7 +253,7 @@ impl Fixture {
 
     fn restore(&mut self, to: NodeId) {
         let env = self.env();
-        let from = Source::LastProven;
+        let from = Source::Default;
         let rooms = Rooms::of(&self.sim.observed);
         let restore =
             Restore { env, name: name("data"), replica: 0, of: None, from, to: Some(to), size: None };
@@ -511,7 +513,7 @@ fn waits_for_lost_node_until_volume_is_restored_elsewhere() {
     fixture.seconds(60);
     assert_eq!(fixture.sim.state.instances.len(), 1);
     assert_wording!("volume on a lost node", fixture.explained());
-    fixture.suggests("holdfast volumes restore data --backup abababab --to NODE");
+    fixture.suggests("holdfast volumes restore data --to NODE");
     assert_refused!(
         fixture.decide(InstanceCommand::Lose { instance: before[0].1 }),
         "loss of a bound instance"
@@ -582,7 +584,7 @@ fn damaged_volume_gets_no_instance_and_offers_backup() {
     fixture.seconds(30);
     assert!(fixture.sim.state.instances.is_empty());
     assert_wording!("damaged volume", fixture.explained());
-    fixture.suggests("holdfast volumes restore data --backup abababab\n");
+    fixture.suggests("holdfast volumes restore data\n");
     fixture.restore(node);
     fixture.seconds(10);
     assert_eq!((fixture.writers(), fixture.explained()), (vec![(1, vec![fixture.data(0).0])], String::new()));

@@ -7,6 +7,7 @@ mod quotas;
 mod recovery;
 mod reports;
 mod restores;
+mod undelete;
 
 use crate::sim_cluster::{SimCluster, kinds, manifest, name};
 use holdfast_domain::{

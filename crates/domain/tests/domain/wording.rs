@@ -70,7 +70,7 @@ fn of_volumes() -> Vec<VolumeRefusal> {
         VolumeRefusal::Remaining {
             what: "node one".into(),
             volumes: "shop/prod/data".into(),
-            instead: "delete them",
+            instead: "delete them".into(),
         },
     ]
 }

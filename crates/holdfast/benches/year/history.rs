@@ -3,10 +3,10 @@
 
 use crate::storage::Storage;
 use holdfast_domain::{
-    Actor, Addressing, ClusterCommand, Command, DeployCommand, Envelope, Event, InstanceCommand, NewToken,
-    NodeCommand, Ports, State,
+    Actor, Addressing, ClusterCommand, Command, Countdown, DeployCommand, Envelope, Event, InstanceCommand,
+    NewToken, NodeCommand, Ports, State,
     plan::{self, NodeStatus, Observed, RoleStatus, Step},
-    previews::{Countdown, PreviewCommand},
+    previews::PreviewCommand,
     runs::{RunCommand, RunEvent},
     secrets::{SecretsCommand, VersionDetails},
 };

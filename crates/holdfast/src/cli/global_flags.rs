@@ -62,6 +62,7 @@ const USES: &[(&[&str], &str)] = &[
     (&[WRITE], "domain set, domain unset"),
     (&[WRITE, ENV], "routes grant, routes withdraw"),
     (&[WRITE, ORG], "apps delete"),
+    (&[READ, WRITE, ENV, WAIT], "undelete"),
     (&[READ, APP], "envs, envs list, images --pushed"),
     (&[WRITE, APP], "envs delete, images --remove"),
     (&[READ, ORG], "certs, certs list"),
@@ -125,6 +126,7 @@ const USES: &[(&[&str], &str)] = &[
 
 /// Flags of a command that it uses only with one of some others: the command, the flags, the others.
 const NEEDS: &[(&str, &str, &str)] = &[
+    ("undelete", "explain confirm reason", "purge"),
     ("db restore", "explain confirm reason", "in-place"),
     ("volumes store set", "explain confirm reason", "replace"),
     ("backups enable", "explain confirm reason", "replace"),

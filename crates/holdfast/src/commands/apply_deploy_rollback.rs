@@ -63,10 +63,18 @@ pub struct ApplyArgs {
     /// ends. Can be repeated. --yes does not imply this
     #[arg(long, value_name = "PORT")]
     pub take_port: Vec<u16>,
-    /// Accept that the files in this VOLUME of an image are lost, although the process has a volume at another path. Can
-    /// be repeated; --yes includes this only while that volume does not exist
+    /// Accept that the files at this path are lost, although the process has a volume at another path. Can be repeated;
+    /// --yes includes this only while that volume does not exist
     #[arg(long, value_name = "PATH")]
     pub allow_ephemeral: Vec<String>,
+    /// Let this new volume or database start empty, although the data of another one is left behind. Can be repeated.
+    /// --yes does not imply this
+    #[arg(long, value_name = "NAME")]
+    pub start_empty: Vec<Name>,
+    /// Open this route, although someone else has closed it since you last applied the file. Can be repeated. --yes does
+    /// not imply this
+    #[arg(long, value_name = "ROUTE")]
+    pub reopen: Vec<String>,
     #[command(flatten)]
     pub compose: init_from_compose::ComposeArgs,
     #[command(flatten)]
@@ -148,6 +156,8 @@ pub async fn apply(context: &Context, global: &Global, args: ApplyArgs) -> Resul
     let request = ApplyRequest {
         take_ports,
         allow_ephemeral,
+        start_empty: args.start_empty.into_iter().collect(),
+        reopen: args.reopen.into_iter().collect(),
         project,
         expires,
         secrets,
@@ -220,11 +230,23 @@ async fn apply_manifest(
     if let ApplyMode::PlanOnly = mode {
         context.form.print(&plan, || difference(&env, &plan.changes, output::line));
         warn();
+        show_refusals(context, &plan);
         return Ok(());
     }
+
+    // Deploy the digests that were shown, even if a tag has moved.
+    request.digest = Some(plan.image.digest.clone());
+    request.digests = plan.images.iter().map(|(name, image)| (name.clone(), image.digest.clone())).collect();
+
     // A named request is always sent, so that the log has its outcome.
     if plan.changes.is_empty() && !context.names_request() {
         warn();
+        // The file has caught up with the changes of others. From now on it may change them as its own.
+        let may_be_other_app =
+            plan.is_of_other_project && matches!(mode, ApplyMode::Apply(_, Naming::ByFolder));
+        if plan.has_unseen_changes && !may_be_other_app {
+            context.write(routes::APPLY, &[&env.org], &request).await?;
+        }
         return nothing_to_do(context, &env, &plan).await;
     }
     if context.form.is_text() {
@@ -234,27 +256,53 @@ async fn apply_manifest(
     if let ApplyMode::Apply(yes, naming) = mode
         && !plan.changes.is_empty()
     {
-        if plan.is_of_other_project && naming == Naming::ByFolder {
-            data_questions::confirm_other_project(yes, &env.app)?;
-        }
-        for port in &plan.ports_in_use {
-            confirm_port(yes, *port)?;
-            request.take_ports.insert(*port);
-        }
-        for uncovered in &plan.uncovered {
-            data_questions::confirm_uncovered(yes, uncovered)?;
-            request.allow_ephemeral.extend(uncovered.has_data.then(|| uncovered.path.clone()));
-        }
+        answer_questions(&mut request, &plan, yes, naming)?;
         confirm(yes, &format!("Deploy {env}?"))?;
     }
-    // Deploy the digests that were shown, even if a tag has moved.
-    request.digest = Some(plan.image.digest);
-    request.digests = plan.images.into_iter().map(|(name, image)| (name, image.digest)).collect();
     let done = context.write(routes::APPLY, &[&env.org], &request).await?;
     write_progress::finish(context, Some(&env), done).await
 }
 
-/// There is nothing to change: nothing is sent. Follows the deploy of this manifest if it is still running.
+/// Says after `--plan` for what the apply would be refused.
+fn show_refusals(context: &Context, plan: &PlanAnswer) {
+    for empty in &plan.empty_starts {
+        context.form.note(&format!("warning: {}; {}", empty.problem(), empty.remedy()));
+    }
+    for reopened in &plan.reopened_routes {
+        context.form.note(&format!("warning: {}", output::plain(&reopened.problem())));
+    }
+}
+
+/// Asks what `--yes` does not answer, and adds the answers to the request.
+fn answer_questions(
+    request: &mut ApplyRequest,
+    plan: &PlanAnswer,
+    yes: YesArgs,
+    naming: Naming,
+) -> Result<(), Failure> {
+    if plan.is_of_other_project && naming == Naming::ByFolder {
+        data_questions::confirm_other_project(yes, &request.manifest.app)?;
+    }
+    if let Some(empty) = plan.empty_starts.first() {
+        return Err(data_questions::refuse_empty_start(empty));
+    }
+
+    for port in &plan.ports_in_use {
+        confirm_port(yes, *port)?;
+        request.take_ports.insert(*port);
+    }
+    for uncovered in &plan.uncovered {
+        data_questions::confirm_uncovered(yes, uncovered)?;
+        request.allow_ephemeral.extend(uncovered.has_data.then(|| uncovered.path.clone()));
+    }
+    for reopened in &plan.reopened_routes {
+        data_questions::confirm_reopening(yes, reopened)?;
+        request.reopen.insert(reopened.route.clone());
+    }
+    Ok(())
+}
+
+/// There is nothing to change. Follows the deploy of this manifest if it is still running.
 async fn nothing_to_do(context: &Context, env: &EnvironmentName, plan: &PlanAnswer) -> Result<(), Failure> {
     let followed = plan.rolling.filter(|_| context.wait);
     let Some(deploy) = followed else {

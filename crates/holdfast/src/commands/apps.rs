@@ -1,6 +1,9 @@
 //! `apps`
 
-use super::delete::{self, DeleteArgs};
+use super::{
+    confirm::{self, Action, Resolve},
+    delete::{DeleteArgs, PurgeArgs},
+};
 use crate::{context::Context, failure::Failure, output};
 use clap::Subcommand;
 use holdfast_api::routes;
@@ -15,8 +18,15 @@ pub enum AppsVerb {
         /// The app
         name: Name,
     },
-    /// Delete an app with its environments, instances, routes and volumes; backups stay
-    Delete(DeleteArgs),
+    /// Delete an app with its environments, instances, routes and volumes
+    ///
+    /// For 48 hours, `holdfast undelete` can bring it back. Backups stay.
+    Delete {
+        #[command(flatten)]
+        args: DeleteArgs,
+        #[command(flatten)]
+        purge: PurgeArgs,
+    },
 }
 
 pub async fn run(context: &Context, verb: Option<AppsVerb>) -> Result<(), Failure> {
@@ -29,9 +39,11 @@ pub async fn run(context: &Context, verb: Option<AppsVerb>) -> Result<(), Failur
             context.form.print(&app, || output::table_of(std::slice::from_ref(&app), now));
             Ok(())
         }
-        AppsVerb::Delete(DeleteArgs { name, why }) => {
-            let command = format!("apps delete {name} --org {org}");
-            delete::run(context, &command, routes::APP_DELETE, &[org, &name], why).await
+        AppsVerb::Delete { args: DeleteArgs { name, why }, purge } => {
+            let command = format!("apps delete {name}{} --org {org}", purge.flag());
+            let path = routes::APP_DELETE.filled(&[org, &name]);
+            let action = Action::new(&command, path, Resolve::Request, None, &why.reason).named(&name);
+            confirm::run(context, purge.add_to(action), why.confirm).await
         }
     }
 }

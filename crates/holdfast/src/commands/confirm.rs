@@ -241,7 +241,8 @@ fn ignore_yes(args: &ConfirmArgs) {
 fn confirmation_required(explained: &Explained, command: String) -> Failure {
     let needs = match explained.overrides.len() {
         0 => "",
-        _ => ". Give a --reason, and pass each quoted text above with --acknowledge",
+        _ if command.contains(&explained.token) => ". Pass each quoted text above with --acknowledge",
+        _ => ". First give a --reason. You then get the command that takes each quoted text above",
     };
     let what = format!("confirmation required for {}; nothing was done{needs}", explained.act);
     Failure::new(Code::ConfirmationRequired, what, command)

@@ -1,4 +1,4 @@
-//! What `apply` asks before it could misplace data.
+//! What `apply` asks before it could misplace data, or open a route that someone else has closed.
 //!
 //! `--yes` answers a question only if no stored data is at stake. Otherwise a script needs a flag that names what it
 //! accepts. The reasons are in docs/decisions/0146-data-questions.md.
@@ -9,7 +9,7 @@ use crate::{
     output,
     prompt::{ask, has_terminal, not_confirmed},
 };
-use holdfast_api::{UncoveredPath, shell::quoted};
+use holdfast_api::{EmptyStart, ReopenedRoute, UncoveredPath, shell::quoted};
 use holdfast_types::Name;
 
 /// Asks whether the files in a path may be lost.
@@ -17,20 +17,31 @@ use holdfast_types::Name;
 /// # Errors
 /// `confirmation_required`, unless the user agrees.
 pub fn confirm_uncovered(yes: YesArgs, uncovered: &UncoveredPath) -> Result<(), Failure> {
-    let UncoveredPath { process, path, has_data } = uncovered;
-    if yes.yes && !has_data {
+    if yes.yes && !uncovered.has_data {
         return Ok(());
     }
-    let path = output::plain(path);
-    let what = format!(
-        "the image of {process} keeps data in {path}, but {process} has its volume at another path, so the files in \
-         {path} are lost whenever an instance ends"
-    );
+    let path = output::plain(&uncovered.path);
+    let problem = uncovered.problem();
+    let what =
+        format!("{}, so the files in {path} are lost whenever an instance ends", output::plain(&problem));
     let next = format!(
         "mount a volume at {path}; if its files may be lost, the same command with --allow-ephemeral {}",
         quoted(&path)
     );
     require_answer(yes, &what, "Deploy anyway?", &next)
+}
+
+/// Refuses to leave data behind. Nothing is asked, because the usual way on is a change of the file.
+pub fn refuse_empty_start(empty: &EmptyStart) -> Failure {
+    not_confirmed(&format!("{}; nothing was deployed", empty.problem()), &empty.hint())
+}
+
+/// Asks whether a route that someone else has closed may be opened.
+///
+/// # Errors
+/// `confirmation_required`, unless the user agrees.
+pub fn confirm_reopening(yes: YesArgs, reopened: &ReopenedRoute) -> Result<(), Failure> {
+    require_answer(yes, &output::plain(&reopened.problem()), "Open it again?", &reopened.hint())
 }
 
 /// Asks whether an app that was deployed from another project is the one that this folder means.
@@ -67,7 +78,12 @@ mod tests {
     fn yes_accepts_an_uncovered_path_only_without_data() {
         let yes = YesArgs { yes: true };
         let process = "db".parse().expect("a name");
-        let first = UncoveredPath { process, path: "/var/lib/postgresql".to_owned(), has_data: false };
+        let first = UncoveredPath {
+            process,
+            path: "/var/lib/postgresql".to_owned(),
+            moved_to: None,
+            has_data: false,
+        };
         assert!(confirm_uncovered(yes, &first).is_ok());
         let later = confirm_uncovered(yes, &UncoveredPath { has_data: true, ..first });
         assert_eq!(later.err().map(|failure| failure.problem.code), Some(Code::ConfirmationRequired));

@@ -14,6 +14,29 @@ pub struct DeleteArgs {
     pub why: OptionalReasonArgs,
 }
 
+/// Whether a deletion keeps anything.
+#[derive(Clone, Copy, Debug, Args)]
+pub struct PurgeArgs {
+    /// Free the disk space now, and keep nothing for `holdfast undelete`; needs an owner or a fresh login
+    #[arg(long)]
+    purge: bool,
+}
+
+impl PurgeArgs {
+    /// What the choice adds to a command line.
+    pub const fn flag(self) -> &'static str {
+        if self.purge { " --purge" } else { "" }
+    }
+
+    /// Adds the choice to a request. Servers of version 1.0 refuse the field, so it is left out unless it is set.
+    pub fn add_to(self, mut action: Action) -> Action {
+        if self.purge {
+            action.body["purge"] = true.into();
+        }
+        action
+    }
+}
+
 #[derive(Clone, Debug, Args)]
 pub struct NodeArgs {
     /// The name or id of the node

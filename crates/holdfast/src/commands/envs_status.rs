@@ -2,7 +2,7 @@
 
 use super::{
     confirm::{self, Action, Resolve},
-    delete::DeleteArgs,
+    delete::{DeleteArgs, PurgeArgs},
 };
 use crate::{
     context::Context,
@@ -22,8 +22,14 @@ pub enum EnvsVerb {
     List,
     /// Delete an environment with its instances, routes and volumes
     ///
-    /// A preview is deleted without a question, and its backups are deleted too.
-    Delete(DeleteArgs),
+    /// For 48 hours, `holdfast undelete` can bring it back. A preview is deleted for good and without a question, and
+    /// its backups are deleted too.
+    Delete {
+        #[command(flatten)]
+        args: DeleteArgs,
+        #[command(flatten)]
+        purge: PurgeArgs,
+    },
 }
 
 pub async fn run(context: &Context, verb: Option<EnvsVerb>) -> Result<(), Failure> {
@@ -31,11 +37,11 @@ pub async fn run(context: &Context, verb: Option<EnvsVerb>) -> Result<(), Failur
     let app = &context.app()?;
     match verb.unwrap_or(EnvsVerb::List) {
         EnvsVerb::List => context.list(routes::ENVS, &[org, app]).await,
-        EnvsVerb::Delete(DeleteArgs { name, why }) => {
-            let command = format!("envs delete {name} --app {app} --org {org}");
+        EnvsVerb::Delete { args: DeleteArgs { name, why }, purge } => {
+            let command = format!("envs delete {name}{} --app {app} --org {org}", purge.flag());
             let path = routes::ENV_DELETE.filled(&[org, app, &name]);
             let action = Action::new(&command, path, Resolve::Request, None, &why.reason);
-            confirm::run(context, action.named(format!("{app}/{name}")), why.confirm).await
+            confirm::run(context, purge.add_to(action).named(format!("{app}/{name}")), why.confirm).await
         }
     }
 }

@@ -13,7 +13,7 @@ pub const DAILY: [(&str, &str); 3] = [
 
 /// The headings of `holdfast help --all` with their commands. Every visible command is in exactly one group.
 pub const GROUPS: [(&str, &str); 8] = [
-    ("Deploy apps", "init apply git deploy releases rollback wait apps envs"),
+    ("Deploy apps", "init apply git deploy releases rollback wait apps envs undelete"),
     ("Look at apps", "status explain logs ps top events open exec shell run port-forward"),
     ("Change apps", "vars secrets config scale memory restart stop start tasks"),
     ("Addresses and data", "routes domain dns certs db volumes backups"),

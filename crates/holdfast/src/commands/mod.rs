@@ -61,6 +61,7 @@ mod short_ids;
 mod stop_start;
 mod tasks;
 mod tokens_whoami;
+mod undelete;
 mod upgrade;
 mod urls;
 mod users;
@@ -186,6 +187,8 @@ pub enum Daily {
     Apps(OptionalVerb<apps::AppsVerb>),
     /// List and delete the environments of an app, such as staging and previews
     Envs(OptionalVerb<envs_status::EnvsVerb>),
+    /// Bring back an app, an environment or a volume that was deleted in the last 48 hours
+    Undelete(undelete::UndeleteArgs),
     /// List routes, and share host names with other environments
     Routes(OptionalVerb<routes_and_grants::RoutesVerb>),
     /// Show or set the domain below which apps get their generated names
@@ -351,6 +354,7 @@ async fn with_context(command: Daily, global: &Global) -> Result<(), Failure> {
             | Daily::Stop { .. }
             | Daily::Start { .. }
             | Daily::Secrets(_)
+            | Daily::Undelete(_)
             | Daily::Vars(_)
             | Daily::Wait { .. }
     );
@@ -411,6 +415,7 @@ async fn dispatch(command: Daily, context: &Context, global: &Global) -> Result<
         Daily::Events(args) => events::run(context, args).await,
         Daily::Audit(args) => audit::run(context, args).await,
         Daily::Wait { what } => wait::run(context, &what).await,
+        Daily::Undelete(args) => undelete::run(context, global, args).await,
         Daily::Apps(OptionalVerb { verb }) => apps::run(context, verb).await,
         Daily::Envs(OptionalVerb { verb }) => envs_status::run(context, verb).await,
         Daily::Routes(OptionalVerb { verb }) => routes_and_grants::run(context, verb).await,

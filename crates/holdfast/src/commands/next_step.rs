@@ -16,6 +16,7 @@ pub const fn lists(command: &Daily) -> &'static str {
         Daily::Routes(_) | Daily::Domain(_) => "holdfast routes list",
         Daily::Images { .. } => "holdfast images --pushed",
         Daily::Volumes(_) => "holdfast volumes list",
+        Daily::Undelete(_) => "holdfast undelete",
         Daily::Tasks(_) => "holdfast tasks list",
         Daily::Db { .. } => "holdfast db",
         Daily::Git(_) => "holdfast git",

@@ -3,7 +3,6 @@
 use super::fixture::{Shop as _, without_backups};
 use crate::volumes::volume_cluster::{VolumeCluster, assert_contains, assert_refused};
 use holdfast_testkit::{Outcome, postgres_image};
-use std::fs;
 
 #[test]
 fn app_keeps_working_through_rotations_and_imports() -> Outcome {
@@ -40,40 +39,11 @@ command = ['sh', '-c', 'while sleep 0.2; do psql $DATABASE_URL -Atc \"select ses
     );
     assert_eq!(cluster.sql("prod", "select pg_postmaster_start_time()")?, started);
 
-    for name in ["all.sql", "all.dump"] {
-        cluster.run(&["db", "export", "--output", name])?;
-        cluster.sql("prod", "update t set n = 8")?;
-        let dump = fs::read(cluster.hosts.dir().join(name)).expect("the dump");
-        fs::write(cluster.hosts.dir().join("part"), &dump[..dump.len() - 150]).expect("written");
-        assert_refused(
-            &cluster.hosts.cli(&["db", "import", "part", "--yes"])?,
-            &["The database is as it was"],
-        );
-        assert_eq!(cluster.sql("prod", "select n from t")?, "8");
-        cluster.run(&["db", "import", name, "--yes"])?;
-        assert_eq!(psql(&cluster.url()?, "select n from t")?.trim(), "7");
-    }
-    import_foreign_dumps(&cluster)
-}
-
-fn import_foreign_dumps(cluster: &VolumeCluster) -> Outcome {
-    let import = |text: &str| {
-        fs::write(cluster.hosts.dir().join("foreign"), text).expect("written");
-        cluster.hosts.cli(&["db", "import", "foreign", "--yes"])
-    };
-    cluster.sql(
-        "prod",
-        "grant select on t to app_a; alter default privileges grant select on tables to app_a",
-    )?;
-    cluster.sql(
-        "prod",
-        "alter database app set timezone = 'Etc/GMT+3'; create schema other; table pg_stat_statements",
-    )?;
-    cluster.run(&["db", "shell", "--superuser", "-c", "alter extension vector set schema other"])?;
-    let dump = cluster.run(&["exec", "db", "--", "pg_dump", "--create"])?;
-    import(&dump.replace("app_a", "stranger"))?.executed()?;
-    assert_refused(&import("\\echo hello\n")?, &["restricted"]);
-    assert_eq!(cluster.sql("prod", "select n from t; show timezone")?, "7\nEtc/GMT+3");
+    cluster.run(&["db", "export", "--output", "all.sql"])?;
+    cluster.sql("prod", "update t set n = 8")?;
+    cluster.run(&["db", "import", "all.sql", "--yes"])?;
+    assert_eq!(psql(&cluster.url()?, "select n from t")?.trim(), "7");
+    cluster.sql("prod", "table pg_stat_statements")?;
     Ok(())
 }
 

@@ -73,9 +73,9 @@ fn restores_are_exact_after_faults_and_after_the_loss_of_the_host() -> Outcome {
         writer.check(&cluster, &env, at, at)?;
         println!("restore {round} to {} is exact", time(at));
         // The first backup of the copy makes an earlier explanation stale.
-        cluster
-            .hosts
-            .wait("the deletion", || cluster.guarded(&["envs", "delete", &env]).ok()?.executed().ok())?;
+        cluster.hosts.wait("the deletion", || {
+            cluster.guarded(&["envs", "delete", &env, "--purge"]).ok()?.executed().ok()
+        })?;
     }
     lose_host(&mut cluster, &writer)
 }
@@ -85,7 +85,7 @@ fn lose_host(cluster: &mut VolumeCluster, writer: &Writer) -> Outcome {
     cluster.wait_archived()?;
     cluster.hosts.kill(1)?;
     let old = cluster.wait_state("shop", "db", "node_lost")?;
-    cluster.guarded(&["db", "restore", "--in-place", "--to", "h0"])?.executed()?;
+    cluster.follow_advice("shop", "db", "h0")?.executed()?;
     writer.check(cluster, "prod", archived, u64::MAX)?;
 
     // The old database runs again, and its host reaches the store, but has not heard of the restore.

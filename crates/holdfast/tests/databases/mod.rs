@@ -1,8 +1,13 @@
 //! `[databases.NAME]` with PostgreSQL 17 and 18. The images are those of `scripts/postgres-images.sh`, not the official ones.
 
+mod advice;
 mod daily;
 mod faults;
 mod fixture;
+mod histories;
+mod imports;
+mod ordinary_use;
+mod renames;
 mod restores;
 mod upgrades;
 mod writer;

@@ -98,7 +98,9 @@ fn snapshot_during_checkpoints_has_the_wal_that_it_needs() -> Outcome {
         drop(writer);
         cluster.run(&["exec", "db", "--", "pg_amcheck", "--install-missing", "--heapallindexed"])?;
         cluster.sql("prod", "drop table numbers")?;
-        cluster.guarded(&["volumes", "delete", old["id"].as_str().unwrap_or(""), "--force"])?.executed()?;
+        cluster
+            .guarded(&["volumes", "delete", old["id"].as_str().unwrap_or(""), "--force", "--purge"])?
+            .executed()?;
     }
     Ok(())
 }

@@ -2,6 +2,7 @@
 
 use super::{
     fixture::{Shop as _, manifest},
+    ordinary_use::INDEX_WITH_SEARCH_PATH,
     writer::Writer,
 };
 use crate::volumes::volume_cluster::{VolumeCluster, assert_contains, assert_refused};
@@ -14,6 +15,7 @@ fn upgrade_keeps_every_row_and_a_failed_one_changes_nothing() -> Outcome {
     let superuser = |statement| cluster.run(&["db", "shell", "--superuser", "-c", statement]);
     superuser("alter system set lock_timeout = '77s'")?;
     cluster.sql("prod", "create table words (word text collate \"en_US\" primary key, v vector(1)); insert into words values ('a', '[3]')")?;
+    cluster.sql("prod", INDEX_WITH_SEARCH_PATH)?;
     let index_file = || cluster.sql("prod", "select pg_relation_filenode('words_pkey')");
     let old_index = index_file()?;
     let writer = Writer::start(&cluster)?;
@@ -32,6 +34,8 @@ fn upgrade_keeps_every_row_and_a_failed_one_changes_nothing() -> Outcome {
         &cluster.sql("prod", "select version(); table words; show lock_timeout")?,
         &["PostgreSQL 18", "a|[3]", "77s"],
     );
+    let as_written = "select prosecdef, proconfig is null from pg_proc where proname = 'plain'";
+    assert_eq!(cluster.sql("prod", as_written)?, "f|t", "the function is confined only during pg_upgrade");
     let new_index = index_file()?;
     assert_ne!(new_index, old_index, "the index is rebuilt for the new glibc");
     assert_contains(&cluster.run(&["volumes"])?, &["fenced"]);

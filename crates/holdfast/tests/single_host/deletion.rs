@@ -64,6 +64,14 @@ fn deletion_stops_app_and_leaves_others_running() {
     assert!(assert_no_failures(&load).requests > 0, "the other app was under load");
     drop(load);
 
+    let listed = app.cli(&["undelete"]).stdout;
+    assert!(listed.contains("demo/prod"), "{listed}");
+    let undeleted = app.cli(&["undelete", "demo"]);
+    assert!(undeleted.code == 0 && undeleted.stdout.contains("is live"), "{undeleted:?}");
+    app.wait_serving();
+    app.confirm(&["apps", "delete", "demo", "--purge"]);
+    app.wait_running(1);
+
     // The deleted app's name and its routes are free.
     app.deploy("v1");
     app.wait_serving();

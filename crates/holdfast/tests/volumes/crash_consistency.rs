@@ -68,7 +68,7 @@ fn kill_once(
     cluster.restore(app, &[&format!("--{kind}"), &source])?;
     let lost = numbers.check_restored(number(&copy, "at"), u64::MAX)?;
     assert!(lost > 0, "{app} has numbers from after the {kind}, so it does not run on the copy");
-    cluster.confirm(app, &["delete", text(&old, "id"), "--force", "--reason", "a test"])?;
+    cluster.confirm(app, &["delete", text(&old, "id"), "--force", "--purge", "--reason", "a test"])?;
     numbers.wait_written(3)?;
     Ok(took)
 }

@@ -40,9 +40,9 @@ fn damage_in_use(page: &mut Page) -> Outcome {
     let cluster = VolumeCluster::new(1)?;
     let vars = [("VOLUME", "data"), ("APP", APP)];
     let numbers = cluster.deploy(Database::Sqlite)?;
-    let proven = cluster.proven_backup(APP)?;
+    cluster.proven_backup(APP)?;
     numbers.wait_written(20)?;
-    cluster.backup(APP)?;
+    let newest = cluster.backup(APP)?;
     let old = cluster.row(APP, "data")?;
 
     // Zero the block of the top directory, and drop it from the kernel's cache.
@@ -60,9 +60,9 @@ fn damage_in_use(page: &mut Page) -> Outcome {
         &page.output("look", &cluster.hosts, &vars),
         &["damaged", "last proven copy", "volumes restore"],
     );
-    assert_contains(&page.output("restore", &cluster.hosts, &vars), &[&text(&proven, "id")[..8]]);
+    assert_contains(&page.output("restore", &cluster.hosts, &vars), &[&text(&newest, "id")[..8]]);
     page.run("over", &cluster.hosts, &vars);
-    assert!(numbers.check_restored(number(&proven, "at"), u64::MAX)? >= 20);
+    numbers.check_restored(number(&newest, "at"), u64::MAX)?;
     numbers.wait_written(20)?;
     assert_eq!(cluster.row(APP, text(&old, "id"))?["state"], "fenced");
     on_image(&cluster, &old, r#"test -s "$image" && ! e2fsck -fn "$image""#)
@@ -85,8 +85,9 @@ fn fm_j2_corruption_is_detected_at_mount_and_copy_kept() -> Outcome {
     numbers.follow(cluster.hosts.host(0));
     wait_stopped(&cluster)?;
 
-    let explained = cluster.restore(APP, &[])?;
-    assert_eq!(explained["facts"]["lost_from"], proven["at"]);
+    cluster.follow_advice(APP, "data", "")?.executed()?;
+    assert_eq!(cluster.row(APP, "data")?["source"]["id"], proven["id"]);
+    cluster.hosts.wait("the app to run", || cluster.running(APP).pop())?;
     numbers.check_restored(number(&proven, "at"), u64::MAX)?;
     assert_eq!(on_image(&cluster, &old, r#"sha256sum "$image""#)?, damaged);
 

@@ -1,6 +1,6 @@
 //! A volume that several processes mount.
 
-use crate::volumes::volume_cluster::{VolumeCluster, assert_contains};
+use crate::volumes::volume_cluster::{VolumeCluster, assert_contains, assert_refused};
 use holdfast_testkit::{Database, Outcome};
 
 const APP: &str = "shop";
@@ -83,4 +83,26 @@ fn web_and_worker_share_a_volume_through_deploys_and_a_restore() -> Outcome {
         (vec!["picture\n".into()], &restored)
     );
     Ok(())
+}
+
+#[test]
+fn verify_command_that_reaches_no_result_finds_no_damage() -> Outcome {
+    let cluster = VolumeCluster::without_disk()?;
+    Database::Sqlite.build(&cluster.layout())?;
+    let with_command = |command: &str| {
+        let policy =
+            format!("backup = {{ every = '1d', keep = 2, verify_timeout = '1s', verify = {command} }}");
+        manifest(&cluster, 1, EXCLUSIVE).replace(POLICY, &policy)
+    };
+
+    cluster.hosts.deploy(&with_command("['no-such-program']"))?;
+    cluster.backup(APP)?;
+    assert_refused(&cluster.volumes(APP, &["verify", "data"])?, &["could not run", "a program is missing"]);
+
+    cluster.hosts.deploy(&with_command("['sleep', '1000']"))?;
+    assert_refused(&cluster.volumes(APP, &["verify", "data"])?, &["could not run", "did not end within 1s"]);
+
+    cluster.restore(APP, &[])?;
+    let has_upload = || (read(&cluster, "upload") == ["picture\n"]).then_some(());
+    cluster.hosts.wait("the restored upload", has_upload)
 }

@@ -1,6 +1,7 @@
 //! The fixture of the volume tests. [`VolumeSite`] has the steps; [`Hosts`] injects faults.
 
 use holdfast_testkit::{Cli, Hosts, Outcome, VolumeSite, program};
+use holdfast_types::advice::{ANY_NODE, Advice};
 use serde_json::Value;
 use std::{
     ops::{Deref, DerefMut},
@@ -32,6 +33,26 @@ impl VolumeCluster {
             hosts.add_disk(0, VolumeSite::DISK)?;
             VolumeSite::start_on(hosts)
         })
+    }
+
+    /// Runs the command that the first problem of a volume advises, with `to` for its node. `status` must advise it too.
+    pub fn follow_advice(&self, app: &str, volume: &str, to: &str) -> Outcome<Cli> {
+        let problem = self.row(app, volume)?["problems"][0].clone();
+        let advice: Advice = serde_json::from_value(problem["command"].clone()).expect("a typed command");
+        let command = advice.to_string();
+        assert_contains(text(&problem, "hint"), &[&command]);
+        assert_contains(&self.hosts.cli(&["status", "--app", app])?.stdout, &[&command]);
+
+        let command = command.replace(ANY_NODE, to);
+        let mut arguments: Vec<&str> = command.split(' ').skip(1).collect();
+        arguments.extend(["--app", app, "--reason", "it was advised"]);
+
+        let explained = self.hosts.json(&[&arguments[..], &["--explain"]].concat())?;
+        arguments.extend(["--confirm", text(&explained, "token")]);
+        for needed in explained["overrides"].as_array().into_iter().flatten() {
+            arguments.extend(["--acknowledge", text(needed, "type_this")]);
+        }
+        self.hosts.cli(&arguments)
     }
 
     fn with(start: impl FnOnce(&Path, &Path) -> Outcome<VolumeSite>) -> Outcome<Self> {

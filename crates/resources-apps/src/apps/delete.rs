@@ -1,12 +1,13 @@
 //! Deletes apps and environments with everything in them. Guarded, unless it is a preview, or nothing runs, is routed, is
-//! stored, or is being deployed. Volumes are deleted too, and their backups stay.
+//! stored, or is being deployed. Volumes are deleted too, and their backups stay. All but previews are kept for an undelete.
 //!
 //! The command has the content that was confirmed, and the sequencer compares it with the current one, so that a deploy
 //! between confirmation and decision is not lost.
 
 use super::deleted_volumes;
+use crate::keeping::{Choice, Keeping, later};
 use holdfast_api::{ActRequest, Code};
-use holdfast_domain::{AppCommand, Command, Content, State, state::Environment};
+use holdfast_domain::{AppCommand, Command, Content, State, state::Environment, undelete::KeptId};
 use holdfast_server_http::{
     ActionPreview, Caller, Confirm, GuardedAction, Permission, Result, Write, bound,
     lookup::{AppRef, EnvironmentRef},
@@ -25,12 +26,26 @@ pub(crate) async fn app(write: Write<ActRequest>, app: AppRef) -> Result<Guarded
     let envs = of_app.filter_map(|(_, env)| Some((*env, state.envs.get(env)?.clone())));
     let envs = envs.collect::<Environments>();
     let shown = Content::of_app(state, id);
-    let explained = check_volumes(state, &write.caller, &envs)
+    let keeping = keeping(&write, &envs);
+
+    let allowed = check_volumes(state, &write.caller, &envs)
         .and_then(|()| check_size(state, &name, &envs))
-        .map(|()| explained(state, &envs, &shown, format!("The name {name} can be used again.")));
-    let command = move |confirmed| Command::App(AppCommand::Delete { app: id, shown, confirmed });
+        .and_then(|()| keeping.check(&write.http, state, &write.caller));
+    let mut preview = explained(state, &envs, &shown, &keeping);
+    preview.will.push(format!("The name {name} can be used again."));
+    keeping.explain(state, name.as_str(), &mut preview);
+    let explained = allowed.map(|()| preview);
+
+    let command =
+        move |confirmed| keeping.command(Command::App(AppCommand::Delete { app: id, shown, confirmed }));
     let confirm = if envs.is_empty() { Confirm::Never } else { Confirm::Always };
     Ok(GuardedAction::with(confirm, format!("apps delete {name}"), explained, command))
+}
+
+fn keeping(write: &Write<ActRequest>, envs: &Environments) -> Keeping {
+    let ids = envs.iter().map(|(id, _)| KeptId::Env(*id)).collect();
+    let choice = if write.body.purge { Choice::Purge } else { Choice::Keep };
+    Keeping::new(&write.http, &write.state, ids, choice)
 }
 
 /// A service principal deletes volumes only with the scope for that, also if they go with their environment.
@@ -67,14 +82,25 @@ pub(crate) async fn environment(write: Write<ActRequest>, env: EnvironmentRef) -
     let name = format!("envs delete {}", state.env_label(env));
     let after = format!("The app {app} stays, and the name {} can be used again.", record.name);
     let envs = vec![(env, record)];
-    let explained =
-        check_volumes(state, &write.caller, &envs).map(|()| explained(state, &envs, &shown, after));
-    let command = move |confirmed| Command::App(AppCommand::DeleteEnvironment { env, shown, confirmed });
-    let confirm = if state.is_preview(env) || state.is_idle(env) { Confirm::Never } else { Confirm::Always };
+    let keeping = keeping(&write, &envs);
+
+    let allowed = check_volumes(state, &write.caller, &envs)
+        .and_then(|()| keeping.check(&write.http, state, &write.caller));
+    let mut preview = explained(state, &envs, &shown, &keeping);
+    preview.will.push(after);
+    keeping.explain(state, &state.env_label(env), &mut preview);
+    let explained = allowed.map(|()| preview);
+
+    // Without a confirmation the explanation is not read, and neither is the refusal of a purge in it.
+    let loses_nothing = state.is_preview(env) || (state.is_idle(env) && !keeping.purges());
+    let confirm = if loses_nothing { Confirm::Never } else { Confirm::Always };
+    let command = move |confirmed| {
+        keeping.command(Command::App(AppCommand::DeleteEnvironment { env, shown, confirmed }))
+    };
     Ok(GuardedAction::with(confirm, name, explained, command))
 }
 
-fn explained(state: &State, envs: &Environments, content: &Content, after: String) -> ActionPreview {
+fn explained(state: &State, envs: &Environments, content: &Content, keeping: &Keeping) -> ActionPreview {
     let mut will = Vec::new();
     let mut irreversible = Vec::new();
     for (id, env) in envs {
@@ -86,14 +112,14 @@ fn explained(state: &State, envs: &Environments, content: &Content, after: Strin
             0 => releases,
             count => format!("{releases}, and its variables and secrets ({count})"),
         };
-        irreversible.push(format!("{label} loses {lost}. To get it back, you have to deploy it again."));
+        let loss = format!("{label} loses {lost}. To get it back, you have to deploy it again.");
+        irreversible.push(if keeping.keeps(KeptId::Env(*id)) { later(&loss) } else { loss });
         if state.is_preview(*id) && state.volumes.of_env(*id).next().is_some() {
             irreversible.push(format!(
                 "{label} is a preview, so its volumes are lost with their snapshots and backups."
             ));
         }
     }
-    will.push(after);
     let labels: Vec<String> = envs.iter().map(|(id, _)| state.env_label(*id)).collect();
     let mut shown = ActionPreview {
         will,
@@ -114,7 +140,13 @@ fn explained(state: &State, envs: &Environments, content: &Content, after: Strin
         ..ActionPreview::default()
     };
     let volumes: Vec<_> = envs.iter().flat_map(|(id, _)| state.guarded_volumes(*id)).collect();
-    deleted_volumes::explain(&volumes, &mut shown);
+    deleted_volumes::explain(&volumes, keeping, &mut shown);
+
+    if keeping.purges() {
+        let earlier = envs.iter().flat_map(|(id, _)| state.volumes.of_env(*id));
+        let earlier: Vec<_> = earlier.filter(|(_, it)| it.is_kept()).map(|(id, it)| (id, &**it)).collect();
+        deleted_volumes::explain_purge(&earlier, &mut shown);
+    }
     shown
 }
 

@@ -1,8 +1,14 @@
 //! What the explanation of a deletion says about the volumes that go with an app or an environment.
 
-use crate::volumes::restore_delete::deleted_writes;
+use crate::{
+    keeping::{Keeping, later},
+    volumes::restore_delete::deleted_writes,
+};
 use holdfast_api::Override;
-use holdfast_domain::volumes::{HAS_PROVEN_COPY, Volume};
+use holdfast_domain::{
+    undelete::KeptId,
+    volumes::{HAS_PROVEN_COPY, Volume},
+};
 use holdfast_server_http::{ActionPreview, proof};
 use holdfast_types::{VolumeId, limits};
 
@@ -10,7 +16,7 @@ use holdfast_types::{VolumeId, limits};
 const DESCRIBED_VOLUMES_MAX: usize = 32;
 
 /// Adds what each volume loses, and an acknowledgement for each one that has no proven backup.
-pub(super) fn explain(volumes: &[(VolumeId, &Volume)], shown: &mut ActionPreview) {
+pub(super) fn explain(volumes: &[(VolumeId, &Volume)], keeping: &Keeping, shown: &mut ActionPreview) {
     if volumes.is_empty() {
         return;
     }
@@ -32,9 +38,9 @@ pub(super) fn explain(volumes: &[(VolumeId, &Volume)], shown: &mut ActionPreview
         } else {
             format!("{size}, the old copy {id} that was replaced")
         };
-        shown
-            .irreversible
-            .push(format!("The volume {label} ({which}) is deleted with its snapshots. {lost}"));
+        let loss = format!("The volume {label} ({which}) is deleted with its snapshots. {lost}");
+        let is_kept = keeping.keeps(KeptId::Env(volume.env)) && volume.is_worth_keeping();
+        shown.irreversible.push(if is_kept { later(&loss) } else { loss });
     }
     let more = volumes.len().saturating_sub(DESCRIBED_VOLUMES_MAX);
     if more > 0 {
@@ -53,6 +59,24 @@ pub(super) fn explain(volumes: &[(VolumeId, &Volume)], shown: &mut ActionPreview
         (false, _) => id.to_string(),
     };
     shown.overrides.extend(acknowledgements(unproven.iter().map(name).collect()));
+}
+
+/// Adds what the purge of deleted volumes loses. The loss of those without a proven backup was acknowledged at their
+/// deletion.
+pub(crate) fn explain_purge(volumes: &[(VolumeId, &Volume)], shown: &mut ActionPreview) {
+    for (_, volume) in volumes.iter().take(DESCRIBED_VOLUMES_MAX) {
+        let Volume { label, size, .. } = volume;
+        let loss = volume.deletion_loss();
+        let lost = deleted_writes(loss.from, loss.to);
+        shown
+            .irreversible
+            .push(format!("The deleted volume {label} ({size}) is removed with its snapshots. {lost}"));
+    }
+
+    let more = volumes.len().saturating_sub(DESCRIBED_VOLUMES_MAX);
+    if more > 0 {
+        shown.irreversible.push(format!("{more} more deleted volumes are removed with their snapshots."));
+    }
 }
 
 /// One acknowledgement for each name. If an action cannot have so many, the last one stands for the rest.

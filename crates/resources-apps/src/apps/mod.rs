@@ -1,7 +1,7 @@
 //! Apps.
 
 pub(crate) mod delete;
-mod deleted_volumes;
+pub(crate) mod deleted_volumes;
 
 use holdfast_api::{AppRow, Page};
 use holdfast_server_http::{Read, Result, lookup::AppRef, missing};

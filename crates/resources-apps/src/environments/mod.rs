@@ -104,7 +104,7 @@ pub(crate) async fn rollback_plan(read: Read<RollbackQuery>, env: EnvironmentRef
     let state = &read.state;
     let (id, to) = rollback_target(state, &env, read.query.target.as_deref())?;
     let observed = read.http.core.heartbeats().snapshot();
-    let mut warnings = volumes::warnings::of_apply(state, &observed, Some(env.id), &to.manifest, &to.images);
+    let mut warnings = volumes::warnings::of_rollback(state, &observed, id);
     let names = (env.org, &env.record.name, Some(env.id));
     warnings.extend(crate::microvms::warnings(state, &observed, names, &to.manifest));
     warnings.extend(variables::warnings(state, Some(env.id), to.declared(), &to.images));
@@ -165,8 +165,10 @@ pub(crate) async fn rollback(write: Write<RollbackRequest>, env: EnvironmentRef)
     let ports = ports::now(&write.http);
     // The release is fixed here, so that the one that is checked is deployed.
     let (id, to) = rollback_target(&write.state, &env, write.body.release.as_deref())?;
-    instance_access::check_manifest(http, &write.caller, env.id, &to.manifest, &to.images).await?;
-    image_access::check_fallback(http, env.id, &to.manifest, &to.images, &to.restricted).await?;
+    instance_access::check_manifest(http, &write.caller, env.id, &to.manifest, &to.images, &to.volume_names)
+        .await?;
+    image_access::check_fallback(http, env.id, &to.manifest, &to.images, &to.volume_names, &to.restricted)
+        .await?;
     let values = if write.body.with_secrets { EarlierValues::Restore } else { EarlierValues::Leave };
     let undo = Undo::of(&write.state, env.id, id, values).map_err(|it| submission::would_be_refused(&it))?;
     if undo.is_empty() {

@@ -40,7 +40,7 @@ pub(crate) fn of(read: &Read, env: &EnvironmentRef) -> Result<EnvStatus> {
         depends_on: depends_on(snapshot, env),
         processes: processes(snapshot, env, &verdict.reasons),
         routes: routes.filter_map(|(id, route)| routes::row(state, &edges, observed, id, route)).collect(),
-        volumes: Rows { state, observed, now: *now }.of_env(env.id),
+        volumes: Rows::new(state, observed, *now).of_env(env.id),
         converged: verdict.is_converged(),
         why: verdict.reasons.iter().map(|reason| reason.fault.to_string()).collect(),
         notes: notes(snapshot, env, &verdict.reasons),

@@ -2,9 +2,9 @@
 
 use super::{Followed, keys};
 use crate::{apply, manifest_diff, previews};
-use holdfast_api::{ApplyRequest, Code, PlanAnswer, builds::CommitApply};
+use holdfast_api::{ApplyRequest, Code, PlanAnswer, ReopenedRoute, builds::CommitApply};
 use holdfast_domain::{
-    Actor, State,
+    Actor, Author, State,
     git::{GitStep, Push},
     previews::LIFETIME_MAX,
 };
@@ -94,7 +94,7 @@ async fn deploy(followed: &Followed, by: Actor, number: u64, push: &Push) -> Res
         }
     }
     let planned = ApplyRequest { expires: push.pull.map(|_| LIFETIME_MAX), ..request.clone() };
-    let plan = apply::plan(http, &caller, *org, planned).await?.body;
+    let plan = apply::plan(http, &caller, Author::Push, *org, planned).await?.body;
     let mut questions = questions(&state, env, &request.manifest, &plan);
     // The route of an operator gives out its name, even if that name leads elsewhere.
     if http.acme.has_dns_command && state.operates_cluster(by) {
@@ -110,9 +110,11 @@ async fn deploy(followed: &Followed, by: Actor, number: u64, push: &Push) -> Res
     notes.extend(plan.warnings);
     request.take_ports = plan.ports_in_use;
     request.allow_ephemeral = plan.uncovered.into_iter().map(|it| it.path).collect();
+    request.start_empty = plan.empty_starts.into_iter().map(|it| it.name).collect();
+    request.reopen = plan.reopened_routes.into_iter().map(|it| it.route).collect();
     request.digest = Some(plan.image.digest);
     request.digests = plan.images.into_iter().map(|(name, image)| (name, image.digest)).collect();
-    let prepared = apply::prepare(http, &caller, *org, request).await?;
+    let prepared = apply::prepare(http, &caller, Author::Push, *org, request).await?;
     let of_push = |apply| followed.command(GitStep::Apply { push: number, apply: Box::new(apply), notes });
     prepared.map(of_push).decide(http, &caller).await
 }
@@ -147,6 +149,10 @@ fn questions(state: &State, env: EnvId, new: &Manifest, plan: &PlanAnswer) -> Ve
             uncovered.process, uncovered.path
         ));
     }
+    for empty in &plan.empty_starts {
+        all.push(format!("{} ({})", empty.problem(), empty.remedy()));
+    }
+    all.extend(plan.reopened_routes.iter().map(ReopenedRoute::problem));
     let is_read = |path| old.is_some_and(|old| old.config.namespaces.contains(path));
     let namespaces = new.config.namespaces.iter().filter(|path| !is_read(path));
     all.extend(namespaces.map(|path| format!("it reads the configuration {path}")));
@@ -162,8 +168,9 @@ fn questions(state: &State, env: EnvId, new: &Manifest, plan: &PlanAnswer) -> Ve
         let [newest, daily, weekly, monthly] = policy.counts().map(u64::from);
         [newest, daily, weekly, monthly, newest.saturating_mul(policy.every.as_ms())]
     };
+    let names = state.volume_names_for(env, new);
     for before in old.iter().flat_map(|old| &old.volumes).filter(|_| !state.is_preview(env)) {
-        match new.volumes.iter().find(|volume| volume.name == before.name) {
+        match new.volumes.iter().find(|volume| *names.present(&volume.name) == before.name) {
             None if !before.disposable => all.push(format!("it stops using the volume {}", before.name)),
             Some(after) if after.disposable && !before.disposable => {
                 all.push(format!("it makes the volume {} disposable", before.name))

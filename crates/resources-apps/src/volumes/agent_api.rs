@@ -44,7 +44,8 @@ pub(crate) async fn backup_store(read: Read, (): ()) -> Result<NodeBackupStore> 
     let node = read.caller.node()?;
     let text = &read.path["volume"];
     let volume = text.parse().ok().and_then(|id| Some((id, read.state.volumes.get(id)?)));
-    let volume = volume.filter(|(_, volume)| volume.node == node && volume.desired == DesiredVolume::Active);
+    let volume =
+        volume.filter(|(_, volume)| volume.node == node && volume.planned() == DesiredVolume::Active);
     let (id, volume) = volume.ok_or_else(|| missing(format_args!("active volume {text}, on this node,")))?;
     let store = match backup_store::open(&read.http, &read.state, volume.org).await? {
         Some(store) => Some(repositories::access(&read.state, &store, id, volume).await?),

@@ -134,6 +134,11 @@ impl Copy {
         let state = http.core.state();
         let (volume, source) = source(&state, VolumeRef::find(&state, caller, path)?.id, &query, direction)?;
         let record = &state.volumes.all[&volume];
+        // The node of a kept volume would read and write it, also for a role that was given after the deletion.
+        if record.is_kept() {
+            let detail = format!("volume {} is deleted; bring it back first", record.label);
+            return Err(refused(Code::Conflict, detail).with_hint("holdfast undelete"));
+        }
         let node = state.nodes.get(&record.node).filter(|_| !record.is_gone());
         let node_name =
             node.ok_or_else(|| missing(format_args!("volume {}", record.label)))?.name.to_string();

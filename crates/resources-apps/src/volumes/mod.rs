@@ -5,7 +5,9 @@
 pub(crate) mod agent_api;
 pub mod backup_store;
 pub(crate) mod copy;
+pub(crate) mod empty_starts;
 pub(crate) mod hidden_files;
+mod problems;
 mod repositories;
 pub(crate) mod restore_delete;
 pub mod store_check;
@@ -73,7 +75,7 @@ impl FromPath for VolumeName {
             // The backups of a deleted environment are reached through any other of the org, with a role on both.
             let is_orphan = |volume: &Volume| {
                 volume.org == env.org
-                    && !state.envs.contains_key(&volume.env)
+                    && state.is_deleted(volume.env)
                     && caller.reaches(state, scope_of(state, volume))
             };
             let volume = state.volumes.get(id).filter(|volume| volume.env == env.id || is_orphan(volume))?;
@@ -139,21 +141,21 @@ pub(crate) async fn list(read: Read<VolumesQuery>, org: OrgId) -> Result<Page<Vo
     let (observed, now) = read.http.core.observed();
     let is_wanted = |volume: &Volume| {
         let fits = |wanted: &Option<Name>, name: &Name| wanted.as_ref().is_none_or(|wanted| wanted == name);
-        (volume.org == org && (*deleted || !volume.is_gone()))
+        (volume.org == org && (*deleted || !volume.is_gone_or_kept()))
             && read.caller.reaches(&read.state, scope_of(&read.state, volume))
             && to_api::app_and_env(volume).is_some_and(|names| fits(app, &names.0) && fits(env, &names.1))
     };
     let wanted = read.state.volumes.all.iter().filter(|(_, volume)| is_wanted(volume));
     let keyed = wanted.map(|(id, volume)| (format!("{} {id}", volume.label), (*id, volume)));
     let Page { rows, next } = page(keyed, &read.query.page(), Order::Ascending);
-    let source = Rows { state: &read.state, observed: &observed, now };
+    let source = Rows::new(&read.state, &observed, now);
     Ok(Page { rows: rows.into_iter().filter_map(|(id, volume)| source.short(id, volume)).collect(), next })
 }
 
 /// `GET …/volumes/{volume}`
 pub(crate) async fn show(read: Read, volume: VolumeRef) -> Result<VolumeRow> {
     let (observed, now) = read.http.core.observed();
-    let row = Rows { state: &read.state, observed: &observed, now }.full(volume.id, &volume.record);
+    let row = Rows::new(&read.state, &observed, now).full(volume.id, &volume.record);
     row.ok_or_else(|| no_volume(&volume.env, &read.path))
 }
 

@@ -145,7 +145,7 @@ async fn derive(org_password: &str, name: RepositoryName) -> Result<String> {
 /// What leaves the backups of an org open to other nodes.
 pub(super) fn problems(state: &State, org: OrgId, store: &Store) -> Vec<VolumeProblem> {
     let mut problems = Vec::new();
-    let mut add = |what: String, hint: &str| problems.push(VolumeProblem { what, hint: hint.to_owned() });
+    let mut add = |what: String, hint: &str| problems.push(VolumeProblem::new(what, hint));
     let set = format!("holdfast volumes store set {}", store.url);
     let volumes = || state.volumes.all.iter().filter(|(_, volume)| volume.org == org && !volume.is_gone());
     let lent = lent(state, org);

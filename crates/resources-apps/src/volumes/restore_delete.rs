@@ -6,10 +6,12 @@ use super::{
     VolumeName, VolumeRef, backup_store, rooms,
     to_api::{handle, node_name},
 };
+use crate::keeping::{Choice, Keeping, later};
 use holdfast_api::{Code, Override, VolumeDeleteRequest, VolumeRestoreRequest};
 use holdfast_domain::{
     Command, Content, PARTIAL_VIEW_REMOVES_NOTHING, State,
     plan::Observed,
+    undelete::KeptId,
     volumes::{
         self, HAS_PROVEN_COPY, Loss, Restoration, Restore, Restored, Source, Volume, VolumeCommand,
         replica_name,
@@ -21,7 +23,7 @@ use holdfast_server_http::{
     lookup, proof, refused,
     submission::would_be_refused,
 };
-use holdfast_types::{RoleScope, Timestamp, VolumeId, database::Replay, volume::Origin};
+use holdfast_types::{RoleScope, Timestamp, VolumeId, volume::Origin};
 use serde_json::json;
 
 const HAS_ONE_WRITER: &str = "one_writer";
@@ -53,12 +55,18 @@ pub(crate) async fn restore(write: Write<VolumeRestoreRequest>, volume: VolumeNa
 }
 
 fn source(request: &VolumeRestoreRequest, cluster: String) -> Result<Source> {
+    if request.replay_wal && (request.backup.is_none() || request.repository.is_some()) {
+        let detail = "replay_wal needs a backup that the cluster knows";
+        return Err(refused(Code::InvalidRequest, detail).with_path("replay_wal"));
+    }
+
     match (request.snapshot, request.backup.clone(), request.repository.clone(), request.foreign) {
-        (None, None, None, false) => Ok(request.at.map_or(Source::LastProven, Source::Time)),
+        (None, None, None, false) => Ok(request.at.map_or(Source::Default, Source::Time)),
         _ if request.at.is_some() => {
             Err(refused(Code::InvalidRequest, "a time needs no other source").with_path("at"))
         }
         (Some(number), None, None, false) => Ok(Source::Snapshot(number)),
+        (None, Some(id), None, false) if request.replay_wal => Ok(Source::BackupAndWal(id)),
         (None, Some(id), None, false) => Ok(Source::Backup(id)),
         (None, id, Some(url), is_foreign) => {
             backup_store::check_url("repository", &url)?;
@@ -74,32 +82,43 @@ fn source(request: &VolumeRestoreRequest, cluster: String) -> Result<Source> {
 }
 
 /// What a new volume is filled with.
-fn origin(new: &Restored) -> String {
-    let of = new.as_of.map(|at| format!(" of {at}")).unwrap_or_default();
-    match (&new.origin, &new.source) {
+fn origin(planned: &Restoration) -> String {
+    let new = &planned.new;
+    match (&new.origin, &planned.copy) {
         (Origin::Empty, _) => "nothing".to_owned(),
-        (Origin::Snapshot { volume, number }, _) => format!("snapshot {number}{of} of {volume}"),
         (Origin::Copy { volume } | Origin::Upgrade { volume }, _) => volume.to_string(),
-        (Origin::Backup { replay: Some(Replay { until, .. }), .. }, Some(_)) => {
-            format!(
-                "a backup and the archived WAL, up to {}",
-                until.map_or("its end".to_owned(), |at| at.to_string())
-            )
+        (Origin::Snapshot { volume, number }, _) => {
+            let time = new.as_of.map(|at| format!(" of {at}")).unwrap_or_default();
+            format!("snapshot {number}{time} of {volume}")
         }
-        (Origin::Backup { id, .. }, Some(backup)) => {
-            format!("backup {id:.8}{of} ({})", if backup.proof.is_some() { "proven" } else { "not proven" })
-        }
-        (Origin::Backup { id, repository, cluster, .. }, None) => {
+        // A newer base backup may be made or proven before the user confirms, which changes nothing of the result.
+        (Origin::Backup { replay: Some(replay), .. }, Some(_)) => match new.as_of {
+            Some(at) if !replay.is_open_ended() => format!("a backup and the archived WAL, up to {at}"),
+            _ => "a backup and the archived WAL, up to its end".to_owned(),
+        },
+        (Origin::Backup { .. }, Some(copy)) => copy.clone(),
+        (Origin::Backup { id, repository, cluster, replay }, None) => {
             let by = if cluster.is_some() { "if this cluster made it" } else { "whichever cluster made it" };
+            let wal = if replay.is_some() { " and the WAL that was archived after it" } else { "" };
             if id == holdfast_types::volume::PREFERRED_BACKUP {
                 format!(
-                    "the last proven backup in {repository}, or else the newest that was not found bad, {by}"
+                    "the newest backup in {repository} that was not found damaged{wal}, proven or not, {by}"
                 )
             } else {
                 format!("backup {id} in {repository} (not proven), {by}")
             }
         }
     }
+}
+
+/// What may change until the user confirms: the base backup of a database, and the newer copies that are not taken.
+fn remarks(planned: &Restoration) -> Vec<String> {
+    let mut remarks = Vec::new();
+    if let (Origin::Backup { replay: Some(_), .. }, Some(copy)) = (&planned.new.origin, &planned.copy) {
+        remarks.push(format!("It restores {copy}."));
+    }
+    remarks.extend(planned.passed_over.iter().map(ToString::to_string));
+    remarks
 }
 
 fn restoring(state: &State, observed: &Observed, planned: &Restoration) -> ActionPreview {
@@ -110,16 +129,18 @@ fn restoring(state: &State, observed: &Observed, planned: &Restoration) -> Actio
         will: vec![format!(
             "This creates a volume of {} on {node}, and fills it from {}.",
             new.size,
-            origin(new)
+            origin(planned)
         )],
         touches: vec![format!("Only the volume {}/{name} is affected.", state.env_label(new.env))],
         facts: json!({
             "volume": name,
-            "restores": origin(new),
+            "restores": origin(planned),
+            "integrity": planned.integrity,
             "node": node,
             "lost_from": loss.and_then(|loss| loss.from),
             "lost_to": loss.and_then(|loss| loss.to),
         }),
+        remarks: remarks(planned),
         state: bound(content),
         ..ActionPreview::default()
     };
@@ -203,7 +224,16 @@ fn replacing(
         "When the new volume is ready, it takes the name {name}, and the instance with the old volume is \
          stopped. If the restore fails, nothing changes."
     ));
-    let has_all_wal = matches!(new.origin, Origin::Backup { replay: Some(Replay { until: None, .. }), .. });
+    if let (Some(present), Some(restored)) = (&old.database, &new.database)
+        && restored.database.version < present.database.version
+    {
+        let version = restored.database.version;
+        shown.will.push(format!(
+            "That data is from before an upgrade, so the database runs PostgreSQL {version} until you upgrade it again."
+        ));
+    }
+    let has_all_wal =
+        matches!(new.origin, Origin::Backup { replay: Some(replay), .. } if replay.is_open_ended());
     shown.irreversible.push(match (loss.from, loss.to) {
         (Some(from), Some(_)) if has_all_wal => format!(
             "You lose the commits that had not reached the store. It has at least those up to {from}."
@@ -243,11 +273,23 @@ pub(crate) async fn delete(write: Write<VolumeDeleteRequest>, volume: VolumeRef)
     let force = write.body.force;
     let VolumeRef { id, record, .. } = volume;
     let shown = Content::of_volume(state, id);
+    let choice = if write.body.purge { Choice::Purge } else { Choice::Keep };
+    let keeping = Keeping::new(&write.http, state, vec![KeptId::Volume(id)], choice);
+
     let loss = volumes::deletion(state, id, force).map_err(|rejection| would_be_refused(&rejection));
-    let explained =
-        loss.map(|loss| ActionPreview { state: bound(&shown), ..deleting(state, id, &record, loss) });
-    let command =
-        move |confirmed| Command::Volume(VolumeCommand::Delete { volume: id, force, shown, confirmed });
+    let explained = loss.and_then(|loss| {
+        keeping.check(&write.http, state, &write.caller)?;
+        let mut preview = ActionPreview { state: bound(&shown), ..deleting(state, id, &record, loss) };
+        if keeping.keeps(KeptId::Volume(id)) {
+            preview.irreversible = preview.irreversible.iter().map(|loss| later(loss)).collect();
+        }
+        keeping.explain(state, &id.to_string(), &mut preview);
+        Ok(preview)
+    });
+
+    let command = move |confirmed| {
+        keeping.command(Command::Volume(VolumeCommand::Delete { volume: id, force, shown, confirmed }))
+    };
     Ok(GuardedAction::new(format!("volumes delete {}", record.label), explained, command))
 }
 

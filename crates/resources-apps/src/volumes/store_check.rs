@@ -228,6 +228,7 @@ pub(super) fn problems(state: &State, org: OrgId, store: &Store) -> Vec<VolumePr
                 volume.label
             ),
             hint: format!("{}; to keep it as it is, set the store again", restore_command(label, found)),
+            command: None,
         })
     };
     store.found.iter().filter_map(problem).collect()

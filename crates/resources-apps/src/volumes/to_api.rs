@@ -1,17 +1,19 @@
-//! Volumes as users see them: their state, how full they are, and what is wrong with them.
+//! Volumes as users see them: their state, how full they are, and what they can be restored to.
 
 use holdfast_api::{
-    TimeRange, VolumeAttachment, VolumeDatabase, VolumeProblem, VolumeRow, VolumeState, proven_copy,
+    RecoveryCopy, RecoveryPointRow, TimeRange, VolumeAttachment, VolumeDatabase, VolumeRow, VolumeState,
+    proven_copy,
 };
 use holdfast_domain::{
-    Alert, NodeHealth, State,
-    plan::{Observed, VOLUME_NEARLY_FULL_PERCENT},
-    volumes::{Rooms, Volume},
+    NodeHealth, State,
+    plan::Observed,
+    volumes::{DataCopy, History, RecoveryPoint, Rooms, Volume},
 };
 use holdfast_types::{
     DurationMs, EnvId, Name, NodeId, Timestamp, VolumeId,
-    volume::{Condition, DesiredVolume, Origin, Usage},
+    volume::{Condition, DesiredVolume, Integrity, Origin, Usage},
 };
+use std::sync::OnceLock;
 
 const DAY_MS: u128 = 24 * 3600 * 1000;
 /// A volume that takes longer than this to fill has no date for it.
@@ -22,6 +24,7 @@ pub struct Rows<'a> {
     pub state: &'a State,
     pub observed: &'a Observed,
     pub now: Timestamp,
+    rooms: OnceLock<Rooms>,
 }
 
 /// The names of its app and environment, which may be deleted.
@@ -49,7 +52,7 @@ fn proven(volume: &Volume, now: Timestamp) -> String {
 /// The lifecycle state of a volume.
 pub fn state_of(state: &State, volume: &Volume) -> VolumeState {
     match (volume.desired, &volume.report.condition) {
-        (DesiredVolume::Deleted, Condition::Deleted) => VolumeState::Deleted,
+        (DesiredVolume::Deleted, _) if volume.is_gone_or_kept() => VolumeState::Deleted,
         (DesiredVolume::Deleted, _) => VolumeState::Deleting,
         (DesiredVolume::Fenced, _) => VolumeState::Fenced,
         (_, Condition::Damaged(_) | Condition::Deleted) => VolumeState::Damaged,
@@ -68,10 +71,14 @@ pub fn state_of(state: &State, volume: &Volume) -> VolumeState {
     }
 }
 
-impl Rows<'_> {
+impl<'a> Rows<'a> {
+    pub const fn new(state: &'a State, observed: &'a Observed, now: Timestamp) -> Self {
+        Self { state, observed, now, rooms: OnceLock::new() }
+    }
+
     /// The volumes of an environment that are still on their nodes.
     pub fn of_env(&self, env: EnvId) -> Vec<VolumeRow> {
-        let kept = self.state.volumes.of_env(env).filter(|(_, volume)| !volume.is_gone());
+        let kept = self.state.volumes.of_env(env).filter(|(_, volume)| !volume.is_gone_or_kept());
         let mut rows: Vec<_> = kept.filter_map(|(id, volume)| self.short(id, volume)).collect();
         rows.sort_by(|one, other| one.name.cmp(&other.name));
         rows
@@ -83,16 +90,25 @@ impl Rows<'_> {
         agent.volumes.as_ref()?.usage.get(&id).filter(|_| self.now <= agent.last.plus(self.observed.lease()))
     }
 
-    /// With all its backups.
+    /// With all its backups and recovery points.
     pub(super) fn full(&self, id: VolumeId, volume: &Volume) -> Option<VolumeRow> {
-        let earlier_backups = self.state.earlier_backups(id).into_iter().map(|(_, it)| it.clone()).collect();
-        Some(VolumeRow { backups: volume.report.backups.clone(), earlier_backups, ..self.short(id, volume)? })
+        let mut row = self.short(id, volume)?;
+        row.backups.clone_from(&volume.report.backups);
+        row.earlier_backups = self.state.earlier_backups(id).into_iter().map(|(_, it)| it.clone()).collect();
+
+        let history = self.state.history(id, self.rooms());
+        for point in &history.abandoned {
+            row.recovery_points.push(RecoveryPointRow { is_abandoned: true, ..point_row(point) });
+        }
+        row.recovery_points.extend(history.present.iter().map(point_row));
+        Some(row)
     }
 
     /// With only its newest backup and its newest proven one.
     pub(super) fn short(&self, id: VolumeId, volume: &Volume) -> Option<VolumeRow> {
         let state = self.state;
         let report = &volume.report;
+        let history = state.history(id, self.rooms());
         let usage = self.usage(id, volume);
         let (app, env) = app_and_env(volume)?;
         let node_online = state.nodes.get(&volume.node).is_some_and(|it| it.health == NodeHealth::Reachable);
@@ -137,6 +153,8 @@ impl Rows<'_> {
             backups: backups.cloned().collect(),
             earlier_backups: Vec::new(),
             source: volume.source.clone(),
+            newest_copy: history.newest_stored().as_ref().map(point_row),
+            recovery_points: Vec::new(),
             replaces: volume.replaces,
             replaced_by: volume.replaced_by.or_else(|| Some(state.volumes.replacement(id)?.0)),
             backup_count: report.backups.len(),
@@ -147,125 +165,52 @@ impl Rows<'_> {
             results: report.results.clone(),
             proven: proven(volume, self.now),
             problems: self.problems(id, volume),
-            database: self.database(id, volume),
+            database: self.database(id, volume, &history),
         })
     }
 
-    fn database(&self, id: VolumeId, volume: &Volume) -> Option<VolumeDatabase> {
+    /// What the leases of nodes say of volumes.
+    pub(super) fn rooms(&self) -> &Rooms {
+        self.rooms.get_or_init(|| Rooms::of(self.observed))
+    }
+
+    fn database(&self, id: VolumeId, volume: &Volume, history: &History<'_>) -> Option<VolumeDatabase> {
         let version = volume.database.as_ref()?.database.version;
         let usage = self.usage(id, volume).and_then(|usage| usage.database).unwrap_or_default();
         let (connections, max_connections) = usage.connections.unzip();
-        let ranges = self.state.restorable(id, &Rooms::of(self.observed));
         let points = self.state.restore_points(volume.env);
         Some(VolumeDatabase {
             version,
             size: usage.size,
             connections,
             max_connections,
-            restorable: ranges.into_iter().map(|(from, to)| TimeRange { from, to }).collect(),
+            restorable: history.time_ranges().into_iter().map(|(from, to)| TimeRange { from, to }).collect(),
+            restored_to: volume.restored_to(),
             restore_points: points.into_iter().map(|(release, at)| (release.to_string(), at)).collect(),
         })
     }
-
-    fn problems(&self, id: VolumeId, volume: &Volume) -> Vec<VolumeProblem> {
-        if volume.desired != DesiredVolume::Active {
-            return Vec::new();
-        }
-        let name = handle(id, volume);
-        let report = &volume.report;
-        let mut problems = Vec::new();
-        let node = node_name(self.state, volume.node);
-        let mut add = |what: String, hint: String| problems.push(VolumeProblem { what, hint });
-        match &report.condition {
-            Condition::Damaged(why) => add(format!("it is damaged: {why}"), restore_hint(&name, volume)),
-            Condition::Deleted => add(format!("it is gone from node {node}"), restore_hint(&name, volume)),
-            Condition::Failed(why) if volume.origin == Origin::Empty => {
-                add(
-                    format!("it cannot be created: {why}"),
-                    format!("fix that on {node}; its agent tries again"),
-                );
-            }
-            Condition::Failed(why) if matches!(volume.origin, Origin::Upgrade { .. }) => add(
-                format!("the upgrade has failed, and the old version goes on with its data: {why}"),
-                format!("fix the cause and upgrade again; to give up: holdfast volumes delete {id}"),
-            ),
-            Condition::Failed(why) => add(
-                format!("it cannot be restored: {why}"),
-                format!("its agent tries again; to give up: holdfast volumes delete {id}"),
-            ),
-            Condition::Creating | Condition::Ready => {}
-        }
-        if let Some(since) = volume.offline {
-            let next_step = match volume.last_proven() {
-                _ if volume.is_pending => format!("holdfast volumes delete {id}"),
-                _ if volume.database.is_some() => format!("holdfast db restore {name} --in-place --to NODE"),
-                Some(_) => format!("holdfast volumes restore {name} --to NODE"),
-                None => format!("holdfast volumes restore {name} --backup ID --to NODE, if it has a backup"),
-            };
-            let hint =
-                format!("it resumes when the node returns; if the node is permanently lost: {next_step}");
-            add(format!("node {node} is offline since {since}"), hint);
-        }
-        if let Some(VolumeProblem { what, hint }) = self.nearly_full(id, volume) {
-            add(what, hint);
-        }
-        if let Some(why) = &report.grow_error {
-            let what = format!("it has {} and cannot grow to {}: {why}", report.size, volume.size);
-            add(what, format!("fix that on {node}; its agent tries again"));
-        }
-        if volume.backup.is_some() && self.state.volumes.store_of(volume.org).is_none() {
-            add(
-                "it is not backed up: the org has no backup store".into(),
-                "holdfast volumes store set URL".into(),
-            );
-        }
-        if let Some(failure) = &report.backup_failure {
-            let hint = format!("fix the cause, then: holdfast volumes backup {name}");
-            add(format!("its last backup failed: {}", failure.error), hint);
-        }
-        if let Some(problem) = volume.archive_problem() {
-            add(
-                format!("it {problem}"),
-                "check the store; once it works, the archive goes on by itself".to_owned(),
-            );
-        }
-        let prove = format!("holdfast volumes backup {name}, then holdfast volumes verify {name}");
-        if let Some(failure) = &report.verify_failure {
-            add(format!("its last verification failed: {}", failure.error), prove);
-        } else if volume.proof_due().is_some_and(|due| self.now > due) {
-            add("a proven copy is overdue".to_owned(), prove);
-        }
-        problems
-    }
-
-    /// Why it is nearly full, and what to do. A server without the node's lease goes by the alert.
-    fn nearly_full(&self, id: VolumeId, volume: &Volume) -> Option<VolumeProblem> {
-        let grow = format!("holdfast volumes grow {} --size SIZE", handle(id, volume));
-        let limit = VOLUME_NEARLY_FULL_PERCENT;
-        let is_full = match self.usage(id, volume) {
-            Some(usage) if usage.inode_percent() >= limit && usage.percent() < limit => {
-                return Some(VolumeProblem {
-                    what: format!("it is nearly full: {} % of its inodes are used", usage.inode_percent()),
-                    hint: format!("delete files, or add inodes with each further 128Mi: {grow}"),
-                });
-            }
-            Some(usage) => usage.percent() >= limit,
-            None => volume.alerts.contains_key(&Alert::VolumeFull),
-        };
-        is_full.then(|| VolumeProblem { what: "it is nearly full".to_owned(), hint: grow })
-    }
 }
 
-/// The best copy that there is of a damaged volume.
-fn restore_hint(name: &str, volume: &Volume) -> String {
-    let restore = format!("holdfast volumes restore {name}");
-    match (volume.last_proven(), volume.report.snapshots.last(), volume.report.backups.last()) {
-        (Some(_), ..) => format!("{restore} restores the last proven copy, and keeps this one"),
-        (None, Some(snapshot), _) => format!("{restore} --snapshot {}", snapshot.number),
-        (None, None, Some(backup)) => format!("{restore} --backup {:.8} (not proven)", backup.id),
-        (None, None, None) => {
-            "it has no snapshot and no backup to restore; check dmesg on its node for disk errors".to_owned()
-        }
+/// A point of the present history as a row.
+fn point_row(point: &RecoveryPoint<'_>) -> RecoveryPointRow {
+    let copy = match point.copy {
+        DataCopy::Snapshot(snapshot) => RecoveryCopy::Snapshot(snapshot.number),
+        DataCopy::Backup(backup) => RecoveryCopy::Backup(backup.id.clone()),
+        DataCopy::Wal { base, .. } => RecoveryCopy::BackupAndWal(base.id.clone()),
+    };
+    let proof = match point.integrity {
+        Integrity::Proven => point.backup().and_then(|backup| backup.proof),
+        Integrity::Unproven | Integrity::Damaged => None,
+    };
+
+    RecoveryPointRow {
+        volume: point.owner_id,
+        copy,
+        at: point.at,
+        integrity: point.integrity,
+        proof,
+        is_abandoned: false,
+        description: point.to_string(),
     }
 }
 

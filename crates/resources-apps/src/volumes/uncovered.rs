@@ -1,20 +1,23 @@
-//! Images that keep their data beside the volume that was meant for it, as PostgreSQL 18 does with a volume for 17.
+//! Processes that keep their data beside the volume that was meant for it: PostgreSQL 18 with a volume for 17, or an app
+//! that is not told of the new path of its volume.
 
 use crate::{deploy_command::existing_id, manifest_diff};
 use holdfast_api::{ApplyRequest, Code, UncoveredPath, shell::quoted};
 use holdfast_domain::State;
 use holdfast_server_http::{Result, refused};
 use holdfast_types::{
-    Name, OrgId,
+    EnvId, Name, OrgId,
     image::Pins,
     manifest::{Manifest, Volume},
 };
+use std::path::Path;
 
 /// The paths that a request has to ask about. A path that is uncovered in the current release was accepted before.
 pub(crate) fn paths(state: &State, org: OrgId, request: &ApplyRequest, images: &Pins) -> Vec<UncoveredPath> {
     let env = existing_id(state, org, request);
     let current = env.and_then(|env| manifest_diff::target(state, state.envs.get(&env)?));
     let manifest = &request.manifest;
+    let state = &env.map_or_else(|| state.clone(), |env| state.with_renames(env, manifest));
     let mut found = Vec::new();
     for process in manifest.processes.keys() {
         let accepted = current.map_or_else(Vec::new, |it| beside_volumes(&it.manifest, &it.images, process));
@@ -23,21 +26,78 @@ pub(crate) fn paths(state: &State, org: OrgId, request: &ApplyRequest, images: &
             .any(|volume| env.is_some_and(|env| state.volumes.named(env, &volume.name, 0).is_some()));
         for path in beside_volumes(manifest, images, process) {
             if !accepted.contains(&path) && !request.allow_ephemeral.contains(path) {
-                found.push(UncoveredPath { process: process.clone(), path: path.to_owned(), has_data });
+                found.push(UncoveredPath {
+                    process: process.clone(),
+                    path: path.to_owned(),
+                    moved_to: None,
+                    has_data,
+                });
             }
+        }
+    }
+
+    let Some(env) = env else { return found };
+    for moved in manifest.volumes.iter().flat_map(|volume| moved_mounts(state, env, manifest, images, volume))
+    {
+        let is_listed = found.iter().any(|known| known.process == moved.process && known.path == moved.path);
+        if !is_listed && !request.allow_ephemeral.contains(&moved.path) {
+            found.push(moved);
         }
     }
     found
 }
 
+/// The paths from which a volume with data moves, in processes that seem to know nothing of its new path. `state` has
+/// the volumes under the names of the manifest.
+fn moved_mounts(
+    state: &State,
+    env: EnvId,
+    manifest: &Manifest,
+    images: &Pins,
+    volume: &Volume,
+) -> Vec<UncoveredPath> {
+    let current = state.envs.get(&env).and_then(|env| manifest_diff::target(state, env));
+    let Some(before) = current.and_then(|release| release.declared_volume(&volume.name)) else {
+        return Vec::new();
+    };
+
+    let mut moved = Vec::new();
+    for (process, path) in before.users() {
+        let Some((_, new_path)) = volume.users().find(|(user, _)| *user == process) else { continue };
+        let is_covered = manifest.mounts_of(process).any(|(_, mount)| Path::new(path).starts_with(mount));
+        if is_covered
+            || knows_path(manifest, images, process, new_path)
+            || !state.has_data_in(env, &volume.name)
+        {
+            continue;
+        }
+
+        let moved_to = Some(new_path.to_owned());
+        moved.push(UncoveredPath {
+            process: process.clone(),
+            path: path.to_owned(),
+            moved_to,
+            has_data: true,
+        });
+    }
+    moved
+}
+
+/// Whether the image of a process keeps data below a path, or its command or a variable names that path.
+fn knows_path(manifest: &Manifest, images: &Pins, name: &Name, path: &str) -> bool {
+    let Some(process) = manifest.workload(name) else { return false };
+    let declared = &images.get(Some(name)).defaults.volumes;
+    let mut settings = process.command.iter().chain(&process.args).chain(process.env.values());
+
+    declared.iter().any(|data| Path::new(data).starts_with(path)) || settings.any(|text| text.contains(path))
+}
+
 /// Refuses a deploy after which a process may no longer find the data in its volume.
 pub(crate) fn check(state: &State, org: OrgId, request: &ApplyRequest, images: &Pins) -> Result<()> {
     let first = paths(state, org, request, images).into_iter().find(|it| it.has_data);
-    let Some(UncoveredPath { process, path, .. }) = first else { return Ok(()) };
-    let detail = format!(
-        "the image of {process} keeps data in {path}, but {process} has its volume at another path; it may start \
-         without its data, and lose what it writes"
-    );
+    let Some(uncovered) = first else { return Ok(()) };
+    let detail = format!("{}; it may start without its data, and lose what it writes", uncovered.problem());
+    let path = uncovered.path;
     let hint = format!(
         "put the image into the manifest, mount a volume at {path}, and run holdfast apply; if the files in {path} may \
          be lost: holdfast apply --allow-ephemeral {}",

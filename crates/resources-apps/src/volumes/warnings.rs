@@ -2,10 +2,10 @@
 
 use super::to_api::{handle, node_name};
 use crate::manifest_diff;
-use holdfast_domain::{State, plan::Observed, state::Release};
+use holdfast_domain::{State, plan::Observed, state::Release, volumes::VolumeNames};
 use holdfast_server_core::LISTED_NAMES_MAX;
 use holdfast_types::{
-    EnvId, Name, NodeId, SecretKey,
+    EnvId, Name, NodeId, ReleaseId, SecretKey,
     image::Pins,
     manifest::{self, Manifest},
     volume::DesiredVolume,
@@ -20,11 +20,36 @@ pub(crate) fn of_apply(
     manifest: &Manifest,
     images: &Pins,
 ) -> Vec<String> {
+    let Some(env) = id else { return after_renames(state, observed, None, manifest, images) };
+
+    let mut warnings = renames(state, env, manifest, &state.volume_names_for(env, manifest));
+    warnings.extend(after_renames(&state.with_renames(env, manifest), observed, id, manifest, images));
+    warnings
+}
+
+/// Warnings before a rollback to a release, which finds its volumes under whatever names they have now.
+pub(crate) fn of_rollback(state: &State, observed: &Observed, id: ReleaseId) -> Vec<String> {
+    let Some(release) = state.releases.get(&id) else { return Vec::new() };
+    let Release { env, manifest, images, volume_names, .. } = &**release;
+
+    let mut warnings = renames(state, *env, manifest, volume_names);
+    warnings.extend(after_renames(&state.with_names_of(id), observed, Some(*env), manifest, images));
+    warnings
+}
+
+/// The other warnings. In `state` the volumes have the manifest's names already.
+fn after_renames(
+    state: &State,
+    observed: &Observed,
+    id: Option<EnvId>,
+    manifest: &Manifest,
+    images: &Pins,
+) -> Vec<String> {
+    let mut warnings = Vec::new();
     let env = id.and_then(|id| state.envs.get(&id)).map(AsRef::as_ref);
     let now = env.and_then(|env| manifest_diff::target(state, env));
     let replicas = state.replicas(env, manifest);
-    let before = |name: &Name| now.and_then(|now| declared(&now.manifest, name));
-    let mut warnings = Vec::new();
+    let before = |name: &Name| now.and_then(|now| now.declared_volume(name));
     let mut creates = false;
     for volume @ manifest::Volume { name, size, .. } in &manifest.volumes {
         let wanted = volume.count(&replicas);
@@ -69,13 +94,14 @@ pub(crate) fn of_apply(
         warnings.extend(unknown(state, observed));
     }
     let Some(now) = now else { return warnings };
-    for gone in now.manifest.volumes.iter().filter(|old| declared(manifest, &old.name).is_none()) {
-        let name = &gone.name;
+    let mounted = now.manifest.volumes.iter().map(|old| now.volume_names.present(&old.name));
+    for name in mounted.filter(|name| declared(manifest, name).is_none()) {
         warnings.push(format!(
             "volume {name} is detached; this deletes nothing (holdfast volumes delete {name})"
         ));
     }
-    let stopping = manifest.processes.keys().filter(|process| stops_first(now, manifest, images, process));
+    let stopping =
+        manifest.processes.keys().filter(|process| stops_first(state, now, manifest, images, process));
     warnings.extend(stopping.map(|process| {
         format!(
             "{process} is down for a moment: with a volume, the old instance stops before the new one starts"
@@ -85,8 +111,8 @@ pub(crate) fn of_apply(
         process.unique
             && manifest.shared_volumes_of(name).next().is_some()
             && now.manifest.processes.contains_key(*name)
-            && !stops_first(now, manifest, images, name)
-            && !now.has_same_spec(manifest, images, name)
+            && !stops_first(state, now, manifest, images, name)
+            && !now.has_same_spec(state, manifest, images, name)
     });
     warnings.extend(sharing.map(|(process, _)| {
         format!(
@@ -94,6 +120,27 @@ pub(crate) fn of_apply(
              may use its shared volume at once, set `unique` to false (in a Compose file under x-holdfast)"
         )
     }));
+    warnings
+}
+
+/// One warning for each volume that a deploy renames.
+fn renames(state: &State, env: EnvId, manifest: &Manifest, names: &VolumeNames) -> Vec<String> {
+    let mut warnings = Vec::new();
+    for manifest::Volume { name, .. } in &manifest.volumes {
+        let old = names.present(name);
+        if old == name || !state.has_volume(env, old) {
+            continue;
+        }
+
+        warnings.push(if manifest.databases().any(|(database, _)| database == name) {
+            format!(
+                "the database {old} is renamed to {name}, with its data, its login and its backups. It restarts, and \
+                 its clients cannot connect until this deploy has replaced them"
+            )
+        } else {
+            format!("volume {old} is renamed to {name}, with its data and its backups")
+        });
+    }
     warnings
 }
 
@@ -176,9 +223,9 @@ fn sharing_change(before: &manifest::Volume, volume: &manifest::Volume) -> Optio
 }
 
 /// Whether the instances of a process are replaced by ones that need the same volume.
-fn stops_first(now: &Release, manifest: &Manifest, images: &Pins, process: &Name) -> bool {
-    let is_kept = manifest.volumes_of(process).any(|volume| declared(&now.manifest, &volume.name).is_some());
-    is_kept && !now.has_same_spec(manifest, images, process)
+fn stops_first(state: &State, now: &Release, manifest: &Manifest, images: &Pins, process: &Name) -> bool {
+    let is_kept = manifest.volumes_of(process).any(|volume| now.declared_volume(&volume.name).is_some());
+    is_kept && !now.has_same_spec(state, manifest, images, process)
 }
 
 /// The volumes on a node that the log does not know. One of them may have the data of a volume that is created empty.
@@ -215,13 +262,22 @@ pub fn staying_on(state: &State, node: NodeId) -> impl Iterator<Item = String> {
     })
 }
 
-/// The fenced volumes that are forgotten with a node.
+/// The fenced and the kept volumes that are forgotten with a node.
 pub fn going_with(state: &State, node: NodeId) -> impl Iterator<Item = String> {
-    let fenced = state.volumes.on_node(node).filter(|(_, volume)| volume.desired == DesiredVolume::Fenced);
-    let text = |(id, label)| {
-        format!("The replaced volume {label} ({id}) is abandoned with its snapshots. Its backups stay.")
-    };
-    fenced.take(LISTED_NAMES_MAX).map(|(id, volume)| (id, &volume.label)).map(text)
+    let mut texts = Vec::new();
+    for (id, volume) in state.volumes.on_node(node) {
+        let label = &volume.label;
+        if volume.is_kept() {
+            texts.push(format!(
+                "The deleted volume {label} ({id}) can no longer be brought back. Its backups stay."
+            ));
+        } else if volume.desired == DesiredVolume::Fenced {
+            texts.push(format!(
+                "The replaced volume {label} ({id}) is abandoned with its snapshots. Its backups stay."
+            ));
+        }
+    }
+    texts.into_iter().take(LISTED_NAMES_MAX)
 }
 
 /// One warning for each process that goes on with fewer replicas, and so no longer serves the volumes of the others.

@@ -30,7 +30,7 @@ pub(crate) fn figures(http: &ApiState, page: &mut Page) {
     let left_out = current.len().saturating_sub(METRICS_NODES);
     page.gauge("volumes_left_out", "Volumes omitted from the per-volume series.", left_out);
     current.truncate(METRICS_NODES);
-    let rows = Rows { state: &state, observed: &observed, now };
+    let rows = Rows::new(&state, &observed, now);
     let usage = || current.iter().filter_map(|(id, volume)| Some((id, rows.usage(**id, volume)?)));
     let used = usage().map(|(id, usage)| (id, usage.used.bytes()));
     page.by("volume_used_bytes", "gauge", "Space used by the files of a volume.", "volume", used);

@@ -6,3 +6,4 @@ mod damage;
 mod fixture;
 mod locks;
 mod round_trip;
+mod wal_parts;

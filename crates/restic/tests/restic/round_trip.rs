@@ -98,10 +98,26 @@ fn restore_never_prefers_a_bad_backup() {
     assert_eq!(repository.find_preferred(None).unwrap().id, middle.id);
     let proof = Proof { at: old.at, restored_in: DurationMs::from_secs(1), with_command: true };
     repository.store_proof(&old.id, Some(proof)).unwrap();
+    assert_eq!(repository.find_preferred(None).unwrap().id, middle.id, "a proof does not make it newer");
+    repository.store_proof(&middle.id, None).unwrap();
     assert_eq!(repository.find_preferred(None).unwrap().id, old.id);
     repository.store_proof(&old.id, None).unwrap();
-    repository.store_proof(&middle.id, None).unwrap();
     assert!(matches!(repository.find_preferred(None), Err(Error::AllBad { .. })));
+}
+
+#[test]
+fn backups_keep_their_order_when_the_clock_is_set_back() {
+    let fixture = RepositoryFixture::new(MIB);
+    let repository = fixture.init().unwrap();
+    let source = fixture.source();
+    let made = [20, 0, 10].map(|seconds| {
+        let at = source.at.plus(DurationMs::from_secs(seconds));
+        repository.back_up(&Source { at, ..source }, &|_, _| ()).unwrap().id
+    });
+
+    let listed: Vec<String> = repository.list().unwrap().into_iter().map(|backup| backup.id).collect();
+    assert_eq!(listed, made);
+    assert_eq!(repository.find_preferred(None).unwrap().id, made[2]);
 }
 
 #[test]

@@ -12,10 +12,9 @@ use alerts::Pending;
 use futures_util::FutureExt as _;
 use futures_util::future::join_all;
 use holdfast_domain::{
-    Actor, Alert, Command, InstanceCommand, State,
+    Actor, Alert, Command, Countdown, InstanceCommand, State,
     certificates::{CertificateCommand, needs_cleanup},
     plan::{self, Observed, Step},
-    previews::Countdown,
     state::RouteState,
 };
 use holdfast_rt::Failpoint;

@@ -47,12 +47,14 @@ const CONFIRMATIONS_PER_ACTOR: usize = 8;
 const CONFIRMATION_STATE_BYTES: usize = 64 << 10;
 
 /// What an action would do now. Computed for the explanation and again for the confirmation. A token is bound to all of it
-/// except `facts`, which has the data that changes by itself, such as ages.
+/// except `facts` and `remarks`, which have what changes by itself, such as ages.
 #[derive(Clone, Debug, Default)]
 pub struct ActionPreview {
     /// Command and target, as in `cluster promote three`. Set when the action runs.
     pub act: String,
     pub will: Vec<String>,
+    /// Sentences that the user reads after `will`.
+    pub remarks: Vec<String>,
     pub touches: Vec<String>,
     pub irreversible: Vec<String>,
     pub invariants: Vec<InvariantProof>,
@@ -149,7 +151,9 @@ impl Confirmations {
         let note = note(Ended::Abandoned, self.label(caller.actor()), request, &preview.act, "");
         self.audit.add_explained(&self.core, at, note, until);
         Failpoint::ActExplained.reached();
-        let ActionPreview { act, will, touches, irreversible, invariants, overrides, facts, .. } = preview;
+        let ActionPreview { act, will, remarks, touches, irreversible, invariants, overrides, facts, .. } =
+            preview;
+        let will = [will, remarks].concat();
         let expires_ms = CONFIRMATION_TTL.as_ms();
         Ok(Explained { act, will, touches, irreversible, invariants, overrides, facts, token, expires_ms })
     }

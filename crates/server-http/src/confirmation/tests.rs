@@ -86,6 +86,7 @@ fn preview(target: &Target, age: u64) -> ActionPreview {
         facts: json!([{ "name": "one", "position": target.position, "heard_ms": age }]),
         state: json!({ "position": target.position, "members": { "one": "leads" } }),
         reason: target.reason,
+        remarks: Vec::new(),
     }
 }
 

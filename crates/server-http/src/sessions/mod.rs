@@ -256,7 +256,7 @@ pub(crate) fn authenticate(auth: &Authenticator, row: &Declared, request: &mut R
         let state = auth.core.state();
         let caller = Caller { permission, ..caller(&state, session.by, auth.core.now())? };
         caller.must_call(&state, row, request.uri().path())?;
-        let problem = Problem::new(Code::LoginRequired, "creating a token, user or role needs a new login");
+        let problem = Problem::new(Code::LoginRequired, "this action needs a new login");
         let hint = format!("log in again, and repeat this within {REAUTHENTICATION_TTL}");
         return Err(problem.with_hint(hint).into());
     }

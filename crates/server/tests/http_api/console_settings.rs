@@ -133,6 +133,30 @@ async fn edited_manifest_is_refused_after_another_deploy() {
 }
 
 #[tokio::test]
+async fn plan_asks_before_it_opens_a_route_that_another_user_removed() {
+    let api = TestServer::start().await;
+    api.apply_to("prod", IMAGE, Some("shop.test")).await;
+    api.apply_to("prod", IMAGE, None).await;
+
+    let visitor = Visitor::new(&api, &api.create_token(TokenRole::Operator).await.secret).await;
+    let text = format!(
+        "app = 'shop'\nimage = '{IMAGE}'\nroutes = [{{ host = 'shop.test', process = 'web' }}]\n\
+         [processes.web]\nports = [8080]"
+    );
+    let page = plan(&visitor, &[("env", "prod"), ("text", text.as_str())]).await;
+    assert!(page.contains("this opens the route shop.test, which owner closed at"), "{page}");
+
+    let head = api.head();
+    let mut unticked = form_fields(&page, "action=\"/do/new-app\"");
+    unticked.retain(|(name, _)| *name != "reopen");
+    visitor.post("new-app", &borrowed(&unticked)).await;
+    assert_eq!(api.head(), head);
+
+    deploy(&visitor, &page).await;
+    assert_eq!(api.core.state().last_release_number(&api.core.state().envs[&api.env()]), 3);
+}
+
+#[tokio::test]
 async fn secret_is_set_and_removed_and_never_shown() {
     let api = TestServer::with_master_key().await;
     // Without a route the page waits for no DNS, which would use up the time that the answer to a form has.

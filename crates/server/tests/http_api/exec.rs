@@ -120,7 +120,7 @@ async fn needs_access_to_the_configuration_of_the_instance() {
     let token = holdfast_api::TokenRequest { on, ..token_request(TokenRole::Developer) };
     let token = api.write(routes::TOKEN_CREATE, &[], &token).await.expect("created").result.secret;
     let developer = api.client(&token.expect("a secret"));
-    for action in [request(&["id"]).action, Action::Shell, Action::Port(80)] {
+    for action in [request(&["id"]).action, Action::Shell, Action::Port(80), Action::Import] {
         let problem = refusal(developer.exec(SHOP_PROD, Request { action, ..request(&[]) }).await);
         assert!(problem.code == Code::Forbidden && problem.detail.contains("payroll"), "{problem:?}");
     }

@@ -27,8 +27,11 @@ async fn confirm_as(
     acknowledge: &[&str],
 ) -> Result<ActDone, Problem> {
     let reason = if acknowledge.is_empty() { "" } else { "it burnt" }.to_owned();
-    let body =
-        ActRequest { reason, acknowledge: acknowledge.iter().map(|text| (*text).to_owned()).collect() };
+    let body = ActRequest {
+        purge: false,
+        reason,
+        acknowledge: acknowledge.iter().map(|text| (*text).to_owned()).collect(),
+    };
     client.run_act::<ActDone>(path, id, Some((token, ConfirmedBy::Script)), &body).await.map_err(into_problem)
 }
 
@@ -69,7 +72,10 @@ async fn environment_is_deleted_once_as_explained() {
     let id = api.id();
     let first = confirm_as(&api.owner(), ENV, id, &explained.token, &[]).await.expect("done");
     let kinds: Vec<&str> = events_of(&api, head).iter().map(Event::kind).collect();
-    assert_eq!(kinds, ["deploy.failed", "route.removed", "environment.deleted", "request.decided"]);
+    assert_eq!(
+        kinds,
+        ["environment.kept", "deploy.failed", "route.removed", "environment.deleted", "request.decided"]
+    );
     let confirmed = events_of(&api, head).into_iter().find_map(|event| match event {
         Event::EnvironmentDeleted { confirmed, .. } => confirmed,
         _ => None,
@@ -242,7 +248,7 @@ async fn unreachable_node_is_removed_with_override() {
     let token = explained.token.as_str();
     let unexplained = confirm_as(&api.owner(), path, api.id(), token, &["two is off"]).await;
     assert_eq!(unexplained.expect_err("the reason is of another request").code, Code::ConfirmationInvalid);
-    let body = ActRequest { reason: "it burnt".into(), acknowledge: Vec::new() };
+    let body = ActRequest { reason: "it burnt".into(), ..ActRequest::default() };
     let explained = api.owner().explain_act(path, api.id(), &body).await.expect("explained");
     confirm_as(&api.owner(), path, api.id(), &explained.token, &["two is off"]).await.expect("removed");
     let state = api.core.state();
@@ -258,7 +264,7 @@ async fn flapping_node_is_disabled_as_explained() {
     }
     confirm(&api, "/v1/nodes/two/disable", &explained.token).await.expect("it is not stale");
     // The acknowledgements required for removal depend on whether the node is reachable.
-    let body = ActRequest { reason: "it burnt".into(), acknowledge: Vec::new() };
+    let body = ActRequest { reason: "it burnt".into(), ..ActRequest::default() };
     let path = "/v1/nodes/two/remove";
     let explained = api.owner().explain_act(path, api.id(), &body).await.expect("explained");
     api.set_health(TWO, NodeHealth::Reachable).await;

@@ -46,6 +46,7 @@ mod server;
 mod sessions;
 mod system;
 mod tls;
+mod undone_changes;
 mod users;
 mod volumes;
 mod webhooks;

@@ -144,6 +144,7 @@ fn intrusion(operation: &Declared) -> Value {
         "identity" => json!({ "issuer": "https://login.test", "subject": "intruder" }),
         "config" => json!({ "path": "blog", "inherits": "prod" }),
         "rollout" => json!({ "stages": "" }),
+        "undelete" | "purge" => json!({ "target": "shop/prod" }),
         "comment" => json!({ "text": "intruder" }),
         "approve" => json!({ "revision": 1, "hash": "00".repeat(32) }),
         "reject" => json!({ "revision": 1, "reason": "intruder" }),

@@ -5,7 +5,9 @@ mod env_deletion;
 mod images;
 mod microvms;
 mod preview_backups;
+mod renames;
 mod store_check;
+mod undelete;
 
 use crate::http_api::test_server::*;
 use holdfast_api::{
@@ -229,6 +231,8 @@ async fn volume_shows_state_usage_and_last_verified_backup() {
     let of = |app: &str| VolumesQuery { app: Some(name(app)), limit: Some(1), ..VolumesQuery::default() };
     fixture.create(json!({ "name": "more", "size": "16Mi" })).await.expect("created");
     let listed = fixture.list(of("shop")).await;
+    assert_eq!(row.recovery_points.len(), 1, "only the row of one volume has them");
+    let row = VolumeRow { recovery_points: Vec::new(), ..row };
     assert_eq!((listed.len(), &listed[0]), (2, &row));
     assert_eq!(fixture.list(of("other")).await, []);
     let status = fixture.api.owner().read(routes::ENV, SHOP_PROD).await.expect("a status");
@@ -457,7 +461,7 @@ async fn deleting_volume_without_verified_backup_requires_force() {
     assert_wording!("node with a volume", refused.detail);
     let path = format!("{DATA}/delete");
     assert_eq!(fixture.explain(&path, &json!({})).await.expect_err("no backup").code, Code::NoProvenBackup);
-    let forced = fixture.act(&path, json!({ "force": true })).await;
+    let forced = fixture.act(&path, json!({ "force": true, "purge": true })).await;
     assert_wording!("losses of a forced deletion", forced.irreversible.join("\n"));
     assert_eq!(
         (&*forced.overrides[0].invariant, &*forced.overrides[0].type_this),
@@ -470,7 +474,7 @@ async fn deleting_volume_without_verified_backup_requires_force() {
 async fn backups_outlive_their_volume_and_its_environment() {
     let fixture = VolumeFixture::start().await;
     let backup = fixture.back_up().await;
-    assert_eq!(fixture.act(&format!("{DATA}/delete"), json!({})).await.overrides, []);
+    assert_eq!(fixture.act(&format!("{DATA}/delete"), json!({ "purge": true })).await.overrides, []);
     fixture.report_data(VolumeReport { sequence: 9, condition: Condition::Deleted, ..ready() }).await;
     let deleted = fixture.act("/v1/orgs/main/apps/shop/envs/prod/delete", json!({})).await;
     assert_wording!("deleting an environment with backups", deleted.will.join("\n"));

@@ -1,4 +1,4 @@
-//! What operators do in a round: they add hosts, deploy, scale, delete, drain, restore, and confirm losses.
+//! What operators do in a round: they add hosts, deploy, scale, delete, undelete, drain, restore, and confirm losses.
 
 use super::{sim_hosts::SimHosts, tasks::declare_tasks, volumes::declare};
 use crate::{
@@ -7,11 +7,12 @@ use crate::{
 };
 use holdfast_domain::{
     Addressing, AppCommand, Command, Content, DeployCommand, Event, NodeChanges, NodeCommand, Ports,
-    volumes::VolumeCommand,
+    undelete::{KeptId, TakenRoutes, UndeleteCommand},
+    volumes::{HAS_PROVEN_COPY, Rooms, VolumeCommand},
 };
 use holdfast_rt::SimRandom;
 use holdfast_types::{
-    ByteSize, Digest, DurationMs, Labels, MilliCpu, Name,
+    ByteSize, Digest, DurationMs, EnvId, Labels, MilliCpu, Name,
     manifest::{
         DeployPolicy, EnvLabel, Image, Manifest, Network, Placement, Port, Process, Route, RouteMode,
         Runtime, SCHEMA, Strategy,
@@ -143,6 +144,10 @@ impl SimHosts {
         let state = &self.control.state;
         let random = &self.random;
         let env = *pick(state.envs.keys(), random)?;
+        if state.kept_env(env).is_some() {
+            return Some(self.undelete(env));
+        }
+
         let ports = Ports::known(state, &self.control.observed);
         let (verb, command) = match random.below(7) {
             0..3 => {
@@ -157,21 +162,45 @@ impl SimHosts {
             }
             3 | 4 => ("restart".to_owned(), DeployCommand::Restart { env, ports }),
             5 => ("rollback".to_owned(), DeployCommand::Rollback { env, release: None, ports }),
-            _ => {
-                let shown = Content::of_env(state, env);
-                // The operator keeps environments with volumes, so that there are writes for the invariants to check.
-                let confirmed = state.guarded_volumes(env).is_empty().then(|| self.control.confirmation());
-                let delete = AppCommand::DeleteEnvironment { env, shown, confirmed };
-                return Some((format!("delete {env}"), Command::App(delete)));
-            }
+            _ => return Some((format!("delete {env}"), self.delete(env))),
         };
         Some((format!("{verb} {env}"), Command::Deploy(command)))
     }
 
+    /// Purges an environment without volumes. One with volumes is kept, so that the invariants go on checking its writes.
+    fn delete(&self, env: EnvId) -> Command {
+        let state = &self.control.state;
+        let mut confirmed = self.control.confirmation();
+        confirmed.acknowledged.push(HAS_PROVEN_COPY.to_owned());
+        let shown = Content::of_env(state, env);
+        let delete = Command::App(AppCommand::DeleteEnvironment { env, shown, confirmed: Some(confirmed) });
+        if state.guarded_volumes(env).is_empty() {
+            return delete;
+        }
+
+        let rooms = Rooms::of(&self.control.observed);
+        Command::Undelete(UndeleteCommand::Keep { delete: Box::new(delete), rooms })
+    }
+
+    fn undelete(&self, env: EnvId) -> (String, Command) {
+        let ids = vec![KeptId::Env(env)];
+        let ports = Ports::known(&self.control.state, &self.control.observed);
+        let command =
+            UndeleteCommand::BringBack { ids, name: None, taken_routes: TakenRoutes::Refuse, ports };
+        (format!("undelete {env}"), Command::Undelete(command))
+    }
+
     fn apply(&self, app: &str) -> (String, Command) {
         let state = &self.control.state;
+        // The operator wants the data back, and not a new app in its place.
+        for (id, env) in &state.envs {
+            if state.kept_env(*id).is_some() && state.apps[&env.app].name.as_str() == app {
+                return self.undelete(*id);
+            }
+        }
+
         let mut manifest = manifest(app, &self.random);
-        // An environment with volumes cannot be deleted, so one app has none.
+        // An environment with volumes is never purged, so one app has none.
         if self.has_volumes && app != APPS[0] {
             declare(&mut manifest, &self.random);
         }

@@ -69,6 +69,7 @@ impl Manifest {
             let at = format!("volumes[{index}]");
             errors.keep(volume.check_users(&at));
             volume.check(&at, errors);
+            errors.keep(self.check_renamed_from(index));
             if !names.insert(&volume.name) {
                 let problem = format!(
                     "an earlier volume is named {}; choose another name, or share it: declare it once, with mounts = \
@@ -92,6 +93,22 @@ impl Manifest {
                     earlier.push((&volume.name, path));
                 }
             }
+        }
+    }
+
+    /// Checks that only the volume with this index claims the data of its earlier name.
+    fn check_renamed_from(&self, index: usize) -> Result<(), ValidationError> {
+        let Some(old) = &self.volumes[index].renamed_from else { return Ok(()) };
+        let path = format!("volumes[{index}].renamed_from");
+
+        if self.volumes.iter().any(|other| other.name == *old) {
+            return invalid(path, format!("{old} is still declared; remove that declaration, or this key"));
+        }
+        match self.volumes[..index].iter().find(|other| other.renamed_from.as_ref() == Some(old)) {
+            Some(other) => {
+                invalid(path, format!("{} is renamed from {old} too; remove one of the two", other.name))
+            }
+            None => Ok(()),
         }
     }
 

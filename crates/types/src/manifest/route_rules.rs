@@ -72,6 +72,13 @@ impl RouteRules {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub struct ClientRange(IpPrefix);
 
+impl ClientRange {
+    /// Whether every address of `other` is in this range.
+    pub fn covers(self, other: Self) -> bool {
+        self.0.length() <= other.0.length() && self.0.contains(other.0.address())
+    }
+}
+
 impl FromStr for ClientRange {
     type Err = ParseError;
     fn from_str(text: &str) -> Result<Self, ParseError> {

@@ -12,6 +12,10 @@ use std::collections::BTreeMap;
 pub struct Volume {
     /// The name of the volume, which is unique in the environment.
     pub name: Name,
+    /// The name that it had before. The volume of that name gets the new one, and keeps its data and its backups. If
+    /// there is no such volume, this has no effect.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub renamed_from: Option<Name>,
     /// The process that has it to itself.
     #[serde(default, skip_serializing_if = "is_default")]
     pub process: Option<Name>,
@@ -59,11 +63,18 @@ pub struct VolumeMount {
 impl Volume {
     /// A volume that a process has to itself, with nothing else declared.
     pub fn new(name: Name, process: Name, path: String, size: ByteSize) -> Self {
-        let process = Some(process);
-        let path = Some(path);
-        let snapshot = SnapshotPolicy::default();
-        let mounts = Vec::new();
-        Self { name, process, path, mounts, size, backup: None, disposable: false, owner: None, snapshot }
+        Self {
+            name,
+            renamed_from: None,
+            process: Some(process),
+            path: Some(path),
+            mounts: Vec::new(),
+            size,
+            backup: None,
+            disposable: false,
+            owner: None,
+            snapshot: SnapshotPolicy::default(),
+        }
     }
 
     /// Whether several instances may have it at once.

@@ -1,17 +1,20 @@
 //! Copies the WAL of a running database to its repository, and measures the database.
 //!
 //! A replication slot holds the WAL until the store has it, also while no agent runs. PostgreSQL gives the slot up before it
-//! fills the disk (`max_slot_wal_keep_size`), and commits never wait for the store.
+//! fills the disk (`max_slot_wal_keep_size`), and commits never wait for the store. So the archiver has to keep up with a burst:
+//! it starts as soon as a whole chunk is waiting, and reads and seals one chunk while the one before is uploaded. Chunks reach
+//! the store in order, so that a lost host leaves no hole.
 
 use super::{
     Failed, POLL,
+    archive_gap::{Backlog, Loss},
     archive_state::{self, Series},
     backup::{Repository, WhenGone},
     postgres_client::{Client, Sample},
     snapshots_and_commands,
 };
 use crate::volumes::Volume;
-use holdfast_restic::WalChunk;
+use holdfast_restic::{SealedWal, WAL_CHUNK_BYTES_MAX, WalChunk};
 use holdfast_rt::{Clock, SystemClock};
 use holdfast_types::{
     ByteSize, DurationMs, Timestamp,
@@ -20,14 +23,15 @@ use holdfast_types::{
 use parking_lot::Mutex;
 use std::{sync::Arc, time::Duration};
 use tokio::time::{Instant, sleep, sleep_until, timeout, timeout_at};
-use tokio_util::sync::CancellationToken;
+use tokio_util::{sync::CancellationToken, task::AbortOnDropHandle};
 
 /// How often new WAL is uploaded. With the time of one upload, this is what a lost host can cost.
 const UPLOAD_INTERVAL: Duration = Duration::from_secs(2);
 const RETRY_INTERVAL: Duration = Duration::from_secs(4);
 const SIZE_INTERVAL: Duration = Duration::from_secs(30);
-/// No chunk crosses a multiple of this, and so none crosses a segment.
-const CHUNK_BYTES_MAX: u64 = 8 << 20;
+/// How often the archiver looks for a burst between its rounds. The smallest volume holds 256 MiB of WAL for the store, so this
+/// leaves half of that to a database that writes 500 MiB a second.
+const BURST_PROBE_INTERVAL: Duration = Duration::from_millis(250);
 /// A smaller chunk is replaced by the next one, which includes it. So a quiet database leaves few files.
 const CHUNK_BYTES_MIN: usize = 128 << 10;
 /// An archive that is further behind is reported.
@@ -41,9 +45,25 @@ struct Archiver<'a> {
     cancel: &'a CancellationToken,
     client: Option<Client>,
     repository: Option<Repository>,
-    /// The last chunk that went to that repository, with its bytes if it is small.
-    last: Option<(WalChunk, Vec<u8>)>,
+    /// The last chunk that went to that repository.
+    last: Option<ReadChunk>,
     measured: Option<Instant>,
+    backlog: Backlog,
+}
+
+/// A chunk with its bytes.
+struct ReadChunk {
+    chunk: WalChunk,
+    /// Empty once a chunk that is not small has been stored.
+    bytes: Arc<Vec<u8>>,
+    /// The small chunk that it includes.
+    replaces: Option<WalChunk>,
+}
+
+/// A chunk that is on its way to the store.
+struct Upload {
+    end: Lsn,
+    task: AbortOnDropHandle<Result<(), Failed>>,
 }
 
 /// Runs until it is cancelled. Returns at once for a volume without a database.
@@ -51,22 +71,17 @@ pub(super) async fn run(volume: &Arc<Volume>, cancel: &CancellationToken) {
     if volume.plan.borrow().database.is_none() {
         return;
     }
+
     let last_error = Mutex::new(None);
-    let archive = async {
-        let mut archiver =
-            Archiver { volume, cancel, client: None, repository: None, last: None, measured: None };
-        loop {
-            let began = Instant::now();
-            let failed = archiver.round().await.err();
-            *last_error.lock() = failed.as_ref().map(Failed::text);
-            if let Some(error) = failed {
-                tracing::debug!(volume = %volume.id, %error, "cannot archive the WAL; retrying");
-                sleep_until(began + RETRY_INTERVAL).await;
-            }
-            let _is_due = timeout_at(began + UPLOAD_INTERVAL, volume.jobs.upload_wanted.notified()).await;
-        }
-    };
-    cancel.run_until_cancelled(async { tokio::join!(archive, report_lag(volume, &last_error)) }).await;
+    let backlog = Backlog::default();
+    let archiver =
+        Archiver { volume, cancel, client: None, repository: None, last: None, measured: None, backlog };
+    cancel
+        .run_until_cancelled(async {
+            tokio::join!(archiver.run(&last_error), report_lag(volume, &last_error))
+        })
+        .await;
+
     volume.jobs.database.send_modify(|usage| usage.connections = None);
     let series = archive_state::current(volume);
     let _the_lease_has_it_too =
@@ -126,32 +141,88 @@ async fn report_lag(volume: &Arc<Volume>, last_error: &Mutex<Option<String>>) {
 }
 
 impl Archiver<'_> {
+    async fn run(mut self, last_error: &Mutex<Option<String>>) {
+        loop {
+            let began = Instant::now();
+            let failed = self.round().await.err();
+            *last_error.lock() = failed.as_ref().map(Failed::text);
+
+            match failed {
+                None => self.wait_for_round(began + UPLOAD_INTERVAL).await,
+                Some(error) => {
+                    tracing::debug!(volume = %self.volume.id, %error, "cannot archive the WAL; retrying");
+                    sleep_until(began + RETRY_INTERVAL).await;
+                }
+            }
+        }
+    }
+
+    /// Waits until the next round is due or wanted, or until a whole chunk is waiting.
+    async fn wait_for_round(&mut self, due: Instant) {
+        loop {
+            let mut next_look = due;
+            if let (Some(client), Some(last)) = (&mut self.client, &self.last) {
+                // The next round reports a database that does not answer.
+                if let Ok(flushed) = client.flushed().await {
+                    if flushed.0.saturating_sub(last.chunk.end.0) >= WAL_CHUNK_BYTES_MAX {
+                        return;
+                    }
+                    self.backlog = Backlog::cleared();
+                    next_look = due.min(Instant::now() + BURST_PROBE_INTERVAL);
+                }
+            }
+
+            let is_wanted = timeout_at(next_look, self.volume.jobs.upload_wanted.notified()).await.is_ok();
+            if is_wanted || next_look == due {
+                return;
+            }
+        }
+    }
+
     /// Looks at the database, and uploads all WAL that it has now.
     async fn round(&mut self) -> Result<(), Failed> {
         let volume = self.volume;
-        let mut client =
-            match self.client.take().filter(|client| !client.is_closed() && volume.is_writer_ready()) {
-                Some(client) => client,
-                None => {
-                    volume.jobs.database.send_modify(|usage| usage.connections = None);
-                    let writer =
-                        volume.is_writer_ready().then(|| snapshots_and_commands::writer(volume)).flatten();
-                    let Some(writer) = writer else { return Ok(()) };
-                    Client::connect(volume, writer).await?
-                }
-            };
+        let Some(mut client) = self.connect().await? else { return Ok(()) };
+
         let series = archive_state::current(volume);
         let at = SystemClock.now();
         let sample = client.sample(series.as_ref().map(|it| it.id)).await?;
         volume.jobs.database.send_modify(|usage| usage.connections = Some(sample.connections));
         let archived = self.archive(&mut client, series, &sample, at).await;
+
         if self.measured.is_none_or(|at| at.elapsed() >= SIZE_INTERVAL) {
             self.measured = Some(Instant::now());
             let size = client.size().await.ok().map(ByteSize::from_bytes);
             volume.jobs.database.send_modify(|usage| usage.size = size);
         }
+        if let Err(error) = client.copy_role_settings().await {
+            tracing::debug!(volume = %volume.id, %error, "cannot copy the settings of the app's role; retrying");
+        }
         self.client = Some(client);
         archived
+    }
+
+    /// Takes the connection, or makes a new one; `None` while the database does not run.
+    async fn connect(&mut self) -> Result<Option<Client>, Failed> {
+        let volume = self.volume;
+        if let Some(client) = self.client.take()
+            && !client.is_closed()
+            && volume.is_writer_ready()
+        {
+            return Ok(Some(client));
+        }
+
+        volume.jobs.database.send_modify(|usage| usage.connections = None);
+        if !volume.is_writer_ready() {
+            return Ok(None);
+        }
+        let Some(writer) = snapshots_and_commands::writer(volume) else { return Ok(None) };
+
+        let connected = Client::connect(volume, writer).await;
+        if let Err(error) = &connected {
+            self.backlog.connection_error = Some(error.text());
+        }
+        connected.map(Some)
     }
 
     /// `at` is a time before the sample was taken.
@@ -167,38 +238,53 @@ impl Archiver<'_> {
         if sample.has_old_slots {
             client.drop_old_slots(series.as_ref().map(|it| it.id)).await?;
         }
+
         let is_wanted = volume.plan.borrow().backup.is_some();
         let Some(series) = series else {
+            self.last = None;
             return if is_wanted { self.begin(client, sample.timeline).await } else { Ok(()) };
         };
-        let is_same = sample.timeline == series.timeline && sample.flushed >= series.end.lsn;
-        let Some(held_from) = sample.held_from.filter(|_| is_same && is_wanted) else {
-            let gap = "WAL that had not reached the store was given up, so that it would not fill the volume";
-            return Ok(archive_state::close(
-                volume,
-                series.id,
-                series.end,
-                is_wanted.then(|| gap.to_owned()),
-            )
-            .await?);
+        if !is_wanted {
+            return self.close(&series, None).await;
+        }
+        let held_from = match sample.held_from {
+            _ if sample.timeline != series.timeline || sample.flushed < series.end.lsn => {
+                return self.close(&series, Some(Loss::OtherHistory)).await;
+            }
+            None if sample.has_slot => return self.close(&series, Some(Loss::SlotInvalidated)).await,
+            None => return self.close(&series, Some(Loss::SlotDropped)).await,
+            Some(held_from) => held_from,
         };
+
         let repository = self.open().await?;
         if archive_state::for_backup(volume, repository.url()).await?.is_none() {
+            self.last = None;
             return Ok(());
         }
-        self.last.take_if(|(chunk, _)| chunk.series != series.id);
-        let mut from = self.last.as_ref().map_or(held_from.segment_start(), |(chunk, _)| chunk.end);
-        while from < sample.flushed {
-            let end = Lsn((from.0 + 1).next_multiple_of(CHUNK_BYTES_MAX)).min(sample.flushed);
-            let chunk = WalChunk { series: series.id, start: from, end, written };
-            self.upload(client, &repository, series.timeline, chunk).await?;
-            from = end;
+
+        self.last.take_if(|last| last.chunk.series != series.id);
+        let start = self.last.as_ref().map_or(held_from.segment_start(), |last| last.chunk.end);
+        let end = start.max(sample.flushed);
+        let waiting = WalChunk { series: series.id, start, end, written };
+        if let Err(error) = self.upload_all(client, &repository, series.timeline, waiting).await {
+            self.last = None;
+            return Err(error);
         }
+
         self.repository = Some(repository);
-        volume
-            .jobs
-            .database
-            .send_modify(|usage| usage.archived = Some((series.id, WalEnd { lsn: from, at })));
+        volume.jobs.database.send_modify(|usage| usage.archived = Some((series.id, WalEnd { lsn: end, at })));
+        Ok(())
+    }
+
+    /// Ends a series, and has the next one begun at once. `loss` is `None` if backups were turned off.
+    async fn close(&mut self, series: &Series, loss: Option<Loss>) -> Result<(), Failed> {
+        let reported = self.volume.record().report.archive.failure.clone();
+        let gap = loss.map(|loss| self.backlog.explain(loss, reported.as_deref()));
+        archive_state::close(self.volume, series.id, series.end, gap).await?;
+
+        self.last = None;
+        self.backlog = Backlog::cleared();
+        self.volume.jobs.upload_wanted.notify_one();
         Ok(())
     }
 
@@ -223,27 +309,87 @@ impl Archiver<'_> {
             return Ok(repository);
         }
         self.last = None;
-        Repository::open_to_write(self.volume, WhenGone::Fail, self.cancel).await
+
+        let opened = Repository::open_to_write(self.volume, WhenGone::Fail, self.cancel).await;
+        if let Err(error) = &opened {
+            self.backlog.store_error = Some(error.text());
+        }
+        opened
     }
 
-    async fn upload(
+    /// Uploads a range of WAL of any length, in chunks.
+    async fn upload_all(
         &mut self,
         client: &mut Client,
         repository: &Repository,
         timeline: u32,
-        new: WalChunk,
+        range: WalChunk,
     ) -> Result<(), Failed> {
-        let small = self.last.take().filter(|(_, bytes)| !bytes.is_empty());
-        let (replaced, bytes) = small.filter(|_| !new.start.0.is_multiple_of(CHUNK_BYTES_MAX)).unzip();
-        let mut bytes = bytes.unwrap_or_default();
-        client.read(timeline, new.start, new.end, &mut bytes).await?;
-        let chunk = WalChunk { start: replaced.map_or(new.start, |it| it.start), ..new };
-        let stored = repository.call(move |repository| {
-            repository.add_wal(chunk, &bytes)?;
-            let _removed_with_its_backup = replaced.map(|old| repository.remove_wal(old));
-            Ok(if bytes.len() < CHUNK_BYTES_MIN { bytes } else { Vec::new() })
-        });
-        self.last = Some((chunk, stored.await?));
-        client.release(chunk.series, chunk.end).await
+        let mut upload = None;
+        let mut start = range.start;
+        while start < range.end {
+            let end = Lsn((start.0 + 1).next_multiple_of(WAL_CHUNK_BYTES_MAX)).min(range.end);
+            let began = Instant::now();
+            let mut read = self.read(client, timeline, WalChunk { start, end, ..range }).await?;
+            let sealed = repository.seal_wal(read.chunk, Arc::clone(&read.bytes)).await;
+            self.backlog.preparing += began.elapsed();
+
+            self.finish(client, range.series, upload.take()).await?;
+            let task = tokio::spawn(store(repository.clone(), sealed, read.replaces));
+            upload = Some(Upload { end, task: AbortOnDropHandle::new(task) });
+
+            if read.bytes.len() >= CHUNK_BYTES_MIN {
+                read.bytes = Arc::default();
+            }
+            self.last = Some(read);
+            start = end;
+        }
+        self.finish(client, range.series, upload).await
     }
+
+    /// Reads a new chunk, and joins it with the last one if that is small.
+    async fn read(&mut self, client: &mut Client, timeline: u32, new: WalChunk) -> Result<ReadChunk, Failed> {
+        let mut chunk = new;
+        let mut bytes = Vec::new();
+        let mut replaces = None;
+        if let Some(last) = self.last.take()
+            && !last.bytes.is_empty()
+            && !new.start.0.is_multiple_of(WAL_CHUNK_BYTES_MAX)
+        {
+            chunk.start = last.chunk.start;
+            bytes = Arc::unwrap_or_clone(last.bytes);
+            replaces = Some(last.chunk);
+        }
+
+        client.read(timeline, new.start, new.end, &mut bytes).await?;
+        Ok(ReadChunk { chunk, bytes: Arc::new(bytes), replaces })
+    }
+
+    /// Waits until the store has a chunk, and then lets the database remove that WAL.
+    async fn finish(
+        &mut self,
+        client: &mut Client,
+        series: u64,
+        upload: Option<Upload>,
+    ) -> Result<(), Failed> {
+        let Some(Upload { end, task }) = upload else { return Ok(()) };
+        let began = Instant::now();
+        let stored = task.await.map_err(|error| error.to_string())?;
+        self.backlog.storing += began.elapsed();
+
+        if let Err(error) = stored {
+            self.backlog.store_error = Some(error.text());
+            return Err(error);
+        }
+        client.release(series, end).await
+    }
+}
+
+async fn store(repository: Repository, sealed: SealedWal, replaces: Option<WalChunk>) -> Result<(), Failed> {
+    let stored = repository.call(move |repository| {
+        repository.add_wal(sealed)?;
+        let _removed_with_its_backup = replaces.map(|old| repository.remove_wal(old));
+        Ok(())
+    });
+    stored.await
 }

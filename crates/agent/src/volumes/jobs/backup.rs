@@ -6,6 +6,7 @@ use super::{
     snapshots_and_commands, store,
 };
 use crate::volumes::{Record, RecordError, Volume, jobs::inherited_backups};
+use holdfast_restic::{SealedWal, WalChunk};
 use holdfast_rt::{Clock, SystemClock};
 use holdfast_types::{
     DurationMs, Timestamp,
@@ -41,6 +42,7 @@ pub(super) struct Upkeep {
 }
 
 /// An opened repository.
+#[derive(Clone)]
 pub(super) struct Repository {
     opened: Arc<holdfast_restic::Repository>,
     store: Arc<BackupStore>,
@@ -159,6 +161,12 @@ impl Repository {
     pub(super) async fn list(&self) -> Result<Listing, Failed> {
         let backups = self.call(holdfast_restic::Repository::list).await?;
         Ok(Listing { url: self.store.url.clone(), backups, recorded: self.recorded.clone() })
+    }
+
+    /// Compresses and encrypts WAL. The database is not held up meanwhile, so this does not run at the low priority of backups.
+    pub(super) async fn seal_wal(&self, chunk: WalChunk, bytes: Arc<Vec<u8>>) -> SealedWal {
+        let opened = Arc::clone(&self.opened);
+        blocking(move || opened.seal_wal(chunk, &bytes)).await
     }
 
     /// Works with it in the background.

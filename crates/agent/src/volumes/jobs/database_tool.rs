@@ -7,13 +7,20 @@ use super::{
     wal_reader::{Target, WalError, WalReader},
 };
 use crate::{
-    runtime::one_off::{OneOff, OneOffError, Piped},
+    runtime::{
+        database::{
+            ScriptRun,
+            findings::{self, Verdict},
+            run_script,
+        },
+        one_off::{OneOff, OneOffError},
+    },
     volumes::Volume,
 };
 use holdfast_agent_host::tenant::Tenant;
 use holdfast_pool::Image;
 use holdfast_types::{
-    database::{DatabaseServer, Replay, VOLUME_PATH, WalStart, script},
+    database::{DatabaseServer, Replay, VOLUME_PATH, WalStart},
     manifest::Runtime,
     plan::InstanceSpec,
     volume::Mount,
@@ -54,6 +61,9 @@ pub(super) async fn with_wal<T: Send + 'static>(
 
 impl Tool<'_> {
     /// Runs the script with these arguments. `name` is what errors call it.
+    ///
+    /// # Errors
+    /// [`Failed::Content`] only if PostgreSQL has found corruption in the copy. Whatever else goes wrong is [`Failed::Other`].
     pub(super) async fn run(
         self,
         name: &'static str,
@@ -99,14 +109,17 @@ impl Tool<'_> {
                 pool.mount(aside)
             }?)
         });
-        let piped = Some(Piped { command: script(arguments), stdin, stdout: None });
         let limit = volume.plan.borrow().backup.as_ref().and_then(|it| it.verify_timeout);
-        let limit = limit.filter(|_| arguments[0] == "prove").unwrap_or(tool.limit);
-        let one_off = OneOff { spec, image, data: data.await?, piped, limit, ..tool };
-        context.one_offs.run(one_off, cancel).await.map_err(|error| match error {
-            OneOffError::Failed(why) => Failed::Content(why),
-            OneOffError::NotRun(why) => format!("{name} could not run: {why}").into(),
-        })
+        let is_proof = arguments[0] == "prove";
+        let limit = if is_proof { limit.unwrap_or(tool.limit) } else { tool.limit };
+        let one_off = OneOff { spec, image, data: data.await?, limit, ..tool };
+
+        match judge(name, run_script(&context.one_offs, one_off, arguments, stdin, cancel).await) {
+            Err(Failed::Other(why)) if is_proof => {
+                Err(Failed::Other(format!("the proof is incomplete, and says nothing about damage: {why}")))
+            }
+            judged => judged,
+        }
     }
 
     /// Runs the script's `restore` or `prove`, and feeds it the archived WAL, if any is to be replayed.
@@ -126,6 +139,17 @@ impl Tool<'_> {
         let arguments = [verb, &target.record.to_string()];
         let (sent, ran) = tokio::join!(send, self.run(NAME, &arguments, Some(input.into())));
         sent.and(ran)
+    }
+}
+
+/// Tells damage from a run that says nothing about the data.
+fn judge(name: &str, run: ScriptRun) -> Result<(), Failed> {
+    match (findings::verdict(&run.findings), run.ended) {
+        (Verdict::Sound, Ok(())) => Ok(()),
+        (Verdict::Damaged(what), _) => Err(Failed::Content(format!("{name} has found damage: {what}"))),
+        (Verdict::Unchecked(why), Ok(())) => Err(Failed::Other(format!("{name} could not check {why}"))),
+        (_, Err(OneOffError::NotRun(why))) => Err(Failed::Other(format!("{name} could not run: {why}"))),
+        (_, Err(OneOffError::Failed(why))) => Err(Failed::Other(why)),
     }
 }
 

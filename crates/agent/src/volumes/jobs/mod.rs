@@ -9,6 +9,7 @@
 //! done when its result is in the record; one that a crash has interrupted runs again. A database has a third line,
 //! which archives its WAL.
 
+mod archive_gap;
 mod archive_state;
 mod archiver;
 mod backup;
@@ -22,6 +23,8 @@ mod schedule;
 mod snapshots_and_commands;
 mod store;
 mod verify;
+#[cfg(test)]
+mod wal_properties;
 mod wal_reader;
 mod wal_records;
 

@@ -5,7 +5,11 @@
 
 use super::Failed;
 use crate::{
-    runtime::{Exec, Streams, timed_command::run_command},
+    runtime::{
+        Exec, Streams,
+        database::{COPY_ROLE_SETTINGS, SESSION_OPTIONS},
+        timed_command::run_command,
+    },
     volumes::{Volume, error_text},
 };
 use holdfast_rt::{OsRandom, Random as _};
@@ -27,8 +31,6 @@ const QUERY_TIMEOUT: DurationMs = DurationMs::from_secs(30);
 /// The most WAL that one query reads. The server needs three times as much memory for it.
 const READ_BYTES_MAX: u64 = 1 << 20;
 const ANSWER_BYTES_MAX: usize = 2 << 20;
-const OPTIONS: &str = "-c search_path=pg_catalog -c log_statement=none -c log_min_duration_statement=-1 \
-                       -c statement_timeout=0 -c idle_session_timeout=0";
 
 /// Version 3.0 of the protocol, which PostgreSQL's manual describes under "Message Formats".
 const PROTOCOL: &str = "\0\x03\0\0";
@@ -46,6 +48,8 @@ pub(super) struct Sample {
     pub(super) timeline: u32,
     /// From where the slot of the series holds WAL; `None` if the slot is lost or gone.
     pub(super) held_from: Option<Lsn>,
+    /// Whether the slot of the series exists, lost or not.
+    pub(super) has_slot: bool,
     /// Whether there are slots of other series.
     pub(super) has_old_slots: bool,
     /// The connections of clients, and their limit.
@@ -126,8 +130,10 @@ impl Client {
             Ok(runtime.connect(instance, (Ipv4Addr::LOCALHOST, PORT).into()).await.map_err(failed)?)
         });
         let mut client = Self(Some(BufReader::new(stream.await?)));
-        let startup =
-            message("", &format!("{PROTOCOL}user\0holdfast\0database\0postgres\0options\0{OPTIONS}\0\0"));
+        let startup = message(
+            "",
+            &format!("{PROTOCOL}user\0holdfast\0database\0postgres\0options\0{SESSION_OPTIONS}\0\0"),
+        );
         client.exchange(&[startup, message("p", &format!("{password}\0"))]).await?;
         Ok(client)
     }
@@ -162,7 +168,8 @@ impl Client {
                 (select (restart_lsn - '0/0')::int8 from pg_replication_slots where slot_name = '{slot}' and wal_status <> 'lost'),
                 (select count(*) from pg_replication_slots where slot_name ^@ 'holdfast_' and slot_name <> '{slot}'),
                 (select count(*) from pg_stat_get_activity(null) where client_addr is not null and pid <> pg_backend_pid()),
-                current_setting('max_connections')::int8"
+                current_setting('max_connections')::int8,
+                (select count(*) from pg_replication_slots where slot_name = '{slot}')"
         );
         let row = self.row(&query).await?;
         let number = |index| row.number(index);
@@ -170,9 +177,20 @@ impl Client {
             flushed: Lsn(number(0)?),
             timeline: number(1)? as u32,
             held_from: number(2).ok().map(Lsn),
+            has_slot: number(6)? > 0,
             has_old_slots: number(3)? > 0,
             connections: (number(4)? as u32, number(5)? as u32),
         })
+    }
+
+    /// Gives the login roles what the app has set for its role.
+    pub(super) async fn copy_role_settings(&mut self) -> Result<(), Failed> {
+        self.row(COPY_ROLE_SETTINGS).await.map(drop)
+    }
+
+    /// The end of the WAL that is durable.
+    pub(super) async fn flushed(&mut self) -> Result<Lsn, Failed> {
+        self.row("select (pg_current_wal_flush_lsn() - '0/0')::int8").await?.number(0).map(Lsn)
     }
 
     /// The bytes of all databases of the app.

@@ -10,9 +10,9 @@ use super::{
 use crate::volumes::Volume;
 use holdfast_agent_host::tenant::Tenant;
 use holdfast_types::{
-    database::Replay,
+    database::{Replay, WalBreak, WalEnd},
     limits,
-    volume::{Backup, PREFERRED_BACKUP},
+    volume::{Backup, Damage, PREFERRED_BACKUP},
 };
 use std::{fs::File, os::fd::AsRawFd, path::Path, sync::Arc};
 use tokio_util::sync::CancellationToken;
@@ -32,43 +32,114 @@ pub(crate) struct WantedBackup<'a> {
 pub(crate) async fn restore(
     volume: &Arc<Volume>,
     image: holdfast_pool::Image,
-    WantedBackup { repository, id, cluster, replay }: WantedBackup<'_>,
+    wanted: WantedBackup<'_>,
     cancel: &CancellationToken,
 ) -> Result<(), String> {
     let cancel = cancel.child_token();
     // The threads also end if this is dropped.
     let _threads = cancel.clone().drop_guard();
-    let work = async {
-        volume.set_activity(Some("waiting for other restores".into()));
-        let tenant = Tenant::of_volume(&volume.plan.borrow());
-        let _turn = cancel
-            .run_until_cancelled(volume.context.jobs.restores.take(tenant.holders()))
-            .await
-            .ok_or("cancelled")?;
-        volume.set_activity(Some("restoring".into()));
-        let repository =
-            Repository::open(volume, Some(repository), holdfast_restic::Repository::open, &cancel).await?;
-        let id = id.to_owned();
-        let cluster = cluster.map(str::to_owned);
-        let backup = repository.call(move |repository| match id.as_str() {
-            PREFERRED_BACKUP => repository.find_preferred(cluster.as_deref()),
-            id => repository.find(id, cluster.as_deref()),
-        });
-        let backup = backup.await?;
-        if image != volume.id.into() || volume.plan.borrow().database.is_none() {
-            return fill(volume, &repository, &backup, image, "restoring").await;
-        }
-        let restored = async {
-            let wal = find_target(&repository, backup.wal, replay).await?;
-            fill(volume, &repository, &backup, holdfast_pool::Image::Aside(volume.id), "restoring").await?;
-            Tool { volume, like: volume, cancel: &cancel }.replay("restore", &repository, wal).await?;
-            database_origins::adopt(volume).await
-        };
-        Ok(database_origins::conclude(volume, restored.await).await?)
+
+    volume.set_activity(Some("waiting for other restores".into()));
+    let tenant = Tenant::of_volume(&volume.plan.borrow());
+    let restored = match cancel.run_until_cancelled(volume.context.jobs.restores.take(tenant.holders())).await
+    {
+        None => Err("cancelled".into()),
+        Some(_turn) if image == volume.id.into() => restore_volume(volume, &wanted, &cancel).await,
+        Some(_turn) => restore_for_reading(volume, image, &wanted, &cancel).await,
     };
-    let restored = work.await;
     volume.set_activity(None);
     restored.map_err(|error| error.text())
+}
+
+async fn restore_for_reading(
+    volume: &Arc<Volume>,
+    image: holdfast_pool::Image,
+    wanted: &WantedBackup<'_>,
+    cancel: &CancellationToken,
+) -> Result<(), Failed> {
+    let (repository, backup) = find(volume, wanted, cancel).await?;
+    fill(volume, &repository, &backup, image, "restoring").await
+}
+
+/// Fills the volume itself. Damage that this meets is reported, so that the next restore takes another copy.
+async fn restore_volume(
+    volume: &Arc<Volume>,
+    wanted: &WantedBackup<'_>,
+    cancel: &CancellationToken,
+) -> Result<(), Failed> {
+    let mut id = wanted.id.to_owned();
+    let mut series = None;
+    let restored = async {
+        let (repository, backup) = find(volume, wanted, cancel).await?;
+        id.clone_from(&backup.id);
+        series = backup.wal.map(|start| start.series);
+
+        if volume.plan.borrow().database.is_none() {
+            return fill(volume, &repository, &backup, volume.id.into(), "restoring").await;
+        }
+        restore_database(volume, &repository, &backup, wanted.replay, cancel).await
+    };
+    let restored = restored.await;
+
+    let mut damage = Damage::default();
+    match (&restored, series) {
+        (Ok(()), _) => {}
+        (Err(Failed::Repository(_) | Failed::Content(_)), _) => _ = damage.backups.insert(id),
+        (Err(Failed::Wal(end, _)), Some(series)) => damage.add_break(WalBreak { series, end: *end }),
+        // What an earlier attempt has found is still true.
+        (Err(_), _) => damage = volume.record().report.damage.clone(),
+    }
+    volume.update(move |record| record.report.damage = damage).await?;
+
+    if volume.plan.borrow().database.is_none() {
+        return restored;
+    }
+    Ok(database_origins::conclude(volume, restored).await?)
+}
+
+async fn restore_database(
+    volume: &Arc<Volume>,
+    repository: &Repository,
+    backup: &Backup,
+    replay: Option<Replay>,
+    cancel: &CancellationToken,
+) -> Result<(), Failed> {
+    let wal = find_target(repository, backup.wal, replay).await?;
+    fill(volume, repository, backup, holdfast_pool::Image::Aside(volume.id), "restoring").await?;
+    Tool { volume, like: volume, cancel }.replay("restore", repository, wal).await?;
+
+    // The old volume may go on archiving. A later restore must know where this history left that one.
+    let replayed = wal.map(|(_, target)| WalEnd { lsn: target.cut, at: target.complete_at });
+    volume.update(move |record| record.report.replayed = replayed).await?;
+    database_origins::adopt(volume).await
+}
+
+async fn find(
+    volume: &Arc<Volume>,
+    wanted: &WantedBackup<'_>,
+    cancel: &CancellationToken,
+) -> Result<(Repository, Backup), Failed> {
+    volume.set_activity(Some("restoring".into()));
+    let repository =
+        Repository::open(volume, Some(wanted.repository), holdfast_restic::Repository::open, cancel).await?;
+
+    let id = wanted.id.to_owned();
+    let cluster = wanted.cluster.map(str::to_owned);
+    let found = repository.call(move |repository| {
+        let found = match id.as_str() {
+            PREFERRED_BACKUP => repository.find_preferred(cluster.as_deref()),
+            id => repository.find(id, cluster.as_deref()),
+        };
+        match found {
+            // The repository is there, so a backup that it lacks is lost, and not out of reach.
+            Err(error @ holdfast_restic::Error::NoBackup { .. }) => {
+                Ok(Err(Failed::Repository(error.to_string())))
+            }
+            found => found.map(Ok),
+        }
+    });
+    let backup = found.await??;
+    Ok((repository, backup))
 }
 
 /// Restores a backup into a new image of the pool, and checks its hash.

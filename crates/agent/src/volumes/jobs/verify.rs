@@ -1,7 +1,7 @@
 //! Verification: the newest backup is restored aside, and its hash, its file system and the app's command are checked.
 //!
-//! A backup that is found bad loses its proof. A store that cannot be reached, or a node without room, says nothing about
-//! the backup.
+//! A backup that is found damaged loses its proof, and is no default for a restore. A proof that cannot be run, because the
+//! store is out of reach or the node has no room, says nothing about the backup. Nor does a break in the WAL beside it.
 
 use super::{
     Failed, archive_state, background,
@@ -20,13 +20,13 @@ use holdfast_agent_host::tenant::Tenant;
 use holdfast_rt::{Clock, SystemClock};
 use holdfast_types::{
     DurationMs, InstanceId, Timestamp,
-    database::Replay,
+    database::{Replay, WalBreak, WalEnd, WalStart},
     microvm::MicroVm,
     plan::InstanceSpec,
     secret_reference::escape,
-    volume::{Backup, BackupStore, Proof, TaskResult},
+    volume::{Backup, BackupStore, Proof, TaskResult, VolumeReport},
 };
-use std::{path::PathBuf, sync::Arc, time::Instant};
+use std::{collections::BTreeSet, path::PathBuf, sync::Arc, time::Instant};
 use tokio_util::sync::CancellationToken;
 
 /// How long the command that verifies a backup may run, unless the manifest says so.
@@ -80,31 +80,53 @@ pub(super) async fn run(
             TaskResult::Failed(error.text())
         }
     };
-    let record = move |record: &mut Record| conclude(record, started, findings, failed.as_ref());
+    let record = move |record: &mut Record| conclude(record, started, &findings, failed.as_ref());
     finish(volume, task.map(|task| (task, result)), record).await
 }
 
+/// Gives the backups that a verification has read their proofs, or marks them as damaged.
+fn note_integrity(report: &mut VolumeReport, findings: &Findings, failed: Option<&Failed>) {
+    let Some(repository) = report.backups.last().map(|newest| newest.repository.clone()) else { return };
+
+    for backup in &mut report.backups {
+        // A repository that cannot be opened for damage has no good backup.
+        let was_read = findings.backup.as_ref().is_none_or(|id| *id == backup.id);
+        let shares_damage = findings.invalidates_all && backup.proof.is_some();
+        if backup.repository != repository || !(was_read || shares_damage) {
+            continue;
+        }
+
+        match failed {
+            None => {
+                backup.proof = findings.proof;
+                report.damage.backups.remove(&backup.id);
+            }
+            // Neither says anything against the backup itself.
+            Some(Failed::Other(_) | Failed::Wal(..)) => {
+                backup.proof =
+                    backup.proof.filter(|proof| proof.with_command).or(findings.proof).or(backup.proof);
+            }
+            Some(Failed::Repository(_) | Failed::Content(_)) => {
+                backup.proof = None;
+                report.damage.backups.insert(backup.id.clone());
+            }
+        }
+    }
+
+    let backups = &report.backups;
+    report.damage.backups.retain(|id| backups.iter().any(|backup| backup.id == *id));
+    let series: BTreeSet<u64> = backups.iter().filter_map(|backup| Some(backup.wal?.series)).collect();
+    report.damage.wal.retain(|found| series.contains(&found.series));
+}
+
 /// Records what a verification has found.
-fn conclude(record: &mut Record, started: Timestamp, findings: Findings, failed: Option<&Failed>) {
+fn conclude(record: &mut Record, started: Timestamp, findings: &Findings, failed: Option<&Failed>) {
     let report = &mut record.report;
     let schedule = &mut record.jobs.schedule;
     let upkeep = &mut record.jobs.repository;
     report.verify_failure = failed.map(Failed::report);
-    let url = report.backups.last().map(|newest| newest.repository.clone());
-    // A repository that cannot be opened for damage has no good backup.
-    let is_affected = |backup: &&mut Backup| {
-        url.as_ref() == Some(&backup.repository)
-            && (findings.invalidates_all || findings.backup.as_ref().is_none_or(|id| *id == backup.id))
-    };
-    for backup in report.backups.iter_mut().filter(is_affected) {
-        backup.proof = match failed {
-            None => findings.proof,
-            Some(Failed::Other(_)) => {
-                backup.proof.filter(|proof| proof.with_command).or(findings.proof).or(backup.proof)
-            }
-            Some(Failed::Repository(_) | Failed::Content(_) | Failed::Wal(..)) => None,
-        };
-    }
+    note_integrity(report, findings, failed);
+
     match failed {
         Some(Failed::Other(_)) => return schedule.verify.fail(SystemClock.now()),
         Some(Failed::Repository(_)) => {
@@ -190,8 +212,8 @@ async fn verify(
     let proof = match &checked {
         Ok(()) => findings.proof,
         Err(Failed::Other(_)) if backup.proof.is_none() && findings.proof.is_some() => findings.proof,
-        Err(Failed::Other(_)) => return checked,
-        Err(Failed::Repository(_) | Failed::Content(_) | Failed::Wal(..)) => None,
+        Err(Failed::Other(_) | Failed::Wal(..)) => return checked,
+        Err(Failed::Repository(_) | Failed::Content(_)) => None,
     };
     // The store has the result too, for the day when the log and this node are gone.
     let stored = repository.call(move |opened| ids.iter().try_for_each(|id| opened.store_proof(id, proof)));
@@ -271,19 +293,35 @@ async fn check_database(
     let is_kept =
         |other: &&Backup| other.proof.is_some() && Some(other.at) >= record.report.archive.kept_from;
     let proven = record.report.backups.iter().rfind(is_kept).and_then(|it| it.wal);
+
+    let mut earlier = WalEnd { lsn: base.lsn, at: Timestamp::ZERO };
     let checked = async {
         if let Some(proven) = proven.filter(|it| it.series == base.series) {
-            with_wal(repository, proven, move |mut wal| wal.send(base.lsn, std::io::sink(), |_, _| ()))
-                .await?;
+            earlier = read_between(repository, proven, base).await?;
         }
-        let wal = find_target(repository, Some(base), Some(Replay { until: None, known })).await?;
+        let wal = find_target(repository, Some(base), Some(Replay::all(known))).await?;
         tool.replay("prove", repository, wal).await
     };
+
     let checked = checked.await;
-    if let Err(Failed::Wal(end, why)) = &checked {
-        archive_state::close(volume, base.series, *end, Some(why.clone())).await?;
+    if let Err(Failed::Wal(intact, why)) = &checked {
+        // The WAL after the backup may be broken before its first commit.
+        let end = WalEnd { at: intact.at.max(earlier.at), ..*intact };
+        volume
+            .update(move |record| record.report.damage.add_break(WalBreak { series: base.series, end }))
+            .await?;
+        archive_state::close(volume, base.series, end, Some(why.clone())).await?;
     }
     checked
+}
+
+/// Reads the WAL from one base backup to a later one, and returns its last commit.
+async fn read_between(repository: &Repository, from: WalStart, to: WalStart) -> Result<WalEnd, Failed> {
+    let read = with_wal(repository, from, move |mut wal| {
+        wal.send(to.lsn, std::io::sink(), |_, _| ())?;
+        Ok(wal.intact())
+    });
+    read.await
 }
 
 /// The instance that runs the commands of a volume, else the last that started with it. Of a shared volume the last one
@@ -349,6 +387,7 @@ async fn run_command(
         (Err(OneOffError::Failed(why)), None) => {
             Err(OneOffError::Failed(context.secrets.redact(id, &spec, why).await))
         }
-        (ended, _) => ended,
+        (Err(OneOffError::NotRun(why)), _) => Err(not_run(&context.secrets.redact(id, &spec, why).await)),
+        (Ok(()), _) => Ok(()),
     }
 }

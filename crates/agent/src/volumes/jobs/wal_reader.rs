@@ -20,10 +20,17 @@ pub(super) enum WalError {
     #[error(transparent)]
     Store(#[from] holdfast_restic::Error),
     /// The archive is good only up to this end.
-    #[error("the archived WAL is missing or damaged at {}; the database can be restored up to {}", .0.lsn, .0.at)]
+    #[error("the archived WAL is missing or damaged after {}{}", .0.lsn, restorable_until(.0))]
     Broken(WalEnd),
     #[error("the archive does not reach that time: it is known to be complete only up to {0}")]
     TooShort(Timestamp),
+}
+
+fn restorable_until(intact: &WalEnd) -> String {
+    if intact.at == Timestamp::ZERO {
+        return String::new();
+    }
+    format!("; the database can be restored up to {}", intact.at)
 }
 
 /// Where a replay ends.
@@ -33,20 +40,42 @@ pub(super) struct Target {
     pub(super) cut: Lsn,
     /// The end of a record at or before that, which PostgreSQL must confirm.
     pub(super) record: Lsn,
+    /// The WAL before `cut` has every commit up to this time.
+    pub(super) complete_at: Timestamp,
+}
+
+/// What the reader needs of a repository. The fuzzer has one in memory.
+pub(super) trait WalStore: Sync {
+    fn list_wal(&self) -> Result<Vec<WalChunk>, holdfast_restic::Error>;
+    fn read_wal(&self, chunk: WalChunk) -> Result<Vec<u8>, holdfast_restic::Error>;
+}
+
+impl WalStore for Repository {
+    fn list_wal(&self) -> Result<Vec<WalChunk>, holdfast_restic::Error> {
+        Self::list_wal(self)
+    }
+
+    fn read_wal(&self, chunk: WalChunk) -> Result<Vec<u8>, holdfast_restic::Error> {
+        Self::read_wal(self, chunk)
+    }
 }
 
 pub(super) struct WalReader<'a> {
-    repository: &'a Repository,
+    repository: &'a dyn WalStore,
     base: WalStart,
     chunks: Vec<WalChunk>,
-    /// The last commit that was read.
+    /// The last commit that was read; before the first one, the start of the WAL and the time zero.
     good: WalEnd,
 }
 
 impl<'a> WalReader<'a> {
-    pub(super) fn open(repository: &'a Repository, base: WalStart) -> Result<Self, WalError> {
-        let mut reader =
-            Self { repository, base, chunks: Vec::new(), good: WalEnd { lsn: base.lsn, at: base.finished } };
+    pub(super) fn open(repository: &'a dyn WalStore, base: WalStart) -> Result<Self, WalError> {
+        let mut reader = Self {
+            repository,
+            base,
+            chunks: Vec::new(),
+            good: WalEnd { lsn: base.lsn, at: Timestamp::ZERO },
+        };
         reader.list().map(|()| reader)
     }
 
@@ -56,19 +85,46 @@ impl<'a> WalReader<'a> {
         Ok(())
     }
 
+    /// The end of the WAL that was read and found intact.
+    pub(super) const fn intact(&self) -> WalEnd {
+        self.good
+    }
+
     /// Finds the last commit that a restore is to have.
-    pub(super) fn target(&mut self, Replay { until, known }: Replay) -> Result<Target, WalError> {
-        let ends = self.chunks.iter().map(|chunk| chunk.end).chain(known.map(|known| known.lsn));
-        let end = ends.fold(self.base.lsn, Lsn::max);
-        let earlier = self.chunks.iter().take_while(|chunk| until.is_none_or(|until| chunk.written <= until));
-        let wanted = earlier.map(|chunk| chunk.end).fold(self.base.lsn, Lsn::max);
-        // All that was committed by that time lies before the known end, whatever has happened to later WAL.
-        let covered = known.filter(|known| until.is_some_and(|until| until <= known.at));
-        let mut target = Target { cut: wanted, record: Lsn(0) };
-        let mut is_passed = false;
+    pub(super) fn target(&mut self, replay: Replay) -> Result<Target, WalError> {
+        let mut end = self.chunks.iter().map(|chunk| chunk.end).fold(self.base.lsn, Lsn::max);
+        if let Some(known) = replay.known {
+            // All that was committed by a time lies before the known end, whatever has happened to later WAL.
+            let is_enough = replay.stops_at_known || replay.until.is_some_and(|until| until <= known.at);
+            end = if is_enough { known.lsn } else { end.max(known.lsn) };
+        }
+
+        let mut wanted = self.base.lsn;
+        for chunk in &self.chunks {
+            if replay.until.is_some_and(|until| chunk.written > until) {
+                break;
+            }
+            wanted = wanted.max(chunk.end.min(end));
+        }
+
         // A commit may begin in the segment before.
         let from = Lsn(wanted.0.saturating_sub(SEGMENT_BYTES)).segment_start().max(self.base.lsn);
-        self.read(from, covered.map_or(end, |known| known.lsn), |_, _, records| {
+        match self.search(from, wanted, end, replay) {
+            // Only a read from the start tells how much of the WAL is intact.
+            Err(WalError::Broken(_)) if from > self.base.lsn => {
+                self.good = WalEnd { lsn: self.base.lsn, at: Timestamp::ZERO };
+                self.search(self.base.lsn, wanted, end, replay)
+            }
+            found => found,
+        }
+    }
+
+    /// Reads the WAL between `from` and `end`. The target has all before `wanted`, and the later commits that are not too late.
+    fn search(&mut self, from: Lsn, wanted: Lsn, end: Lsn, replay: Replay) -> Result<Target, WalError> {
+        let Replay { until, known, .. } = replay;
+        let mut target = Target { cut: wanted, ..Target::default() };
+        let mut is_passed = false;
+        self.read(from, end, |_, _, records| {
             for record in records {
                 let is_late =
                     record.commit.zip(until).is_some_and(|(at, until)| at.div_ceil(1000) > until.as_ms());
@@ -77,15 +133,21 @@ impl<'a> WalReader<'a> {
                     break;
                 }
                 if record.end <= wanted || record.commit.is_some() {
-                    target = Target { cut: record.end.max(wanted), record: record.end };
+                    target.cut = record.end.max(wanted);
+                    target.record = record.end;
                 }
             }
             !is_passed
         })?;
-        if is_passed || covered.is_some() || until.is_none_or(|until| until <= self.good.at) {
-            return Ok(target);
+
+        let complete_at = known.map_or(self.good.at, |known| known.at.max(self.good.at));
+        match until {
+            None => Ok(Target { complete_at, ..target }),
+            Some(until) if is_passed || until <= complete_at.max(self.base.finished) => {
+                Ok(Target { complete_at: until, ..target })
+            }
+            Some(_) => Err(WalError::TooShort(complete_at.max(self.base.finished))),
         }
-        Err(WalError::TooShort(known.map_or(self.good.at, |known| known.at.max(self.good.at))))
     }
 
     /// Writes the WAL up to `cut` as `postgres.sh` reads it. A reader that stops early is no error here.

@@ -47,7 +47,7 @@ pub(crate) static ACTIONS: &[Action] = &[
         .body(|form| json!({ "unset": [form.get("name")] })),
     Action::new("delete-env", "Delete an environment", &routes::ENV_DELETE)
         .command("envs delete {env} --app {app} --reason {reason}")
-        .note("Deletes its instances, routes, secrets and volumes too. Backups stay, except those of a preview.")
+        .note("Deletes its instances, routes, secrets and volumes too. The next page says what is kept, and for how long.")
         .fields(&[REASON])
         .confirm("{app}/{env}"),
 ];

@@ -149,6 +149,9 @@ pub(super) fn delete(
     if let Some(env) = requirements::has_config(state, found.org, &path) {
         return Err(ConfigRefusal::Named { path, env }.into());
     }
+    if let Some(env) = requirements::kept_with_config(state, found.org, &path) {
+        return Err(ConfigRefusal::NamedByDeleted { path, label: state.env_label(env), env }.into());
+    }
     if confirmed.is_none() && (found.values > 0 || state.config.open_of(namespace).next().is_some()) {
         return Err(Rejection::Unconfirmed { what: format!("namespace {path}") });
     }

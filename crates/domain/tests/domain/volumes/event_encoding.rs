@@ -9,11 +9,12 @@ use holdfast_domain::{
 };
 use holdfast_types::{
     ByteSize, DurationMs, EnvId, InstanceId, NodeId, OrgId, Timestamp, VolumeId,
-    database::ArchiveReport,
-    volume::{Condition, Failure, Handover, Origin, Task, TaskResult},
+    database::{ArchiveReport, Lsn, WalBreak, WalEnd},
+    volume::{Condition, Damage, Failure, Handover, Origin, Task, TaskResult},
 };
 
 const AT: Timestamp = Timestamp::from_ms(1_800_000_000_000);
+const END: WalEnd = WalEnd { lsn: Lsn(64), at: AT };
 const SIZE: ByteSize = ByteSize::from_mib(64);
 
 fn changes() -> Vec<Change> {
@@ -41,6 +42,8 @@ fn changes() -> Vec<Change> {
         Change::HandedOver(Handover { to: InstanceId::from_u128(7), at: AT, gap: DurationMs::from_ms(90) }),
         Change::TasksEnded((1..).zip(results).collect()),
         Change::Archive(ArchiveReport { open: Some(3), gap: Some("why".into()), ..ArchiveReport::default() }),
+        Change::Damage(Damage { backups: ["ab".into()].into(), wal: vec![WalBreak { series: 3, end: END }] }),
+        Change::Replayed(END),
     ]
 }
 

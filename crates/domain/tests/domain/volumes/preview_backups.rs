@@ -63,7 +63,7 @@ fn backups_of_a_preview_stay_while_a_restored_volume_needs_them() {
         name: name("copy"),
         replica: 0,
         of: Some(volume),
-        from: Source::LastProven,
+        from: Source::Default,
         to: Some(fixture.home),
         size: None,
     };

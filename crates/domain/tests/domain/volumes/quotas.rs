@@ -43,11 +43,11 @@ fn hand_over_and_one_restore_work_at_the_quota() {
     fixture.prove(1);
     let old = fixture.data;
     let other = fixture.other;
-    fixture.try_restore_from(Source::LastProven, Some(other)).expect("a move");
+    fixture.try_restore_from(Source::Default, Some(other)).expect("a move");
     let new = fixture.sim.state.volumes.replacement(old).expect("started").0;
     fixture.ready(new);
     fixture.seconds(10);
-    assert_rejected!(fixture.try_restore_from(Source::LastProven, None), Rejection::Quota(QuotaRefusal::Exceeded { used, needed, .. }) if (used, needed) == (128 * MIB, 192 * MIB));
+    assert_rejected!(fixture.try_restore_from(Source::Default, None), Rejection::Quota(QuotaRefusal::Exceeded { used, needed, .. }) if (used, needed) == (128 * MIB, 192 * MIB));
     fixture.delete(old, true).expect("deleted");
-    fixture.try_restore_from(Source::LastProven, None).expect("the fenced copy is gone");
+    fixture.try_restore_from(Source::Default, None).expect("the fenced copy is gone");
 }

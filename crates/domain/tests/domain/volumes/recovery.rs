@@ -1,11 +1,11 @@
 //! The cluster's store, and the recovery of a lost machine.
 
 use super::*;
-use holdfast_domain::NodeCommand;
+use holdfast_domain::{NodeCommand, volumes::StoredCopies};
 use holdfast_types::volume::Origin;
 
 impl Fixture {
-    fn abandon_home(&mut self) {
+    pub(super) fn abandon_home(&mut self) {
         let node = self.home;
         let confirmed = self.sim.confirmed(&[]);
         let abandon = Command::Volume(VolumeCommand::AbandonNode { node, confirmed: confirmed.clone() });
@@ -16,11 +16,12 @@ impl Fixture {
     }
 
     fn recover(&mut self, found: Vec<Backup>, failed: &[&Backup]) -> Outcome {
-        let failed = failed.iter().map(|backup| backup.id.clone()).collect();
+        let damaged = failed.iter().map(|backup| backup.id.clone()).collect();
+        let stored = StoredCopies { backups: found, damaged, wal: Vec::new() };
         let volume = self.data;
         let node = self.other;
         let confirmed = self.sim.confirmed(&[]);
-        self.send(VolumeCommand::Recover { volume, node, found, failed, confirmed })
+        self.send(VolumeCommand::Recover { volume, node, stored, confirmed })
     }
 }
 

@@ -5,7 +5,10 @@ use holdfast_domain::{
     state::InstanceState,
     volumes::{Loss, Restoration, Restore, Source},
 };
-use holdfast_types::{plan::Desired, volume::Origin};
+use holdfast_types::{
+    plan::Desired,
+    volume::{Integrity, Origin},
+};
 
 impl Fixture {
     fn restore_request(&self, from: Source, to: Option<NodeId>) -> Restore {
@@ -58,8 +61,8 @@ fn restore_from_lost_node_fences_old_volume_permanently() {
         let made = fixture.prove(1);
         let instance = fixture.sim.state.writer(old).expect("runs");
         fixture.power(home, false);
-        assert_refused!(fixture.try_restore_from(Source::LastProven, None), "restore on an offline node");
-        let request = fixture.restore_request(Source::LastProven, Some(other));
+        assert_refused!(fixture.try_restore_from(Source::Default, None), "restore on an offline node");
+        let request = fixture.restore_request(Source::Default, Some(other));
         let shown = fixture.explain(&request);
         assert!(matches!(shown.loss, Some(Loss { from, to }) if from == Some(made.at) && to > from));
         assert_refused!(
@@ -89,7 +92,7 @@ fn restore_from_lost_node_fences_old_volume_permanently() {
 fn a_restore_that_fails_leaves_the_old_volume_in_service() {
     let mut fixture = Fixture::new();
     let old = fixture.data;
-    let request = fixture.restore_request(Source::LastProven, None);
+    let request = fixture.restore_request(Source::Default, None);
     fixture.prove(1);
     let first = fixture.restore(request.clone());
     assert_refused!(
@@ -111,7 +114,7 @@ fn unverified_backup_is_restored_only_by_id() {
     let mut fixture = Fixture::new();
     let now = fixture.sim.now;
     fixture.report(fixture.data, |report| report.backups = vec![backup(1, now), backup(2, now)]);
-    assert_refused!(fixture.try_restore_from(Source::LastProven, None), "no proven backup", "ab020000");
+    assert_refused!(fixture.try_restore_from(Source::Default, None), "no proven backup", "ab020000");
     assert_refused!(fixture.try_restore_from(Source::Backup("ab".into()), None), "ambiguous backup");
     assert_rejected!(fixture.try_restore_from(Source::Backup("cd".into()), None), Rejection::NotFound { .. });
     let latest = fixture.explain(&fixture.restore_request(Source::Backup("latest".into()), None));
@@ -137,7 +140,7 @@ fn a_clock_that_is_ahead_does_not_hide_lost_writes() {
 fn confirmation_survives_new_backup_not_lost_verification() {
     let mut fixture = Fixture::new();
     let data = fixture.data;
-    let request = fixture.restore_request(Source::LastProven, None);
+    let request = fixture.restore_request(Source::Default, None);
     fixture.prove(1);
     let shown = fixture.explain(&request).content;
     fixture.prove(2);
@@ -167,8 +170,7 @@ fn a_snapshot_is_restored_on_its_node_and_kept_until_then() {
     fixture.seconds(10);
     assert_eq!((fixture.serves(new), fixture.volume(new).last_proven()), (Some(fixture.home), Some(&before)));
     // The restore itself can be undone.
-    let back =
-        fixture.explain(&Restore { of: Some(old), ..fixture.restore_request(Source::LastProven, None) });
+    let back = fixture.explain(&Restore { of: Some(old), ..fixture.restore_request(Source::Default, None) });
     assert_eq!((back.new.replaces, back.new.as_of > Some(before.at)), (Some(new), true));
 }
 
@@ -177,7 +179,7 @@ fn a_copy_does_not_claim_a_backup_that_was_pruned() {
     let mut fixture = Fixture::new();
     let data = fixture.data;
     let first = fixture.prove(1);
-    let request = fixture.restore_request(Source::LastProven, None);
+    let request = fixture.restore_request(Source::Default, None);
     let copy = fixture.restore(Restore { name: name("copy"), of: Some(data), ..request });
     assert_eq!(fixture.volume(copy).last_proven(), Some(&first));
     fixture.prove(2);
@@ -191,7 +193,7 @@ fn deleted_volume_and_repository_restore_under_unused_name() {
     fixture.prove(1);
     fixture.deploy(bare());
     fixture.delete(fixture.data, false).expect("deleted");
-    let again = fixture.restore(fixture.restore_request(Source::LastProven, None));
+    let again = fixture.restore(fixture.restore_request(Source::Default, None));
     assert!(fixture.volume(again).is_current());
     let from = |url: &str| Source::Repository { url: url.into(), id: None, cluster: None };
     let found = |url| Restore { name: name("found"), ..fixture.restore_request(from(url), None) };
@@ -214,7 +216,7 @@ fn revoked_node_cannot_prevent_a_restore_by_a_false_size() {
     fixture.sim.revoke_node(home);
     fixture.sim.observed.nodes.remove(&home);
     fixture.seconds(5);
-    let request = fixture.restore_request(Source::LastProven, Some(other));
+    let request = fixture.restore_request(Source::Default, Some(other));
     assert!(fixture.try_restore(request.clone()).is_err(), "no node has that much room");
     let new = fixture.restore(Restore { size: Some(mib(64)), ..request });
     fixture.ready(new);
@@ -244,7 +246,7 @@ fn manual_backups_of_a_deleted_predecessor_expire() {
         report.backups.push(manual.clone());
         report.results.insert(1, TaskResult::Backup(manual.id.clone()));
     });
-    let new = fixture.restore(fixture.restore_request(Source::LastProven, None));
+    let new = fixture.restore(fixture.restore_request(Source::Default, None));
     fixture.ready(new);
     fixture.seconds(10);
     fixture.data = new;
@@ -264,7 +266,7 @@ fn retention_follows_the_name_through_a_restore() {
     let mut fixture = Fixture::new();
     let old = fixture.data;
     let ids: Vec<String> = (1..=3).map(|nth| fixture.prove(nth).id).collect();
-    let new = fixture.restore(fixture.restore_request(Source::LastProven, None));
+    let new = fixture.restore(fixture.restore_request(Source::Default, None));
     fixture.ready(new);
     fixture.seconds(10);
     let expired = |fixture: &Fixture| -> Vec<String> {
@@ -295,4 +297,77 @@ fn retention_follows_the_name_through_a_restore() {
     assert_eq!(expired(&fixture), ids[2..]);
     fixture.deploy(bare());
     assert!(expired(&fixture).is_empty(), "only a manifest's policy expires them");
+}
+
+#[test]
+fn lost_volume_gets_its_newest_undamaged_backup_and_healthy_one_its_proven() {
+    let mut fixture = Fixture::new();
+    let proven = fixture.prove(1);
+    // The clock of its node goes back.
+    let newer = backup(2, Timestamp::from_ms(2000));
+    let damaged = backup(3, Timestamp::from_ms(3000));
+    fixture.report(fixture.data, |report| {
+        report.backups.extend([newer.clone(), damaged.clone()]);
+        report.damage.backups.insert(damaged.id.clone());
+    });
+    let commands = |planned: &Restoration| -> Vec<String> {
+        planned.passed_over.iter().map(|passed| passed.command.to_string()).collect()
+    };
+
+    let healthy = fixture.explain(&fixture.restore_request(Source::Default, None));
+    assert_eq!(healthy.new.source, Some(proven));
+    assert_eq!(
+        commands(&healthy),
+        [
+            "holdfast volumes restore data --backup ab030000",
+            "holdfast volumes restore data --backup ab020000"
+        ]
+    );
+
+    fixture.power(fixture.home, false);
+    let lost = fixture.explain(&fixture.restore_request(Source::Default, Some(fixture.other)));
+    assert_eq!((&lost.new.source, lost.integrity), (&Some(newer), Some(Integrity::Unproven)));
+    assert_eq!(commands(&lost), ["holdfast volumes restore data --backup ab030000 --to other"]);
+}
+
+#[test]
+fn snapshot_is_the_default_only_while_its_node_can_read_it() {
+    let mut fixture = Fixture::new();
+    let data = fixture.data;
+    let proven = fixture.prove(1);
+    fixture.report(data, |report| report.snapshots.push(snapshot(1, Timestamp::from_ms(1000))));
+    fixture.report(data, |report| report.condition = Condition::Damaged("bad superblock".into()));
+    let damaged = fixture.explain(&fixture.restore_request(Source::Default, None));
+    assert_eq!(damaged.new.origin, Origin::Snapshot { volume: data, number: 1 });
+
+    // The snapshot has the damage too.
+    let first = fixture.restore(fixture.restore_request(Source::Default, None));
+    fixture.report(first, |report| report.condition = Condition::Damaged("bad superblock".into()));
+    let second = fixture.explain(&fixture.restore_request(Source::Default, None));
+    assert!(matches!(&second.new.origin, Origin::Backup { id, .. } if *id == proven.id));
+    fixture.delete(first, false).expect("abandoned");
+    fixture.report(first, |report| report.condition = Condition::Deleted);
+
+    fixture.power(fixture.home, false);
+    let lost = fixture.explain(&fixture.restore_request(Source::Default, Some(fixture.other)));
+    assert!(matches!(lost.new.origin, Origin::Backup { .. }));
+    assert_eq!(lost.passed_over[0].only_on.as_deref(), Some("home"));
+}
+
+#[test]
+fn damage_waits_for_the_gate_and_a_failed_proof_stands_in_for_it() {
+    let mut fixture = Fixture::new();
+    fixture.sim.state.format = 1;
+    let proven = fixture.prove(1);
+    let bad = backup(2, fixture.sim.now);
+    let kinds = fixture.report(fixture.data, |report| {
+        report.backups.push(bad.clone());
+        report.damage.backups.insert(bad.id.clone());
+        report.verify_failure = Some(Failure { at: bad.at, error: "e2fsck has failed".into() });
+    });
+    assert_eq!(kinds, ["volume.backed_up", "volume.verify_failed"]);
+
+    fixture.power(fixture.home, false);
+    let lost = fixture.explain(&fixture.restore_request(Source::Default, Some(fixture.other)));
+    assert_eq!((lost.new.source, lost.passed_over.len()), (Some(proven), 1));
 }

@@ -14,6 +14,14 @@ use holdfast_types::{
     secret_reference,
 };
 
+/// The ways to write the URL of a database.
+#[derive(Clone, Copy)]
+pub(super) enum UrlForm {
+    Libpq,
+    /// The JDBC driver takes the login only as parameters.
+    Jdbc,
+}
+
 async fn reveal(context: &Context, name: &SecretKey) -> Result<String, Failure> {
     let request = RevealRequest { name: name.clone() };
     let done = context.write(routes::SECRETS_REVEAL, &context.environment()?.names(), &request).await?;
@@ -23,15 +31,20 @@ async fn reveal(context: &Context, name: &SecretKey) -> Result<String, Failure> 
     done.receipt.result.secret.ok_or_else(lost)
 }
 
-pub(super) async fn url(context: &Context, name: &Name) -> Result<(), Failure> {
+pub(super) async fn url(context: &Context, name: &Name, form: UrlForm) -> Result<(), Failure> {
     let mut values = secret_reference::Values::new();
     for secret in login_secrets(name) {
         values.insert(secret.clone(), reveal(context, &secret).await?);
     }
     let [user, password] = login_secrets(name).map(|secret| format!("${{secrets.{secret}|url}}"));
-    let url = secret_reference::expand(&database::url(name.as_str(), &user, &password), &values, &mut {
-        usize::MAX
-    });
+    let template = match form {
+        UrlForm::Libpq => database::url(name.as_str(), &user, &password),
+        UrlForm::Jdbc => {
+            format!("jdbc:postgresql://{name}:{}/app?user={user}&password={password}", database::PORT)
+        }
+    };
+    let mut room = usize::MAX;
+    let url = secret_reference::expand(&template, &values, &mut room);
     let url = url.map_err(|error| Failure::local(error.to_string()))?;
     context.form.result(&serde_json::json!({ "url": url }), || url.clone());
     Ok(())

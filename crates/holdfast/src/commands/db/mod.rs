@@ -1,6 +1,7 @@
 //! `db`: the databases of an environment
 
-mod dumps;
+mod export;
+mod import;
 mod login;
 mod restore;
 pub mod upgrade;
@@ -10,6 +11,11 @@ use crate::{context::Context, failure::Failure, output};
 use clap::{Args, Subcommand};
 use holdfast_api::{Code, VolumeRow, VolumeState, VolumesQuery, routes};
 use holdfast_types::Name;
+
+/// The instance names a role that acts as `app`, and that may use the reserved connections. One of version 1.0 has none.
+const APP_PSQL: &str = r#"exec psql --username="${HOLDFAST_PG_SHELL_ROLE:-app}" "$@""#;
+/// The app can read the statements of other sessions, and those of a superuser may hold passwords.
+const SUPERUSER_PSQL: &str = r#"PGOPTIONS='-c track_activities=off -c pg_stat_statements.track=none' exec psql --username=postgres "$@""#;
 
 #[derive(Debug, Subcommand)]
 pub enum DbVerb {
@@ -30,13 +36,19 @@ pub enum DbVerb {
         arguments: Vec<String>,
     },
     /// Print the URL that the app connects with, including its password
-    Url(DatabaseArg),
+    Url {
+        #[command(flatten)]
+        database: DatabaseArg,
+        /// Print it in the form of Java's JDBC driver
+        #[arg(long)]
+        jdbc: bool,
+    },
     /// Write a dump of a database
-    Export(dumps::ExportArgs),
+    Export(export::ExportArgs),
     /// Replace the content of a database by a dump
     ///
     /// If the import fails, the database stays as it was.
-    Import(dumps::ImportArgs),
+    Import(import::ImportArgs),
     /// Give the app a new password, without a failed request
     RotatePassword(DatabaseArg),
     /// Restore a database to an earlier time, as a copy or in its place
@@ -58,18 +70,19 @@ pub async fn run(context: &Context, verb: Option<DbVerb>) -> Result<(), Failure>
         DbVerb::List => list(context).await,
         DbVerb::Shell { database, superuser, command, arguments } => {
             let (name, _) = database.find(context).await?;
-            let user = if superuser { "--username=postgres" } else { "--username=app" };
-            let psql = ["psql", "--set=ON_ERROR_STOP=1", user].map(String::from).into_iter().chain(arguments);
-            exec::in_process(
-                context,
-                name,
-                psql.chain(command.map(|sql| format!("--command={sql}"))).collect(),
-            )
-            .await
+            let start = if superuser { SUPERUSER_PSQL } else { APP_PSQL };
+            let mut psql =
+                ["/bin/sh", "-c", start, "psql", "--set=ON_ERROR_STOP=1"].map(String::from).to_vec();
+            psql.extend(arguments);
+            psql.extend(command.map(|sql| format!("--command={sql}")));
+            exec::in_process(context, name, psql).await
         }
-        DbVerb::Url(database) => login::url(context, &database.find(context).await?.0).await,
-        DbVerb::Export(args) => dumps::export(context, args).await,
-        DbVerb::Import(args) => dumps::import(context, args).await,
+        DbVerb::Url { database, jdbc } => {
+            let form = if jdbc { login::UrlForm::Jdbc } else { login::UrlForm::Libpq };
+            login::url(context, &database.find(context).await?.0, form).await
+        }
+        DbVerb::Export(args) => export::run(context, args).await,
+        DbVerb::Import(args) => import::run(context, args).await,
         DbVerb::RotatePassword(database) => login::rotate(context, &database.find(context).await?.0).await,
         DbVerb::Restore(args) => restore::run(context, args).await,
         DbVerb::Upgrade(args) => upgrade::run(context, args).await,
@@ -124,7 +137,7 @@ async fn list(context: &Context) -> Result<(), Failure> {
         }
         for row in &rows {
             let unused = if row.state == VolumeState::Detached {
-                " (no release uses it; its data is kept)"
+                " (no release uses it; its data is kept, and you can use it again by declaring it in holdfast.toml)"
             } else {
                 ""
             };

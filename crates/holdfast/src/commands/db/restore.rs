@@ -26,6 +26,9 @@ pub struct RestoreArgs {
     /// Restore to the moment before the migration of this release
     #[arg(long, value_name = "NUMBER", conflicts_with = "at")]
     before_release: Option<u32>,
+    /// Begin with this base backup, also if it was found damaged, and replay all WAL after it
+    #[arg(long, value_name = "ID", conflicts_with_all = ["at", "before_release"])]
+    backup: Option<String>,
     /// The new environment that gets the copy [default: ENV-restored]
     #[arg(long, value_name = "ENV")]
     into: Option<Name>,
@@ -40,7 +43,7 @@ pub struct RestoreArgs {
 }
 
 pub(super) async fn run(context: &Context, args: RestoreArgs) -> Result<(), Failure> {
-    let RestoreArgs { database, at, before_release, into, in_place, to, why } = args;
+    let RestoreArgs { database, at, before_release, backup, into, in_place, to, why } = args;
     let (name, row) = database.find(context).await?;
     let at = match (at, before_release) {
         (Some(When::At(at)), _) => Some(at),
@@ -53,20 +56,34 @@ pub(super) async fn run(context: &Context, args: RestoreArgs) -> Result<(), Fail
         let into = into.map_or_else(|| format!("{}-restored", env.env).parse(), Ok);
         let into = into
             .map_err(|_| Failure::usage("the name of the copy would be too long", "name one with --into"))?;
-        return beside(context, &target, &name, DatabaseRestoreRequest { into, at, to }).await;
+        return beside(context, &target, &name, DatabaseRestoreRequest { into, at, backup, to }).await;
     }
-    let flags =
-        at.iter().map(|at| format!(" --at {at}")).chain(to.iter().map(|to| format!(" --to {}", quoted(to))));
-    let command = format!("db restore {name} --in-place{}{}", flags.collect::<String>(), env.flags());
+
+    let mut command = format!("db restore {name} --in-place");
+    if let Some(at) = at {
+        command += &format!(" --at {at}");
+    }
+    if let Some(backup) = &backup {
+        command += &format!(" --backup {}", quoted(backup));
+    }
+    if let Some(to) = &to {
+        command += &format!(" --to {}", quoted(to));
+    }
+    command += &env.flags();
+
     let path = routes::VOLUME_RESTORE.filled(&target.path());
     let mut action = Action::new(&command, path, Resolve::Request, None, &why.reason).named(&name);
-    action.body = serde_json::json!(VolumeRestoreRequest { at, to, reason: why.reason, ..<_>::default() });
+    let replay_wal = backup.is_some();
+    let request = VolumeRestoreRequest { at, backup, replay_wal, to, reason: why.reason, ..<_>::default() };
+    action.body = serde_json::json!(request);
     let Some(event) = confirm::act(context, action, why.confirm).await?.filter(|_| context.wait) else {
         return Ok(());
     };
+
     target.wait_replaced(event).await?;
     target.wait_answering(event).await?;
-    context.form.note(&format!("✓ The database {name} is restored to {}", time_text(at)));
+    let time = time_text(target.restored_to(event).await?.or(at));
+    context.form.note(&format!("✓ The database {name} is restored to {time}"));
     Ok(())
 }
 
@@ -90,6 +107,10 @@ async fn beside(
     if !context.wait {
         return write_progress::print_receipt(context, done).await;
     }
+    if let Some(summary) = &done.receipt.result.summary {
+        context.form.note(&context.advice(summary));
+    }
+
     let env = EnvironmentName { env: request.into, ..context.environment()? };
     let copy = Target::in_env(context, env.clone(), name.to_string());
     let delete = format!("holdfast envs delete {} --org {} --app {}", env.env, env.org, env.app);
@@ -100,7 +121,7 @@ async fn beside(
         _ => failure,
     })?;
     copy.wait_answering(done.receipt.event).await?;
-    let time = time_text(request.at);
+    let time = time_text(copy.restored_to(done.receipt.event).await?.or(request.at));
     context.form.result(&done.receipt, || {
         format!("✓ {env} has a copy of {name} as of {time}. Your app's database is unchanged.")
     });

@@ -1,6 +1,7 @@
-//! `port-forward`: a port of this machine that leads to one instance. Each connection is a session of its own.
+//! `port-forward`: a port of this machine that leads to one instance, and then to its successor. Each connection is a session
+//! of its own.
 
-use super::{exchange, exit_code, local, open};
+use super::{Session, exchange, exit_code, local, open};
 use crate::{
     commands::short_ids::{self, IdArg},
     context::Context,
@@ -16,6 +17,7 @@ use holdfast_api::{
 use holdfast_types::{InstanceId, Name};
 use serde_json::json;
 use std::{
+    cell::Cell,
     io,
     net::{Ipv4Addr, Ipv6Addr},
     time::Duration,
@@ -34,9 +36,16 @@ pub struct PortForwardArgs {
     /// 0 picks a free one
     #[arg(value_name = "[LOCAL:]REMOTE", value_parser = ports)]
     ports: (u16, u16),
-    /// The instance, as `holdfast ps` lists it [default: a ready one]
+    /// The instance, as `holdfast ps` lists it [default: a ready one, and another when that has ended]
     #[arg(long, value_name = "ID")]
     instance: Option<IdArg<InstanceId>>,
+}
+
+/// Where new connections go.
+struct Destination {
+    request: Request,
+    /// The instance of the last connection. Connections stay with it while it runs.
+    instance: Cell<InstanceId>,
 }
 
 fn ports(text: &str) -> Result<(u16, u16), &'static str> {
@@ -45,14 +54,15 @@ fn ports(text: &str) -> Result<(u16, u16), &'static str> {
     ports.ok_or("must be a port, as in 5432, or LOCAL:REMOTE, as in 15432:5432")
 }
 
-/// Forwards connections until it is interrupted, the instance has ended, or the token is no longer valid.
+/// Forwards connections until it is interrupted, the token is no longer valid, or the process or the named instance is gone.
 pub async fn run(context: &Context, args: PortForwardArgs) -> Result<(), Failure> {
     let PortForwardArgs { process, ports: (port, remote), instance } = args;
     let instance = short_ids::instance(context, instance).await?;
     let action = Action::Port(remote);
     let request = Request { process: Some(process), instance, action, terminal: None, dry_run: true };
     let Grant { instance, process, .. } = open(context, request.clone()).await?.grant;
-    let request = Request { instance: Some(instance), dry_run: false, ..request };
+    let destination =
+        Destination { request: Request { dry_run: false, ..request }, instance: Cell::new(instance) };
     let (port, listeners) = listen(port).await.map_err(|error| {
         let hint = format!("choose another local port: holdfast port-forward {process} 0:{remote}");
         local(&format!("listen on port {port}"), &error).with_hint(hint)
@@ -67,15 +77,46 @@ pub async fn run(context: &Context, args: PortForwardArgs) -> Result<(), Failure
         tokio::select! {
             (accepted, ..) = accept, if connections.len() < CONNECTIONS => {
                 let (stream, _) = accepted.map_err(|error| local("accept a connection", &error))?;
-                connections.push(forward(context, request.clone(), stream));
+                connections.push(forward(context, &destination, stream));
             }
             Some(ended) = connections.next() => {
                 let Err(failure) = ended else { continue };
-                if [Code::NotFound, Code::Conflict, Code::Unauthenticated, Code::Forbidden].contains(&failure.problem.code) {
+                if destination.is_lost(failure.problem.code) {
                     return Err(failure);
                 }
                 output::note(&format!("warning: {}", output::plain(&failure.problem.detail)));
             }
+        }
+    }
+}
+
+impl Destination {
+    /// Opens a session. If the instance has ended, and the user has not named it, another one of the process takes its place.
+    async fn open(&self, context: &Context) -> Result<Session, Failure> {
+        let last = Request { instance: Some(self.instance.get()), ..self.request.clone() };
+        let failure = match open(context, last).await {
+            Ok(session) => return Ok(session),
+            Err(failure) => failure,
+        };
+        let has_ended = matches!(failure.problem.code, Code::NotFound | Code::Conflict);
+        if !has_ended || self.request.instance.is_some() {
+            return Err(failure);
+        }
+
+        let session = open(context, self.request.clone()).await?;
+        let Grant { instance, process, .. } = &session.grant;
+        if self.instance.replace(*instance) != *instance {
+            output::note(&format!("now forwarding to {process} {}", output::handle(*instance)));
+        }
+        Ok(session)
+    }
+
+    /// Whether later connections would fail in the same way. A process may have no instance for a while.
+    const fn is_lost(&self, code: Code) -> bool {
+        match code {
+            Code::NotFound | Code::NoSuchProcess | Code::Unauthenticated | Code::Forbidden => true,
+            Code::Conflict => self.request.instance.is_some(),
+            _ => false,
         }
     }
 }
@@ -91,11 +132,11 @@ async fn listen(port: u16) -> io::Result<(u16, Vec<TcpListener>)> {
     }
 }
 
-async fn forward(context: &Context, request: Request, mut stream: TcpStream) -> Result<(), Failure> {
+async fn forward(context: &Context, destination: &Destination, mut stream: TcpStream) -> Result<(), Failure> {
     let _best_effort = stream.set_nodelay(true);
     let (input, output) = stream.split();
     let forwarded = async {
-        let mut session = open(context, request).await?;
+        let mut session = destination.open(context).await?;
         match session.receiver.next().await {
             Some(Frame::Started) => exchange(session, input, output).await,
             last => exit_code(last),

@@ -23,7 +23,7 @@ use holdfast_api::{Code, Enrolled};
 use holdfast_domain::{State, codec};
 use holdfast_rt::{Clock as _, Disk as _, RealDisk, SystemClock};
 use holdfast_server::recovery::{Host, Recovered, Recovery};
-use holdfast_types::{EventId, Name, plan::NodeRole, volume::Backup};
+use holdfast_types::{EventId, Name, plan::NodeRole};
 use serde_json::json;
 use std::{
     fs, io,
@@ -223,19 +223,13 @@ fn install(dir: &Path) -> io::Result<()> {
 }
 
 fn text(recovered: &Recovered) -> String {
-    let Recovered { cluster, event, at, volumes, warnings, .. } = recovered;
+    let Recovered { cluster, event, at, copies, warnings, .. } = recovered;
     let mut lines = vec![format!(
         "recovered the log up to event {event} of {}; the new cluster is {cluster}",
         output::time(*at)
     )];
-    let source = |backup: &Backup| {
-        let proven = if backup.proof.is_some() { "proven" } else { "not proven" };
-        let wal = if backup.wal.is_some() { " and all WAL that was archived after it" } else { "" };
-        format!("backup {:.8} of {} ({proven}){wal}", backup.id, output::time(backup.at))
-    };
-    for (label, backup) in volumes {
-        let source = backup.as_ref().map_or_else(|| "the backup that it came from".to_owned(), source);
-        lines.push(format!("volume {label} is restored from {source}, before its app starts"));
+    for (label, copy) in copies {
+        lines.push(format!("volume {label} is restored from {copy}, before its app starts"));
     }
     lines.extend(warnings.iter().map(|warning| format!("warning: {warning}")));
     lines.join("\n")

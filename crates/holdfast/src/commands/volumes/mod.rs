@@ -89,13 +89,17 @@ pub enum VolumesVerb {
     CopyIn(copy::CopyIn),
     /// Copy files out of a volume as they are at one moment, or out of a snapshot or a backup
     CopyOut(copy::CopyOut),
-    /// Delete a volume and its snapshots; its backups stay
+    /// Delete a volume and its snapshots
+    ///
+    /// For 48 hours, `holdfast undelete` can bring it back. Its backups stay.
     Delete {
         #[command(flatten)]
         volume: VolumeArg,
         /// Delete the volume even if none of its backups has passed a test restore
         #[arg(long)]
         force: bool,
+        #[command(flatten)]
+        purge: super::delete::PurgeArgs,
         #[command(flatten)]
         why: OptionalReasonArgs,
     },
@@ -169,11 +173,11 @@ pub async fn run(context: &Context, verb: Option<VolumesVerb>) -> Result<(), Fai
         VolumesVerb::Restore(args) => restore::run(context, args).await,
         VolumesVerb::CopyIn(args) => copy::run_in(context, args).await,
         VolumesVerb::CopyOut(args) => copy::run_out(context, args).await,
-        VolumesVerb::Delete { volume, force, why } => {
-            let flags = if force { " --force" } else { "" };
-            let mut action = target(volume).await?.action("delete", flags, routes::VOLUME_DELETE, &why);
+        VolumesVerb::Delete { volume, force, purge, why } => {
+            let flags = format!("{}{}", if force { " --force" } else { "" }, purge.flag());
+            let mut action = target(volume).await?.action("delete", &flags, routes::VOLUME_DELETE, &why);
             action.body["force"] = force.into();
-            confirm::run(context, action, why.confirm).await
+            confirm::run(context, purge.add_to(action), why.confirm).await
         }
         VolumesVerb::Trust { volume, why } => {
             let action = target(volume).await?.action("trust", "", routes::VOLUME_TRUST, &why);
@@ -282,6 +286,14 @@ impl<'a> Target<'a> {
             return Ok(());
         }
         self.until(event, |row| row.database?.size.map(drop)).await
+    }
+
+    /// The time up to which its restored database has every commit, if the server knows it.
+    pub(super) async fn restored_to(
+        &self,
+        event: EventId,
+    ) -> Result<Option<holdfast_types::Timestamp>, Failure> {
+        self.until(event, |row| Some(row.database.and_then(|database| database.restored_to))).await
     }
 
     /// Waits until its node has created or restored it.

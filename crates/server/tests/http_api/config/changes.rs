@@ -262,6 +262,7 @@ async fn break_glass_needs_confirmation_and_scope_and_is_reported() {
     let change = fixture.draft("cid", vec![set("limit", 10)]).await;
     let url = format!("/v1/orgs/main/changes/{change}/break-glass");
     let body = |acknowledge: &[&str]| ActRequest {
+        purge: false,
         reason: "the shop is down".into(),
         acknowledge: acknowledge.iter().map(ToString::to_string).collect(),
     };

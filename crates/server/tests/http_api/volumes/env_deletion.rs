@@ -23,7 +23,7 @@ async fn each_unproven_volume_of_an_app_is_acknowledged() {
     fixture.confirm(APP, &explained, &body).await.expect("deleted");
 
     let rows = fixture.list(VolumesQuery { deleted: true, ..VolumesQuery::default() }).await;
-    assert_eq!(rows.iter().map(|row| row.state).collect::<Vec<_>>(), [VolumeState::Deleting; 3]);
+    assert_eq!(rows.iter().map(|row| row.state).collect::<Vec<_>>(), [VolumeState::Deleted; 3]);
     fixture.api.apply(IMAGE).await;
     fixture.act(&(DATA.replace("data", &fixture.data.to_string()) + "/restore"), json!({})).await;
     assert_eq!(fixture.row("data").await.source, Some(backup));

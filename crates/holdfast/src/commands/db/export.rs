@@ -1,11 +1,8 @@
-//! `db export` and `db import`. The programs of the database's own image do the work, so their versions always fit.
+//! `db export`. The programs of the database's own image do the work, so their versions always fit.
 
 use super::{DatabaseArg, failed};
-use crate::{
-    args::YesArgs, commands::exec, context::Context, failure::Failure, files, output, prompt::confirm,
-};
+use crate::{commands::exec, context::Context, failure::Failure, files};
 use clap::Args;
-use holdfast_types::database::script;
 use std::{
     io,
     path::{Path, PathBuf},
@@ -25,21 +22,11 @@ pub struct ExportArgs {
     arguments: Vec<String>,
 }
 
-#[derive(Debug, Args)]
-pub struct ImportArgs {
-    /// A dump of pg_dump, as SQL, as SQL with gzip, or in the format of pg_restore; - reads standard input
-    file: PathBuf,
-    #[command(flatten)]
-    database: DatabaseArg,
-    #[command(flatten)]
-    yes: YesArgs,
-}
-
 fn about(path: &Path) -> impl Fn(io::Error) -> Failure {
     move |error| Failure::local(format!("{}: {error}", path.display()))
 }
 
-pub(super) async fn export(context: &Context, args: ExportArgs) -> Result<(), Failure> {
+pub(super) async fn run(context: &Context, args: ExportArgs) -> Result<(), Failure> {
     let (name, _) = args.database.find(context).await?;
     let format = match args.output.as_ref().map_or(Some("sql"), |path| path.extension()?.to_str()) {
         Some("sql") => "--format=plain",
@@ -65,25 +52,5 @@ pub(super) async fn export(context: &Context, args: ExportArgs) -> Result<(), Fa
     new.as_file().sync_all().map_err(about(path))?;
     new.persist(path).map_err(|failed| about(path)(failed.error))?;
     context.form.note(&format!("✓ Exported {name} to {}", path.display()));
-    Ok(())
-}
-
-pub(super) async fn import(context: &Context, args: ImportArgs) -> Result<(), Failure> {
-    let path = &args.file;
-    let input: Box<dyn tokio::io::AsyncRead + Unpin> = match path.to_str() {
-        Some("-") => Box::new(tokio::io::stdin()),
-        _ => Box::new(File::open(path).await.map_err(about(path))?),
-    };
-    let (name, _) = args.database.find(context).await?;
-    confirm(args.yes, &format!("Replace everything in the database {name} of {}?", context.environment()?))?;
-    if exec::piped(context, &name, script(&["import"]), input, tokio::io::stderr()).await? != 0 {
-        return Err(failed("the dump was not imported"));
-    }
-    output::line(&format!("✓ Imported the dump into {name}"));
-    context.form.note(&format!(
-        "What it had before is kept as app_before_import until the next import. To free that space, run: {} -c \
-         'drop database app_before_import'",
-        context.advice(&format!("holdfast db shell {name}"))
-    ));
     Ok(())
 }

@@ -1,0 +1,82 @@
+//! Tries the image, the settings and the extensions of a database's next instance, while the present one still serves.
+//!
+//! Only PostgreSQL can check those, so it is started on an empty database in an instance without the volume. The next instance
+//! reports that it is prepared only afterwards, and the present one stops only after that report.
+
+use super::{findings, run_script};
+use crate::runtime::{
+    StartError,
+    one_off::{OneOff, OneOffs},
+    secrets_file::SecretsFile,
+};
+use holdfast_agent_images::UnpackedImage;
+use holdfast_types::{
+    DurationMs, InstanceId,
+    plan::{InstanceSpec, Reason},
+};
+use std::{path::PathBuf, sync::Arc};
+use tokio_util::sync::CancellationToken;
+
+/// Creating a large extension in an emulated microVM can take minutes.
+const PREFLIGHT_TIMEOUT: DurationMs = DurationMs::from_secs(240);
+
+/// The instance that is to be tried.
+pub(crate) struct Preflight<'a> {
+    pub(crate) id: InstanceId,
+    pub(crate) spec: &'a InstanceSpec,
+    pub(crate) image: Arc<UnpackedImage>,
+    pub(crate) secrets: Option<SecretsFile>,
+}
+
+impl Preflight<'_> {
+    /// Whether the instance is a database that PostgreSQL could refuse, although it has accepted the previous one.
+    pub(crate) fn differs_from(&self, previous: &InstanceSpec) -> bool {
+        let (Some(old), Some(new)) = (&previous.database, &self.spec.database) else { return false };
+        previous.image.digest != self.spec.image.digest
+            || old.settings != new.settings
+            || old.extensions != new.extensions
+    }
+
+    /// Runs the trial. A trial that cannot be run holds up nothing. If this future is dropped, the trial is ended.
+    ///
+    /// # Errors
+    /// PostgreSQL has refused something. The error is final.
+    pub(crate) async fn run(self, one_offs: &OneOffs) -> Result<(), StartError> {
+        let Self { id, spec, image, secrets } = self;
+        let spec = InstanceSpec {
+            command: vec!["sleep".into(), "infinity".into()],
+            args: Vec::new(),
+            volumes: Vec::new(),
+            config: Vec::new(),
+            ..spec.clone()
+        };
+        let one_off = OneOff {
+            // The instance itself has a control group of its id.
+            id: InstanceId::from_u128(!id.as_u128()),
+            name: "the trial of the settings",
+            spec,
+            image,
+            secrets,
+            config: None,
+            data: PathBuf::new(),
+            limit: PREFLIGHT_TIMEOUT,
+            piped: None,
+        };
+
+        // A task of its own removes the trial's instance, also after a cancellation.
+        let cancel = CancellationToken::new();
+        let _ends_trial = cancel.clone().drop_guard();
+        let one_offs = one_offs.clone();
+        let trial =
+            tokio::spawn(async move { run_script(&one_offs, one_off, &["preflight"], None, &cancel).await });
+        let Ok(run) = trial.await else { return Ok(()) };
+
+        if let Some(refusal) = findings::refusal(&run.findings) {
+            return Err(StartError::new(Reason::CommandInvalid, &refusal));
+        }
+        if let Err(error) = run.ended {
+            tracing::warn!(instance = %id, ?error, "cannot try the settings of the database; it starts without that");
+        }
+        Ok(())
+    }
+}

@@ -1,0 +1,113 @@
+//! The instance in which a dump is loaded. It has the image of the database, an empty disk of its own, and no network.
+//!
+//! It gets none of the database's files, variables or secrets. It is a microVM if the database is one.
+
+use super::{
+    error::Error,
+    programs::{Instance, Program},
+};
+use crate::{
+    runtime::one_off::{OneOff, OneOffError},
+    volumes::Volume,
+};
+use holdfast_agent_host::tenant::Tenant;
+use holdfast_dump::throwaway::Step;
+use holdfast_pool::Image;
+use holdfast_types::{ByteSize, database::VOLUME_PATH, plan::InstanceSpec, volume::Mount};
+use std::{path::PathBuf, sync::Arc};
+
+/// The smallest disk. An empty server with its WAL needs about half of it.
+const DISK_MIN: ByteSize = ByteSize::from_mib(256);
+
+pub(super) struct Throwaway<'a> {
+    volume: &'a Arc<Volume>,
+    disk: Image,
+}
+
+/// The size of the disk. It holds the dump and the loaded database, each of which can be as large as the volume.
+///
+/// It takes at most half of the node's room, so that snapshots and backups go on. Small dumps then work on a full node too.
+fn disk_size(volume: ByteSize, room: ByteSize) -> ByteSize {
+    let bytes = volume.bytes().saturating_mul(2).min(room.bytes() / 2);
+    ByteSize::from_mib(bytes >> 20).max(DISK_MIN)
+}
+
+impl<'a> Throwaway<'a> {
+    pub(super) fn new(volume: &'a Arc<Volume>) -> Self {
+        Self { volume, disk: Image::Import(volume.id) }
+    }
+
+    /// Makes the disk, and starts the instance like the serving one. Call [`Self::remove`] also after an error.
+    pub(super) async fn start(&self, serving: &InstanceSpec) -> Result<(), Error> {
+        let context = &self.volume.context;
+        let tool = self.volume.tool(self.disk, "the import", &["sleep", "infinity"]);
+        let spec = InstanceSpec {
+            image: serving.image.clone(),
+            restricted_pull: serving.restricted_pull,
+            memory: serving.memory,
+            cpu: serving.cpu,
+            microvm: serving.microvm,
+            user: Some("postgres".to_owned()),
+            volumes: vec![Mount::new(self.volume.id, VOLUME_PATH)],
+            ..tool.spec.clone()
+        };
+
+        let images = context.images.for_tenant(Tenant::of(&spec));
+        let access = holdfast_agent_images::Access::of(&spec);
+        let image = images.ensure_as(&spec.image, access, context.secrets.login(tool.id, &spec)).await;
+        let image = image.map_err(|error| Error::Start(error.to_string()))?;
+
+        // The serving instance keeps this image from being evicted, and the import ends with that instance.
+        let data = self.create_disk(&spec).await?;
+        let started = context.one_offs.start(OneOff { spec, image, data, ..tool }).await;
+        started.map_err(|(OneOffError::NotRun(why) | OneOffError::Failed(why))| Error::Start(why))
+    }
+
+    /// Returns the directory for a container, or the image file for a microVM.
+    async fn create_disk(&self, spec: &InstanceSpec) -> Result<PathBuf, holdfast_pool::Error> {
+        let disk = self.disk;
+        let is_for_guest = spec.microvm.is_some();
+        let created = self.volume.on_thread(move |volume| {
+            let pool = &volume.context.pool;
+            let volume_size = volume.plan.borrow().size;
+            pool.create(disk, disk_size(volume_size, pool.room()?))?;
+
+            if is_for_guest {
+                pool.give_to_guest(disk)?;
+                return Ok(pool.image_path(disk));
+            }
+            pool.mount(disk)
+        });
+        created.await
+    }
+
+    /// The program for a step. `name` is what errors call it.
+    pub(super) fn program(&self, name: &'static str, step: Step<'_>) -> Program<'a> {
+        let runtime = self.volume.context.one_offs.runtime();
+        Instance { runtime, id: self.volume.tool_id(self.disk) }.program(name, step.command(VOLUME_PATH))
+    }
+
+    /// Removes the instance and its disk, as far as they exist.
+    pub(super) async fn remove(self) {
+        let Self { volume, disk } = self;
+        if let Err(error) = volume.context.one_offs.remove(volume.tool_id(disk)).await {
+            tracing::warn!(volume = %volume.id, %error, "cannot remove the instance of an import");
+        }
+        if let Err(error) = volume.on_thread(move |volume| volume.context.pool.delete(disk)).await {
+            tracing::warn!(volume = %volume.id, %error, "cannot remove the disk of an import");
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn disk_leaves_half_of_the_room_to_others() {
+        let mib = ByteSize::from_mib;
+        assert_eq!(disk_size(mib(1024), mib(100_000)), mib(2048));
+        assert_eq!(disk_size(mib(50_000), mib(3001)), mib(1500));
+        assert_eq!(disk_size(mib(1024), mib(0)), DISK_MIN);
+    }
+}

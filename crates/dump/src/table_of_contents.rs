@@ -1,0 +1,79 @@
+//! Chooses the entries of an archive that `pg_restore` restores.
+//!
+//! This is no guard: an archive can call any SQL a table. The guard is the role that restores it.
+
+use crate::{plan::Plan, refusal::Refusal, report::LeftOut};
+
+/// The kinds of objects that only a superuser may have, or that belong to the replication of another server.
+const LEFT_OUT_KINDS: [&str; 3] = ["EVENT TRIGGER", "PUBLICATION", "SUBSCRIPTION"];
+
+/// The entries to restore, and the others that the report has to name.
+#[derive(Debug, Default, PartialEq, Eq)]
+pub struct Selection {
+    /// The file for `pg_restore --use-list`: one number on each line.
+    pub list: String,
+    pub left_out: Vec<LeftOut>,
+}
+
+/// A line of `pg_restore --list`, as in `215; 1259 16386 TABLE public orders shop`.
+struct Entry<'a> {
+    id: u32,
+    /// The id of the object in the throw-away server.
+    oid: u32,
+    /// The kind, the schema or a dash, the name and the owner.
+    description: &'a str,
+}
+
+impl<'a> Entry<'a> {
+    fn parse(line: &'a str) -> Option<Self> {
+        let (id, rest) = line.split_once("; ")?;
+        let (_catalog, rest) = rest.split_once(' ')?;
+        let (oid, description) = rest.split_once(' ')?;
+        Some(Self { id: id.parse().ok()?, oid: oid.parse().ok()?, description })
+    }
+
+    /// Whether the entry is an object of this kind, a part of one, or the comment on one.
+    fn is_about(&self, kind: &str) -> bool {
+        self.description.strip_prefix("COMMENT - ").unwrap_or(self.description).starts_with(kind)
+    }
+
+    /// The name of an object of this kind, which is in no schema.
+    fn name_as(&self, kind: &str) -> Option<&'a str> {
+        let name_and_owner = self.description.strip_prefix(kind)?.strip_prefix(" - ")?;
+        name_and_owner.rsplit_once(' ').map(|(name, _owner)| name)
+    }
+}
+
+impl Plan {
+    /// Chooses from the output of `pg_restore --list`.
+    ///
+    /// # Errors
+    /// That output has another form.
+    pub fn select(&self, table_of_contents: &str) -> Result<Selection, Refusal> {
+        let mut selection = Selection::default();
+        for line in table_of_contents.lines() {
+            if line.starts_with(';') {
+                continue;
+            }
+            let entry = Entry::parse(line).ok_or(Refusal::UnreadableAnswer)?;
+
+            let is_created_schema =
+                entry.name_as("SCHEMA").is_some() && self.created_schemas.contains(&entry.oid);
+            if is_created_schema || entry.is_about("EXTENSION") {
+                continue;
+            }
+
+            match LEFT_OUT_KINDS.into_iter().find(|kind| entry.is_about(kind)) {
+                None => selection.list += &format!("{};\n", entry.id),
+                Some(kind) => {
+                    if let Some(name) = entry.name_as(kind) {
+                        selection
+                            .left_out
+                            .push(LeftOut::Object { kind: kind.to_lowercase(), name: name.to_owned() });
+                    }
+                }
+            }
+        }
+        Ok(selection)
+    }
+}

@@ -1,0 +1,163 @@
+//! What is wrong with a volume, and what to do about it.
+
+use super::to_api::{Rows, handle, node_name};
+use holdfast_api::VolumeProblem;
+use holdfast_domain::{
+    Alert,
+    plan::VOLUME_NEARLY_FULL_PERCENT,
+    volumes::{RecoveryAdvice, Volume},
+};
+use holdfast_types::{
+    VolumeId,
+    advice::Advice,
+    volume::{Condition, DesiredVolume, Origin},
+};
+
+impl Rows<'_> {
+    /// The problems of a volume, the most serious first.
+    pub(super) fn problems(&self, id: VolumeId, volume: &Volume) -> Vec<VolumeProblem> {
+        if volume.desired != DesiredVolume::Active {
+            return Vec::new();
+        }
+
+        let mut problems = Vec::new();
+        problems.extend(self.bad_condition(id, volume));
+        problems.extend(self.offline_node(id, volume));
+        problems.extend(self.nearly_full(id, volume));
+
+        if let Some(why) = &volume.report.grow_error {
+            let what = format!("it has {} and cannot grow to {}: {why}", volume.report.size, volume.size);
+            problems.push(VolumeProblem::new(what, self.fix_on_node(volume)));
+        }
+
+        problems.extend(self.backup_problems(id, volume));
+        problems
+    }
+
+    fn bad_condition(&self, id: VolumeId, volume: &Volume) -> Option<VolumeProblem> {
+        let give_up = Advice::DeleteVolume { volume: id };
+        Some(match &volume.report.condition {
+            Condition::Creating | Condition::Ready => return None,
+            Condition::Damaged(why) => self.to_be_restored(format!("it is damaged: {why}"), id, volume),
+            Condition::Deleted => {
+                let what = format!("it is gone from node {}", node_name(self.state, volume.node));
+                self.to_be_restored(what, id, volume)
+            }
+            Condition::Failed(why) if volume.origin == Origin::Empty => {
+                VolumeProblem::new(format!("it cannot be created: {why}"), self.fix_on_node(volume))
+            }
+            Condition::Failed(why) if matches!(volume.origin, Origin::Upgrade { .. }) => {
+                let what =
+                    format!("the upgrade has failed, and the old version goes on with its data: {why}");
+                VolumeProblem::new(what, format!("fix the cause and upgrade again; to give up: {give_up}"))
+                    .with_command(give_up)
+            }
+            // Another attempt would meet the same damage.
+            Condition::Failed(why) if !volume.report.damage.is_empty() => {
+                self.to_be_restored(format!("it cannot be restored: {why}"), id, volume)
+            }
+            Condition::Failed(why) => {
+                let hint = format!("its agent tries again; to give up: {give_up}");
+                VolumeProblem::new(format!("it cannot be restored: {why}"), hint).with_command(give_up)
+            }
+        })
+    }
+
+    /// The problem of a volume whose data is of no use.
+    fn to_be_restored(&self, what: String, id: VolumeId, volume: &Volume) -> VolumeProblem {
+        let advice = match self.awaited_by(volume) {
+            None => self.state.recovery_advice(id, volume, self.rooms()),
+            Some((old_id, old)) if self.state.needs_recovery(old) => {
+                self.state.recovery_advice(old_id, old, self.rooms())
+            }
+            // The app still has its own data, which no other copy may replace unasked.
+            Some(_) => RecoveryAdvice {
+                finding: "the volume that is in use stays as it is; restore another copy, or give up"
+                    .to_owned(),
+                command: Some(Advice::DeleteVolume { volume: id }),
+            },
+        };
+
+        let hint = match advice.command {
+            Some(_) => advice.to_string(),
+            None => format!("{advice}; check dmesg on its node for disk errors"),
+        };
+        VolumeProblem { what, hint, command: advice.command }
+    }
+
+    /// The volume that a pending restore is to replace.
+    fn awaited_by(&self, volume: &Volume) -> Option<(VolumeId, &Volume)> {
+        if !volume.is_pending {
+            return None;
+        }
+        let id = volume.replaces?;
+        Some((id, self.state.volumes.get(id)?))
+    }
+
+    fn offline_node(&self, id: VolumeId, volume: &Volume) -> Option<VolumeProblem> {
+        let since = volume.offline?;
+        let advice = if volume.is_pending {
+            let finding = "give up this restore".to_owned();
+            RecoveryAdvice { finding, command: Some(Advice::DeleteVolume { volume: id }) }
+        } else {
+            self.state.recovery_advice(id, volume, self.rooms())
+        };
+
+        Some(VolumeProblem {
+            what: format!("node {} is offline since {since}", node_name(self.state, volume.node)),
+            hint: format!("it resumes when the node returns; if the node is permanently lost, {advice}"),
+            command: advice.command,
+        })
+    }
+
+    /// Why it is nearly full, and what to do. A server without the node's lease goes by the alert.
+    fn nearly_full(&self, id: VolumeId, volume: &Volume) -> Option<VolumeProblem> {
+        let grow = format!("holdfast volumes grow {} --size SIZE", handle(id, volume));
+        let limit = VOLUME_NEARLY_FULL_PERCENT;
+        let is_full = match self.usage(id, volume) {
+            Some(usage) if usage.inode_percent() >= limit && usage.percent() < limit => {
+                let what = format!("it is nearly full: {} % of its inodes are used", usage.inode_percent());
+                let hint = format!("delete files, or add inodes with each further 128Mi: {grow}");
+                return Some(VolumeProblem::new(what, hint));
+            }
+            Some(usage) => usage.percent() >= limit,
+            None => volume.alerts.contains_key(&Alert::VolumeFull),
+        };
+        if is_full { Some(VolumeProblem::new("it is nearly full", grow)) } else { None }
+    }
+
+    fn backup_problems(&self, id: VolumeId, volume: &Volume) -> Vec<VolumeProblem> {
+        let name = handle(id, volume);
+        let report = &volume.report;
+        let mut problems = Vec::new();
+
+        if volume.backup.is_some() && self.state.volumes.store_of(volume.org).is_none() {
+            let what = "it is not backed up: the org has no backup store";
+            problems.push(VolumeProblem::new(what, "holdfast volumes store set URL"));
+        }
+        if let Some(failure) = &report.backup_failure {
+            let hint = format!("fix the cause, then: holdfast volumes backup {name}");
+            problems.push(VolumeProblem::new(format!("its last backup failed: {}", failure.error), hint));
+        }
+        if let Some(problem) = volume.archive_problem() {
+            let hint = match report.archive.failure {
+                Some(_) => "fix the cause; the archive then goes on by itself",
+                None => "a new base backup is made and proven by itself, which ends this message",
+            };
+            problems.push(VolumeProblem::new(format!("it {problem}"), hint));
+        }
+
+        let prove = format!("holdfast volumes backup {name}, then holdfast volumes verify {name}");
+        if let Some(failure) = &report.verify_failure {
+            problems
+                .push(VolumeProblem::new(format!("its last verification failed: {}", failure.error), prove));
+        } else if volume.proof_due().is_some_and(|due| self.now > due) {
+            problems.push(VolumeProblem::new("a proven copy is overdue", prove));
+        }
+        problems
+    }
+
+    fn fix_on_node(&self, volume: &Volume) -> String {
+        format!("fix that on {}; its agent tries again", node_name(self.state, volume.node))
+    }
+}
