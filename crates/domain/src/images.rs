@@ -413,7 +413,8 @@ impl State {
             let keep = keep(id);
             // Failed deploys do not displace the releases that have worked.
             let mut kept = Vec::new();
-            for release in env.promoted.iter().rev() {
+            let promoted = self.kept_env(id).map_or(&env.promoted, |deleted| &deleted.promoted);
+            for release in promoted.iter().rev() {
                 if kept.len() < keep && !kept.contains(release) {
                     kept.push(*release);
                 }
@@ -499,7 +500,8 @@ impl State {
 
     /// Of how many releases that served an environment keeps the pushed images. The environment must exist.
     pub(crate) fn images_kept(&self, env: EnvId) -> usize {
-        let release = self.release_of(self.envs[&env].serving);
+        let before_deletion = self.kept_env(env).and_then(|deleted| self.releases.get(&deleted.release?));
+        let release = self.release_of(self.envs[&env].serving).or(before_deletion);
         release.map_or(DeployPolicy::default(), |release| release.manifest.deploy).keep_images as usize
     }
 

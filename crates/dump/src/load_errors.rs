@@ -57,13 +57,17 @@ fn check_error(source: Source<'_>, line: u64, message: &str) -> Result<Option<Le
         return Err(Refusal::Statement { line, message: shortened(message) });
     };
 
+    let database = source.outline.database_at(line);
     match source.outline.tolerances.get(&line) {
-        // An error in an earlier database does count. After a failed COPY, psql reads rows as SQL and can lose its place.
         _ if source.has_ended_at(line) => Ok(None),
         Some(Tolerance::Any) => Ok(None),
         Some(Tolerance::Reported) => Ok(Some(LeftOut::Statement { line, error: shortened(message) })),
         Some(Tolerance::Undefined) if UNDEFINED.contains(&code) => Ok(None),
         Some(Tolerance::DuplicateSchema) if code == DUPLICATE_SCHEMA => Ok(None),
+        // After a failed COPY, psql can read rows as SQL and lose its place. So such an error counts too.
+        _ if database != source.name && source.outline.choices().iter().any(|other| other == database) => {
+            Err(Refusal::EarlierDatabase { database: shortened(database), line, message: shortened(message) })
+        }
         _ => match missing_extension(message) {
             Some(name) => Err(Refusal::MissingExtension(shortened(name))),
             None => Err(Refusal::Statement { line, message: shortened(message) }),

@@ -40,7 +40,7 @@ pub(crate) enum Tolerance {
 /// What a dump does in one of its databases.
 #[derive(Debug, Default)]
 pub(crate) struct Database {
-    has_content: bool,
+    pub(crate) has_content: bool,
     pub(crate) locale: Option<String>,
     /// The extensions that the dump creates.
     pub(crate) extensions: BTreeSet<String>,

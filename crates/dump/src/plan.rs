@@ -154,6 +154,10 @@ impl Plan {
 
         plan.add_extensions(source, inventory.extensions, target)?;
 
+        if !source.database.has_content && plan.tables.is_empty() {
+            return Err(Refusal::NoContent);
+        }
+
         for policy in inventory.policy_roles {
             if !left_out_schemas.contains(policy.schema.as_str()) && !target.roles.contains(&policy.role) {
                 plan.add_role(policy.role)?;

@@ -11,6 +11,14 @@ pub(crate) const SCHEMAS: [&str; 1] = ["_heroku"];
 pub(crate) const EXTENSIONS_WITH_ROWS: [&str; 4] =
     ["postgis", "postgis_topology", "postgis_tiger_geocoder", "address_standardizer_data_us"];
 
+/// The schema that an extension creates besides its own, unless it exists. Dumps create it too.
+pub(crate) fn second_schema(extension: &str) -> Option<&'static str> {
+    match extension {
+        "postgis_tiger_geocoder" => Some("tiger_data"),
+        _ => None,
+    }
+}
+
 /// The schemas that are left out with an extension; `None` if that extension is part of the app's data.
 ///
 /// `declared` are the extensions in the manifest. Supabase's other services are recognised by its extensions.

@@ -5,6 +5,8 @@
 pub enum Refusal {
     #[error("the dump is empty")]
     Empty,
+    #[error("the dump creates no tables or other objects, so it would only empty the database")]
+    NoContent,
     #[error("the dump is {0}")]
     UnsupportedFormat(&'static str),
     #[error("the dump is damaged or is not from pg_dump: line {line} has a zero byte")]
@@ -23,6 +25,10 @@ pub enum Refusal {
     NoSuchDatabase(String),
     #[error("line {line} of the dump's SQL failed: {message}")]
     Statement { line: u64, message: String },
+    #[error(
+        "line {line} of the dump's SQL failed in the database {database}, which comes before the chosen one: {message}"
+    )]
+    EarlierDatabase { database: String, line: u64, message: String },
     #[error("the dump could not be loaded: {0}")]
     Load(String),
     #[error("the dump needs the extension {0}, which the image of the database lacks")]
@@ -54,7 +60,12 @@ impl Refusal {
             | Self::OpenTransaction
             | Self::MissingTrailer => "make the dump again, and check that pg_dump and the download succeed",
             Self::OpenStatement => "make the dump again; if you wrote it by hand, end it with a semicolon",
-            Self::TooManyNames(_) | Self::NoSuchDatabase(_) => "dump one database, with pg_dump",
+            Self::NoContent => {
+                "import the dump of the database itself; pg_dumpall --globals-only writes only roles"
+            }
+            Self::TooManyNames(_) | Self::NoSuchDatabase(_) | Self::EarlierDatabase { .. } => {
+                "dump one database, with pg_dump"
+            }
             Self::Statement { .. } | Self::Load(_) | Self::RowsDiffer { .. } | Self::UnreadableAnswer => {
                 "correct that in the original database, or leave it out with the options of pg_dump, and dump again. An \
                  import replaces the whole database, so pipe a dump that has only data into `holdfast db shell` instead"

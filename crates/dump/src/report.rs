@@ -43,6 +43,8 @@ pub struct Report {
     pub tables: Vec<Table>,
     /// The names of the settings that the dump gave the database.
     pub settings: Vec<String>,
+    /// The names of the settings that the database has kept, because the dump has none of that name.
+    pub kept_settings: Vec<String>,
     /// The roles that were created because policies name them.
     pub new_roles: Vec<String>,
     /// The locale of the dumped database, if the dump has it.
@@ -78,6 +80,9 @@ impl Report {
 
         if !self.settings.is_empty() {
             lines.push(format!("Settings from the dump: {}", self.settings.join(", ")));
+        }
+        if !self.kept_settings.is_empty() {
+            lines.push(format!("Settings kept from before the import: {}", self.kept_settings.join(", ")));
         }
         if !self.new_roles.is_empty() {
             lines.push(format!(

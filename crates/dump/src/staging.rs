@@ -41,12 +41,12 @@ pub enum Session {
     Importer,
 }
 
-/// The answer to [`Plan::finish_query`].
-#[derive(Debug, Deserialize)]
-pub struct Restored {
-    /// The tables of the new database.
-    pub tables: Vec<Table>,
-    settings: Vec<SettingResult>,
+/// The answer to [`Plan::settings_query`].
+#[derive(Debug, Default, Deserialize)]
+pub struct AppliedSettings {
+    of_dump: Vec<SettingResult>,
+    /// The names of those that only the replaced database had.
+    kept: Vec<String>,
 }
 
 #[derive(Debug, Deserialize)]
@@ -68,7 +68,12 @@ impl Session {
     }
 }
 
-/// The command that stores the [`crate::Selection::list`] on its standard input.
+/// Analyses the restored tables. It runs as [`Session::Importer`], and its answer is a list of each [`Table`].
+pub fn finish_query() -> String {
+    format!("{COUNT_ROWS}{}", include_str!("sql/finish.sql"))
+}
+
+/// The command that stores the list of a [`crate::Selection`] on its standard input.
 pub fn store_list_command() -> Vec<String> {
     ["/bin/sh", "-c", "cat >\"$0\"", LIST_FILE].map(String::from).into()
 }
@@ -124,6 +129,9 @@ impl Plan {
             if extension.schema != "pg_catalog" {
                 sql += &format!("create schema if not exists {schema} authorization app_import;\n");
             }
+            if let Some(schema) = platforms::second_schema(&extension.name) {
+                sql += &format!("create schema if not exists {schema} authorization app_import;\n");
+            }
             let role = match extension.creator {
                 Creator::Superuser => "none",
                 Creator::Importer => "app_import",
@@ -149,16 +157,14 @@ from pg_extension join pg_class on pg_class.oid = any (extconfig) where extname 
         )
     }
 
-    /// Analyses and counts the restored tables, and applies the settings of the dump. It runs as [`Session::Importer`], and its
-    /// answer is [`Restored`].
-    pub fn finish_query(&self) -> String {
-        let mut sql =
-            format!("{COUNT_ROWS}create temporary table settings (name text, value text, error text);\n");
+    /// Applies the settings of the dump. It runs as [`Session::Importer`], and its answer is [`AppliedSettings`].
+    pub fn settings_query(&self) -> String {
+        let mut sql = "create temporary table settings (name text, value text, error text);\n".to_owned();
         for setting in &self.settings {
             let (name, value) = setting.split_once('=').unwrap_or((setting, ""));
             sql += &format!("insert into settings values ({}, {});\n", literal(name), literal(value));
         }
-        sql + include_str!("sql/finish.sql")
+        sql + include_str!("sql/settings.sql")
     }
 
     /// Gives all that was restored to the role `app`. It runs as [`Session::Staged`].
@@ -180,15 +186,16 @@ end $$;\n{}",
     }
 
     /// The report of a finished import. `left_out` is what the load and the table of contents have left out.
-    pub fn report(&self, restored: Restored, left_out: Vec<LeftOut>) -> Report {
+    pub fn report(&self, tables: Vec<Table>, settings: AppliedSettings, left_out: Vec<LeftOut>) -> Report {
         let mut report = Report {
-            tables: restored.tables,
+            tables,
             settings: Vec::new(),
+            kept_settings: settings.kept,
             new_roles: self.new_roles.iter().cloned().collect(),
             source_locale: self.locale.clone(),
             left_out: [self.left_out.clone(), left_out].concat(),
         };
-        for SettingResult { name, error } in restored.settings {
+        for SettingResult { name, error } in settings.of_dump {
             match error {
                 None => report.settings.push(name),
                 Some(error) => report.left_out.push(LeftOut::Setting { name, error }),

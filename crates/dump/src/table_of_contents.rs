@@ -2,16 +2,21 @@
 //!
 //! This is no guard: an archive can call any SQL a table. The guard is the role that restores it.
 
-use crate::{plan::Plan, refusal::Refusal, report::LeftOut};
+use crate::{plan::Plan, platforms, refusal::Refusal, report::LeftOut};
 
 /// The kinds of objects that only a superuser may have, or that belong to the replication of another server.
 const LEFT_OUT_KINDS: [&str; 3] = ["EVENT TRIGGER", "PUBLICATION", "SUBSCRIPTION"];
 
-/// The entries to restore, and the others that the report has to name.
+/// The entries to restore, and the others that the report has to name. Each list is a file for `pg_restore --use-list`, with
+/// one number on each line. They are restored in this order.
 #[derive(Debug, Default, PartialEq, Eq)]
 pub struct Selection {
-    /// The file for `pg_restore --use-list`: one number on each line.
-    pub list: String,
+    /// All entries but the following ones.
+    pub objects: String,
+    /// The rows of materialized views. They are computed again, so they need the settings of the dump, such as its time zone.
+    pub view_rows: String,
+    /// The entries that turn policies on. A forced policy would keep the owner of a view from reading its tables.
+    pub row_security: String,
     pub left_out: Vec<LeftOut>,
 }
 
@@ -57,14 +62,17 @@ impl Plan {
             }
             let entry = Entry::parse(line).ok_or(Refusal::UnreadableAnswer)?;
 
-            let is_created_schema =
-                entry.name_as("SCHEMA").is_some() && self.created_schemas.contains(&entry.oid);
-            if is_created_schema || entry.is_about("EXTENSION") {
+            if self.has_created_schema(&entry) || entry.is_about("EXTENSION") {
                 continue;
             }
 
+            let line = format!("{};\n", entry.id);
             match LEFT_OUT_KINDS.into_iter().find(|kind| entry.is_about(kind)) {
-                None => selection.list += &format!("{};\n", entry.id),
+                None if entry.description.starts_with("MATERIALIZED VIEW DATA ") => {
+                    selection.view_rows += &line
+                }
+                None if entry.description.starts_with("ROW SECURITY ") => selection.row_security += &line,
+                None => selection.objects += &line,
                 Some(kind) => {
                     if let Some(name) = entry.name_as(kind) {
                         selection
@@ -75,5 +83,12 @@ impl Plan {
             }
         }
         Ok(selection)
+    }
+
+    /// Whether the entry is a schema that is created with the extensions.
+    fn has_created_schema(&self, entry: &Entry<'_>) -> bool {
+        let Some(name) = entry.name_as("SCHEMA") else { return false };
+        self.created_schemas.contains(&entry.oid)
+            || self.extensions.iter().any(|extension| platforms::second_schema(&extension.name) == Some(name))
     }
 }

@@ -80,7 +80,8 @@ impl Source<'_> {
     /// The SQL that creates the roles and databases that the dump expects. It runs in `template1`.
     ///
     /// Each database is a template, so that the dump cannot drop it. The dump could not create it again, if that needs a
-    /// locale or a tablespace which the image lacks.
+    /// locale or a tablespace which the image lacks. `pg_dumpall --clean` takes that mark from `template1`, so an idle
+    /// subscription keeps that one from being dropped.
     pub fn prepare_server(&self) -> String {
         let mut roles = Vec::new();
         for role in &self.outline.roles {
@@ -93,7 +94,9 @@ impl Source<'_> {
             "select format('create role %I superuser', name) from unnest({roles}) name \\gexec
 select format('create database %I template template0', name) from unnest({databases}) name
 where name not in (select datname from pg_database) \\gexec
-update pg_database set datistemplate = true;\n",
+update pg_database set datistemplate = true;
+set client_min_messages = error;
+create subscription {LOADER} connection '' publication unused with (connect = false, slot_name = none);\n",
             roles = array(roles),
             databases = array(self.outline.databases.keys()),
         )

@@ -270,6 +270,16 @@ pub enum Condition {
     Deleted,
 }
 
+impl Condition {
+    /// The damage of a volume that is not there. Unlike other damage it ends if the volume is back, such as with its disk.
+    pub const MISSING: &str = "it is missing from the pool of its node";
+
+    /// Whether the volume is there, and its content is damaged.
+    pub fn is_corrupt(&self) -> bool {
+        matches!(self, Self::Damaged(why) if why != Self::MISSING)
+    }
+}
+
 /// A snapshot on the volume's node.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct Snapshot {

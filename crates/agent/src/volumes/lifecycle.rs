@@ -22,9 +22,6 @@ use holdfast_types::{
     volume::{Condition, DesiredVolume, Origin, VolumePlan},
 };
 
-/// The damage of a volume that is not there. Unlike other damage it ends if the volume is back, such as with its disk.
-pub(super) const MISSING: &str = "it is missing from the pool of its node";
-
 /// What the life of a volume needs of the pool. Each change is atomic, and durable when it returns.
 pub(super) trait Storage {
     /// The size of a volume; `None` if it does not exist.
@@ -126,7 +123,7 @@ impl Lifecycle<'_> {
             Condition::Creating | Condition::Failed(_) => {
                 self.create().or_else(|error| self.failed(error))?
             }
-            Condition::Damaged(why) if why != MISSING => Next::Nothing,
+            Condition::Damaged(why) if why != Condition::MISSING => Next::Nothing,
             _ => self.inspect()?,
         };
         self.grow(load)?;
@@ -184,7 +181,7 @@ impl Lifecycle<'_> {
     /// Compares the record with a volume that should exist.
     fn inspect(&self) -> Result<Next, StepError> {
         match self.storage.size(self.id) {
-            Ok(None) => self.damaged(MISSING)?,
+            Ok(None) => self.damaged(Condition::MISSING)?,
             // The volume may be written while it is read here. Mounts and the kernel find damage.
             Ok(Some(_)) | Err(holdfast_pool::Error::Damaged(_)) if self.condition() == Condition::Ready => {}
             Err(holdfast_pool::Error::Damaged(why)) => self.damaged(&why)?,

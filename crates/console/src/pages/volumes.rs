@@ -48,7 +48,7 @@ pub(crate) static ACTIONS: &[Action] = &[
                 "Backup",
                 Kind::Choice(&[(
                     "",
-                    "the last proven one; if the volume is lost or damaged, its newest data",
+                    "the last proven one; of a database, or if the volume is lost or damaged, its newest data",
                 )]),
             ),
             Field::new("to", "Host, if another", Kind::Optional),

@@ -18,8 +18,8 @@ use std::{collections::BTreeSet, sync::Arc};
 
 /// The changes that one environment remembers. Those that have closed a route are forgotten last.
 const CHANGES_KEPT: usize = 64;
-/// The authors whose last apply one environment remembers.
-const AUTHORS_KEPT: usize = 32;
+/// The pairs of an author and a folder whose last apply one environment remembers.
+const APPLIES_KEPT: usize = 32;
 
 /// The source of a change.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -75,22 +75,28 @@ struct FileApply {
     event: EventId,
 }
 
+impl FileApply {
+    fn is_from(&self, project: Option<&ProjectId>) -> bool {
+        project.is_some_and(|project| project.folder == self.project.folder)
+    }
+}
+
 impl RecentChanges {
     /// All changes, newest first.
     pub fn newest_first(&self) -> impl Iterator<Item = &RecentChange> {
         self.changes.iter().rev()
     }
 
-    /// The event at which this author last applied a file. For a new author, such as the new token of a pipeline, it is
-    /// the last apply from the same folder. Another clone does not count, because it may have other commits.
+    /// The event at which this author last applied the file of a project, or else any file. For a new author, such as the
+    /// new token of a pipeline, it is the last apply from the same folder. Another clone does not count, because it may
+    /// have other commits.
     pub fn last_applied(&self, author: Author, project: Option<&ProjectId>) -> Option<EventId> {
-        if let Some(own) = self.applies.iter().find(|apply| apply.author == author) {
-            return Some(own.event);
-        }
-
-        let project = project?;
-        let same_folder = self.applies.iter().rfind(|apply| apply.project == *project);
-        same_folder.map(|apply| apply.event)
+        let newest_first = || self.applies.iter().rev();
+        let found = newest_first()
+            .find(|apply| apply.author == author && apply.is_from(project))
+            .or_else(|| newest_first().find(|apply| apply.author == author))
+            .or_else(|| newest_first().find(|apply| apply.is_from(project)));
+        found.map(|apply| apply.event)
     }
 
     /// The changes of others since [`Self::last_applied`], newest first.
@@ -110,9 +116,11 @@ impl RecentChanges {
     }
 
     fn add_apply(&mut self, apply: FileApply) {
-        self.applies.retain(|old| old.author != apply.author);
-        if self.applies.len() == AUTHORS_KEPT {
-            self.applies.remove(0);
+        self.applies.retain(|old| old.author != apply.author || !old.is_from(Some(&apply.project)));
+        if self.applies.len() == APPLIES_KEPT {
+            // A pipeline that has a new folder for each run must not displace the other authors.
+            let oldest_own = self.applies.iter().position(|old| old.author == apply.author);
+            self.applies.remove(oldest_own.unwrap_or(0));
         }
         self.applies.push(apply);
     }

@@ -59,24 +59,39 @@ pub(crate) fn new_routes(
         }
         let free = names.check(env, manifest, declared).map_err(Rejection::from);
         let free = free.and_then(|()| check_free(state, org, env, &key));
-        let free = free.and_then(|()| owners::check(state, org, env, &label, &key));
-        // An environment whose grant was withdrawn can still be restarted, without that route.
-        if free.is_err() && kind == DeployKind::Restart {
-            continue;
-        }
-        free?;
+        let mut allowed = free.and_then(|()| owners::check(state, org, env, &label, &key));
+
         // An operator's way back is not barred: edges serve no port or name of Holdfast, and show the route as closed.
         let is_checked = kind == DeployKind::Apply || !is_privileged(state, context.actor);
-        if is_checked {
-            server_names::check(&ports.server_names, state, context.actor, index, &key)?;
+        if is_checked && allowed.is_ok() {
+            allowed = check_reserved(state, ports, context, index, &key);
         }
-        if is_checked && key.listen().is_some() {
-            ports.check(state, context.actor, index, &key)?;
+
+        // An environment that may no longer have a route can still be restarted or brought back, without that route.
+        if allowed.is_err() && kind == DeployKind::Restart {
+            continue;
         }
+        allowed?;
+
         let route = RouteId::from_parts(context.now, context.random_bits(16 + index as u64));
         events.extend(created(route, env, key, declared));
     }
     Ok(events)
+}
+
+/// Rejects a name or a port that Holdfast or the host uses, or that the actor may not take.
+fn check_reserved(
+    state: &State,
+    ports: &Ports,
+    context: &Context,
+    index: usize,
+    key: &RouteMatch,
+) -> Result<(), Rejection> {
+    server_names::check(&ports.server_names, state, context.actor, index, key)?;
+    if key.listen().is_some() {
+        ports.check(state, context.actor, index, key)?;
+    }
+    Ok(())
 }
 
 /// The events that create a route.

@@ -42,7 +42,7 @@ pub struct KeptEnv {
     pub volumes: BTreeMap<VolumeId, String>,
     serving: Option<(DeployId, Arc<Deploy>)>,
     scale: BTreeMap<Name, u32>,
-    promoted: Vec<ReleaseId>,
+    pub(crate) promoted: Vec<ReleaseId>,
     /// The routes of that release which it had.
     pub(super) routes: BTreeSet<RouteMatch>,
     /// Its grants for the host names that it owned.

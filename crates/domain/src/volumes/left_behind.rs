@@ -8,7 +8,7 @@ use crate::{
     state::{Release, State},
 };
 use holdfast_types::{
-    EnvId, Name, ReleaseId,
+    EnvId, Name, ReleaseId, VolumeId,
     manifest::{self, Manifest},
     volume::Origin,
 };
@@ -106,14 +106,21 @@ impl State {
     /// Whether the app has got another volume since it last had this one. The user has then decided already to go on
     /// without its data.
     fn is_succeeded(&self, env: EnvId, name: &Name, serving: Option<&Release>) -> bool {
-        let last = self.envs.get(&env).and_then(|env| self.releases.get(env.volume_releases.get(name)?));
-        let (Some(last), Some(serving)) = (last, serving) else { return false };
+        let Some(serving) = serving else { return false };
         if serving.declared_volume(name).is_some() {
             return false;
         }
 
         let mut present = serving.manifest.volumes.iter().map(|it| serving.volume_names.present(&it.name));
-        present.any(|other| last.declared_volume(other).is_none())
+        match self.envs.get(&env).and_then(|env| self.releases.get(env.volume_releases.get(name)?)) {
+            Some(last) => present.any(|other| last.declared_volume(other).is_none()),
+            // No release has had it under this name, as after `undelete --as`. Ids sort by their time.
+            None => present.any(|other| self.first_volume_id(env, other) > self.first_volume_id(env, name)),
+        }
+    }
+
+    fn first_volume_id(&self, env: EnvId, name: &Name) -> Option<VolumeId> {
+        self.volumes.named(env, name, 0).map(|(id, _)| id)
     }
 
     fn holds_database(&self, env: EnvId, name: &Name) -> bool {

@@ -105,11 +105,11 @@ impl RecoveryPoint<'_> {
     /// Whether this point, which comes later in the history, may have a write that `earlier` lacks.
     fn adds_to(&self, earlier: &Self) -> bool {
         match (self.copy, earlier.copy) {
-            // Another base backup leads to the same end.
+            // Another base backup leads to the same end, unless the archive has not reached it.
             (
                 DataCopy::Wal { start, replay, .. },
                 DataCopy::Wal { start: earlier_start, replay: earlier_replay, .. },
-            ) => start.series != earlier_start.series || replay != earlier_replay,
+            ) => start.series != earlier_start.series || replay != earlier_replay || self.at > earlier.at,
             // The archive of a database that was stopped for its backup has nothing more.
             (DataCopy::Wal { start, .. }, DataCopy::Backup(backup))
                 if backup.wal.is_some_and(|own| own.series == start.series) =>

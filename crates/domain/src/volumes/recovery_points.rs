@@ -18,7 +18,7 @@ use crate::state::State;
 use holdfast_types::{
     Timestamp, VolumeId,
     database::{Lsn, Replay, WalBreak, WalEnd, WalStart},
-    volume::{Backup, Condition, DesiredVolume, Integrity, Origin, RepositoryName, Snapshot, Task},
+    volume::{Backup, DesiredVolume, Integrity, Origin, RepositoryName, Snapshot, Task},
 };
 use std::collections::BTreeSet;
 
@@ -308,7 +308,16 @@ impl State {
         let replacement = volume.replaced_by.or(self.volumes.replacement(id).map(|(new, _)| new));
         for reader in volume.heirs.iter().copied().chain(replacement) {
             if let Some(reader) = self.volumes.get(reader) {
-                damage.add_findings_of(reader, id);
+                damage.add_findings_of(reader);
+            }
+        }
+
+        for (_, reader) in self.volumes.of_env(volume.env) {
+            if let Origin::Snapshot { volume: owner, number } = reader.origin
+                && owner == id
+                && reader.was_born_damaged
+            {
+                damage.snapshots.insert(number);
             }
         }
         damage
@@ -323,25 +332,15 @@ pub(super) fn proven_until(volume: &Volume) -> Option<Timestamp> {
 }
 
 impl<'a> KnownDamage<'a> {
-    /// Adds what the restore of `reader` has found. Its node is believed only about the copy that it was given.
-    fn add_findings_of(&mut self, reader: &'a Volume, owner: VolumeId) {
-        // A volume that is damaged before it has ever served was filled with that damage.
-        let was_born_damaged = matches!(reader.report.condition, Condition::Damaged(_)) && !reader.has_served;
-
-        match (&reader.origin, &reader.source) {
-            (Origin::Snapshot { volume, number }, _) if *volume == owner && was_born_damaged => {
-                self.snapshots.insert(*number);
-            }
-            (Origin::Backup { .. }, Some(source)) => {
-                if was_born_damaged || reader.report.damage.backups.contains(&source.id) {
-                    self.backups.insert(&source.id);
-                }
-                let series = source.wal.map(|start| start.series);
-                self.breaks
-                    .extend(reader.report.damage.wal.iter().filter(|found| Some(found.series) == series));
-            }
-            _ => {}
+    /// Adds what the restore of a backup into `reader` has found. Its node is believed only about the copy that it was given.
+    fn add_findings_of(&mut self, reader: &'a Volume) {
+        let (Origin::Backup { .. }, Some(source)) = (&reader.origin, &reader.source) else { return };
+        if reader.was_born_damaged || reader.report.damage.backups.contains(&source.id) {
+            self.backups.insert(&source.id);
         }
+
+        let series = source.wal.map(|start| start.series);
+        self.breaks.extend(reader.report.damage.wal.iter().filter(|found| Some(found.series) == series));
     }
 
     fn integrity_of(&self, backup: &Backup) -> Integrity {
@@ -477,10 +476,12 @@ impl<'a> Branch<'a> {
         let replay = self.longest_replay(start, damage, rooms)?;
         let end_time = end_time(replay).unwrap_or_default();
 
+        // A backup that was made while the archive was behind has commits that the archive may never have got.
         let mut backups_reached = index + 1;
         for later in &self.backups[index + 1..] {
-            let is_in_series = later.wal.is_some_and(|later| later.series == start.series);
-            if !is_in_series || !(replay.is_open_ended() || end_time > later.at) {
+            let Some(later) = later.wal.filter(|later| later.series == start.series) else { break };
+            let has_clock_gone_back = later.finished < start.finished;
+            if has_clock_gone_back || end_time < later.finished {
                 break;
             }
             backups_reached += 1;

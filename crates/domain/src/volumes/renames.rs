@@ -4,8 +4,8 @@
 //! deploy with `renamed_from` begins, and its old name back when that deploy fails or is rolled back. It keeps its id,
 //! and with that its writer, its snapshots, its backups and its archived WAL.
 //!
-//! Invariant: a rename exchanges two names in all records and all releases of an environment. So a release always
-//! means the same data, and two volumes never have one name.
+//! Invariant: a rename exchanges two names in all records and all releases of an environment. So a rename does not
+//! change which data a release means, and two volumes never have one name.
 
 use super::{VolumeRefusal, mounts::mounted, replica_name};
 use crate::{

@@ -195,7 +195,9 @@ impl Restore {
 
         // Data from before an upgrade is better than none. The database then runs the old version until it is upgraded again.
         let is_last_resort = self.from == Source::Default && old.is_some_and(|old| state.needs_recovery(old));
-        if has != gets && !is_last_resort && !matches!(self.from, Source::Upgrade(_)) {
+        let declared = state.declared_database(self.env, &self.name);
+        let is_declared = declared.is_some_and(|declared| declared.database.version == gets);
+        if has != gets && !is_last_resort && !is_declared && !matches!(self.from, Source::Upgrade(_)) {
             let is = format!("has PostgreSQL {has}, and that data is of version {gets}");
             let instead = "restore it as a copy, and move its data with holdfast db export";
             return Err(database_refusal(&self.name, is, instead));

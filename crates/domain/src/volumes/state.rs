@@ -70,6 +70,8 @@ pub struct Volume {
     pub(super) last_snapshot: LastSnapshot,
     /// An instance has been ready with it.
     pub(super) has_served: bool,
+    /// It was found damaged before it had ever served, so it was filled with that damage. This outlasts its deletion.
+    pub(super) was_born_damaged: bool,
     /// The ids of its backups that users asked for.
     pub(super) manual: BTreeSet<String>,
     /// The time of the newest backup that was removed after it lost its name.
@@ -427,6 +429,7 @@ impl State {
             }
             (VolumeEvent::Changed { report, change, .. }, Some(volume)) => {
                 volume.note(report, change, envelope.at);
+                volume.was_born_damaged |= !volume.has_served && volume.report.condition.is_corrupt();
                 volume.best_proven = volume.best_proven.max(volume.last_proven().map(|backup| backup.at));
                 self.volumes.follow_sources(id);
             }
@@ -499,6 +502,7 @@ impl State {
             snapshot_before: BTreeMap::new(),
             last_snapshot: LastSnapshot::default(),
             has_served: false,
+            was_born_damaged: false,
             manual: BTreeSet::new(),
             pruned_until: None,
             tasks: BTreeMap::new(),

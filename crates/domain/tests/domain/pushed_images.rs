@@ -237,17 +237,19 @@ fn images_of_an_app_that_does_not_exist_go_after_a_week() {
 }
 
 #[test]
-fn image_of_a_deleted_app_stays_until_the_purge() {
+fn images_of_a_deleted_app_stay_until_the_purge() {
     let mut sim = SimCluster::new();
     sim.add_host("one", 1024);
-    push(&mut sim, image(1, None)).expect("pushed");
-    sim.ok(apply(&sim, ("shop", "prod"), 1, None));
-    sim.run(20);
+    for number in [1, 2] {
+        push(&mut sim, image(number, None)).expect("pushed");
+        sim.ok(apply(&sim, ("shop", "prod"), number, None));
+        sim.run(60);
+    }
 
     let env = sim.env("shop", "prod");
     sim.keep_app_of(env).expect("deleted");
     sim.run(60);
-    assert_eq!(prune(&mut sim), [1]);
+    assert_eq!(prune(&mut sim), [1, 2]);
 
     sim.purge(holdfast_domain::undelete::KeptId::Env(env));
     assert_eq!(prune(&mut sim), [0; 0]);

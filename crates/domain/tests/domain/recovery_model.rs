@@ -17,7 +17,7 @@ use holdfast_types::{
     database::{DatabaseUsage, Replay},
     manifest::{self, BackupPolicy, Database, Engine},
     plan::Change,
-    volume::{Condition, NodeVolumes, Origin, Usage},
+    volume::{Condition, DesiredVolume, NodeVolumes, Origin, Usage},
 };
 use proptest::prelude::*;
 use std::{collections::BTreeMap, sync::Arc};
@@ -30,6 +30,8 @@ enum Action {
     /// Writes a row that the store does not get yet.
     WriteUnarchived,
     BackUp,
+    /// Makes a backup with a row that the archive has not got.
+    BackUpAheadOfArchive,
     Prove,
     /// A proof cannot be run.
     FailToProve,
@@ -60,6 +62,7 @@ fn action() -> impl Strategy<Value = Action> {
         8 => Just(Action::Write),
         1 => Just(Action::WriteUnarchived),
         5 => Just(Action::BackUp),
+        1 => Just(Action::BackUpAheadOfArchive),
         3 => Just(Action::Prove),
         1 => Just(Action::FailToProve),
         1 => (0..3_usize).prop_map(Action::CorruptBackup),
@@ -136,6 +139,10 @@ impl Fixture {
             }
             Action::WriteUnarchived => database.write(row),
             Action::BackUp => database.back_up(now),
+            Action::BackUpAheadOfArchive => {
+                database.write(row);
+                database.back_up_ahead_of_archive(now);
+            }
             Action::Prove => database.prove(now),
             Action::FailToProve => database.fail_to_prove(now),
             Action::CorruptBackup(nth) => database.corrupt_backup(nth),
@@ -176,8 +183,7 @@ impl Fixture {
             Action::Upgrade => self.upgrade(),
             Action::LoseHost => return self.lose_host(),
             Action::DamageVolume => {
-                database.report.condition = Condition::Damaged("bad superblock".to_owned());
-                self.report(self.current);
+                self.report_condition(self.current, Condition::Damaged("bad superblock".to_owned()));
                 return self.follow_advice(None);
             }
             Action::LoseCluster => return self.lose_cluster(),
@@ -433,6 +439,12 @@ impl Fixture {
         self.renew_leases();
     }
 
+    fn report_condition(&mut self, volume: VolumeId, condition: Condition) {
+        let database = self.volumes.entry(volume).or_insert_with(|| DatabaseModel::new(volume, Vec::new()));
+        database.report.condition = condition;
+        self.report(volume);
+    }
+
     fn add_node(&mut self) -> NodeId {
         let node = self.sim.add_agent(&format!("node-{}", self.last_row), 4096);
         self.renew_leases();
@@ -472,6 +484,60 @@ fn started(mut events: Vec<Event>) -> VolumeId {
         Some(Event::Volume(VolumeEvent::RestoreStarted { volume, .. })) => volume,
         other => panic!("no restore has started: {other:?}"),
     }
+}
+
+#[test]
+fn backup_that_the_archive_has_not_reached_is_newer_than_a_proven_one() {
+    let mut fixture = Fixture::new();
+    for action in [Action::Prove, Action::Write, Action::BackUpAheadOfArchive, Action::LoseHost] {
+        fixture.apply(action).ok().expect("a copy is left");
+    }
+
+    assert_eq!(fixture.volumes[&fixture.current].rows.len(), 2);
+}
+
+#[test]
+fn each_attempt_passes_over_the_snapshots_that_earlier_ones_found_damaged() {
+    let mut fixture = Fixture::new();
+    for action in [Action::Gap, Action::Snapshot, Action::Snapshot] {
+        fixture.apply(action).ok().expect("nothing is lost");
+    }
+    fixture.report_condition(fixture.current, Condition::Damaged("bad superblock".to_owned()));
+
+    let mut origins = Vec::new();
+    for _ in 0..3 {
+        let attempt = fixture.start_restore(Source::Default, None).expect("a copy is left");
+        origins.push(fixture.record(attempt).origin.clone());
+
+        // The agent removes the attempt that this one has replaced.
+        let abandoned = fixture.volumes.keys().find(|id| {
+            let volume = fixture.record(**id);
+            volume.desired == DesiredVolume::Deleted && volume.report.condition != Condition::Deleted
+        });
+        if let Some(&abandoned) = abandoned {
+            fixture.report_condition(abandoned, Condition::Deleted);
+        }
+        fixture.report_condition(attempt, Condition::Damaged("bad superblock".to_owned()));
+    }
+
+    assert!(
+        matches!(
+            origins[..],
+            [Origin::Snapshot { number: 2, .. }, Origin::Snapshot { number: 1, .. }, Origin::Backup { .. }]
+        ),
+        "{origins:?}"
+    );
+}
+
+#[test]
+fn restored_volume_that_goes_missing_says_nothing_of_its_backup() {
+    let mut fixture = Fixture::new();
+    let backup = fixture.record(fixture.current).report.backups[0].id.clone();
+    let restored = fixture.start_restore(Source::Backup(backup), None).expect("it can be restored");
+    fixture.report_condition(restored, Condition::Damaged(Condition::MISSING.to_owned()));
+
+    let history = fixture.sim.state.history(fixture.current, &fixture.rooms());
+    assert!(history.newest_stored().is_some(), "{history:?}");
 }
 
 fn config() -> ProptestConfig {

@@ -1,6 +1,9 @@
 -- An earlier dump may have changed the role that restored it.
 alter role app_import reset all;
 
+-- The app goes on running, and may have taken all other connections.
+grant pg_use_reserved_connections to app_import;
+
 -- The app must not get in, and plant something, before the superuser has created the extensions.
 create database app_import owner app_import template template0 connection limit 0;
 revoke connect on database app_import from public;

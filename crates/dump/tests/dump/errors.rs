@@ -63,7 +63,11 @@ fn errors_in_later_databases_do_not_count() {
 
     let outline = outline(sql);
     let second = outline.source("b").expect("a choice");
-    assert!(check_load(second, "psql:dump:2: ERROR:  42704: it failed").is_err());
+    let refusal = check_load(second, "psql:dump:2: ERROR:  42704: it failed").err();
+    assert!(
+        matches!(&refusal, Some(Refusal::EarlierDatabase { database, .. }) if database == "a"),
+        "{refusal:?}"
+    );
 }
 
 #[test]

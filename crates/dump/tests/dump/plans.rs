@@ -1,7 +1,7 @@
 //! What is brought over from the throw-away server, whatever that server says.
 
 use crate::{outline, try_outline};
-use holdfast_dump::{LeftOut, Plan, Refusal, Table};
+use holdfast_dump::{LeftOut, Plan, Refusal, Table, staging::AppliedSettings};
 use serde_json::{Value, json};
 
 fn plan(sql: &str, declared_extensions: &[&str], inventory: Value) -> Result<Plan, Refusal> {
@@ -12,6 +12,7 @@ fn plan(sql: &str, declared_extensions: &[&str], inventory: Value) -> Result<Pla
             "dblink": { "is_trusted": false, "requires": [] },
             "pg_cron": { "is_trusted": false, "requires": [] },
             "postgis": { "is_trusted": false, "requires": [] },
+            "postgis_tiger_geocoder": { "is_trusted": false, "requires": ["postgis"] },
             "postgis_topology": { "is_trusted": false, "requires": ["postgis"] },
         },
     });
@@ -23,11 +24,11 @@ fn plan(sql: &str, declared_extensions: &[&str], inventory: Value) -> Result<Pla
 fn plan_extension(name: &str, schema: &str, declared: &[&str], rows: u64) -> Result<Plan, Refusal> {
     let tables = [json!({ "schema": schema, "name": "config", "rows": rows })];
     let extension = json!({ "name": name, "schema": schema, "schema_oid": 16400, "tables": tables });
-    plan("SELECT;", declared, json!({ "extensions": [extension] }))
+    plan("CREATE TABLE t ();", declared, json!({ "extensions": [extension] }))
 }
 
 fn plan_policy(role: &str) -> Result<Plan, Refusal> {
-    plan("SELECT;", &[], json!({ "policy_roles": [{ "schema": "public", "role": role }] }))
+    plan("CREATE TABLE t ();", &[], json!({ "policy_roles": [{ "schema": "public", "role": role }] }))
 }
 
 #[test]
@@ -70,13 +71,13 @@ fn rows_of_extensions_are_never_dropped_in_silence() {
     let cron = plan_extension("pg_cron", "cron", &["pg_cron"], 2).expect("its jobs are left out");
     assert_eq!(cron.dump_options, [r#"--exclude-table-data="cron"."config""#]);
     assert!(!cron.create_extensions().contains("pg_cron"));
-    let restored = serde_json::from_value(json!({ "tables": [], "settings": [] })).expect("an answer");
-    assert!(cron.report(restored, Vec::new()).lines().contains(&"  2 rows of cron.config".to_owned()));
+    let report = cron.report(Vec::new(), AppliedSettings::default(), Vec::new());
+    assert!(report.lines().contains(&"  2 rows of cron.config".to_owned()));
 }
 
 #[test]
 fn app_gets_no_role_that_existed() {
-    assert!(!plan_policy("postgres").expect("it exists").create_database().contains("grant"));
+    assert!(!plan_policy("postgres").expect("it exists").create_database().contains("to app "));
     assert!(
         plan_policy("anon").expect("it is new").create_database().contains(r#"create role "anon" nologin"#)
     );
@@ -108,11 +109,15 @@ fn table_of_contents_loses_only_what_is_named_or_exists() {
 13; 6106 16601 PUBLICATION TABLE public feed orders shop
 14; 3466 16700 EVENT TRIGGER - watch all shop
 15; 0 0 COMMENT - EVENT TRIGGER \"watch all\" shop
+16; 0 16500 ROW SECURITY public orders shop
+17; 0 16800 MATERIALIZED VIEW DATA public totals shop
 ";
     let plan = plan_extension("citext", "heroku_ext", &[], 0).expect("it is trusted");
     let selection = plan.select(contents).expect("it is readable");
 
-    assert_eq!(selection.list, "8;\n10;\n11;\n");
+    assert_eq!(selection.objects, "8;\n10;\n11;\n");
+    assert_eq!(selection.row_security, "16;\n");
+    assert_eq!(selection.view_rows, "17;\n");
     let left_out: Vec<String> = selection.left_out.iter().map(LeftOut::to_string).collect();
     assert_eq!(left_out, ["the publication feed", "the event trigger watch all"]);
     assert_eq!(plan.select("anything else").err(), Some(Refusal::UnreadableAnswer));
@@ -122,10 +127,24 @@ fn table_of_contents_loses_only_what_is_named_or_exists() {
 fn every_table_must_arrive_with_all_its_rows() {
     let table = |schema: &str, rows| Table { schema: schema.into(), name: "t".into(), rows };
     let inventory = json!({ "schemas": ["_heroku"], "tables": [table("public", 0), table("_heroku", 3)] });
-    let plan = plan("SELECT;", &[], inventory).expect("a plan");
+    let plan = plan("CREATE TABLE t ();", &[], inventory).expect("a plan");
 
     assert_eq!(plan.dump_options, [r#"--exclude-schema="_heroku""#]);
     assert_eq!(plan.check_rows(&[table("public", 0)]), Ok(()));
     assert!(plan.check_rows(&[table("public", 1)]).is_err());
     assert!(plan.check_rows(&[]).is_err());
+}
+
+#[test]
+fn second_schema_of_an_extension_is_created_once() {
+    let geocoder = "postgis_tiger_geocoder";
+    let plan = plan_extension(geocoder, "tiger", &[geocoder], 0).expect("it is declared");
+
+    assert!(plan.create_extensions().contains("tiger_data authorization app_import"));
+    assert_eq!(plan.select("8; 2615 16401 SCHEMA - tiger_data shop").expect("it is readable").objects, "");
+}
+
+#[test]
+fn dump_of_roles_alone_does_not_empty_the_database() {
+    assert_eq!(plan("CREATE ROLE shop;", &[], json!({})).err(), Some(Refusal::NoContent));
 }

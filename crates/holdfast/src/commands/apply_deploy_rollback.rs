@@ -118,9 +118,7 @@ pub async fn apply(context: &Context, global: &Global, args: ApplyArgs) -> Resul
     let translated =
         init_from_compose::translated(context, &args.file, &args.compose, global, &grants, ports, target)
             .await?;
-    let folder = files::parent(file);
-    let has_project = translated.is_some() || manifest::compose::can_name_app(folder);
-    let project = manifest::project_id::of(folder).filter(|_| has_project);
+    let project = manifest::project_id::of(files::parent(file));
     let is_named_by_folder =
         init_from_compose::is_named_by_folder(&args.file, &args.compose, global, &grants)?;
     let naming = if is_named_by_folder { Naming::ByFolder } else { Naming::Explicit };

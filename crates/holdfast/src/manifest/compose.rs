@@ -57,7 +57,7 @@ pub fn is_wanted(named: &[PathBuf]) -> bool {
 }
 
 /// Whether a folder has files from which an app could get the name of that folder.
-pub fn can_name_app(folder: &Path) -> bool {
+fn can_name_app(folder: &Path) -> bool {
     FILE_NAMES.iter().chain(plain_names()).any(|name| folder.join(name).symlink_metadata().is_ok())
 }
 

@@ -54,12 +54,13 @@ fn content(cluster: &VolumeCluster) -> Outcome<String> {
 fn dumps_of_other_platforms_are_imported_and_incomplete_ones_are_not() -> Outcome {
     let cluster = VolumeCluster::without_disk()?;
     cluster.hosts.deploy(&(without_backups(18) + "memory = '256Mi'\nextensions = ['vector']\n"))?;
-    cluster.sql("prod", "alter database app set timezone = 'Etc/GMT+3'")?;
+    cluster.sql("prod", "alter database app set work_mem = '5MB'")?;
 
     let imported = import(&cluster, include_str!("dumps/platform.sql"), &[])?.executed()?;
     let report = [
         "1 table with 1 row\n  1  public.users",
-        "Settings from the dump: search_path",
+        "Settings from the dump: TimeZone, search_path",
+        "Settings kept from before the import: work_mem",
         "without a login or grants: authenticated",
         "sv_SE.UTF-8",
         "the schema _heroku",
@@ -72,10 +73,14 @@ fn dumps_of_other_platforms_are_imported_and_incomplete_ones_are_not() -> Outcom
     ];
     assert_contains(&imported.stdout, &report);
 
-    let as_user = "grant select on users to authenticated; show timezone; set role authenticated; select note from users";
-    let expected = "Etc/GMT+3\nRun:\nALTER TABLE orders OWNER TO shop;\nThen restart.";
+    let as_user = "grant select on users to authenticated; show work_mem; set role authenticated; select note from users";
+    let expected = "5MB\nRun:\nALTER TABLE orders OWNER TO shop;\nThen restart.";
     assert_eq!(cluster.sql("prod", as_user)?, expected);
     assert_eq!(cluster.sql("prod", "select 'A'::citext = 'a', count(*) from users")?, "t|0");
+
+    assert_eq!(cluster.sql("prod", "table daily_users")?, "2026-01-02|1");
+    let export = cluster.hosts.cli(&["db", "export"])?.executed()?;
+    assert_contains(&export.stderr, &["TimeZone", "FILE.dump"]);
 
     let open = import(&cluster, "begin;\ncreate table t ();\n", &["--assume-complete"])?;
     assert_refused(&open, &["a transaction that it does not commit", AS_IT_WAS]);
@@ -118,7 +123,10 @@ fn dump_gets_no_rights_in_the_serving_database() -> Outcome {
 
     cluster.sql("prod", "create database other")?;
     output_of(&cluster, &["psql", "other", "-c", "'create table second as select 2'"])?;
-    let all = output_of(&cluster, &["pg_dumpall", "--clean"])?;
+    let all = String::from_utf8(output_of(&cluster, &["pg_dumpall", "--clean"])?).expect("SQL");
+    let foreign = all.replace("LOCALE = 'C.UTF-8'", "LOCALE = 'sv_SE.UTF-8'");
+    assert_ne!(foreign, all);
+    let all = foreign;
     assert_refused(&import(&cluster, &all, &[])?, &["app, app_before_import, other", "--source-database"]);
     import(&cluster, &all, &["--source-database", "other"])?.executed()?;
     assert_eq!(cluster.sql("prod", "table second")?, "2");

@@ -127,6 +127,16 @@ async fn route_that_a_colleague_closed_opens_only_by_its_name() {
 }
 
 #[tokio::test]
+async fn stale_clone_does_not_catch_up_with_another_clone_of_its_author() {
+    let fixture = Fixture::start(&[open()]).await;
+    fixture.apply(&fixture.colleague, &edit(&[office()])).await.expect("closed");
+    fixture.apply(&fixture.pipeline, &file(2, &[office()])).await.expect("it has caught up");
+
+    assert_eq!(code(fixture.apply(&fixture.pipeline, &file(1, &[open()])).await), Code::ConfirmationRequired);
+    fixture.apply(&fixture.pipeline, &file(2, &[open()])).await.expect("this clone has seen the change");
+}
+
+#[tokio::test]
 async fn password_that_a_colleague_has_unset_does_not_come_back() {
     let fixture = Fixture::start(&[open()]).await;
     let mut request = file(1, &[with_password("ONE")]);

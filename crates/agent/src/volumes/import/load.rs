@@ -3,7 +3,7 @@
 use super::{Import, client::Client, error::Error, throwaway::Throwaway};
 use crate::runtime::database::preloaded_libraries;
 use holdfast_dump::{
-    Answer, Completeness, Format, LeftOut, Message, Outline, OutlineReader, Plan, Refusal, Source,
+    Answer, Completeness, Format, LeftOut, Message, Outline, OutlineReader, Plan, Refusal, Selection, Source,
     check_load,
     staging::{self, Session},
     throwaway::Step,
@@ -14,10 +14,8 @@ use tokio::{io::AsyncWriteExt as _, net::unix::pipe};
 /// The archive that the throw-away instance holds, and what is to be done with it.
 pub(super) struct Archive {
     pub(super) plan: Plan,
-    /// The entries to restore, for `pg_restore --use-list`.
-    pub(super) list: String,
-    /// What is left out besides what the plan leaves out.
-    pub(super) left_out: Vec<LeftOut>,
+    /// Its entries. It also names the statements that the load has left out.
+    pub(super) selection: Selection,
 }
 
 impl Import<'_> {
@@ -56,7 +54,7 @@ impl Import<'_> {
         let source = outline.source(&name)?;
 
         client.show_progress("Loading it into a temporary server").await;
-        let mut left_out = run_dump(throwaway, source).await?;
+        let failed_statements = run_dump(throwaway, source).await?;
 
         let query = throwaway.program("the inventory of the dump", Step::Query { database: source.name() });
         let inventory = query.json(&source.inventory_query()).await?;
@@ -72,9 +70,9 @@ impl Import<'_> {
 
         let archive = Step::Archive { database: source.name(), options: &plan.dump_options };
         let table_of_contents = throwaway.program("pg_dump", archive).output("").await?;
-        let selection = plan.select(&String::from_utf8_lossy(&table_of_contents))?;
-        left_out.extend(selection.left_out);
-        Ok(Archive { plan, list: selection.list, left_out })
+        let mut selection = plan.select(&String::from_utf8_lossy(&table_of_contents))?;
+        selection.left_out.extend(failed_statements);
+        Ok(Archive { plan, selection })
     }
 
     async fn read_outline(&self, throwaway: &Throwaway<'_>) -> Result<Outline, Error> {

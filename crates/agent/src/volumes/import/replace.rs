@@ -3,8 +3,8 @@
 use super::{Import, client::Client, error::Error, load::Archive, throwaway::Throwaway};
 use crate::runtime::database;
 use holdfast_dump::{
-    Plan, Report,
-    staging::{self, Restored, Session},
+    Plan, Report, Table,
+    staging::{self, Session},
     throwaway::Step,
 };
 use holdfast_types::DurationMs;
@@ -24,45 +24,53 @@ impl Import<'_> {
         client.show_progress("Copying it into a new database").await;
         let replaced = self.restore_and_exchange(throwaway, &archive).await;
 
-        let Archive { plan, left_out, .. } = archive;
         if replaced.is_err() {
-            self.discard(&plan).await;
+            self.discard(&archive.plan).await;
         }
-        let restored = replaced?;
+        let report = replaced?;
 
         let prepared = in_time(self.prepare_database()).await;
         prepared.map_err(|error| Error::AfterExchange(Box::new(error)))?;
-        Ok(plan.report(restored, left_out))
+        Ok(report)
     }
 
     async fn restore_and_exchange(
         &self,
         throwaway: &Throwaway<'_>,
         archive: &Archive,
-    ) -> Result<Restored, Error> {
-        let restored = self.unless_interrupted(self.restore(throwaway, archive)).await?;
+    ) -> Result<Report, Error> {
+        let report = self.unless_interrupted(self.restore(throwaway, archive)).await?;
         in_time(self.exchange()).await.map_err(|error| Error::Exchange(Box::new(error)))?;
-        Ok(restored)
+        Ok(report)
     }
 
-    async fn restore(&self, throwaway: &Throwaway<'_>, archive: &Archive) -> Result<Restored, Error> {
-        let plan = &archive.plan;
+    async fn restore(&self, throwaway: &Throwaway<'_>, archive: &Archive) -> Result<Report, Error> {
+        let Archive { plan, selection } = archive;
         self.sql("the creation of the new database", Session::Server, &plan.create_database()).await?;
         self.sql("the creation of the extensions", Session::Staged, &plan.create_extensions()).await?;
+        self.run_pg_restore(throwaway, &selection.objects).await?;
 
-        let store_list = self.serving.program("the storing of the contents", staging::store_list_command());
-        store_list.output(&archive.list).await?;
-        self.run_pg_restore(throwaway).await?;
+        let apply = self.serving.program("the change of settings", Session::Importer.command());
+        let settings = apply.json(&plan.settings_query()).await?;
+        self.run_pg_restore(throwaway, &selection.view_rows).await?;
+        self.run_pg_restore(throwaway, &selection.row_security).await?;
 
         let finish = self.serving.program("the analysis of the new database", Session::Importer.command());
-        let restored: Restored = finish.json(&plan.finish_query()).await?;
-        plan.check_rows(&restored.tables)?;
+        let tables: Vec<Table> = finish.json(&staging::finish_query()).await?;
+        plan.check_rows(&tables)?;
 
         self.sql("the change of owners", Session::Staged, &plan.hand_over()).await?;
-        Ok(restored)
+        Ok(plan.report(tables, settings, selection.left_out.clone()))
     }
 
-    async fn run_pg_restore(&self, throwaway: &Throwaway<'_>) -> Result<(), Error> {
+    /// Restores the entries of the archive that are in this list.
+    async fn run_pg_restore(&self, throwaway: &Throwaway<'_>, list: &str) -> Result<(), Error> {
+        if list.is_empty() {
+            return Ok(());
+        }
+        let store_list = self.serving.program("the storing of the contents", staging::store_list_command());
+        store_list.output(list).await?;
+
         let (stdin, stdout) = io::pipe()?;
         let print = throwaway.program("the sending of the archive", Step::Print);
         let restore = self.serving.program("pg_restore", staging::restore_command());

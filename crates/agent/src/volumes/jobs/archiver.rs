@@ -104,6 +104,7 @@ pub(crate) async fn drain(volume: &Arc<Volume>) {
         if is_late {
             let why = "the database has stopped before the store took it; it follows with the next start";
             record.report.archive.failure.get_or_insert(why.to_owned());
+            archive_state::report_end(record, series.as_ref());
         }
         if record.report.archive.open == series.as_ref().map(|it| it.id) {
             record.jobs.series = series;
@@ -135,7 +136,13 @@ async fn report_lag(volume: &Arc<Volume>, last_error: &Mutex<Option<String>>) {
             _ => continue,
         };
         if failure != known {
-            let _tried_again = volume.update(|record| record.report.archive.failure = failure).await;
+            // After a crash, this end tells whether a snapshot is newer than the archive.
+            let series = archive_state::current(volume);
+            let saved = volume.update(move |record| {
+                record.report.archive.failure = failure;
+                archive_state::report_end(record, series.as_ref());
+            });
+            let _tried_again = saved.await;
         }
     }
 }

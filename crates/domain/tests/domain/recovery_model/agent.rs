@@ -79,12 +79,15 @@ impl DatabaseModel {
 
     pub fn back_up(&mut self, now: Timestamp) {
         self.archive(now);
-        let series = self.report.archive.open.expect("a series is open");
-        self.report.archive.ends.insert(series, self.series[&series].end);
-        self.add_backup(
-            now,
-            Some(WalStart { series, timeline: 1, lsn: Lsn(self.rows.len() as u64), finished: now }),
-        );
+        self.back_up_ahead_of_archive(now);
+    }
+
+    /// Makes a backup, and stores no WAL first. The backup's own WAL has the rows that the archive lacks.
+    pub fn back_up_ahead_of_archive(&mut self, now: Timestamp) {
+        let Some(series) = self.report.archive.open else { return self.back_up(now) };
+        let end = self.series[&series].end;
+        self.report.archive.ends.insert(series, end);
+        self.add_backup(now, Some(WalStart { series, timeline: 1, lsn: end.lsn, finished: now }));
     }
 
     /// The backup that an upgrade ends with. No series is open yet.
@@ -195,7 +198,8 @@ impl DatabaseModel {
             if let Some(end) = self.first_break(start, end.lsn) {
                 restored.report.damage.add_break(WalBreak { series: start.series, end });
             }
-            restored.rows = self.rows[..end.lsn.0 as usize].to_vec();
+            let count = restored.rows.len().max(end.lsn.0 as usize);
+            restored.rows = self.rows[..count].to_vec();
             restored.report.replayed = Some(end);
         }
 
@@ -253,7 +257,8 @@ impl DatabaseModel {
 
             if let Some(start) = backup.wal {
                 let stored = self.series[&start.series].end;
-                count = shared.min(self.first_break(start, stored.lsn).unwrap_or(stored).lsn.0 as usize);
+                let intact = self.first_break(start, stored.lsn).unwrap_or(stored);
+                count = count.max(shared.min(intact.lsn.0 as usize));
             }
             longest = longest.max(Some(count));
         }

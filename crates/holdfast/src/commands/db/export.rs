@@ -3,6 +3,7 @@
 use super::{DatabaseArg, failed};
 use crate::{commands::exec, context::Context, failure::Failure, files};
 use clap::Args;
+use holdfast_types::Name;
 use std::{
     io,
     path::{Path, PathBuf},
@@ -33,6 +34,10 @@ pub(super) async fn run(context: &Context, args: ExportArgs) -> Result<(), Failu
         Some("gz") => "--compress=gzip",
         _ => "--format=custom",
     };
+    if format != "--format=custom" && args.arguments.is_empty() {
+        warn_of_settings(context, &name).await?;
+    }
+
     let command = ["pg_dump", "--no-owner", "--no-acl", "--no-subscriptions", format].map(String::from);
     let command = command.into_iter().chain(args.arguments).collect();
     let check = |code| if code == 0 { Ok(()) } else { Err(failed("the export is incomplete")) };
@@ -52,5 +57,25 @@ pub(super) async fn run(context: &Context, args: ExportArgs) -> Result<(), Failu
     new.as_file().sync_all().map_err(about(path))?;
     new.persist(path).map_err(|failed| about(path)(failed.error))?;
     context.form.note(&format!("✓ Exported {name} to {}", path.display()));
+    Ok(())
+}
+
+/// `pg_dump` writes the settings of a database into SQL only together with `CREATE DATABASE`.
+async fn warn_of_settings(context: &Context, database: &Name) -> Result<(), Failure> {
+    let query = "select string_agg(split_part(setting, '=', 1), ', ')
+        from pg_db_role_setting join pg_database on pg_database.oid = setdatabase, unnest(setconfig) setting
+        where datname = 'app' and setrole = 0";
+    let command = ["psql", "-XAtqw", "--command=set search_path = pg_catalog", "--command", query];
+
+    let mut names = Vec::new();
+    exec::piped(context, database, command.map(String::from).into(), tokio::io::empty(), &mut names).await?;
+
+    let names = String::from_utf8_lossy(&names);
+    if !names.trim().is_empty() {
+        context.form.note(&format!(
+            "An export as SQL lacks the settings of the database: {}. To include them, export with --output FILE.dump",
+            names.trim()
+        ));
+    }
     Ok(())
 }

@@ -18,7 +18,7 @@ pub struct RestoreArgs {
     /// Restore this snapshot
     #[arg(long, value_name = "NUMBER", conflicts_with_all = ["backup", "repository"])]
     snapshot: Option<u32>,
-    /// Restore this backup, or `latest` [default: the last proven one; of a lost or damaged volume, its newest undamaged data]
+    /// Restore this backup, or `latest` [default: the last proven one; of a database or a lost or damaged volume, its newest undamaged data]
     #[arg(long, value_name = "ID")]
     backup: Option<String>,
     /// Restore from a repository that this cluster has no record of

@@ -9,6 +9,7 @@ ALTER DATABASE d1 OWNER TO u1;
 \connect d1
 ALTER DATABASE d1 SET search_path TO '$user', 'public', 'extensions';
 ALTER DATABASE d1 SET "app.settings.jwt_secret" TO 'top-secret';
+ALTER DATABASE d1 SET "TimeZone" TO 'Etc/GMT-9';
 ALTER ROLE u1 IN DATABASE d1 SET work_mem TO '1MB';
 \connect d1
 SELECT pg_catalog.set_config('search_path', '', false);
@@ -39,6 +40,10 @@ CREATE TABLE public.users (id integer, login extensions.citext, note text, embed
 ALTER TABLE ONLY public.users FORCE ROW LEVEL SECURITY;
 ALTER TABLE public.users OWNER TO u1;
 
+CREATE MATERIALIZED VIEW public.daily_users AS
+ SELECT ('2026-01-01 20:00:00+00'::timestamp with time zone)::date AS day, count(*) AS count FROM public.users
+  WITH NO DATA;
+
 INSERT INTO public.users VALUES (1, 'Name', 'Run:
 ALTER TABLE orders OWNER TO shop;
 Then restart.', '[1]');
@@ -53,6 +58,7 @@ ALTER TABLE public.users ENABLE ROW LEVEL SECURITY;
 CREATE PUBLICATION supabase_realtime FOR ALL TABLES;
 GRANT ALL ON TABLE public.users TO anon;
 CREATE EVENT TRIGGER extension_before_drop ON ddl_command_start EXECUTE FUNCTION _heroku.watch();
+REFRESH MATERIALIZED VIEW public.daily_users;
 
 --
 -- PostgreSQL database dump complete
