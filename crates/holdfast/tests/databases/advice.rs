@@ -47,8 +47,9 @@ fn advice_for_a_drained_host_moves_every_row() -> Outcome {
     cluster.run(&["nodes", "drain", "h1", "--no-wait"])?;
 
     let advice = cluster.hosts.wait("the advice", || {
-        let explained = cluster.hosts.cli(&["explain"]).ok()?.stdout;
-        Some(explained.split_once("to move it, run ")?.1.lines().next()?.replace("NODE", "h0"))
+        let nodes = cluster.hosts.cli(&["nodes"]).ok()?;
+        let output = nodes.stdout + &nodes.stderr;
+        Some(output.split_once("to move it, run ")?.1.lines().next()?.replace("NODE", "h0"))
     })?;
     for command in advice.split(", then ") {
         let arguments: Vec<&str> = command.split(' ').skip(1).collect();

@@ -97,7 +97,7 @@ fn verify_command_that_reaches_no_result_finds_no_damage() -> Outcome {
 
     cluster.hosts.deploy(&with_command("['no-such-program']"))?;
     cluster.backup(APP)?;
-    assert_refused(&cluster.volumes(APP, &["verify", "data"])?, &["could not run", "a program is missing"]);
+    assert_refused(&cluster.volumes(APP, &["verify", "data"])?, &["could not run", "is not in the image"]);
 
     cluster.hosts.deploy(&with_command("['sleep', '1000']"))?;
     assert_refused(&cluster.volumes(APP, &["verify", "data"])?, &["could not run", "did not end within 1s"]);
