@@ -135,7 +135,11 @@ deploy_web 2
 sed 's/^\[databases.db\]/[databases.main]/' holdfast.toml >renamed.toml
 refuses "would be left behind" cli apply --file renamed.toml --yes
 sed -i '/^\[databases.main\]/a renamed_from = "db"' renamed.toml
-if raises_format; then refuses "upgrade finalise" cli apply --file renamed.toml --yes; fi
+cli db export --output early.dump
+if raises_format; then
+    refuses "upgrade finalise" cli apply --file renamed.toml --yes
+    refuses "upgrade finalise" cli db import early.dump --yes
+fi
 cli config namespaces create shop
 cli config set shop writer=new
 echo 'correct horse battery' | cli users create ann --role developer

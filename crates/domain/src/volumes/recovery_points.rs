@@ -386,14 +386,10 @@ impl<'a> Branch<'a> {
             let replay = branch.replay_to_fork_of(child, start.series, rooms);
             branch.fork = Some((start.series, replay));
 
-            // The replay may have gone past later base backups.
-            let fork_time = if replay.is_open_ended() { None } else { end_time(replay) };
-            let later = backups[count..].iter().map_while(|backup| backup.wal);
-            count += later
-                .take_while(|later| {
-                    later.series == start.series && fork_time.is_none_or(|at| later.finished <= at)
-                })
-                .count();
+            // A backup that was restored without WAL is itself the fork.
+            if !matches!(child.origin, Origin::Backup { replay: None, .. }) {
+                count += backups_passed(&backups[count..], start, replay);
+            }
         }
 
         branch.backups = &backups[..count];
@@ -481,7 +477,9 @@ impl<'a> Branch<'a> {
         for later in &self.backups[index + 1..] {
             let Some(later) = later.wal.filter(|later| later.series == start.series) else { break };
             let has_clock_gone_back = later.finished < start.finished;
-            if has_clock_gone_back || end_time < later.finished {
+            let ends_at_its_start =
+                replay.stops_at_known && replay.known.is_some_and(|end| end.lsn <= later.lsn);
+            if has_clock_gone_back || ends_at_its_start || end_time < later.finished {
                 break;
             }
             backups_reached += 1;
@@ -567,6 +565,26 @@ impl<'a> Branch<'a> {
         };
         recorded.into_iter().chain(live).max_by_key(|end| (end.lsn, end.at))
     }
+}
+
+/// How many of the backups that follow the base backup `start` a replay has gone past.
+fn backups_passed(later_backups: &[Backup], start: WalStart, replay: Replay) -> usize {
+    let mut count = 0;
+    let mut previous = start;
+    for backup in later_backups {
+        let Some(later) = backup.wal.filter(|later| later.series == start.series) else { break };
+
+        let begins_after_end = replay.stops_at_known && replay.known.is_some_and(|end| end.lsn < later.lsn);
+        let finishes_after_end = end_time(replay).is_some_and(|end| end < later.finished);
+        let has_clock_gone_back = later.finished < previous.finished;
+        if !replay.is_open_ended() && (begins_after_end || finishes_after_end || has_clock_gone_back) {
+            break;
+        }
+
+        count += 1;
+        previous = later;
+    }
+    count
 }
 
 /// The time up to which a replay is known to have every commit.

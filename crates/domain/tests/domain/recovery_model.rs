@@ -156,7 +156,13 @@ impl Fixture {
                 database.lease = None;
                 self.sim.wait(DurationMs::from_secs(3600));
             }
-            Action::Snapshot => database.take_snapshot(now),
+            Action::Snapshot => {
+                database.take_snapshot(now);
+                self.report(self.current);
+
+                // Only the search could know that a later backup has the same rows as the snapshot.
+                return self.apply(Action::WriteUnarchived);
+            }
             Action::SetClockBack => {
                 self.clock_lag = DurationMs::from_ms(self.clock_lag.as_ms() + 86_400_000);
                 self.has_clock_jumped = true;
@@ -196,13 +202,14 @@ impl Fixture {
     fn go_back(&mut self, from: Source) {
         let Ok(id) = self.start_restore(from, None) else { return };
         let filled = self.fill(id);
-        self.write_abandoned_row(self.current);
-        self.report(self.current);
+        let old = self.current;
+        self.write_abandoned_row(old);
+        self.report(old);
 
-        match filled {
-            Some(database) => self.start(id, database),
-            None => self.abandon(id),
-        }
+        let Some(database) = filled else { return self.abandon(id) };
+        self.start(id, database);
+        self.volumes.get_mut(&old).expect("a volume").stop_archiving();
+        self.report(old);
     }
 
     fn upgrade(&mut self) {
@@ -490,6 +497,30 @@ fn started(mut events: Vec<Event>) -> VolumeId {
 fn backup_that_the_archive_has_not_reached_is_newer_than_a_proven_one() {
     let mut fixture = Fixture::new();
     for action in [Action::Prove, Action::Write, Action::BackUpAheadOfArchive, Action::LoseHost] {
+        fixture.apply(action).ok().expect("a copy is left");
+    }
+
+    assert_eq!(fixture.volumes[&fixture.current].rows.len(), 2);
+}
+
+#[test]
+fn backup_after_the_fork_stays_abandoned_although_its_clock_was_behind() {
+    let mut fixture = Fixture::new();
+    for action in [Action::Write, Action::SetClockBack, Action::BackUp, Action::RestoreBackup(1)] {
+        fixture.apply(action).ok().expect("nothing is lost");
+    }
+    fixture.apply(Action::LoseCluster).ok().expect("a copy is left");
+
+    assert_eq!(fixture.volumes[&fixture.current].rows, []);
+}
+
+#[test]
+fn restore_to_the_end_of_a_backup_does_not_say_that_the_archive_has_reached_it() {
+    let mut fixture = Fixture::new();
+    for action in [Action::Write, Action::BackUpAheadOfArchive, Action::DamageVolume] {
+        fixture.apply(action).ok().expect("a copy is left");
+    }
+    for action in [Action::BackUpAheadOfArchive, Action::RestoreToTime(1), Action::LoseHost] {
         fixture.apply(action).ok().expect("a copy is left");
     }
 

@@ -68,7 +68,8 @@ impl History {
             Step::BackUp => self.cluster.run(&["volumes", "backup", "db"]).map(drop),
             Step::Prove => self.cluster.run(&["volumes", "verify", "db"]).map(drop),
             Step::FailToProve => self.without_store(|history| {
-                assert_refused(&history.cluster.hosts.cli(&["volumes", "verify", "db"])?, &["store"]);
+                let proof = history.cluster.hosts.cli(&["volumes", "verify", "db"])?;
+                assert_refused(&proof, &[&history.cluster.store().to_string_lossy()]);
                 Ok(())
             }),
             Step::Gap => self.without_store(Self::overflow_wal),

@@ -3,9 +3,12 @@
 use super::{DOCKERFILE, Fixture, MANIFEST, get};
 use crate::support::{CliExt as _, run, wait_until};
 use holdfast_golden::assert_wording;
-use holdfast_testkit::gitea::{ADDRESS, URL};
+use holdfast_testkit::{
+    get_from_host,
+    gitea::{ADDRESS, URL},
+};
 use serde_json::{Value, json};
-use std::process::Command;
+use std::{process::Command, time::Duration};
 
 fn why(push: &Value) -> &str {
     push["why"].as_str().expect("a reason")
@@ -93,6 +96,46 @@ fn pushes_deploy_wait_or_say_why_not() {
 
     shop.write("README", "Nothing in it is deployed.");
     assert_wording!("other paths", why(&fixture.ends_as(&shop.push("readme"), "skipped")));
+}
+
+#[test]
+fn push_waits_before_it_leaves_data_behind_or_opens_a_closed_route() {
+    let fixture = Fixture::new();
+    let Fixture { shop, platform, .. } = &fixture;
+    let with_volume = |fields: &str| {
+        format!("{MANIFEST}volumes = [{{ {fields}, process = 'web', path = '/www/data', size = '16Mi' }}]\n")
+    };
+    shop.write("web/holdfast.toml", with_volume("name = 'data'"));
+    shop.push("first");
+    fixture.connect("--dir web").success();
+    fixture.add_webhook();
+    fixture.cli("exec -- sh -c cat>/www/data/orders", "17 orders").success();
+
+    shop.write("web/holdfast.toml", with_volume("name = 'files'"));
+    let emptying = fixture.ends_as(&fixture.push_page("two"), "waiting");
+    assert!(why(&emptying).contains("add renamed_from = \"data\" to the volume files"), "{emptying}");
+    assert_eq!(fixture.page(), "one");
+
+    let renamed = with_volume("name = 'files', renamed_from = 'data'");
+    shop.write("web/holdfast.toml", &renamed);
+    fixture.ends_as(&fixture.push_page("three"), "deployed");
+    assert_eq!(get(platform, "shop.localhost", "/data/orders"), "17 orders");
+
+    // A person closes the route, and does not commit that.
+    let closed = renamed.replace("port = 8080", "port = 8080, allow_from = ['192.0.2.0/24']");
+    shop.write("web/holdfast.toml", closed);
+    let file = shop.dir.join("web/holdfast.toml");
+    fixture.cli(&format!("apply --remote --yes --file {}", file.display()), "").success();
+    shop.write("web/holdfast.toml", &renamed);
+
+    let opening = fixture.push_page("four");
+    let held = fixture.ends_as(&opening, "waiting");
+    assert!(why(&held).starts_with("this opens the route shop.localhost"), "{held}");
+    let answer = get_from_host(platform.http_port(), "shop.localhost", "/page", Duration::from_secs(20));
+    assert_eq!(answer.expect("an answer").status, 403);
+
+    fixture.cli(&format!("git approve {opening:.8}"), "").success();
+    wait_until("the open route", || fixture.page() == "four");
 }
 
 #[test]

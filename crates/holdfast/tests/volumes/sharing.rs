@@ -102,7 +102,12 @@ fn verify_command_that_reaches_no_result_finds_no_damage() -> Outcome {
     cluster.hosts.deploy(&with_command("['sleep', '1000']"))?;
     assert_refused(&cluster.volumes(APP, &["verify", "data"])?, &["could not run", "did not end within 1s"]);
 
-    cluster.restore(APP, &[])?;
-    let has_upload = || (read(&cluster, "upload") == ["picture\n"]).then_some(());
-    cluster.hosts.wait("the restored upload", has_upload)
+    let row = cluster.row(APP, "data")?;
+    assert_eq!(row["newest_copy"]["copy"]["backup"], row["backups"][0]["id"], "{row}");
+    assert!(row["backups"][0]["id"].is_string(), "{row}");
+
+    cluster.confirm(APP, &["restore", "data"])?;
+    let is_replaced = || (cluster.row(APP, "data").ok()?["id"] != row["id"]).then_some(());
+    cluster.hosts.wait("the restored volume", is_replaced)?;
+    cluster.wait_state(APP, "data", "in_use").map(drop)
 }

@@ -71,6 +71,13 @@ impl DatabaseModel {
         self.lease = Some((number, end));
     }
 
+    /// An agent reports how far the open series has got when its volume is fenced.
+    pub fn stop_archiving(&mut self) {
+        if let Some(number) = self.report.archive.open {
+            self.report.archive.ends.insert(number, self.series[&number].end);
+        }
+    }
+
     pub fn give_up_wal(&mut self) {
         if let Some(number) = self.report.archive.open.take() {
             self.report.archive.ends.insert(number, self.series[&number].end);
