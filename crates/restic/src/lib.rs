@@ -81,6 +81,13 @@ impl Repository {
             Err(error) => Err(error),
         }
     }
+
+    /// Fails if the store no longer has this repository. A disk that was unmounted looks like a repository that has lost all
+    /// its files, so this must follow a listing before anything is called missing.
+    fn check_presence(&self) -> Result<()> {
+        let config = self.read_file::<serde::de::IgnoredAny>(Kind::Config, &rustic_core::Id::default())?;
+        config.map(drop).ok_or_else(|| self.objects.gone())
+    }
 }
 
 /// Works on the items in a few threads, each with a state of its own, until the first error. Results are in any order.

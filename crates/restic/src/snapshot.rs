@@ -191,11 +191,14 @@ impl Repository {
     pub(crate) fn snapshots(&self, prefix: &str) -> Result<Vec<(Id, Option<SnapshotFile>)>> {
         let ids = self.objects.list(Kind::Snapshot)?.into_keys();
         let ids: Vec<Id> = ids.filter(|id| id.to_hex().as_str().starts_with(prefix)).collect();
-        parallel(&ids, |(): &mut (), id| match self.read_file(Kind::Snapshot, id)? {
+        let snapshots = parallel(&ids, |(): &mut (), id| match self.read_file(Kind::Snapshot, id)? {
             // The snapshot was forgotten meanwhile.
             None if self.objects.size(Kind::Snapshot, id)?.is_none() => Ok(Vec::new()),
             file => Ok(vec![(*id, file)]),
-        })
+        })?;
+
+        self.check_presence()?;
+        Ok(snapshots)
     }
 
     /// The number of the next backup.

@@ -73,11 +73,6 @@ impl Repository {
         self.check_presence()
     }
 
-    fn check_presence(&self) -> Result<()> {
-        let config = self.read_file::<serde::de::IgnoredAny>(Kind::Config, &Id::default())?;
-        config.map(drop).ok_or_else(|| self.objects.gone())
-    }
-
     /// The bytes of a chunk.
     ///
     /// # Errors
@@ -95,9 +90,11 @@ impl Repository {
     /// All chunks, by series and position.
     ///
     /// # Errors
-    /// The store fails.
+    /// The store fails, or no longer has this repository.
     pub fn list_wal(&self) -> Result<Vec<WalChunk>> {
-        Ok(self.objects.list(Kind::Wal)?.keys().filter_map(WalChunk::of).collect())
+        let listed = self.objects.list(Kind::Wal)?;
+        self.check_presence()?;
+        Ok(listed.keys().filter_map(WalChunk::of).collect())
     }
 
     /// Removes a chunk, unless the store forbids that.

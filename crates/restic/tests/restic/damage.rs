@@ -100,6 +100,24 @@ fn corrupt_latest_backup_does_not_fall_back_to_older() {
 }
 
 #[test]
+fn store_that_is_unmounted_after_the_opening_has_lost_nothing() {
+    let fixture = RepositoryFixture::new(MIB);
+    let repository = fixture.init().unwrap();
+    let backup = fixture.back_up(&repository);
+    fs::rename(fixture.url(), fixture.dir.path().join("away")).unwrap();
+
+    let errors = [
+        repository.list().unwrap_err(),
+        repository.list_wal().unwrap_err(),
+        repository.find(&backup.id, None).unwrap_err(),
+        fixture.restore(&repository, &backup).unwrap_err(),
+    ];
+    for error in errors {
+        assert!(matches!(error, Error::Store { .. }), "{error}");
+    }
+}
+
+#[test]
 fn an_image_that_cannot_be_read_leaves_no_snapshot() {
     let fixture = RepositoryFixture::filled(16 * MIB);
     let repository = fixture.init().unwrap();
