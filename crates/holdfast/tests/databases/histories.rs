@@ -157,7 +157,7 @@ impl History {
 
     fn delete_fenced_volumes(&self) -> Outcome {
         let volumes = self.cluster.hosts.json(&["volumes", "list"])?;
-        for volume in volumes["rows"].as_array().into_iter().flatten() {
+        for volume in volumes.as_array().expect("a list") {
             if volume["state"] == "fenced" {
                 // The return of its host makes an earlier explanation stale.
                 let delete = ["volumes", "delete", text(volume, "id"), "--force", "--purge"];
