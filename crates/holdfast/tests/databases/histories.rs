@@ -63,7 +63,7 @@ impl History {
 
     fn take(&mut self, step: Step) -> Outcome {
         println!("{}: {step:?}", time(now_ms()));
-        match step {
+        let taken = match step {
             Step::Write => self.write(),
             Step::BackUp => self.cluster.run(&["volumes", "backup", "db"]).map(drop),
             Step::Prove => self.cluster.run(&["volumes", "verify", "db"]).map(drop),
@@ -79,7 +79,8 @@ impl History {
             }
             Step::RestoreToTime => self.go_back(),
             Step::Upgrade => self.upgrade(),
-        }?;
+        };
+        taken.inspect_err(|_| eprintln!("{}", self.cluster.report("shop")))?;
         self.cluster.wait_archived()
     }
 
