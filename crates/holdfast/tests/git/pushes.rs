@@ -14,6 +14,11 @@ fn why(push: &Value) -> &str {
     push["why"].as_str().expect("a reason")
 }
 
+/// The project's manifest with a volume that the app serves as `/data`. `names` are the volume's first fields.
+fn manifest_with_volume(names: &str) -> String {
+    format!("{MANIFEST}volumes = [{{ {names}, process = 'web', path = '/www/data', size = '16Mi' }}]\n")
+}
+
 fn refuses_bad_connections(fixture: &Fixture) {
     let connect = |rest: &str| fixture.cli(&format!("git connect {rest}"), "wrong").exits(2).error();
     assert_wording!("no token", connect(&format!("{URL}/team/shop.git")));
@@ -102,21 +107,18 @@ fn pushes_deploy_wait_or_say_why_not() {
 fn push_waits_before_it_leaves_data_behind_or_opens_a_closed_route() {
     let fixture = Fixture::new();
     let Fixture { shop, platform, .. } = &fixture;
-    let with_volume = |fields: &str| {
-        format!("{MANIFEST}volumes = [{{ {fields}, process = 'web', path = '/www/data', size = '16Mi' }}]\n")
-    };
-    shop.write("web/holdfast.toml", with_volume("name = 'data'"));
+    shop.write("web/holdfast.toml", manifest_with_volume("name = 'data'"));
     shop.push("first");
     fixture.connect("--dir web").success();
     fixture.add_webhook();
     fixture.cli("exec -- sh -c cat>/www/data/orders", "17 orders").success();
 
-    shop.write("web/holdfast.toml", with_volume("name = 'files'"));
+    shop.write("web/holdfast.toml", manifest_with_volume("name = 'files'"));
     let emptying = fixture.ends_as(&fixture.push_page("two"), "waiting");
     assert!(why(&emptying).contains("add renamed_from = \"data\" to the volume files"), "{emptying}");
     assert_eq!(fixture.page(), "one");
 
-    let renamed = with_volume("name = 'files', renamed_from = 'data'");
+    let renamed = manifest_with_volume("name = 'files', renamed_from = 'data'");
     shop.write("web/holdfast.toml", &renamed);
     fixture.ends_as(&fixture.push_page("three"), "deployed");
     assert_eq!(get(platform, "shop.localhost", "/data/orders"), "17 orders");
