@@ -3,6 +3,7 @@
 //! A request never waits for its line. Each agent has a bounded queue, of which each instance has a share, and a task
 //! while that has lines.
 
+use crate::agent_socket;
 use holdfast_rt::share;
 use holdfast_types::{DurationMs, InstanceId, access_log, limits};
 use parking_lot::Mutex;
@@ -17,7 +18,6 @@ use std::{
 };
 use tokio::{
     io::{AsyncReadExt as _, AsyncWriteExt as _},
-    net::UnixStream,
     time::{sleep, timeout},
 };
 use tokio_util::task::TaskTracker;
@@ -141,11 +141,7 @@ impl Queues {
 
 /// Sends a batch. Returns the number of lines that the agent has not stored.
 async fn send(socket: &str, batch: &[u8]) -> io::Result<u32> {
-    let mut agent = UnixStream::connect(socket).await?;
-    // Any user can take a name that is free.
-    if agent.peer_cred()?.uid() != 0 {
-        return Err(io::Error::other("the agent's socket belongs to a user who is not root"));
-    }
+    let mut agent = agent_socket::connect(socket).await?;
     agent.write_all(batch).await?;
     agent.shutdown().await?;
     agent.read_u32().await

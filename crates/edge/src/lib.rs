@@ -26,6 +26,7 @@
 
 mod access_log;
 mod active_table;
+mod agent_socket;
 mod backend;
 mod backend_connect;
 mod body_buffer;

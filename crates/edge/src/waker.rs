@@ -4,8 +4,9 @@
 //! request is sent only after the agent has answered *awake* on that connection, so it meets no instance that is stopping.
 //!
 //! While no agent answers, nothing stops an instance either. Requests are then tried, and served if the app is running.
+//! Another user's program at the agent's socket counts as no agent.
 
-use crate::{backend_connect::dial, target_ejection::Host};
+use crate::{agent_socket, backend_connect::dial, target_ejection::Host};
 use futures_util::future::join_all;
 use holdfast_types::{
     DurationMs, EnvId,
@@ -17,7 +18,6 @@ use socket2::{SockRef, TcpKeepalive};
 use std::{io, sync::Arc, time::Duration};
 use tokio::{
     io::{AsyncRead, AsyncReadExt as _, AsyncWrite, AsyncWriteExt as _},
-    net::UnixStream,
     sync::Notify,
     time::{Instant, sleep, timeout, timeout_at},
 };
@@ -142,7 +142,8 @@ impl Waker {
     async fn connect(&self, index: usize) -> io::Result<()> {
         let host = &self.hosts[index];
         if !host.is_remote() {
-            return self.follow(index, UnixStream::connect(wake_socket(host.prefix)).await?).await;
+            let agent = agent_socket::connect(&wake_socket(host.prefix)).await?;
+            return self.follow(index, agent).await;
         }
         let agent = timeout(AGENT_TIMEOUT, dial((host.address(), WAKE_PORT).into(), true)).await??;
         SockRef::from(&agent).set_tcp_keepalive(&KEEPALIVE)?;
@@ -223,5 +224,77 @@ impl Hold {
 impl Drop for Hold {
     fn drop(&mut self) {
         self.take(None);
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use tokio::net::UnixListener;
+
+    const NOBODY: libc::uid_t = 65534;
+    const ENV: EnvId = EnvId::from_u128(7);
+
+    /// A host on this machine that no other test has.
+    fn local_host(test: u64) -> Arc<Host> {
+        let host = Host::new(test << 32 | u64::from(std::process::id()));
+        host.locality.set(crate::target_ejection::Locality::Local).expect("it is unset");
+        Arc::new(host)
+    }
+
+    /// Listens as another user. This needs root.
+    fn listen_as_nobody(socket: String) -> UnixListener {
+        let thread = std::thread::spawn(move || {
+            // SAFETY: the call takes only numbers. Unlike the C library's function, it changes only this thread.
+            assert_eq!(unsafe { libc::syscall(libc::SYS_setresuid, NOBODY, NOBODY, NOBODY) }, 0);
+
+            let address = socket2::SockAddr::unix(socket).expect("a short name");
+            let socket =
+                socket2::Socket::new(socket2::Domain::UNIX, socket2::Type::STREAM, None).expect("a socket");
+            socket.bind(&address).expect("the name is free");
+            socket.listen(8).expect("it is bound");
+            socket.set_nonblocking(true).expect("it is open");
+            std::os::fd::OwnedFd::from(socket)
+        });
+
+        let socket = thread.join().expect("it does not panic");
+        UnixListener::from_std(socket.into()).expect("a runtime")
+    }
+
+    #[tokio::test]
+    async fn sends_nothing_to_another_user_at_the_socket_for_waking() {
+        // SAFETY: the call has no arguments and cannot fail.
+        if unsafe { libc::geteuid() } != 0 {
+            return;
+        }
+
+        let host = local_host(1);
+        let impostor = listen_as_nobody(wake_socket(host.prefix));
+
+        let waker = Arc::new(Waker::new(ENV, vec![host]));
+        let mut hold = Hold::default();
+        hold.take(Some(&waker));
+
+        let (mut edge, _) = impostor.accept().await.expect("a connection");
+        let _closed_already = edge.write_u8(WakeAnswer::PoolFull as u8).await;
+        assert!(edge.read_u8().await.is_err(), "the edge has named its environment");
+        assert_eq!(hold.wait().await, Ok(()));
+        assert_eq!(waker.status(), Status::NoAgent);
+    }
+
+    #[tokio::test]
+    async fn follows_an_agent_of_its_own_user() {
+        let host = local_host(2);
+        let agent = UnixListener::bind(wake_socket(host.prefix)).expect("the name is free");
+
+        let waker = Arc::new(Waker::new(ENV, vec![host]));
+        let mut hold = Hold::default();
+        hold.take(Some(&waker));
+
+        let (mut edge, _) = agent.accept().await.expect("a connection");
+        assert_eq!(edge.read_u128().await.expect("an environment"), ENV.as_u128());
+        edge.write_u8(WakeAnswer::Awake as u8).await.expect("answered");
+        assert_eq!(hold.wait().await, Ok(()));
+        assert_eq!(waker.status(), Status::Awake);
     }
 }

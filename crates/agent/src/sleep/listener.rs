@@ -21,7 +21,7 @@ use tokio::{
     time::{sleep, timeout},
 };
 
-/// The holds at each of the two sockets. An edge has one for each environment that it has requests for.
+/// The holds from other hosts, from root, and from other users. An edge has one for each environment that it has requests for.
 const HOLDS_MAX: usize = 4096;
 /// How long an edge may take to name its environment.
 const HOLD_READ_TIMEOUT: DurationMs = DurationMs::from_secs(5);
@@ -70,10 +70,16 @@ async fn retrying<F: Future<Output = io::Result<()>>>(listen: impl Fn() -> F) {
 
 async fn local(sleepers: &Arc<Sleepers>, network: u64) -> io::Result<()> {
     let listener = UnixListener::bind(wake_socket(network))?;
-    let mut holds = JoinSet::new();
+
+    // An edge may run as any user, so nobody is refused. Other users must not take the holds of an edge that is root.
+    let mut holds_of_root = JoinSet::new();
+    let mut holds_of_others = JoinSet::new();
     loop {
         match listener.accept().await {
-            Ok((edge, _)) => admit(&mut holds, sleepers, edge),
+            Ok((edge, _)) if edge.peer_cred().is_ok_and(|peer| peer.uid() == 0) => {
+                admit(&mut holds_of_root, sleepers, edge);
+            }
+            Ok((edge, _)) => admit(&mut holds_of_others, sleepers, edge),
             Err(_) => sleep(ACCEPT_RETRY).await,
         }
     }
