@@ -1,7 +1,10 @@
-//! Connections to instances that a service address no longer leads to.
+//! Corrects the kernel's table of tracked connections, where rules cannot.
 //!
-//! The kernel chooses an instance once for each connection. UDP has no end, so a client that keeps its socket would send
-//! to a stopped instance for ever.
+//! The kernel chooses an instance once for each connection to a service address. UDP has no end, so a client that keeps
+//! its socket would send to a stopped instance for ever ([`sweep`]).
+//!
+//! While the firewall's rules are gone, the kernel may pick up a connection in mid-stream. It takes whoever sends first for
+//! the client, so a connection to the host can look like one from the host ([`forget_picked_up`]).
 
 use holdfast_guest::shared::netlink::{attribute, find, request};
 use rustix::net::netlink::NETFILTER;
@@ -12,12 +15,20 @@ const GET: u16 = 1 << 8 | 1;
 const DELETE: u16 = 1 << 8 | 2;
 const STATUS: u16 = 3;
 const STATUS_MASK: u16 = 26;
+/// The source and the destination of the first packet, in IPv4 and in IPv6.
+const ORIGINAL_ADDRESSES: [[u16; 3]; 4] = [[1, 1, 1], [1, 1, 2], [1, 1, 3], [1, 1, 4]];
 const PROTOCOL: [u16; 3] = [1, 2, 1];
 const REPLY_SOURCE_IPV4: [u16; 3] = [2, 1, 1];
 const REPLY_SOURCE_IPV6: [u16; 3] = [2, 1, 3];
 const TCP_STATE: [u16; 3] = [4, 1, 1];
+const TCP_CLIENT_FLAGS: [u16; 3] = [4, 1, 4];
 /// The status of a connection whose destination is translated.
 const DNAT: [u8; 4] = (1u32 << 5).to_be_bytes();
+/// The status bits of a connection whose source or destination is translated.
+const ANY_NAT: [u8; 4] = (1u32 << 4 | 1 << 5).to_be_bytes();
+/// From `nf_conntrack_tcp.h`: the handshake has offered window scaling, and sequence numbers are not checked.
+const WINDOW_SCALE: u8 = 0x01;
+const LIBERAL: u8 = 0x08;
 /// The TCP states from *SYN received* to *established*.
 const OPEN: [u8; 2] = [2, 3];
 
@@ -29,9 +40,7 @@ pub(crate) fn sweep(removed: &BTreeSet<IpAddr>) -> io::Result<BTreeSet<IpAddr>> 
     let filter = [vec![0; 4], attribute(STATUS, &DNAT), attribute(STATUS_MASK, &DNAT)].concat();
     request(Some(NETFILTER), GET, libc::NLM_F_DUMP, &filter, |entry| {
         let value = |path: [u16; 3]| find(entry.get(4..)?, &path);
-        let ipv4 = value(REPLY_SOURCE_IPV4).and_then(|bytes| <[u8; 4]>::try_from(bytes).ok());
-        let ipv6 = value(REPLY_SOURCE_IPV6).and_then(|bytes| <[u8; 16]>::try_from(bytes).ok());
-        let address = ipv4.map(IpAddr::from).or(ipv6.map(IpAddr::from));
+        let address = value(REPLY_SOURCE_IPV4).or(value(REPLY_SOURCE_IPV6)).and_then(parse_address);
         let Some(address) = address.filter(|address| removed.contains(address)) else { return };
         if value(PROTOCOL) == Some(&[libc::IPPROTO_UDP as u8]) {
             // This fails if it has just expired.
@@ -41,4 +50,32 @@ pub(crate) fn sweep(removed: &BTreeSet<IpAddr>) -> io::Result<BTreeSet<IpAddr>> 
         }
     })?;
     Ok(open)
+}
+
+/// Forgets the TCP connections of these instances that were picked up in mid-stream, so that the firewall judges them
+/// again. Translated connections are left alone, because they cannot go on without their entry. Blocks.
+pub(crate) fn forget_picked_up(instances: &BTreeSet<IpAddr>) -> io::Result<()> {
+    let untranslated = [vec![0; 4], attribute(STATUS, &[0; 4]), attribute(STATUS_MASK, &ANY_NAT)].concat();
+    request(Some(NETFILTER), GET, libc::NLM_F_DUMP, &untranslated, |entry| {
+        let Some(attributes) = entry.get(4..) else { return };
+        let mut ends = ORIGINAL_ADDRESSES.iter().filter_map(|path| parse_address(find(attributes, path)?));
+
+        if is_picked_up(attributes) && ends.any(|address| instances.contains(&address)) {
+            // This fails if it has just expired.
+            let _ = request(Some(NETFILTER), DELETE, 0, entry, |_| {});
+        }
+    })
+}
+
+/// The kernel makes an entry liberal when it has seen no handshake, and so no window scaling either.
+fn is_picked_up(attributes: &[u8]) -> bool {
+    let Some([flags, ..]) = find(attributes, &TCP_CLIENT_FLAGS) else { return false };
+    flags & (LIBERAL | WINDOW_SCALE) == LIBERAL
+}
+
+fn parse_address(bytes: &[u8]) -> Option<IpAddr> {
+    match <[u8; 4]>::try_from(bytes) {
+        Ok(ipv4) => Some(ipv4.into()),
+        Err(_) => <[u8; 16]>::try_from(bytes).ok().map(IpAddr::from),
+    }
 }

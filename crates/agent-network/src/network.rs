@@ -13,7 +13,7 @@ use crate::{
     nat64::Translation,
     veth::{self, Endpoint, InterfaceConfig, NetworkError},
 };
-use holdfast_agent_host::{paths::AgentPaths, preflight::Tools};
+use holdfast_agent_host::{blocking::blocking, paths::AgentPaths, preflight::Tools};
 use holdfast_types::{
     EnvId, InstanceId, InstanceNote,
     network::SERVICE_RANGES,
@@ -95,12 +95,33 @@ impl Network {
     pub async fn enforce_firewall(&self, servers: Vec<String>, is_untouched: bool) {
         *self.servers.lock() = servers;
         self.firewall.enforce(&self.addresses.groups_by_instance(), is_untouched, || self.access()).await;
+        self.review_connections().await;
+
         let mut monitor = self.routes.lock().take().and_then(RouteMonitor::if_unchanged);
         if monitor.is_none() {
             let new = RouteMonitor::listen().ok();
             monitor = self.addresses.check_overlap(&self.tools).await.ok().and(new);
         }
         *self.routes.lock() = monitor;
+    }
+
+    /// Corrects the tracked connections of this host's instances, if the rules were loaded anew.
+    async fn review_connections(&self) {
+        // Only a plan has the IPv6 addresses, so the review waits for one.
+        let Some(plan) = self.policy.lock().plan.clone() else { return };
+        if !self.firewall.take_reload() {
+            return;
+        }
+
+        let mut instances = BTreeSet::new();
+        for (id, planned) in &plan.instances {
+            instances.insert(IpAddr::V6(planned.spec.address));
+            instances.extend(self.addresses.of(*id).map(|endpoint| IpAddr::V4(endpoint.address)));
+        }
+
+        if let Err(error) = blocking(move || conntrack::forget_picked_up(&instances)).await {
+            tracing::warn!(%error, "cannot review tracked connections after loading the firewall rules");
+        }
     }
 
     /// Puts a plan into effect.

@@ -9,7 +9,7 @@
 //! node's prefix. The reasons are in docs/decisions/0065-instances-across-hosts.md.
 
 use crate::{
-    firewall::{REFUSE, TO_HOST, elements::Elements},
+    firewall::{NEEDED_ICMP, NOT_OPENING, REFUSE, elements::Elements},
     ipam::{GROUPS, OVERLAY},
     veth::Endpoint,
 };
@@ -163,7 +163,8 @@ fn routed_udp(plan: &NodePlan) -> BTreeSet<(Ipv6Addr, u16)> {
 fn from_overlay() -> String {
     format!(
         "chain from_overlay {{
-    {TO_HOST}
+    {NOT_OPENING} accept
+    {NEEDED_ICMP}
     meta l4proto udp socket mark {EDGE_MARK} accept
     icmpv6 type echo-request accept
     tcp dport {WAKE_PORT} accept

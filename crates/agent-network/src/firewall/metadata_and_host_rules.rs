@@ -13,77 +13,121 @@ const CLOUD_FOUR: &str = "169.254.0.0/16, 168.63.129.16, 192.0.0.0/24, 100.100.1
 const CLOUD_SIX: &str =
     "fd00:ec2::/32, fd20:ce::/32, fd00:c1::/64, fd00:a9fe:a9fe::/48, fd00:42::42, fd00:100::100:200";
 
+/// The words in which the rules for a client's packets differ from those for the answers (`admission.rs`).
+struct Direction {
+    /// Ends the name of each chain.
+    suffix: &'static str,
+    /// The fields of a packet that describe the server's end.
+    interface: &'static str,
+    address: &'static str,
+    port: &'static str,
+    refuse: &'static str,
+}
+
+const TO_SERVER: Direction =
+    Direction { suffix: "", interface: "oifname", address: "daddr", port: "dport", refuse: "goto closed" };
+const FROM_SERVER: Direction = Direction {
+    suffix: "_mirrored",
+    interface: "iifname",
+    address: "saddr",
+    port: "sport",
+    refuse: "counter drop",
+};
+
 /// The sets, and the chains that the table of `firewall.rs` jumps to. `services`: what an operator has opened.
 /// `servers`: the addresses at which this agent reaches the control plane.
-///
-/// The order matters: a hostile edge can report any address as its own, with any port. A translated destination is a
-/// port that another program, such as Docker, publishes on this host. `a9fe:a9fe` is 169.254.169.254 behind NAT64.
 pub(super) fn rules(
     hosts: &[HostGroup],
     services: &[SocketAddr],
     servers: &[SocketAddr],
     elements: &mut Elements,
 ) -> String {
-    let mut sets = String::new();
-    let mut routes = String::new();
+    let mut text = String::new();
+    for (version, ip) in [(4, "ip"), (6, "ip6")] {
+        let all = hosts.iter().flat_map(|group| addresses_of(group, ip));
+        text += &elements.declare(&format!("hosts{version}"), &format!("ipv{version}_addr"), all);
+    }
+
+    for direction in [TO_SERVER, FROM_SERVER] {
+        text += &services_chain(services, &direction);
+        text += &outside_chains(hosts, servers, &direction);
+    }
+    text
+}
+
+fn services_chain(services: &[SocketAddr], direction: &Direction) -> String {
+    let Direction { suffix, address, port, .. } = direction;
+
     let mut opened = String::new();
-    let mut control_plane = String::new();
-    for (version, ip, is_ipv4) in [(4, "ip", true), (6, "ip6", false)] {
-        let of_family = |group: &HostGroup| -> Vec<String> {
-            group
-                .addresses
-                .iter()
-                .filter(|address| address.is_ipv4() == is_ipv4)
-                .map(IpAddr::to_string)
-                .collect()
-        };
-        let all = hosts.iter().flat_map(of_family);
-        sets += &elements.declare(&format!("hosts{version}"), &format!("ipv{version}_addr"), all);
-        for group in hosts {
-            let addresses = of_family(group).join(", ");
-            let ports = group.ports.iter().map(u16::to_string).collect::<Vec<_>>().join(", ");
+    for service in services {
+        let ip = family(service.ip());
+        let current = format!("{ip} {address} {} th {port} {}", service.ip(), service.port());
+        let original =
+            format!("ct original {ip} daddr {} ct original proto-dst {}", service.ip(), service.port());
+        let _ = writeln!(opened, "meta l4proto {{ tcp, udp }} {current} accept");
+        let _ = writeln!(opened, "meta l4proto {{ tcp, udp }} {original} accept");
+    }
+
+    format!("chain services{suffix} {{\n{opened}}}\n")
+}
+
+/// The order matters: a hostile edge can report any address as its own, with any port. A translated destination is a
+/// port that another program, such as Docker, publishes on this host. `a9fe:a9fe` is 169.254.169.254 behind NAT64.
+fn outside_chains(hosts: &[HostGroup], servers: &[SocketAddr], direction: &Direction) -> String {
+    let Direction { suffix, interface, address, port, refuse } = direction;
+
+    let mut routes = String::new();
+    for group in hosts {
+        let ports = group.ports.iter().map(u16::to_string).collect::<Vec<_>>().join(", ");
+        for ip in ["ip", "ip6"] {
+            let addresses = addresses_of(group, ip).join(", ");
             if !addresses.is_empty() && !ports.is_empty() {
-                let _ = writeln!(routes, "{ip} daddr {{ {addresses} }} tcp dport {{ {ports} }} accept");
+                let _ = writeln!(routes, "{ip} {address} {{ {addresses} }} tcp {port} {{ {ports} }} accept");
             }
         }
-        let split = |to: &SocketAddr| (to.is_ipv4() == is_ipv4).then(|| (to.ip(), to.port()));
-        for (address, port) in services.iter().filter_map(split) {
-            let _ =
-                writeln!(opened, "{ip} daddr {address} meta l4proto {{ tcp, udp }} th dport {port} accept");
-            let original = format!("ct original {ip} daddr {address} ct original proto-dst {port}");
-            let _ = writeln!(opened, "meta l4proto {{ tcp, udp }} {original} accept");
-        }
-        for (address, port) in servers.iter().filter_map(split) {
-            let _ = writeln!(control_plane, "{ip} daddr {address} tcp dport {port} goto closed");
-        }
     }
+
+    let mut control_plane = String::new();
+    for server in servers {
+        let ip = family(server.ip());
+        let _ =
+            writeln!(control_plane, "{ip} {address} {} tcp {port} {} {refuse}", server.ip(), server.port());
+    }
+
     // Docker before 28 protects its containers only with a policy, which our rules in other firewalls come before. Its
     // bridges are docker0, Swarm's docker_gwbridge, and br- with a hexadecimal id. A host's uplink may have a name of the
     // last kind too, so there the internet stays open.
     let bridges: String =
-        (0..16).map(|digit| format!("oifname \"br-{digit:x}*\" jump to_docker\n")).collect();
+        (0..16).map(|digit| format!("{interface} \"br-{digit:x}*\" jump to_docker{suffix}\n")).collect();
+
     format!(
-        "{sets}
-  chain to_docker {{
-    ip daddr {{ 10.0.0.0/8, 100.64.0.0/10, 172.16.0.0/12, 192.168.0.0/16, 198.18.0.0/15, 240.0.0.0/4 }} goto closed
-    ip6 daddr fc00::/7 goto closed
+        "chain to_docker{suffix} {{
+    ip {address} {{ 10.0.0.0/8, 100.64.0.0/10, 172.16.0.0/12, 192.168.0.0/16, 198.18.0.0/15, 240.0.0.0/4 }} {refuse}
+    ip6 {address} fc00::/7 {refuse}
   }}
-  chain services {{
-    {opened}
-  }}
-  chain to_outside {{
-    jump services
+  chain to_outside{suffix} {{
+    jump services{suffix}
     {control_plane}
-    ct status dnat goto closed
-    oifname \"docker*\" goto closed
+    ct status dnat {refuse}
+    {interface} \"docker*\" {refuse}
     {bridges}
-    ip daddr {{ {CLOUD_FOUR} }} goto closed
-    ip6 daddr {{ {CLOUD_SIX} }} goto closed
-    ip6 daddr & ::ffff:ffff == ::a9fe:a9fe goto closed
+    ip {address} {{ {CLOUD_FOUR} }} {refuse}
+    ip6 {address} {{ {CLOUD_SIX} }} {refuse}
+    ip6 {address} & ::ffff:ffff == ::a9fe:a9fe {refuse}
     {routes}
-    ip daddr @hosts4 goto closed
-    ip6 daddr @hosts6 goto closed
+    ip {address} @hosts4 {refuse}
+    ip6 {address} @hosts6 {refuse}
     accept
-  }}"
+  }}\n"
     )
+}
+
+/// The word of `nft` for the family of an address.
+fn family(address: IpAddr) -> &'static str {
+    if address.is_ipv4() { "ip" } else { "ip6" }
+}
+
+/// The addresses of a group in one [`family`].
+fn addresses_of(group: &HostGroup, ip: &str) -> Vec<String> {
+    group.addresses.iter().filter(|address| family(**address) == ip).map(IpAddr::to_string).collect()
 }

@@ -9,9 +9,11 @@
 //! The host's interfaces of all instances of an environment are in one interface group, and the rules refer to groups. So
 //! the rules change with environments and permissions, not with instances. Agents on the same machine do not affect each
 //! other. The table stays in the kernel when the agent ends, and is removed when an agent without instances stops. If
-//! another program deletes it (`nft flush ruleset`, a restart of the nftables service), it is loaded again immediately. The
-//! reasons are in docs/decisions/0035-firewall.md and docs/decisions/0050-network-of-instances.md.
+//! another program deletes it (`nft flush ruleset`, a restart of the nftables service), it is loaded again immediately, and
+//! forbidden connections from the gap end (`admission.rs`).
+//! The reasons are in docs/decisions/0035-firewall.md and docs/decisions/0050-network-of-instances.md.
 
+mod admission;
 mod batches;
 pub mod conntrack_shares;
 pub(crate) mod cross_host_rules;
@@ -56,8 +58,10 @@ use std::{
 };
 use tokio::io::{Interest, unix::AsyncFd};
 
-/// What instances may send to their host: answers on connections that the host has opened, and ICMP that IP needs.
-pub(crate) const TO_HOST: &str = "tcp flags & (syn | ack) != syn accept
+/// Matches the TCP packets that open no connection.
+pub(crate) const NOT_OPENING: &str = "tcp flags & (syn | ack) != syn";
+/// Accepts the ICMP that IP needs.
+pub(crate) const NEEDED_ICMP: &str = "\
     icmp type { echo-reply, destination-unreachable, time-exceeded, parameter-problem } accept
     icmpv6 type { nd-neighbor-solicit, nd-neighbor-advert, echo-reply, destination-unreachable, packet-too-big, \
         time-exceeded, parameter-problem } accept";
@@ -112,6 +116,8 @@ pub struct Firewall {
     refusals: Mutex<Refusals>,
     /// Whether an error about forwarding was logged.
     is_error_logged: AtomicBool,
+    /// Whether the table was made anew since the last call of [`Firewall::take_reload`].
+    was_reloaded: AtomicBool,
 }
 
 /// Rules as they were wanted, and their chains as `nft` lists them.
@@ -138,12 +144,18 @@ impl Firewall {
             loaded: Mutex::new(Err(none)),
             refusals: Mutex::default(),
             is_error_logged: AtomicBool::new(false),
+            was_reloaded: AtomicBool::new(false),
         }
     }
 
     /// Whether the rules were in force at the last check, or the error.
     pub fn in_force(&self) -> Result<(), ToolError> {
         self.last().map(drop)
+    }
+
+    /// Whether the table was made anew since the last call, so that the rules may have been gone for a while.
+    pub(crate) fn take_reload(&self) -> bool {
+        self.was_reloaded.swap(false, Ordering::Relaxed)
     }
 
     /// Whether any instance had a connection refused, as of the last check.
@@ -256,6 +268,7 @@ impl Firewall {
         if loaded.is_ok() && !instances.is_empty() {
             veth::regroup(&self.tools, instances).await?;
         }
+        self.was_reloaded.fetch_or(loaded.is_ok(), Ordering::Relaxed);
         loaded
     }
 
@@ -343,6 +356,7 @@ impl Firewall {
             metadata_and_host_rules::rules(&access.hosts, &self.services, &access.servers, &mut elements),
             services,
             self.chains(&ours),
+            admission::rules(&ours, self.gateway, &self.edges),
         ];
         let shares = conntrack_shares::table_size().map(conntrack_shares::rules);
         let parts = [firewall.join("\n"), refusals::rules(), shares.unwrap_or_default()];
@@ -369,11 +383,14 @@ impl Firewall {
   }}
   chain from_instance {{
     jump share_iif
-    {TO_HOST}
+    {NOT_OPENING} jump tracked_to_host
+    {NEEDED_ICMP}
     {ANTI_SPOOFING}
+    jump label_new
     socket mark {EDGE_MARK} accept
     ip daddr {gateway} meta l4proto {{ tcp, udp }} th dport 53 accept
     jump services
+    {NOT_OPENING} goto end_connection
     goto closed
   }}
   chain {FORWARDED} {{
@@ -386,7 +403,7 @@ impl Firewall {
   chain leaving {{
     tcp flags syn tcp option maxseg size set rt mtu
     oifgroup < {GROUPS} oifname != \"{OVERLAY}*\" jump outside_overlay
-    ct state established,related accept
+    jump tracked
     {ANTI_SPOOFING}
     jump share_iif
     iifgroup . oifgroup @allowed accept
@@ -397,7 +414,7 @@ impl Firewall {
   chain arriving {{
     tcp flags syn tcp option maxseg size set rt mtu
     tcp flags syn jump clamp
-    ct state established,related accept
+    jump tracked
     iifgroup >= {GROUPS} jump from_remote
     iifname \"{OVERLAY}*\" jump from_remote
     iifname \"{OVERLAY}*\" counter drop

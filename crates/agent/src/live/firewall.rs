@@ -8,8 +8,8 @@ use rustix::{
 };
 use std::{
     fs::File,
-    io::Write,
-    net::{Ipv4Addr, Ipv6Addr, SocketAddr, SocketAddrV6, TcpListener, TcpStream, UdpSocket},
+    io::{Read, Write},
+    net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr, SocketAddrV6, TcpListener, TcpStream, UdpSocket},
     os::fd::AsFd,
     process::{Child, Command, Stdio},
 };
@@ -211,6 +211,102 @@ async fn fm_h3_isolation_survives_agent_crash_and_rule_flush() {
     for app in &all {
         assert!(fetch(app, "/").await.expect("its host reaches it").contains("hello"));
     }
+}
+
+/// Both ends of a TCP connection.
+struct Connection {
+    client: TcpStream,
+    server: TcpStream,
+}
+
+impl Connection {
+    /// Connects from the network namespace of one process to an address in that of another.
+    fn open(client: i32, server: i32, address: impl Into<IpAddr>) -> Self {
+        let address = SocketAddr::new(address.into(), 0);
+        let listener = within(server, move || TcpListener::bind(address).expect("its own address"));
+        let address = listener.local_addr().expect("bound");
+
+        let client = within(client, move || TcpStream::connect_timeout(&address, ARRIVAL_TIMEOUT));
+        let client = client.expect("the way is open");
+        let (server, _) = listener.accept().expect("a connection");
+        client.set_nodelay(true).expect("set");
+        server.set_nodelay(true).expect("set");
+        Self { client, server }
+    }
+
+    /// Sends more than a window in each direction.
+    fn assert_works(&self, what: &str) {
+        for _ in 0..32 {
+            assert!(arrives(&self.client, &self.server, ARRIVAL_TIMEOUT), "{what}: to the server");
+            assert!(arrives(&self.server, &self.client, ARRIVAL_TIMEOUT), "{what}: to the client");
+        }
+    }
+}
+
+/// How long a test waits for data that must arrive, and for data that must not.
+const ARRIVAL_TIMEOUT: Duration = Duration::from_secs(5);
+const SILENCE: Duration = Duration::from_millis(100);
+
+fn arrives(mut from: &TcpStream, mut to: &TcpStream, timeout: Duration) -> bool {
+    let mut data = [0; 8192];
+    to.set_read_timeout(Some(timeout)).expect("set");
+    from.write_all(&data).is_ok() && to.read_exact(&mut data).is_ok()
+}
+
+/// A connection of each forbidden kind, by its name. `own`: the id of a thread of the host.
+fn open_forbidden(network: &TestNetwork, own: i32) -> [(&'static str, Connection); 4] {
+    let (red, _) = network.red;
+    let (blue, blue_address) = network.blue;
+    [
+        ("instance to its host", Connection::open(red, own, HOST)),
+        ("instance to its host in IPv4", Connection::open(red, own, HOST_FOUR)),
+        ("instance to instance", Connection::open(red, blue, blue_address)),
+        ("network to instance", Connection::open(network.machine, blue, blue_address)),
+    ]
+}
+
+#[tokio::test]
+async fn fm_h3_connections_from_a_gap_end_when_the_rules_return() {
+    let machine = own_network().await;
+    let mut host = Host::new();
+    let (network, _) = two(&mut host, &machine).await;
+    let own = rustix::thread::gettid().as_raw_nonzero().get();
+    let (red, red_address) = network.red;
+
+    let from_host = Connection::open(own, red, red_address);
+    let masqueraded = Connection::open(red, network.machine, MACHINE_FOUR);
+    host.kill_agent().await;
+
+    // Without any rules, the kernel tracks nothing.
+    must("nft", "flush ruleset");
+    from_host.assert_works("during the gap");
+    let mut server_first = Vec::from(open_forbidden(&network, own));
+    let mut client_first = Vec::from(open_forbidden(&network, own));
+    let reversed = open_forbidden(&network, own);
+
+    // Another firewall makes the kernel track connections again. It takes whoever sends first for the client.
+    must("nft", "add table inet other ; add chain inet other c ; add rule inet other c ct state new");
+    for (way, connection) in &reversed {
+        assert!(arrives(&connection.server, &connection.client, ARRIVAL_TIMEOUT), "{way}");
+    }
+    client_first.extend(reversed);
+    client_first.extend(open_forbidden(&network, own));
+    server_first.extend(open_forbidden(&network, own));
+
+    // These have no label, like the connections that an earlier version has admitted.
+    let unlabelled = Connection::open(own, red, red_address);
+
+    host.start_agent().await;
+    for (way, Connection { client, server }) in &server_first {
+        assert!(!arrives(server, client, SILENCE), "{way}: the server is heard");
+    }
+    for (way, Connection { client, server }) in &client_first {
+        assert!(!arrives(client, server, SILENCE), "{way}: the client is heard");
+    }
+
+    from_host.assert_works("from the host");
+    masqueraded.assert_works("masqueraded");
+    unlabelled.assert_works("without a label");
 }
 
 #[tokio::test]
