@@ -114,6 +114,11 @@ fn is_secret_key(key: &str) -> bool {
     // A configuration value may be a secret.
     SECRET_KEY_PARTS.iter().any(|part| key.contains(part))
         || key == "value"
+        // The password that authorises a change of the password.
+        || key == "current"
+        // The code and the seed of a second factor.
+        || key == "code"
+        || key == "enrolment"
         || key.ends_with("apikey")
         || words(&key)
 }
