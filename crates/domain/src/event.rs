@@ -571,6 +571,8 @@ pub enum Event {
     Upgrade(crate::upgrades::UpgradeEvent),
     /// Something is kept after its deletion, brought back, or purged.
     Undelete(crate::undelete::UndeleteEvent),
+    /// A user's second factor was set up, used or removed, or an org's requirement of one has changed.
+    SecondFactor(crate::users::second_factor::SecondFactorEvent),
 }
 
 impl Event {
@@ -670,6 +672,7 @@ impl Event {
             Self::Upgrade(event) => (event.kind(), Subject::Cluster),
             Self::Git(event) => event.describe(),
             Self::Undelete(event) => event.describe(),
+            Self::SecondFactor(event) => event.describe(),
             Self::Stop(event) => event.describe(),
             Self::Image(event) => event.describe(),
             Self::Certificate(event) => (event.kind(), event.subject()),

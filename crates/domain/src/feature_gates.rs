@@ -15,6 +15,7 @@
 //! - `Replay.stops_at_known`: it follows from those two changes, and a recovery replaces it by a time while the gate is closed.
 //! - `Event::Undelete`: [`Event::feature`]. Until then [`State::would_keep`] is false, so a deletion keeps nothing.
 //! - `Volume.renamed_from`: [`Event::feature`] asks for it in a new release. Only such a release renames a volume.
+//! - `Event::SecondFactor`: [`Event::feature`]. A server asks the gate too, before it shows the secret of a new factor.
 
 use crate::{decide::Rejection, event::Event, state::State};
 use holdfast_types::upgrade::ProgramVersion;
@@ -43,6 +44,7 @@ impl Event {
             Self::FormatRaised { format: 2.. } => Some(Feature::V1_1),
             Self::Volume(event) if event.refines_history() => Some(Feature::V1_1),
             Self::Undelete(_) => Some(Feature::V1_1),
+            Self::SecondFactor(_) => Some(Feature::V1_1),
             Self::ReleaseCreated { manifest, .. }
                 if manifest.volumes.iter().any(|volume| volume.renamed_from.is_some()) =>
             {

@@ -116,7 +116,7 @@ pub use routes::{openings::Opening, ports::Ports};
 pub use sleep::MemorySource;
 pub use state::State;
 pub use tokens::{NewToken, TokenCommand};
-pub use users::UserCommand;
+pub use users::{UserCommand, second_factor};
 
 // Limits that tests and benchmarks go by.
 pub use certificates::CHALLENGE_TTL;

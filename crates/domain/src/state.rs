@@ -118,6 +118,8 @@ pub struct State {
     pub person_names: OrdMap<Name, PersonId>,
     /// Those of them that may log in by way of a provider.
     pub identities: OrdMap<Identity, PersonId>,
+    /// The orgs that require a second factor for logins by password.
+    pub second_factor_orgs: OrdSet<OrgId>,
     pub requests: Requests,
     pub backups: Backups,
     pub upgrades: crate::upgrades::Upgrades,
@@ -172,6 +174,7 @@ impl State {
             Event::Run(event) => self.apply_run(envelope, event),
             Event::Git(event) => self.apply_git(envelope, event),
             Event::Undelete(event) => self.apply_undelete(envelope, event),
+            Event::SecondFactor(event) => self.apply_second_factor(envelope, event),
             event => self.apply_to(event.subject(), envelope),
         }
         self.follow_runs(envelope);

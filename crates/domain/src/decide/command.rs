@@ -40,6 +40,7 @@ pub enum Command {
     Request(RequestCommand),
     Run(crate::runs::RunCommand),
     Scheduler(SchedulerCommand),
+    SecondFactor(crate::users::second_factor::SecondFactorCommand),
     Secrets(SecretsCommand),
     Token(TokenCommand),
     Undelete(crate::undelete::UndeleteCommand),

@@ -257,6 +257,7 @@ pub(crate) fn dispatch(state: &State, command: &Command, context: &Context) -> R
         Command::Request(command) => requests::decide(state, command, context),
         Command::Run(command) => crate::runs::decide::decide(state, command, context),
         Command::Scheduler(command) => node_loss::decide(state, command),
+        Command::SecondFactor(command) => crate::users::second_factor::decide(state, command, context),
         Command::Secrets(command) => secrets::decide(state, command, context),
         Command::Token(command) => tokens::decide(state, command, context),
         Command::Undelete(command) => crate::undelete::decide(state, command, context),

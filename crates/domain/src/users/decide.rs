@@ -141,7 +141,7 @@ fn unlink(state: &State, id: PersonId, context: &Context) -> Result<Decision, Re
 }
 
 /// Revokes all tokens of a user.
-fn revoke_tokens(state: &State, id: PersonId, context: &Context) -> Vec<Event> {
+pub(super) fn revoke_tokens(state: &State, id: PersonId, context: &Context) -> Vec<Event> {
     let holder = Some(Holder::Person(id));
     let own = state.tokens.iter().filter(|(_, token)| token.holder == holder && token.lives(context.now));
     own.map(|(token, _)| Event::TokenRevoked { token: *token }).collect()

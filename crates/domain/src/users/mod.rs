@@ -1,6 +1,7 @@
 //! Users: members of an org, their roles, passwords and identities.
 
 pub(crate) mod decide;
+pub mod second_factor;
 pub(crate) mod state;
 
 use crate::{event::Role, state::Identity};

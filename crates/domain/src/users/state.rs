@@ -23,10 +23,12 @@ pub struct Person {
     pub granted: Granted,
     /// Argon2id over its password, with salt and parameters, as text; empty if it has none.
     pub hash: String,
-    /// The event that last set its password. Sessions with an older one are closed.
+    /// The event that last set its password, or enabled or reset its second factor. Sessions with an older one are closed.
     pub password: EventId,
     /// Who else may know the password.
     pub password_origin: Origin,
+    /// The factor whose code a login by password needs too.
+    pub second_factor: Option<super::second_factor::SecondFactor>,
     /// The identity with which it can log in through a provider.
     pub link: Option<Link>,
     /// The event that last changed it.
@@ -180,6 +182,7 @@ impl State {
                 hash,
                 password,
                 password_origin: origin,
+                second_factor: None,
                 link,
                 changed,
                 changed_at: envelope.at,
@@ -219,6 +222,7 @@ impl State {
             Event::UserRemoved { .. } => {
                 person.removed = Some(envelope.id);
                 person.hash.clear();
+                person.second_factor = None;
                 let link = person.link.take();
                 self.person_names.remove(&person.name);
                 link.map(|link| self.identities.remove(&link.identity));

@@ -51,7 +51,8 @@ const OF_SYSTEM: [&str; 23] = [
     "webhook.suspended",
 ];
 /// Prefixes of kinds that only ever accompany what a user asked for.
-const STEPS: [&str; 14] = [
+const STEPS: [&str; 15] = [
+    "user.code_used",
     "environment.kept",
     "volume.kept",
     "git.pushed",

@@ -353,6 +353,28 @@ fn of_identities() -> Vec<Event> {
     vec![Event::UserLinked { person, identity }, Event::UserUnlinked { person }]
 }
 
+fn of_second_factors() -> Vec<Event> {
+    use holdfast_domain::second_factor::{RECOVERY_CODES, RecoveryHash, SecondFactorEvent, Seed, TimeStep};
+
+    let person = PersonId::from_u128(14);
+    let org = OrgId::from_u128(2);
+    let step = TimeStep(60_000_000);
+    let hash = RecoveryHash([5; 32]);
+    let recovery = Box::new([hash; RECOVERY_CODES]);
+
+    let events = [
+        SecondFactorEvent::Enabled { person, seed: Seed([4; 16]), step, recovery: recovery.clone() },
+        SecondFactorEvent::CodeUsed { person, step },
+        SecondFactorEvent::RecoveryCodeUsed { person, hash },
+        SecondFactorEvent::RecoveryCodesRenewed { person, recovery },
+        SecondFactorEvent::Disabled { person },
+        SecondFactorEvent::Reset { person },
+        SecondFactorEvent::RequirementSet { org, required: true },
+        SecondFactorEvent::RequirementSet { org, required: false },
+    ];
+    events.map(Event::SecondFactor).into()
+}
+
 /// The platform events that need only one sample each.
 fn of_platform() -> Vec<Event> {
     let org = OrgId::from_u128(2);
@@ -502,6 +524,7 @@ fn every_event() -> Vec<Event> {
     events.extend(crate::git::events());
     events.extend(crate::upgrades::events());
     events.extend(crate::undelete::events());
+    events.extend(of_second_factors());
     events
 }
 
