@@ -61,6 +61,7 @@ mod registries;
 mod requests;
 mod roles;
 mod search;
+mod second_factor;
 mod secret_text;
 mod secrets;
 mod server_address;
@@ -162,6 +163,10 @@ pub use requests::{RequestState, RequestVerdict};
 pub use roles::RoleRow;
 pub use roles::TokenRole;
 pub use search::{OrgSearchQuery, ResourceRef, SearchGroup, SearchResults};
+pub use second_factor::{
+    CheckedCode, Enrolment, EnrolmentRequest, LoginStep, SecondFactorProof, SecondFactorRequirement,
+    SecondFactorStatus,
+};
 pub use secret_text::SecretText;
 pub use secrets::{
     KeyRotated, NodeSecrets, NodeSecretsQuery, RevealRequest, SecretRow, SecretsChange, SecretsInstance,

@@ -25,6 +25,9 @@ pub struct OrgRow {
     pub name: Name,
     /// The time at which the org was created.
     pub created: Timestamp,
+    /// Whether its users need a second factor to log in by password.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub requires_second_factor: bool,
 }
 
 /// Give a user or a token a role on scopes, or take its roles there away.
@@ -43,6 +46,9 @@ impl Listed for OrgRow {
     const EMPTY: &'static str = "no orgs";
     const COLUMNS: &'static [Column<Self>] = &[
         ("Name", |org, _| Cell::text(&org.name)),
+        ("Second factor", |org, _| {
+            Cell::text(if org.requires_second_factor { "required" } else { "optional" })
+        }),
         ("Created", |org, _| Cell::Time(org.created)),
         ("Id", |org, _| Cell::id(org.id)),
     ];

@@ -40,6 +40,19 @@ pub struct LoginRequest {
     pub name: String,
     /// The password of that user.
     pub password: Password,
+    /// A code of the user's authenticator app, or a recovery code. A user with a second factor needs one.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub code: Option<Password>,
+    /// The id of a new second factor, which `code` confirms.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub enrolment: Option<String>,
+}
+
+impl LoginRequest {
+    /// A login without a code.
+    pub fn new(name: impl Into<String>, password: Password) -> Self {
+        Self { name: name.into(), password, code: None, enrolment: None }
+    }
 }
 
 /// A session. Its secret is in the cookie of this response.
@@ -60,6 +73,9 @@ pub struct LoginAnswer {
     pub idle: DurationMs,
     /// When the session expires, regardless of use.
     pub ends: Timestamp,
+    /// The recovery codes, if this login has confirmed a new second factor. They are in this answer only.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub recovery_codes: Vec<Password>,
 }
 
 /// The request to add a user to an org.
@@ -122,6 +138,9 @@ pub struct PersonRow {
     /// Whether the user has a password.
     #[serde(default)]
     pub password: bool,
+    /// Whether a login by password needs a code too.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub second_factor: bool,
     /// The linked OpenID identity.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub identity: Option<PersonIdentity>,
@@ -146,7 +165,8 @@ impl Listed for PersonRow {
         ("Logs in with", |user, _| {
             let identity =
                 user.identity.as_ref().map(|linked| format!("{} at {}", linked.subject, linked.issuer));
-            let ways = user.password.then(|| "password".to_owned()).into_iter().chain(identity);
+            let password = if user.second_factor { "password and second factor" } else { "password" };
+            let ways = user.password.then(|| password.to_owned()).into_iter().chain(identity);
             Cell::text(ways.collect::<Vec<_>>().join(", "))
         }),
         ("Tokens", |user, _| Cell::text(user.tokens)),

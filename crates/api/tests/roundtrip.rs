@@ -483,7 +483,12 @@ fn users_round_trip(seed: &Seed) {
     let name = seed.name.clone();
     let role = TokenRole::Admin;
     let password = Password::new(seed.text.clone());
-    same(LoginRequest { name: seed.text.clone(), password: password.clone() });
+    same(LoginRequest {
+        name: seed.text.clone(),
+        password: password.clone(),
+        code: seed.maybe(password.clone()),
+        enrolment: seed.maybe(seed.text.clone()),
+    });
     same(LoginAnswer {
         person: PersonId::from_u128(seed.bits),
         name: name.clone(),
@@ -492,6 +497,7 @@ fn users_round_trip(seed: &Seed) {
         csrf: seed.text.clone(),
         idle: DurationMs::from_ms(seed.n),
         ends: Timestamp::from_ms(seed.n),
+        recovery_codes: vec![password.clone()],
     });
     same(PersonRequest { name: name.clone(), role, on: Vec::new(), password: seed.maybe(password.clone()) });
     same(PersonChange { role: seed.maybe(role), password: seed.maybe(password.clone()) });
@@ -510,6 +516,7 @@ fn users_round_trip(seed: &Seed) {
         added: Timestamp::from_ms(seed.n),
         tokens: seed.n,
         password: seed.n.is_multiple_of(2),
+        second_factor: seed.n.is_multiple_of(3),
         identity: seed.maybe(PersonIdentity { issuer: seed.text.clone(), subject: seed.text.clone() }),
     });
 }

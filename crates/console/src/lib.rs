@@ -21,6 +21,7 @@ mod form_fields;
 mod forms;
 mod layout;
 mod login;
+mod login_steps;
 mod menu;
 mod page_context;
 mod pages;

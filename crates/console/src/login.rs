@@ -7,6 +7,7 @@
 
 use crate::{
     Console, components, layout,
+    login_steps::{self, PendingLogin},
     page_context::{ApiResult, PageUrl, body_of, parse, query},
     security_headers, session_path,
 };
@@ -19,12 +20,15 @@ use axum::{
     },
     response::{IntoResponse, Response},
 };
-use holdfast_api::{Code, LoginAnswer, Problem, Whoami, routes};
+use holdfast_api::{
+    Code, Enrolment, EnrolmentRequest, LoginAnswer, LoginRequest, LoginStep, Password, Problem, Whoami,
+    routes,
+};
 use holdfast_domain::Actor;
 use holdfast_server_http::browser::{
     Browser, Callback, FormOutcome, ProviderLogin, SEC_FETCH_SITE, Secrets, token_of,
 };
-use maud::html;
+use maud::{Markup, html};
 
 /// The headers of a browser that the API needs: those of its session and its origin.
 pub(crate) fn forwarded(browser: &HeaderMap) -> HeaderMap {
@@ -82,7 +86,46 @@ pub(crate) async fn show(
     headers: HeaderMap,
 ) -> Response {
     let url = PageUrl::new(&uri.to_string());
-    form(&console, &headers, local_page(&url.param("to")), &url.param("why"), None)
+    let to = url.param("to");
+    if !url.param("enrol").is_empty() {
+        return enrolment_form(&headers, local_page(&to), None);
+    }
+    form(&console, &headers, local_page(&to), &url.param("why"), None)
+}
+
+/// The first page of setting up a second factor, which asks for the password.
+fn enrolment_form(headers: &HeaderMap, to: &str, problem: Option<&Problem>) -> Response {
+    let title = "Set up a second factor";
+    let content = html! {
+        h1 { (title) }
+        p { "You need an authenticator app for this. First confirm your name and your password." }
+        @if let Some(problem) = problem { (components::problem(problem)) }
+        form .card method="post" action="/login" {
+            input type="hidden" name="to" value=(to);
+            input type="hidden" name="enrol" value="yes";
+            (password_fields())
+            button .primary { "Continue" }
+        }
+    };
+
+    let page = layout::public_page(title, session_path::token(headers), &content);
+    match problem {
+        Some(problem) => layout::with_status(page, problem),
+        None => page,
+    }
+}
+
+fn password_fields() -> Markup {
+    html! {
+        p {
+            label for="name" { "Name" }
+            input #name name="name" required autocomplete="username" spellcheck="false";
+        }
+        p {
+            label for="password" { "Password" }
+            input #password type="password" name="password" required autocomplete="current-password";
+        }
+    }
 }
 
 /// The login page. Its forms keep the CSRF token of the request, so that they replace its session.
@@ -101,14 +144,7 @@ fn form(console: &Console, headers: &HeaderMap, to: &str, why: &str, problem: Op
         }
         form .card method="post" action="/login" {
             input type="hidden" name="to" value=(to);
-            p {
-                label for="name" { "Name" }
-                input #name name="name" required autocomplete="username" spellcheck="false";
-            }
-            p {
-                label for="password" { "Password" }
-                input #password type="password" name="password" required autocomplete="current-password";
-            }
+            (password_fields())
             button .primary { "Log in" }
         }
         form .card method="post" action="/login" {
@@ -139,6 +175,17 @@ pub(crate) struct Login {
     name: String,
     password: String,
     to: String,
+    /// Set if the user wants to set up a second factor.
+    enrol: String,
+    /// The password, in the forms that follow the first one.
+    sealed_password: String,
+    code: String,
+    /// The id of the factor that `code` confirms. Its `secret` and `uri` only serve to show it again after a wrong code.
+    enrolment: String,
+    secret: String,
+    uri: String,
+    /// The CSRF token of the session that the page with the recovery codes leads into.
+    session: String,
 }
 
 /// `POST /login`
@@ -151,12 +198,12 @@ pub(crate) async fn submit(
     let browser = Browser { http: &console.http, headers: &headers, connection: &connection };
     let to = local_page(&login.to);
     let checked = browser.check_origin();
+    if checked.is_ok() && !login.session.is_empty() {
+        return redirect(&session_path::path(&login.session, to));
+    }
     if checked.is_ok() && login.token.is_empty() {
         // The API writes the audit entry.
-        return match with_password(&console, browser, &login).await {
-            Ok((csrf, cookies)) => with_cookies(redirect(&session_path::path(&csrf, to)), cookies),
-            Err(problem) => form(&console, &headers, to, "", Some(&problem)),
-        };
+        return with_password(&console, browser, &login).await;
     }
     let session = match checked {
         Ok(()) => with_token(&console, browser, login.token.trim()).await,
@@ -180,19 +227,101 @@ fn with_cookies(mut response: Response, cookies: impl IntoIterator<Item = Header
     response
 }
 
-/// Starts a session with a name and a password. Its CSRF token and its cookies.
-async fn with_password(
+/// Answers a form with a name and a password: with a session, or with the page of the next step.
+async fn with_password(console: &Console, browser: Browser<'_>, login: &Login) -> Response {
+    let auth = &console.http.auth;
+    let to = local_page(&login.to);
+
+    let mut password = Password::new(&login.password);
+    let mut sealed_password = login.sealed_password.clone();
+    if sealed_password.is_empty() {
+        sealed_password = auth.seal_password(&login.name, &password);
+    } else if let Some(unsealed) = auth.unseal_password(&login.name, &sealed_password) {
+        password = unsealed;
+    } else {
+        let problem =
+            Problem::new(Code::LoginExpired, "the code did not come in time").with_hint("log in again");
+        let outcome = FormOutcome::refused(&problem, None);
+        return outcome.on(form(console, browser.headers, to, "", Some(&problem)));
+    }
+
+    let csrf = session_path::token(browser.headers);
+    let pending = PendingLogin { csrf, name: &login.name, sealed_password, to };
+    if !login.enrol.is_empty() {
+        return begin_enrolment(console, browser, &pending, password).await;
+    }
+
+    let mut request = LoginRequest::new(&login.name, password);
+    if !login.code.is_empty() {
+        request.code = Some(Password::new(&login.code));
+    }
+    if !login.enrolment.is_empty() {
+        request.enrolment = Some(login.enrolment.clone());
+    }
+    let problem = match open_session(console, browser, &request, to).await {
+        Ok(response) => return response,
+        Err(problem) => problem,
+    };
+
+    match LoginStep::asked_by(&problem) {
+        Some(LoginStep::Enrolment) => begin_enrolment(console, browser, &pending, request.password).await,
+        Some(LoginStep::Code) if request.code.is_none() => pending.code_page(None),
+        Some(LoginStep::Code) if request.enrolment.is_none() => pending.code_page(Some(&problem)),
+        Some(LoginStep::Code) => {
+            let secret = Password::new(&login.secret);
+            let enrolment = Enrolment { id: login.enrolment.clone(), secret, uri: Password::new(&login.uri) };
+            pending.enrolment_page(&enrolment, Some(&problem))
+        }
+        None => form(console, browser.headers, to, "", Some(&problem)),
+    }
+}
+
+/// Logs in at the API. The response sets the cookies, and leads to the page `to`.
+async fn open_session(
     console: &Console,
     browser: Browser<'_>,
-    login: &Login,
-) -> ApiResult<(String, Vec<HeaderValue>)> {
-    let body = serde_json::json!({ "name": login.name, "password": login.password }).to_string();
-    let request = Request::post(routes::LOGIN.path()).body(Body::from(body));
-    let mut request = request.expect("a path of the API");
+    request: &LoginRequest,
+    to: &str,
+) -> ApiResult<Response> {
+    let response = post(console, browser, routes::LOGIN.path(), request).await;
+    let cookies: Vec<HeaderValue> = response.headers().get_all(header::SET_COOKIE).iter().cloned().collect();
+    let answer: LoginAnswer = parse(&body_of(response).await?)?;
+
+    let page = if answer.recovery_codes.is_empty() {
+        redirect(&session_path::path(&answer.csrf, to))
+    } else {
+        login_steps::recovery_codes_page(&answer.recovery_codes, &answer.csrf, to)
+    };
+    Ok(with_cookies(page, cookies))
+}
+
+/// Gets the secret of a new second factor from the API, and shows it.
+async fn begin_enrolment(
+    console: &Console,
+    browser: Browser<'_>,
+    pending: &PendingLogin<'_>,
+    password: Password,
+) -> Response {
+    let request = EnrolmentRequest { name: pending.name.to_owned(), password };
+    let response = post(console, browser, routes::LOGIN_ENROL.path(), &request).await;
+
+    match body_of(response).await.and_then(|body| parse::<Enrolment>(&body)) {
+        Ok(enrolment) => pending.enrolment_page(&enrolment, None),
+        Err(problem) => enrolment_form(browser.headers, pending.to, Some(&problem)),
+    }
+}
+
+/// Calls an operation of the API that needs no session, in the name of a browser.
+async fn post(
+    console: &Console,
+    browser: Browser<'_>,
+    path: &str,
+    body: &(impl serde::Serialize + Sync),
+) -> Response {
+    let body = serde_json::to_string(body).expect("a request is plain data");
+    let mut request = Request::post(path).body(Body::from(body)).expect("a path of the API");
     *request.headers_mut() = forwarded(browser.headers);
-    let response = console.send(request, browser.connection).await;
-    let cookies = response.headers().get_all(header::SET_COOKIE).iter().cloned().collect();
-    Ok((parse::<LoginAnswer>(&body_of(response).await?)?.csrf, cookies))
+    console.send(request, browser.connection).await
 }
 
 /// Starts a session with a token that the API accepts. Its user and its secrets.

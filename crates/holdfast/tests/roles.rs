@@ -6,10 +6,11 @@ use crate::support::{
 };
 use holdfast_api::Code;
 use holdfast_golden::assert_wording;
+use holdfast_rt::Clock as _;
 use holdfast_testkit::{Cli, Process, free_ports, kill};
 use std::{
     fs,
-    io::{BufRead, BufReader},
+    io::{BufRead, BufReader, Write as _},
     os::unix::fs::PermissionsExt,
     path::Path,
     process::{Child, Command, Stdio},
@@ -124,6 +125,25 @@ fn unjoined_machine_prints_join_hint() {
     cli(dir.path(), "log verify --data-dir none").exits(4);
 }
 
+/// Runs a login with `--enrol`, and answers it as a user with an authenticator app does. Returns the recovery codes.
+fn enrol(dir: &Path, login: &str, password: &str) -> Vec<String> {
+    let mut command = command(dir, &format!("{login} --enrol"));
+    command.stdin(Stdio::piped()).stdout(Stdio::piped()).stderr(Stdio::piped());
+    let mut child = command.spawn().expect("it runs");
+    let mut input = child.stdin.take().expect("piped");
+    writeln!(input, "{password}").expect("written");
+
+    let mut notes = BufReader::new(child.stderr.take().expect("piped")).lines().map_while(Result::ok);
+    let line = notes.find(|line| line.starts_with("Key for")).expect("a key");
+    let key = line.rsplit(' ').next().expect("a word");
+    let secret = holdfast_server::totp::Secret::from_base32(key).expect("Base32");
+    writeln!(input, "{}", secret.code_at(holdfast_rt::SystemClock.now())).expect("written");
+
+    let output = child.wait_with_output().expect("it ends");
+    assert!(output.status.success(), "{:?}", notes.collect::<Vec<_>>());
+    String::from_utf8_lossy(&output.stdout).lines().take(10).map(str::to_owned).collect()
+}
+
 #[test]
 fn user_logs_in_via_cli_and_loses_access_on_removal() {
     const PASSWORD: &str = "tables of green rain";
@@ -165,6 +185,17 @@ fn user_logs_in_via_cli_and_loses_access_on_removal() {
     cli(ann, "whoami").exits(3);
     cli_with_input(ann, &format!("{login} --replace"), NEW_PASSWORD).success();
     cli(ann, "whoami").stdout_has(&["(ann)", "viewer", "main"]);
+    // With a second factor, the line after the password is a code.
+    let again = format!("{login} --replace");
+    let recovery_codes = enrol(ann, &again, NEW_PASSWORD);
+    cli(ann, "users second-factor status").stdout_has(&["Unused recovery codes: 10"]);
+    cli(owner, "users").stdout_has(&["second factor"]);
+    cli_with_input(ann, &again, NEW_PASSWORD).fails(2, &["second factor"]);
+    let with_code = format!("{NEW_PASSWORD}\n{}", recovery_codes[0]);
+    cli_with_input(ann, &again, &with_code).success();
+    cli_with_input(ann, &again, &with_code).exits(3);
+    cli(owner, "users second-factor reset ann").success();
+    cli_with_input(ann, &again, NEW_PASSWORD).success();
     // `members` is a hidden alias of `users`.
     cli(owner, "members delete ann").success();
     cli(ann, "whoami").exits(3);

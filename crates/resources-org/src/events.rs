@@ -336,6 +336,10 @@ fn unsealed(fields: &mut serde_json::Value) {
 /// with it.
 pub(crate) fn data(event: &holdfast_domain::Event) -> serde_json::Value {
     use serde_json::Value;
+    // The kind and the subject say all that readers need. The rest are seeds and the hashes of recovery codes.
+    if let holdfast_domain::Event::SecondFactor(_) = event {
+        return serde_json::json!({});
+    }
     // Events about configuration are a nested enum, and their hashes are not of secrets.
     let config = if let holdfast_domain::Event::Config(event) = event { Some(event) } else { None };
     let tagged = config.map_or_else(|| serde_json::to_value(event), serde_json::to_value);

@@ -10,6 +10,7 @@ mod quotas;
 mod requests;
 mod resource_names;
 pub mod search;
+mod second_factor;
 mod sessions;
 mod tokens;
 mod users;
@@ -38,6 +39,13 @@ handlers! {
     OWN_TOKEN_CREATE: write(users::own_token),
     OWN_TOKEN_REVOKE: write(users::revoke_own),
     LOGIN: custom(sessions::login),
+    LOGIN_ENROL: custom(sessions::begin_enrolment),
+    LOGIN_CODE_RECORD: custom(sessions::record_code),
+    OWN_SECOND_FACTOR: read(second_factor::status),
+    OWN_RECOVERY_CODES: write(second_factor::renew_recovery_codes),
+    OWN_SECOND_FACTOR_DISABLE: write(second_factor::disable),
+    MEMBER_SECOND_FACTOR_RESET: write(second_factor::reset),
+    SECOND_FACTOR_REQUIRE: write(second_factor::set_requirement),
     LOGOUT: custom(sessions::logout),
     MEMBERS: read(users::list),
     MEMBER_ADD: write(users::create),

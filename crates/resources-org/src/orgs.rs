@@ -14,9 +14,14 @@ pub(crate) async fn list(read: Read, (): ()) -> Result<Page<OrgRow>> {
         .org_names
         .iter()
         .filter(|(name, _)| sees_all || caller.reaches_into(state, &RoleScope::Org((*name).clone())));
-    Ok(read.page(
-        seen.map(|(name, id)| (name.to_string(), OrgRow { id: *id, name: name.clone(), created: id.time() })),
-    ))
+
+    let mut rows = Vec::new();
+    for (name, id) in seen {
+        let requires_second_factor = state.second_factor_orgs.contains(id);
+        let row = OrgRow { id: *id, name: name.clone(), created: id.time(), requires_second_factor };
+        rows.push((name.to_string(), row));
+    }
+    Ok(read.page(rows.into_iter()))
 }
 
 /// `POST /v1/orgs`

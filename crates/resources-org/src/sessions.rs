@@ -5,10 +5,13 @@ use axum::{
     http::{HeaderValue, header},
     response::{IntoResponse, Response},
 };
-use holdfast_api::LoginRequest;
+use holdfast_api::{EnrolmentRequest, LoginRequest};
 use holdfast_server_http::{
     Caller, Http, RawRequest, Result, Versioned,
-    sessions::{NewSession, check_origin, close, is_browser, open},
+    layers::forwarding,
+    password_login,
+    second_factor::recording,
+    sessions::{NewSession, check_origin, close, is_browser},
 };
 
 /// `POST /v1/login`. Pages of other sites may not log a user in.
@@ -18,13 +21,41 @@ pub(crate) async fn login(State(http): State<Http>, request: RawRequest) -> Resu
         check_origin(headers)?;
     }
     let body: LoginRequest = request.json()?;
-    let NewSession { cookies, answer } = open(&http.auth, &body, &request.parts).await?;
+    let NewSession { cookies, answer } = password_login::open(&http, &body, &request.parts).await?;
     let mut response = Versioned::new(http.core.state().head, answer).into_response();
     for cookie in cookies {
         response.headers_mut().append(header::SET_COOKIE, cookie);
     }
     response.headers_mut().insert(header::CACHE_CONTROL, HeaderValue::from_static("no-store"));
     Ok(response)
+}
+
+/// `POST /v1/login/enrolment`
+pub(crate) async fn begin_enrolment(State(http): State<Http>, request: RawRequest) -> Result<Response> {
+    if is_browser(&request.parts.headers) {
+        check_origin(&request.parts.headers)?;
+    }
+
+    // Only the leader can create the cluster's key, from which secrets are derived.
+    if http.core.state().secrets.own.is_none()
+        && !http.core.leads()
+        && let Some(answer) = forwarding::instead(&http, &request).await
+    {
+        return Ok(answer);
+    }
+
+    let body: EnrolmentRequest = request.json()?;
+    let enrolment = password_login::begin_enrolment(&http, &body, &request.parts).await?;
+
+    let mut response = Versioned::new(http.core.state().head, enrolment).into_response();
+    response.headers_mut().insert(header::CACHE_CONTROL, HeaderValue::from_static("no-store"));
+    Ok(response)
+}
+
+/// `POST /v1/login/codes`
+pub(crate) async fn record_code(State(http): State<Http>, request: RawRequest) -> Result<Response> {
+    let event = recording::record_for_member(&http, &request).await?;
+    Ok(Versioned::new(event, event).into_response())
 }
 
 /// `POST /v1/logout`

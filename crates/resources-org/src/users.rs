@@ -12,15 +12,13 @@ use holdfast_domain::{
 use holdfast_server_core::Secret;
 use holdfast_server_http::{
     Caller, Credential, FromPath, PathParams, Principal, Read, Result, Write, lookup, missing, permissions,
-    refused,
-    sessions::{self, password},
-    token_lifetime,
+    refused, sessions::password, token_lifetime,
 };
 use holdfast_types::{EventId, Name, OrgId, PersonId, Timestamp, TokenId};
 
 /// A user that a path names, whom the caller may change.
 pub(crate) struct UserRef {
-    id: PersonId,
+    pub(crate) id: PersonId,
     record: Person,
 }
 
@@ -74,6 +72,7 @@ fn row(read: &Read, id: PersonId, person: &Person, now: Timestamp) -> Option<Per
         added: id.time(),
         tokens: valid.count() as u64,
         password: !person.hash.is_empty(),
+        second_factor: person.second_factor.is_some(),
         identity: person.link.as_ref().map(|link| PersonIdentity {
             issuer: link.identity.issuer.clone(),
             subject: link.identity.subject.clone(),
@@ -128,7 +127,7 @@ pub(crate) async fn unlink(_: Write, user: UserRef) -> Result<Command> {
 }
 
 /// The calling user, by a session or by a token of its own.
-fn own(state: &State, caller: &Caller) -> Result<(PersonId, Person)> {
+pub(crate) fn own(state: &State, caller: &Caller) -> Result<(PersonId, Person)> {
     let record = caller.person(state).and_then(|id| Some((id, state.people.get(&id)?.clone())));
     record.ok_or_else(|| {
         refused(Code::Forbidden, "this token does not belong to a user")
@@ -153,7 +152,7 @@ pub(crate) async fn own_password(write: Write<PasswordChange>, (): ()) -> Result
     http.auth.logins.forgive(&attempt);
     let hash = Some(password::hash(&http.auth, Actor::Person(id), &password).await?);
     // The password that was checked may have been replaced meanwhile.
-    if sessions::user_of(&http.core.state(), id, person.password).is_none() {
+    if !http.core.state().people.get(&id).is_some_and(|now| now.proves(person.password)) {
         return Err(refused(Code::Conflict, "the password was changed meanwhile"));
     }
     Ok(Command::User(UserCommand::Set { person: id, role: None, hash }))

@@ -1,11 +1,11 @@
-//! Throttles logins after wrong passwords, by name, address and device. The counters are in memory and bounded.
+//! Throttles logins after wrong passwords and codes, by name, address, device and user. The counters are in memory and bounded.
 
 use crate::{
     known_devices::Device,
     rate_limit::{locked, rate_limited},
     response::Result,
 };
-use holdfast_types::{DurationMs, PersonId};
+use holdfast_types::{DurationMs, EventId, PersonId};
 use std::{
     collections::BTreeMap,
     net::IpAddr,
@@ -27,6 +27,11 @@ const LOGIN_FAILURES_PER_ADDRESS: u32 = 50;
 pub const LOGIN_FAILURES_PER_NAME: u32 = 100;
 /// The window in which failed logins are counted.
 pub const LOGIN_WINDOW: DurationMs = DurationMs::from_secs(300);
+/// Wrong codes of an authenticator app within [`CODE_WINDOW`] per user, from all sources together. Three of a million
+/// codes are right at a time, so a year of guessing at one server succeeds with a chance of about 2 %.
+pub const CODE_FAILURES: u32 = 10;
+/// The window in which wrong codes are counted.
+const CODE_WINDOW: DurationMs = DurationMs::from_secs(12 * 3600);
 /// Names, addresses and devices whose failed logins are counted; past it those with the fewest are forgotten.
 const LOGIN_THROTTLE_ENTRIES_MAX: usize = 10_000;
 
@@ -37,6 +42,8 @@ const LOGIN_THROTTLE_ENTRIES_MAX: usize = 10_000;
 #[derive(Debug, Default)]
 pub struct Logins {
     failures: Mutex<Failures>,
+    /// These are kept apart, so that failed logins under invented names cannot push them out.
+    code_failures: Mutex<Failures>,
     opened: AtomicU64,
     failed: AtomicU64,
     rejected: AtomicU64,
@@ -53,6 +60,8 @@ enum Counter {
     Address(IpAddr),
     /// Logins with a provider.
     Provider(IpAddr),
+    /// The codes of a user since the event that set the password. A new password shuts out the person who was guessing.
+    Codes(PersonId, EventId),
 }
 
 impl Counter {
@@ -61,7 +70,14 @@ impl Counter {
             Self::Device(_) | Self::Member(_) | Self::NameFrom(..) => LOGIN_FAILURES,
             Self::Address(_) | Self::Provider(_) => LOGIN_FAILURES_PER_ADDRESS,
             Self::Name(_) => LOGIN_FAILURES_PER_NAME,
+            Self::Codes(..) => CODE_FAILURES,
         }
+    }
+
+    /// How much is left of a window that began at `since`.
+    fn time_left(&self, since: Instant, now: Instant) -> Duration {
+        let window = if matches!(self, Self::Codes(..)) { CODE_WINDOW } else { LOGIN_WINDOW };
+        Duration::from(window).saturating_sub(now.duration_since(since))
     }
 }
 
@@ -89,6 +105,23 @@ impl Logins {
     /// Counts an attempt of a logged-in user to change its password.
     pub fn begin_again(&self, member: PersonId) -> Result<Attempt> {
         self.begin_by(None, vec![Counter::Member(member)])
+    }
+
+    /// Counts a guess at the code of a user's app. `password` is the event that set the password which was given.
+    pub(crate) fn begin_code(&self, member: PersonId, password: EventId) -> Result<Attempt> {
+        let by = vec![Counter::Codes(member, password)];
+        let Some(wait) = locked(&self.code_failures).count(&by, Instant::now()) else {
+            return Ok(Attempt(by));
+        };
+
+        self.rejected.fetch_add(1, Ordering::Relaxed);
+        let or = ", or use a recovery code; if the wrong codes were not yours, change your password";
+        Err(rate_limited("too many wrong codes were tried with this user's password", wait, or))
+    }
+
+    /// The code was right.
+    pub(crate) fn forgive_code(&self, attempt: &Attempt) {
+        locked(&self.code_failures).forgive(&attempt.0);
     }
 
     /// Counts an attempt to log in with a provider, whose user is not known yet.
@@ -144,14 +177,20 @@ struct Failures(BTreeMap<Counter, (Instant, u32)>);
 impl Failures {
     /// Adds a failure to each counter, or returns how long to wait.
     fn count(&mut self, all: &[Counter], now: Instant) -> Option<Duration> {
-        let window = Duration::from(LOGIN_WINDOW);
-        let left = |since: Instant| window.saturating_sub(now.duration_since(since));
-        let full = all.iter().filter_map(|by| self.0.get(by).filter(|(_, count)| *count >= by.limit()));
-        if let Some(wait) = full.map(|(since, _)| left(*since)).max().filter(|wait| !wait.is_zero()) {
+        let mut wait = Duration::ZERO;
+        for by in all {
+            if let Some((since, count)) = self.0.get(by)
+                && *count >= by.limit()
+            {
+                wait = wait.max(by.time_left(*since, now));
+            }
+        }
+        if !wait.is_zero() {
             return Some(wait);
         }
+
         if self.0.len() + all.len() > LOGIN_THROTTLE_ENTRIES_MAX {
-            self.0.retain(|_, (since, _)| !left(*since).is_zero());
+            self.0.retain(|by, (since, _)| !by.time_left(*since, now).is_zero());
         }
         for by in all {
             // The smallest counter is dropped: otherwise many invented names would reset that of a real one.
@@ -160,7 +199,7 @@ impl Failures {
                 fewest.map(|(by, _)| by.clone()).map(|by| self.0.remove(&by));
             }
             let (since, count) = self.0.entry(by.clone()).or_insert((now, 0));
-            if left(*since).is_zero() {
+            if by.time_left(*since, now).is_zero() {
                 *since = now;
                 *count = 0;
             }
@@ -192,6 +231,23 @@ mod tests {
         }
         assert_eq!(locked(&logins.failures).0.len(), LOGIN_THROTTLE_ENTRIES_MAX);
         assert!(logins.begin("ann", None, None).is_err());
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn wrong_codes_count_for_hours_or_until_a_new_password() {
+        let logins = Logins::default();
+        let ann = PersonId::from_u128(1);
+        let password = EventId::new(1);
+        for _ in 0..CODE_FAILURES {
+            let _failed = logins.begin_code(ann, password).expect("it may be tried");
+        }
+
+        tokio::time::advance(LOGIN_WINDOW.into()).await;
+        assert!(logins.begin_code(ann, password).is_err());
+        assert!(logins.begin_code(ann, EventId::new(2)).is_ok());
+
+        tokio::time::advance(CODE_WINDOW.into()).await;
+        assert!(logins.begin_code(ann, password).is_ok());
     }
 
     fn at(text: &str) -> Option<IpAddr> {

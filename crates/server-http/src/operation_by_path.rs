@@ -61,8 +61,14 @@ mod tests {
             let changes = match row.access {
                 May(permission) => !reads.contains(&permission) || row.path == routes::CONFIG_CLIENTS.path(),
                 Node => true,
-                Open => [routes::ENROL.path(), routes::LOGIN.path(), routes::GIT_NOTIFY.path()]
-                    .contains(&row.path),
+                Open => [
+                    routes::ENROL.path(),
+                    routes::LOGIN.path(),
+                    routes::LOGIN_ENROL.path(),
+                    routes::LOGIN_CODE_RECORD.path(),
+                    routes::GIT_NOTIFY.path(),
+                ]
+                .contains(&row.path),
             };
             assert!(changes, "{} {}", row.method, row.path);
         }

@@ -13,7 +13,7 @@ use std::collections::BTreeMap;
 
 /// Fields that are not hashed: the hash goes into the log, and a reader of the log could test passwords against a fast
 /// hash.
-const NOT_HASHED: [&str; 2] = ["password", "current"];
+const NOT_HASHED: [&str; 3] = ["password", "current", "code"];
 
 /// The objects whose values are not hashed for the same reason. The names of their fields are.
 const NAMES_HASHED: [&str; 2] = ["secrets", "credentials"];

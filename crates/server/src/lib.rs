@@ -29,9 +29,10 @@ pub use holdfast_server_http::browser;
 pub use holdfast_server_http::{
     Http, Listener, NODE_STREAMS, Options, Pages, STREAMS,
     image_resolver::{ImageQuery, Images, Resolving},
-    login_throttle::{LOGIN_FAILURES, LOGIN_FAILURES_PER_NAME, LOGIN_WINDOW},
+    login_throttle::{CODE_FAILURES, LOGIN_FAILURES, LOGIN_FAILURES_PER_NAME, LOGIN_WINDOW},
     openapi::openapi,
     permissions::access,
+    second_factor::totp,
     serve::{SERVER_CONNECTIONS, SERVER_RESERVED_FDS, Transport, serve_with},
     sessions::{
         SESSIONS_PER_PRINCIPAL_MAX,

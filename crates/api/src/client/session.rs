@@ -1,6 +1,9 @@
 //! Sessions: logging in with a name and a password.
 
-use crate::{Client, ClientError, LoginAnswer, LoginRequest, OwnTokenRequest, Receipt, client::Wire, routes};
+use crate::{
+    Client, ClientError, Enrolment, EnrolmentRequest, LoginAnswer, LoginRequest, OwnTokenRequest, Receipt,
+    client::Wire, routes,
+};
 use holdfast_types::RequestId;
 use reqwest::{Method, RequestBuilder, header};
 
@@ -43,6 +46,20 @@ impl Client {
         let Some(cookie) = cookie else { return Err(wire.bad(status, "missing session cookie".into())) };
         let answer = wire.answer(response).await?;
         Ok(Session { wire, cookie: Cookie(cookie), device, answer })
+    }
+
+    /// Gets the secret of a new second factor. A login with its id and its first code switches it on.
+    pub async fn begin_enrolment(
+        &self,
+        request: &EnrolmentRequest,
+        device: Option<&str>,
+    ) -> Result<Enrolment, ClientError> {
+        let wire = self.wire.clone().without_secret();
+        let mut call = wire.call(Method::POST, routes::LOGIN_ENROL.path()).json(request);
+        if let Some(device) = device {
+            call = call.header(header::COOKIE, device);
+        }
+        wire.json(call).await
     }
 }
 

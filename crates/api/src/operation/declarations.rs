@@ -468,6 +468,20 @@ operations! {
     OWN_TOKEN_REVOKE: Order = order("/v1/whoami/tokens/{id}", Own).method("DELETE").filtered();
     /// Log in and get a session cookie
     LOGIN: Operation<LoginRequest, LoginAnswer> = post("/v1/login", Open).by_local();
+    /// Get the secret of a new second factor, which a login then confirms
+    LOGIN_ENROL: Operation<crate::EnrolmentRequest, crate::Enrolment> = post("/v1/login/enrolment", Open).by_local();
+    /// Record the code of a login (only for the servers of the cluster)
+    LOGIN_CODE_RECORD: Operation<crate::CheckedCode, holdfast_types::EventId> = post("/v1/login/codes", Open).by_local();
+    /// Get the state of the caller's second factor
+    OWN_SECOND_FACTOR: One<crate::SecondFactorStatus> = one("/v1/whoami/second-factor").to(May(Own)).filtered();
+    /// Replace the caller's recovery codes; the new ones are returned only once
+    OWN_RECOVERY_CODES: Write<crate::SecondFactorProof> = write("/v1/whoami/second-factor/recovery-codes", Own).filtered();
+    /// Switch off the caller's second factor
+    OWN_SECOND_FACTOR_DISABLE: Write<crate::SecondFactorProof> = write("/v1/whoami/second-factor/disable", Own).filtered();
+    /// Reset a user's second factor
+    MEMBER_SECOND_FACTOR_RESET: Order = order("/v1/members/{name}/second-factor", Govern).method("DELETE").reauthenticated().filtered();
+    /// Require a second factor for logins by password in an org, or stop requiring it
+    SECOND_FACTOR_REQUIRE: Write<crate::SecondFactorRequirement> = write("/v1/orgs/{org}/second-factor", Govern).reauthenticated();
     /// Log out
     LOGOUT: Operation = nothing("/v1/logout", May(Own)).by_local().filtered();
     /// List users

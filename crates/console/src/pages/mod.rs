@@ -22,6 +22,7 @@ pub(crate) mod overview;
 pub(crate) mod requests;
 pub(crate) mod routes;
 pub(crate) mod search;
+mod second_factor;
 pub(crate) mod tokens;
 pub(crate) mod users;
 pub(crate) mod views;
@@ -54,6 +55,7 @@ pub(crate) static ACTIONS: &[(&str, &[Action])] = &[
     ("/requests", requests::ACTIONS),
     ("/views", views::ACTIONS),
     ("/members", users::ACTIONS),
+    ("/members", second_factor::ACTIONS),
     ("/tokens", tokens::ACTIONS),
     ("/certificates", certificates::ACTIONS),
     ("/channels", channels::ACTIONS),

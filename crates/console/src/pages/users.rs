@@ -1,7 +1,7 @@
 //! Users, service accounts, and the user's own password and tokens.
 
 use super::{
-    next_page,
+    next_page, second_factor,
     tokens::{self, EXPIRES_IN, NAME, ROLE, SCOPE, scope_flags, tokens_table},
 };
 use crate::{
@@ -58,6 +58,10 @@ pub(crate) static ACTIONS: &[Action] = &[
         .command("users set {name} --password")
         .note("Ends the sessions of the old password.")
         .fields(&[NEW_PASSWORD]),
+    Action::new("reset-second-factor", "Reset the second factor", &routes::MEMBER_SECOND_FACTOR_RESET)
+        .command("users second-factor reset {name}")
+        .note("For a user who has lost the device and the recovery codes. Ends the user's tokens, and the sessions \
+             of the password."),
     Action::new("link-member", "Link to a login provider", &routes::MEMBER_LINK)
         .command("users link {name} --issuer {issuer} --subject {subject}")
         .note("This identity can then log in as this user. A refused login shows issuer and subject.")
@@ -108,6 +112,7 @@ async fn render(page: &PageContext) -> ApiResult<Markup> {
     if let Some(name) = &page.user.member {
         forms = forms.hidden("member", name);
     }
+    let second_factor = second_factor::render(page).await?;
     let has_session = page.user.token.is_none();
     let actions = ACTIONS.iter().filter(|action| match action.key {
         "own-password" => page.user.member.is_some(),
@@ -126,6 +131,7 @@ async fn render(page: &PageContext) -> ApiResult<Markup> {
             (tokens_table(page, "services", "Service accounts", services, &tokens::ACTIONS[1]))
         }
         (card("account", "Your account", &account(page)))
+        (second_factor)
         @if page.user.member.is_some() { (tokens_table(page, "own", "Your tokens", &own, &ACTIONS[2])) }
         (forms.show(page, rare))
     })

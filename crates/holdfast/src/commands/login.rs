@@ -2,7 +2,7 @@
 
 use crate::{
     args::Global,
-    commands::write_progress,
+    commands::{second_factor, write_progress},
     context::{
         Context,
         saved::{SavedContexts, saved_path},
@@ -16,7 +16,7 @@ use holdfast_types::{DurationMs, Name, RequestId};
 
 #[derive(Debug, Args)]
 pub struct LoginArgs {
-    /// The user; the password is prompted for, or read as one line from standard input
+    /// The user; the password and the code of a second factor are prompted for, or read as lines from standard input
     pub name: Name,
     /// The role of the token [default: the role of the user]
     #[arg(long)]
@@ -30,6 +30,9 @@ pub struct LoginArgs {
     /// Replace the saved token, which may be the only copy
     #[arg(long)]
     pub replace: bool,
+    /// Set up a second factor with an authenticator app; this revokes your other tokens
+    #[arg(long)]
+    pub enrol: bool,
 }
 
 /// Asks for the password, makes a token of the member's own, and saves it for the commands that follow.
@@ -53,13 +56,17 @@ pub async fn login(context: &Context, global: &Global, args: LoginArgs) -> Resul
         return Err(Failure::usage(what, hint));
     }
     let password = password::ask(&format!("password of {}: ", args.name))?;
-    let request = LoginRequest { name: args.name.to_string(), password };
+    let request = LoginRequest::new(args.name.as_str(), password);
     // Identifies this client, so that failed logins of others do not lock it out.
     let known = path.with_extension("device");
     let servers = context.servers();
     let device = std::fs::read_to_string(&known).unwrap_or_default();
     let device = device.split_once('\n').filter(|(of, _)| *of == servers).map(|(_, device)| device);
-    let session = context.client.login(&request, device).await.map_err(Failure::of_read)?;
+    let session = if args.enrol {
+        second_factor::enrol(context, request, device).await?
+    } else {
+        second_factor::log_in(context, request, device).await?
+    };
     if let Some(device) = &session.device
         && let Err(error) = files::replace_private(&known, &format!("{servers}\n{device}"))
     {

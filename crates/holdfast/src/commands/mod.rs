@@ -55,6 +55,7 @@ mod requests;
 mod role_scopes;
 mod routes_and_grants;
 mod scale_restart;
+mod second_factor;
 mod secrets;
 mod setup;
 mod short_ids;

@@ -1,6 +1,6 @@
 //! `users`
 
-use super::{role_scopes::ScopeArgs, write_progress};
+use super::{role_scopes::ScopeArgs, second_factor, write_progress};
 use crate::{args::Global, context::Context, failure::Failure, password};
 use clap::Subcommand;
 use holdfast_api::{GrantRequest, PasswordChange, PersonChange, PersonIdentity, PersonRequest, routes};
@@ -81,6 +81,11 @@ pub enum UsersVerb {
     /// Change your own password; your sessions and tokens end. Both passwords are prompted for, or read as two lines
     /// from standard input
     Password,
+    /// Manage second factors; to set up your own, run `holdfast login NAME --enrol`
+    SecondFactor {
+        #[command(subcommand)]
+        verb: second_factor::SecondFactorVerb,
+    },
 }
 
 /// Lists, adds, changes, removes.
@@ -121,6 +126,7 @@ pub async fn run(context: &Context, global: &Global, verb: Option<UsersVerb>) ->
             context.write(routes::MEMBER_LINK, &[&name], &identity).await?
         }
         UsersVerb::Unlink { name } => context.write(routes::MEMBER_UNLINK, &[&name], &()).await?,
+        UsersVerb::SecondFactor { verb } => return second_factor::run(context, verb).await,
         UsersVerb::Password => {
             let current = password::ask("current password: ")?;
             let change = PasswordChange { current, password: password::ask_new("new password: ")? };

@@ -26,13 +26,14 @@ use holdfast_server_storage::audit::{self, AuditedAttempt, Ended, Note};
 use serde_json::json;
 
 /// Operations without an event in the log: the journal has a line if they are executed, too.
-const UNLOGGED: [&str; 7] = [
+const UNLOGGED: [&str; 8] = [
     at::VOLUME_COPY_OUT.path(),
     at::VOLUME_COPY_IN.path(),
     at::VIEW_REBUILD.path(),
     at::CLUSTER_SNAPSHOT.path(),
     at::CLUSTER_BACKUP.path(),
     at::LOGIN.path(),
+    at::LOGIN_ENROL.path(),
     at::LOGOUT.path(),
 ];
 

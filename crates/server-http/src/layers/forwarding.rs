@@ -486,7 +486,14 @@ mod tests {
             let about_members = operation.path.starts_with(at::CLUSTER.path())
                 && !operation.path.starts_with(at::UPGRADE.path())
                 && ![at::CLUSTER_JOIN_TOKENS.path(), at::CLUSTER_BACKUP.path()].contains(&operation.path);
-            let others = [at::ASK.path(), at::VIEW_REBUILD.path(), at::LOGIN.path(), at::LOGOUT.path()];
+            let others = [
+                at::ASK.path(),
+                at::VIEW_REBUILD.path(),
+                at::LOGIN.path(),
+                at::LOGIN_ENROL.path(),
+                at::LOGIN_CODE_RECORD.path(),
+                at::LOGOUT.path(),
+            ];
             let is_copy = [at::VOLUME_COPY_IN.path(), at::VOLUME_COPY_OUT.path()].contains(&operation.path);
             let is_push =
                 operation.path.starts_with("/v2/") || operation.path.starts_with("/v1/node/builds/{run}/");

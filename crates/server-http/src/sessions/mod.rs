@@ -1,7 +1,7 @@
 //! Sessions of the web console, and protection against cross-site requests.
 //!
 //! ```text
-//!   name + password ─▶ open ──────────┐
+//!   password ─▶ open_with_password ───┐
 //!   token ─▶ begin_with_token ────────┤
 //!   a provider's word ─▶ open_linked ─┴─▶ begin ─▶ cookie + CSRF token ─▶ authenticate (each request) ─▶ Caller
 //!                                            │ handed on to the leader: the member says who it is
@@ -15,6 +15,7 @@
 //!   the hash of its cookie together with its CSRF token, which stays in the origin of the console.
 //! - A session is invalid once its user was removed, the password or identity link that opened it changed, or its
 //!   token is invalid. The role is read from the log for each request.
+//! - A session from a password is invalid while an org requires a second factor that its user does not have.
 //! - A browser has one session: a login from one of its pages ends it.
 //! - Requests that an open page makes by itself do not keep the session alive.
 //! - A write needs the same origin. A shell needs a grant too: see [`shells`].
@@ -26,7 +27,9 @@ pub mod lifetimes;
 pub mod oidc;
 pub mod password;
 pub mod providers;
+mod sealed_password;
 pub mod shells;
+mod used_codes;
 
 use crate::{
     audit_attempt::Attempt,
@@ -37,15 +40,13 @@ use crate::{
     login_throttle::Logins,
     permissions,
     response::{ApiError, Result},
-    serve::Peer,
 };
 use axum::{
     extract::Request,
     http::{Extensions, HeaderMap, HeaderName, HeaderValue, header, request::Parts},
 };
-use futures_util::future::BoxFuture;
 use holdfast_api::{
-    Code, LoginAnswer, LoginRequest, Problem,
+    Code, LoginAnswer, Problem,
     operation::{Access, Declared},
     routes,
 };
@@ -59,7 +60,6 @@ use holdfast_server_storage::audit::Audit;
 use holdfast_types::{DurationMs, EventId, Name, PersonId, Timestamp, TokenId, cookie};
 use lifetimes::{REAUTHENTICATION_TTL, SESSION_IDLE, SESSION_TTL};
 use parking_lot::Mutex;
-use password::Lane;
 use sha2::{Digest, Sha256};
 use std::collections::BTreeMap;
 
@@ -83,11 +83,15 @@ pub struct Authenticator {
     pub logins: Logins,
     providers: oidc::Providers,
     pub hashers: password::Hashers,
+    pub(crate) used_codes: used_codes::UsedCodes,
+    password_key: ring::aead::LessSafeKey,
 }
 
 impl Authenticator {
     pub(crate) fn new(core: Core, audit: Audit, providers: oidc::Providers) -> Self {
         Self {
+            password_key: sealed_password::new_key(&core),
+            used_codes: used_codes::UsedCodes::default(),
             core,
             audit,
             sessions: Sessions::default(),
@@ -303,9 +307,13 @@ fn caller(state: &Decided, by: Credential, now: Timestamp) -> Result<Caller> {
     }
 }
 
-/// The user of a session, if the password or identity link that opened it is unchanged.
+/// The user of a session, if the password or identity link that opened it is unchanged and still enough.
 pub fn user_of(state: &Decided, id: PersonId, proof: EventId) -> Option<&Person> {
-    state.people.get(&id).filter(|person| person.proves(proof))
+    let person = state.people.get(&id).filter(|person| person.proves(proof))?;
+    if proof == person.password && state.must_enrol(person) {
+        return None;
+    }
+    Some(person)
 }
 
 /// The session whose cookie and CSRF token a request has. Keeps it alive, unless the page made the request by itself.
@@ -329,7 +337,7 @@ pub(crate) fn find(
     }
 }
 
-fn session_ended() -> ApiError {
+pub(crate) fn session_ended() -> ApiError {
     let problem = Problem::new(Code::Unauthenticated, "the session has ended");
     problem.with_hint("log in again").into()
 }
@@ -418,60 +426,38 @@ fn begin(auth: &Authenticator, session: Session, connection: &Extensions) -> Sec
     Secrets { cookie: cookie(secret.reveal(), is_encrypted(connection)), csrf }
 }
 
-/// Verifies a name and a password and opens a session.
-pub fn open<'a>(
-    auth: &'a Authenticator,
-    body: &'a LoginRequest,
-    parts: &'a Parts,
-) -> BoxFuture<'a, Result<NewSession>> {
-    Box::pin(async move {
-        let address = parts.extensions.get::<Peer>().map(|peer| peer.0);
-        let name = body.name.trim().parse::<Name>().ok();
-        // Invalid names are counted together.
-        let counted = name.as_ref().map_or("", Name::as_str).to_owned();
-        let state = auth.core.state();
-        let id = name.and_then(|name| state.person_names.get(&name).copied());
-        let user = id.and_then(|id| Some((id, state.people.get(&id)?)));
-        let device = Device::of(&auth.core, &parts.headers, &parts.extensions).await;
-        let device = device.filter(|device| Some(device.member) == id);
-        // Without a free place the password is not tried.
-        let slot = auth.hashers.reserve(if device.is_some() { Lane::Known } else { Lane::Unknown })?;
-        let attempt = auth.logins.begin(&counted, address, device)?;
-        // A user without a password is treated like an unknown one.
-        let hash = user.map(|(_, person)| person.hash.clone()).filter(|hash| !hash.is_empty());
-        let fits = slot.check(&body.password, hash).await?;
-        let Some((id, person)) = user.filter(|_| fits) else {
-            auth.logins.failed();
-            tracing::info!(name = counted, ?address, "a login failed");
-            return Err(Problem::new(Code::Unauthenticated, "the name or the password is wrong").into());
-        };
-        // Verifying took a while: the password may have changed.
-        if user_of(&auth.core.state(), id, person.password).is_none() {
-            return Err(session_ended());
-        }
-        auth.logins.forgive(&attempt);
-        let role = permissions::to_api(person.role).ok_or_else(session_ended)?;
-        let by = Credential::Session { person: id, proof: person.password };
-        Attempt::is_of(&parts.extensions, by.owner());
-        let previous = current_key(auth, &parts.headers, &parts.extensions);
-        // Other clients log in for the one thing that they do, as `holdfast login` does for a token.
-        let is_reauthentication = previous.is_some() || !is_browser(&parts.headers);
-        auth.sessions.end(previous);
-        let Secrets { cookie, csrf } =
-            begin(auth, Session::new(auth, by, is_reauthentication), &parts.extensions);
-        let cookies =
-            std::iter::once(cookie).chain(Device::cookie(&auth.core, id, &parts.extensions).await).collect();
-        let answer = LoginAnswer {
-            person: id,
-            name: person.name.clone(),
-            role,
-            org: state.orgs.get(&person.org).map(|org| org.name.clone()),
-            csrf,
-            idle: SESSION_IDLE,
-            ends: auth.core.now().plus(SESSION_TTL),
-        };
-        Ok(NewSession { cookies, answer })
-    })
+/// Opens a session for a user whom [`crate::password_login`] has verified. `proof` is [`Person::password`] as verified.
+pub(crate) async fn open_with_password(
+    auth: &Authenticator,
+    id: PersonId,
+    proof: EventId,
+    parts: &Parts,
+) -> Result<NewSession> {
+    let state = auth.core.state();
+    let person = user_of(&state, id, proof).ok_or_else(session_ended)?;
+    let role = permissions::to_api(person.role).ok_or_else(session_ended)?;
+
+    let previous = current_key(auth, &parts.headers, &parts.extensions);
+    // Other clients log in for the one thing that they do, as `holdfast login` does for a token.
+    let is_reauthentication = previous.is_some() || !is_browser(&parts.headers);
+    auth.sessions.end(previous);
+
+    let session = Session::new(auth, Credential::Session { person: id, proof }, is_reauthentication);
+    let Secrets { cookie, csrf } = begin(auth, session, &parts.extensions);
+    let mut cookies = vec![cookie];
+    cookies.extend(Device::cookie(&auth.core, id, &parts.extensions).await);
+
+    let answer = LoginAnswer {
+        person: id,
+        name: person.name.clone(),
+        role,
+        org: state.orgs.get(&person.org).map(|org| org.name.clone()),
+        csrf,
+        idle: SESSION_IDLE,
+        ends: auth.core.now().plus(SESSION_TTL),
+        recovery_codes: Vec::new(),
+    };
+    Ok(NewSession { cookies, answer })
 }
 
 /// Opens a session for an identity that a provider has confirmed, and ends the browser's previous one. None if no

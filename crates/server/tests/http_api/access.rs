@@ -37,6 +37,8 @@ pub fn is_open(path: &str) -> bool {
         routes::VERSION.path(),
         routes::ENROL.path(),
         routes::LOGIN.path(),
+        routes::LOGIN_ENROL.path(),
+        routes::LOGIN_CODE_RECORD.path(),
         routes::GIT_NOTIFY.path(),
     ];
     open.contains(&path)

@@ -41,6 +41,7 @@ mod reference_page;
 mod roles;
 mod route_passwords;
 mod scopes;
+mod second_factor;
 mod secrets;
 mod server;
 mod sessions;

@@ -304,7 +304,7 @@ async fn session_ends_on_unlink_or_removal_and_password_fails() {
     let session = fixture.log_in(SUBJECT).await.session.expect("a session");
     assert_eq!(fixture.status_of(&session).await, 200);
     for password in ["", "anything at all"] {
-        let request = LoginRequest { name: "ann".into(), password: Password::new(password) };
+        let request = LoginRequest::new("ann", Password::new(password));
         let refused = api.client("").login(&request, None).await.expect_err("she has none");
         assert_eq!(refused.code(), Some(Code::Unauthenticated));
     }
@@ -447,7 +447,7 @@ async fn provider_failure_does_not_block_other_logins() {
         fixture.begin_refused().await.assert_refused(Code::ProviderUnavailable);
         eprintln!("{mistake:?}");
     }
-    let request = LoginRequest { name: "bea".into(), password: Password::new(PASSWORD) };
+    let request = LoginRequest::new("bea", Password::new(PASSWORD));
     fixture.api.client("").login(&request, Default::default()).await.expect("a password needs no provider");
     assert_eq!(fixture.status_of(&session).await, 200);
     fixture.issuer.makes(ElsewhereToken);

@@ -349,7 +349,7 @@ async fn grant_ends_the_password_of_a_lower_admin_and_says_so() {
     let admin = client_on(&api, TokenRole::Admin, &["app:main/blog"]).await;
     let ann = PersonRequest { on: scopes(&["app:main/blog"]), ..user_request("ann", TokenRole::Developer) };
     admin.write(routes::MEMBER_ADD, &[], api.id(), &ann).await.expect("in its scope");
-    let login = LoginRequest { name: "ann".to_owned(), password: Password::new(PASSWORD) };
+    let login = LoginRequest::new("ann", Password::new(PASSWORD));
     let grant = |on| GrantRequest { role: Some(TokenRole::Owner), on: scopes(&[on]) };
 
     let receipt = api.write(routes::MEMBER_GRANT, &[&"ann"], &grant("org:main")).await.expect("granted");

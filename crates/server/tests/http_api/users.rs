@@ -15,7 +15,7 @@ use reqwest::StatusCode;
 const OTHER: &str = "seven rivers in winter";
 
 async fn login(api: &TestServer, called: &str, password: &str) -> Result<Session, ClientError> {
-    let request = LoginRequest { name: called.to_owned(), password: Password::new(password) };
+    let request = LoginRequest::new(called, Password::new(password));
     api.client("").login(&request, None).await
 }
 
@@ -224,7 +224,7 @@ async fn wrong_password_and_unknown_user_get_same_response() {
 async fn brute_force_does_not_lock_out_known_clients() {
     let api = TestServer::with_master_key().await;
     api.add_user("ann", TokenRole::Owner).await;
-    let request = |password: &str| LoginRequest { name: "ann".into(), password: Password::new(password) };
+    let request = |password: &str| LoginRequest::new("ann", Password::new(password));
     let before = api.client("").login(&request(PASSWORD), None).await.expect("the first one");
     let device = before.device.as_deref().expect("it is known from now on");
     assert!(device.starts_with("__Host-holdfast-device="), "{device}");

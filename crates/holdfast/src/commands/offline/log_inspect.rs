@@ -231,6 +231,11 @@ fn row(envelope: &Envelope) -> EventRow {
 
 /// The fields of an event, without the tag of its kind and without hashes of secrets.
 fn data(event: &holdfast_domain::Event) -> serde_json::Value {
+    // The fields are seeds and the hashes of recovery codes.
+    if let holdfast_domain::Event::SecondFactor(_) = event {
+        return serde_json::json!({});
+    }
+
     let mut payload = match serde_json::to_value(event).expect("an event is plain data") {
         serde_json::Value::Object(tagged) if tagged.len() == 1 => {
             tagged.into_iter().next().map_or(serde_json::Value::Null, |(_, payload)| payload)

@@ -37,7 +37,7 @@ impl VolumeFixture {
 
     /// The token that `holdfast login` would save for a user.
     async fn log_in(&self, user: &str) -> Client {
-        let login = LoginRequest { name: user.to_owned(), password: Password::new(PASSWORD) };
+        let login = LoginRequest::new(user, Password::new(PASSWORD));
         let session = self.api.owner().login(&login, None).await.expect("logged in");
         let request =
             OwnTokenRequest { name: name("cli"), role: None, expires_in: DurationMs::from_secs(86_400) };
