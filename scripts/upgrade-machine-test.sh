@@ -139,6 +139,8 @@ cli db export --output early.dump
 if raises_format; then
     refuses "upgrade finalise" cli apply --file renamed.toml --yes
     refuses "upgrade finalise" cli db import early.dump --yes
+    refuses "upgrade finalise" cli secrets set NPM_TOKEN --build-only <<<'a secret'
+    refuses "upgrade finalise" cli users second-factor require
 fi
 cli config namespaces create shop
 cli config set shop writer=new
@@ -174,6 +176,7 @@ if raises_format; then
     say "the old program does not start after finalising"
 fi
 switch_to "$NEW"
+cli secrets set NPM_TOKEN --build-only <<<'a secret'
 deploy_web 4
 check_database
 say "upgraded again and finalised; the database has all $(wc -l <expected) acknowledged rows, and was never restarted"

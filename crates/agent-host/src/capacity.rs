@@ -12,6 +12,12 @@ pub fn capacity() -> Capacity {
     }
 }
 
+/// What a new program could have now without swapping, by the kernel's estimate `MemAvailable`.
+pub fn available_memory() -> ByteSize {
+    let meminfo = std::fs::read_to_string("/proc/meminfo").unwrap_or_default();
+    ByteSize::from_bytes(meminfo_bytes(&meminfo, "MemAvailable:"))
+}
+
 /// A field of `/proc/meminfo`; 0 if it is missing.
 pub(crate) fn meminfo_bytes(meminfo: &str, field: &str) -> u64 {
     let line = meminfo.lines().find_map(|line| line.strip_prefix(field));

@@ -2,7 +2,7 @@
 
 use holdfast_agent_logs::Receiver;
 use holdfast_oci::Registries;
-use holdfast_types::{NodeId, plan::Capacity};
+use holdfast_types::{ByteSize, NodeId, plan::Capacity};
 use ipnet::Ipv4Net;
 use std::{
     net::{Ipv6Addr, SocketAddr},
@@ -21,6 +21,8 @@ pub struct Config {
     pub metrics: Option<SocketAddr>,
     /// Resources for instances; `None`: detected from the machine.
     pub capacity: Option<Capacity>,
+    /// The memory that proofs, restores, imports and copies share; `None`: a default that follows the capacity.
+    pub job_memory: Option<ByteSize>,
     /// IPv4 addresses of instances; `None`: any range that the host does not use.
     pub instance_range: Option<Ipv4Net>,
     /// Edges on other machines. Besides the host, only they may connect to instances.

@@ -73,7 +73,15 @@ pub struct ReleaseManifest {
     pub release: u64,
     /// The manifest as it was applied, with generated host names. Secrets are references.
     pub manifest: Manifest,
+    /// Whether each mounted file has [`HIDDEN_FILE`] in place of its content, because the caller may not run commands in
+    /// the environment.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub are_files_hidden: bool,
 }
+
+/// What stands for the content of a mounted file that a caller may not read. No manifest with it can be applied.
+pub const HIDDEN_FILE: &str =
+    "(hidden: only those who may run commands in this environment can read this file)";
 
 /// Whether an apply is only planned.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -119,8 +127,25 @@ pub struct PlanAnswer {
     /// Whether the app is deployed, and not from the `project` of the request.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub is_of_other_project: bool,
+    /// The secrets of the environment that some process or task would get.
+    #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
+    pub app_secrets: BTreeSet<SecretKey>,
     /// Warnings to show before asking for confirmation.
     pub warnings: Vec<String>,
+}
+
+impl PlanAnswer {
+    /// A warning for each of these secrets of a build that the app gets too.
+    pub fn build_secret_warnings(&self, build_secrets: &BTreeSet<SecretKey>) -> Vec<String> {
+        let mut warnings = Vec::new();
+        for name in build_secrets.intersection(&self.app_secrets) {
+            warnings.push(format!(
+                "the build secret {name} also reaches the app; if only builds need it, deploy a manifest that gives it to no \
+                 process, and run: holdfast secrets set {name} --build-only"
+            ));
+        }
+        warnings
+    }
 }
 
 /// A path at which a process keeps data and that nothing covers, while the process has a volume at another path.

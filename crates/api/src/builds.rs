@@ -71,6 +71,10 @@ pub struct Checkout {
     pub commit: String,
     /// The pull request whose head it is.
     pub pull: Option<PullRequest>,
+    /// The URLs of the submodules that get the credentials. Absent until the upgrade to version 1.1 is finalised: then all
+    /// on the repository's host get them, except those of a fork.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub submodules: Option<BTreeSet<String>>,
 }
 
 /// What Git logs in with.
@@ -89,6 +93,9 @@ pub struct CommitApply {
     pub request: ApplyRequest,
     /// What the user may have to act on, such as a port that stays private.
     pub notes: Vec<String>,
+    /// The secrets of the environment that its builds get.
+    #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
+    pub build_secrets: BTreeSet<SecretKey>,
 }
 
 /// What an agent asks or reports for a build.

@@ -6,15 +6,14 @@ use crate::{
     state_label::{StateClass, StateLabel},
 };
 use holdfast_types::{
-    DeployId, InstanceId, Name, Timestamp,
-    git::{Commit, GitSource, PullRequest, PushState},
+    DeployId, InstanceId, Name, Timestamp, TokenId,
+    git::{Commit, GitSource, Privilege, PullRequest, PushKind, PushState},
 };
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeSet;
 
-/// The environment whose variables and secrets the previews of pull requests get, except those of forks.
-pub const VALUES_OF_PREVIEWS: &str = "preview";
+pub use holdfast_types::git::VALUES_OF_PREVIEWS;
 
 /// Connects an environment to a branch, or changes its connection. What is absent stays as it is for the same URL.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
@@ -38,6 +37,9 @@ pub struct GitConnectRequest {
     pub web_url: Option<String>,
     /// The fingerprint that the SSH server's key must have, as in `SHA256:…`. It replaces a pinned key.
     pub host_key: Option<String>,
+    /// The URLs of the submodules that get the token or the deploy key. Adding one over HTTPS needs the token again.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub submodules: Option<BTreeSet<String>>,
 }
 
 /// Changes what a connection does next.
@@ -54,10 +56,15 @@ pub enum GitAction {
         #[serde(default)]
         pull_request: Option<u64>,
     },
-    /// Lets a push go on that waits for a person.
+    /// Lets a push go on that waits for a person. The caller must be able to apply it, and grants what it needs.
     Approve {
         /// The number of the push.
         push: u64,
+    },
+    /// Ends a grant. A push that needs it waits for an approval again.
+    Revoke {
+        /// The number of the grant.
+        grant: u32,
     },
     /// Forgets the connection with its token and its keys. What is deployed keeps running.
     Disconnect,
@@ -68,8 +75,17 @@ pub enum GitAction {
 pub struct GitStatus {
     /// What it is connected to.
     pub source: GitSource,
-    /// The user or token with whose rights pushes are deployed.
+    /// The user or token that made the connection. Pushes are deployed only while it may deploy there.
     pub by: String,
+    /// The tokens that pushes act as. There are none until the upgrade to version 1.1 is finalised.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub tokens: Vec<PushToken>,
+    /// What pushes may do beyond the roles of those tokens.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub grants: Vec<PushGrantRow>,
+    /// The URLs of the submodules that get the token or the deploy key.
+    #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
+    pub submodules: BTreeSet<String>,
     /// Why pushes are not deployed now, and the way on.
     pub paused: Option<String>,
     /// When the repository last answered a poll of this leader.
@@ -84,6 +100,34 @@ pub struct GitStatus {
     pub host_fingerprint: Option<String>,
     /// The latest pushes, newest first.
     pub pushes: Vec<PushRow>,
+}
+
+/// A token that pushes act as. It is listed and revoked like every other token.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+pub struct PushToken {
+    /// The id of the token, as in `tok_…`.
+    pub id: TokenId,
+    /// The name of the token.
+    pub name: Name,
+    /// The pushes that it is for.
+    pub pushes: PushKind,
+}
+
+/// A privilege that an approval has given to the pushes of a connection.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+pub struct PushGrantRow {
+    /// 1, 2, 3, … within the connection.
+    pub number: u32,
+    /// The pushes that may use it. Those of forks never do.
+    pub pushes: PushKind,
+    /// What they may do.
+    pub privilege: Privilege,
+    /// The user or token that gave it.
+    pub by: String,
+    /// The time at which it was given.
+    pub at: Timestamp,
+    /// False once the credential that gave it is revoked, or no longer has the privilege itself.
+    pub is_in_force: bool,
 }
 
 /// What a forge needs to send webhooks.
@@ -134,6 +178,47 @@ impl From<PushState> for StateLabel {
             PushState::Skipped => StateClass::Idle,
         };
         Self { word: state.as_str(), class }
+    }
+}
+
+impl PushToken {
+    /// Says whom the pushes of its kind act as.
+    pub fn sentence(&self) -> String {
+        let Self { id, name, pushes } = self;
+        match pushes {
+            PushKind::Branch => {
+                format!("Pushes act as the token {name} ({id}), a developer of this environment.")
+            }
+            PushKind::PullRequest => {
+                format!("Pull requests act as the token {name} ({id}), which is for previews only.")
+            }
+        }
+    }
+}
+
+impl Listed for PushGrantRow {
+    const EMPTY: &'static str = "no grants";
+    const COLUMNS: &'static [Column<Self>] = &[
+        ("Grant", |grant, _| Cell::text(grant.number)),
+        ("For", |grant, _| match grant.pushes {
+            PushKind::Branch => Cell::text("the branch"),
+            PushKind::PullRequest => Cell::text("pull requests"),
+        }),
+        ("May", |grant, _| Cell::text(&grant.privilege)),
+        ("By", |grant, _| Cell::text(&grant.by)),
+        ("Since", |grant, _| Cell::Ago(grant.at)),
+        ("State", |grant, _| Cell::State(grant.state())),
+    ];
+}
+
+impl PushGrantRow {
+    /// Whether pushes can use it.
+    pub const fn state(&self) -> StateLabel {
+        if self.is_in_force {
+            StateLabel { word: "valid", class: StateClass::Good }
+        } else {
+            StateLabel { word: "lapsed", class: StateClass::Warning }
+        }
     }
 }
 

@@ -36,6 +36,10 @@ pub struct VariableOptions {
     /// one goes to all. In an app with several images, a new plain variable is then refused and a new secret goes to none.
     #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
     pub processes: BTreeSet<Name>,
+    /// Gives the values to builds on the cluster, and to no process or task. A later value of the same name stays so,
+    /// unless its request names processes.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub build_only: bool,
 }
 
 /// A value that was set as a variable, without a change to the manifest.
@@ -49,6 +53,9 @@ pub struct VariableRow {
     pub processes: Vec<Name>,
     /// Whether the manifest refers to it.
     pub referenced: bool,
+    /// Whether only builds get it.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub build_only: bool,
 }
 
 /// Restore an earlier version as a new version.
@@ -189,6 +196,10 @@ impl VariableRow {
 
     /// The processes for a table.
     pub fn processes_text(&self) -> String {
+        if self.build_only {
+            return "none, only builds".to_owned();
+        }
+
         let mut parts: Vec<&str> = self.processes.iter().map(Name::as_str).collect();
         parts.extend(self.referenced.then_some("those that refer to it"));
         if parts.is_empty() { "none".to_owned() } else { parts.join(", ") }

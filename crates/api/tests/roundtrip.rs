@@ -168,6 +168,7 @@ proptest! {
             uncovered: Vec::new(), is_of_other_project: seed.some,
             empty_starts: Vec::new(), reopened_routes: Vec::new(), has_unseen_changes: seed.some,
             ports_in_use: [seed.small() as u16].into(), warnings: vec![seed.text.clone()],
+            app_secrets: Default::default(),
         });
         same(ScaleRequest { process: seed.name.clone(), replicas: seed.small(), others: Default::default() });
         same(RestartRequest { process: seed.maybe(seed.name.clone()) });

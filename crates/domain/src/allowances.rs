@@ -8,21 +8,17 @@
 //! - Everything is also charged to the org, so more apps or environments do not give more than the org has.
 //! - The platform itself is never charged or refused, so it always ends a failed deploy and restores its routes.
 
+pub use crate::event_class::Kind;
+
 use crate::{
-    config::ConfigEvent,
     decide::{Context, Rejection, applied},
-    deploys::stops::StopEvent,
-    event::{Actor, DeployKind, Envelope, Event},
-    git::{GitChange, GitEvent},
-    images::{ImageEvent, PRODUCTION},
-    runs::RunEvent,
-    secret_versions::{SecretEvent, VersionDetails},
+    event::{Actor, Envelope, Event},
+    event_class::{Charge, Payer},
+    images::PRODUCTION,
     state::State,
-    volumes::VolumeEvent,
 };
 use holdfast_types::{
-    DurationMs, EnvId, Name, NamespaceId, NamespacePath, OrgId, RoleScope, Timestamp, limits,
-    manifest::ValidationError, volume::Task,
+    DurationMs, Name, NamespacePath, OrgId, RoleScope, Timestamp, limits, manifest::ValidationError,
 };
 use imbl::OrdMap;
 use serde::{Deserialize, Serialize};
@@ -36,31 +32,6 @@ pub const RELEASE_BYTES_MAX: u64 = 3 * limits::MANIFEST_BYTES as u64;
 /// An event of no kind of its own is free up to this size. Every request leaves a verdict of about that size anyway, and
 /// what stops, deletes or revokes something is never larger.
 const SMALL_EVENT_BYTES: u64 = 512;
-
-/// What an allowance is for. Each kind has its own, so that a loop of deploys does not prevent a rollback.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
-pub enum Kind {
-    /// Deploys of a manifest, and the bytes of their releases.
-    Releases,
-    /// Rollbacks of releases and of secrets.
-    Rollbacks,
-    /// Restarts, also those that roll out secrets, and changes of scale or of memory caps.
-    Restarts,
-    /// Versions of secrets.
-    Secrets,
-    /// Runs of tasks that users start.
-    Runs,
-    /// New volumes, restores, snapshots, backups and verifications that users ask for.
-    Volumes,
-    /// Namespaces, values, schemas, changes and comments.
-    Config,
-    /// Pushed images and their tags.
-    Pushes,
-    /// New tokens.
-    Tokens,
-    /// All other events that are not small, such as long lists of roles, rules of routes, and certificates.
-    Other,
-}
 
 /// A number of things, and the bytes that they take in the log.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -240,16 +211,6 @@ impl Allowances {
     }
 }
 
-/// What an event names of those who pay for it.
-#[derive(Clone, Copy)]
-enum Payer<'a> {
-    Env(EnvId),
-    Namespace(NamespaceId),
-    NewNamespace(OrgId, &'a NamespacePath),
-    /// The sender of the command, in this org.
-    Sender(OrgId),
-}
-
 /// Rejects events that are too large, or that exceed an allowance.
 ///
 /// # Errors
@@ -332,69 +293,19 @@ fn charge(
 
 /// The allowance that an event is charged to. Events that stop or delete something are free.
 fn classify<'a>(state: &State, event: &'a Event, actor: Actor) -> Option<(Kind, Payer<'a>)> {
-    Some(match event {
-        Event::ReleaseCreated { env, .. } | Event::DeployStarted { env, kind: DeployKind::Apply, .. } => {
-            (Kind::Releases, Payer::Env(*env))
-        }
-        Event::DeployStarted { env, kind: DeployKind::Rollback, .. }
-        | Event::Secrets(SecretEvent::VersionMade { env, back_to: Some(_), .. })
-        | Event::Secrets(SecretEvent::VersionMade {
-            env, details: VersionDetails::Rollback { .. }, ..
-        }) => (Kind::Rollbacks, Payer::Env(*env)),
-        Event::DeployStarted { env, .. }
-        | Event::ScaleSet { env, replicas: 1.., .. }
-        | Event::CapSet { env, .. }
-        | Event::Stop(StopEvent::Started { env, .. } | StopEvent::ScheduleResumed { env, .. }) => {
-            (Kind::Restarts, Payer::Env(*env))
-        }
-        Event::Secrets(SecretEvent::VersionMade { env, .. }) => (Kind::Secrets, Payer::Env(*env)),
-        Event::Run(RunEvent::Created { new, .. }) => (Kind::Runs, Payer::Env(new.env)),
-        Event::Git(GitEvent { env, change: GitChange::Pushed { pull, .. } }) => {
-            // Anyone can push to a fork, and must not use up what the branch needs.
-            (if pull.is_some() { Kind::Other } else { Kind::Runs }, Payer::Env(*env))
-        }
-        Event::Git(GitEvent { env, change: GitChange::Built { push, .. } }) => {
-            (Kind::Releases, Payer::Env(state.git.get(env)?.pushes.get(push)?.run?.1))
-        }
-        Event::Volume(VolumeEvent::Created { env, .. }) => (Kind::Volumes, Payer::Env(*env)),
-        Event::Volume(
-            VolumeEvent::RestoreStarted { restore, .. } | VolumeEvent::CopyStarted { restore, .. },
-        ) => (Kind::Volumes, Payer::Env(restore.env)),
-        Event::Volume(VolumeEvent::TaskRequested {
-            volume,
-            task: Task::Snapshot | Task::Backup | Task::Verify,
-            ..
-        }) => (Kind::Volumes, Payer::Env(state.volumes.get(*volume)?.env)),
-        Event::Config(ConfigEvent::NamespaceCreated { org, path, .. }) => {
-            (Kind::Config, Payer::NewNamespace(*org, path))
-        }
-        Event::Config(
-            ConfigEvent::NamespaceSet { namespace, .. }
-            | ConfigEvent::SchemaSet { namespace, .. }
-            | ConfigEvent::Written { namespace, .. }
-            | ConfigEvent::Drafted { namespace, .. }
-            | ConfigEvent::Edited { namespace, .. }
-            | ConfigEvent::Commented { namespace, .. },
-        ) => (Kind::Config, Payer::Namespace(*namespace)),
-        Event::Image(ImageEvent::Pushed { org, .. }) => (Kind::Pushes, Payer::Sender(*org)),
-        Event::TokenCreated { org: Some(org), .. } => (Kind::Tokens, Payer::Sender(*org)),
-        _ if is_free(state, event, actor) => return None,
-        _ => (Kind::Other, Payer::Sender(home_org(state, actor)?)),
-    })
+    match event.class().charge {
+        Charge::To(kind, payer) => Some((kind, payer)),
+        Charge::Free => None,
+        Charge::BySize if is_free(state, event, actor) => None,
+        Charge::BySize => Some((Kind::Other, Payer::Sender(home_org(state, actor)?))),
+    }
 }
 
 /// Whether an event of no kind of its own costs nothing. Operators of the cluster answer for its disks themselves.
 fn is_free(state: &State, event: &Event, actor: Actor) -> bool {
-    match event {
-        // The command was checked without it, so it could only run up a debt.
-        Event::RequestDecided { .. } => true,
-        Event::RolesSet { holder, roles }
-            if state.granted(*holder).is_some_and(|it| roles.len() < it.roles.len()) =>
-        {
-            true
-        }
-        _ => stored_bytes(event) <= SMALL_EVENT_BYTES || state.operates_cluster(actor),
-    }
+    let removes_role = matches!(event, Event::RolesSet { holder, roles }
+        if state.granted(*holder).is_some_and(|it| roles.len() < it.roles.len()));
+    removes_role || stored_bytes(event) <= SMALL_EVENT_BYTES || state.operates_cluster(actor)
 }
 
 /// The org in which a user or a token was created.
@@ -409,7 +320,8 @@ fn home_org(state: &State, actor: Actor) -> Option<OrgId> {
 /// The org of a payer, and the holders in it that are charged.
 fn holders(state: &State, payer: Payer<'_>, actor: Actor) -> Option<(OrgId, Vec<Holder>)> {
     Some(match payer {
-        Payer::Env(id) => {
+        Payer::Env(env) => {
+            let id = env.env(state)?;
             let env = state.envs.get(&id)?;
             let app = state.apps.get(&env.app)?;
             let own = if state.is_preview(id) {

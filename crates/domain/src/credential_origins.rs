@@ -13,6 +13,7 @@ use crate::{
     decide::{Context, Rejection, conflict},
     event::{Actor, Event, Role, Roles},
     state::{Holder, Person, State},
+    users::second_factor::SecondFactorEvent,
 };
 use holdfast_types::{PersonId, RoleScope, Timestamp, TokenId};
 use serde::{Deserialize, Serialize};
@@ -69,6 +70,15 @@ impl Origin {
 }
 
 impl State {
+    /// Whether an actor is a user that is not removed, or a token that is neither revoked nor expired.
+    pub fn is_valid(&self, actor: Actor, now: Timestamp) -> bool {
+        match actor {
+            Actor::Person(id) => self.people.get(&id).is_some_and(Person::is_present),
+            Actor::Token(id) => self.tokens.get(&id).is_some_and(|token| token.lives(now)),
+            Actor::System | Actor::Node(_) => false,
+        }
+    }
+
     /// The origin of a credential that `actor` sets now. `user` is the user that the credential is for, if any.
     pub(crate) fn origin_of(&self, actor: Actor, user: Option<PersonId>) -> Origin {
         let setter = self.holder_of(actor);
@@ -119,12 +129,7 @@ impl State {
 
 /// The roles that an actor can use now. A removed user and a revoked or expired token have none.
 fn current_roles(state: &State, actor: Actor, now: Timestamp) -> Roles {
-    let is_valid = match actor {
-        Actor::Person(id) => state.people.get(&id).is_some_and(Person::is_present),
-        Actor::Token(id) => state.tokens.get(&id).is_some_and(|token| token.lives(now)),
-        Actor::System | Actor::Node(_) => false,
-    };
-    if !is_valid {
+    if !state.is_valid(actor, now) {
         return Roles::new();
     }
     state.roles_of(actor).map(|(scope, role)| (scope.clone(), role)).collect()
@@ -163,6 +168,10 @@ pub(crate) fn end_outgrown(
     let mut events = Vec::new();
     if !person.hash.is_empty() && is_outgrown(&person.password_origin) {
         events.push(Event::UserPasswordChanged { person: id, hash: String::new() });
+        // Whoever had the password may have set up the factor too.
+        if person.second_factor.is_some() {
+            events.push(Event::SecondFactor(SecondFactorEvent::Reset { person: id }));
+        }
     }
     if person.link.as_ref().is_some_and(|link| is_outgrown(&link.origin)) {
         events.push(Event::UserUnlinked { person: id });
@@ -227,6 +236,9 @@ pub fn ended_by_grant(state: &State, events: &[&Event]) -> Vec<String> {
                  pass it to {name}: holdfast users set {name} --password"
             )),
             Event::UserPasswordChanged { .. } => has_new_password = true,
+            Event::SecondFactor(_) => {
+                warnings.push(format!("The second factor of {name} has ended with that password. Ask {name} to set up a new one."));
+            }
             Event::UserUnlinked { .. } => warnings.push(format!(
                 "The link of {name} to a login provider and its sessions have ended, because the link {why}. Ask \
                  {name} to log in at the provider: the refusal shows the command that links the right identity."

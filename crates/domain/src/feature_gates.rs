@@ -16,6 +16,15 @@
 //! - `Event::Undelete`: [`Event::feature`]. Until then [`State::would_keep`] is false, so a deletion keeps nothing.
 //! - `Volume.renamed_from`: [`Event::feature`] asks for it in a new release. Only such a release renames a volume.
 //! - `Event::SecondFactor`: [`Event::feature`]. A server asks the gate too, before it shows the secret of a new factor.
+//! - `GitChange::Identified`: [`Event::feature`]. Until then pushes act as the maker of their connection.
+//! - `GitChange::Requested`: [`Event::feature`]. Only a connection with tokens needs grants.
+//! - `GitChange::Granted`: [`Event::feature`].
+//! - `GitChange::GrantRevoked`: [`Event::feature`].
+//! - `GitChange::SubmodulesSet`: [`Event::feature`]. Until then all submodules on the same host get the credentials.
+//! - `Recipients::Builds`: [`Event::feature`] asks for it in a new version of secrets.
+//! - `VersionDetails::Copied`: [`Event::feature`]. Until then a copy counts as a value of the connection's maker.
+//! - `VolumePlan.job_memory`: `volumes/mounts.rs` leaves it out while the gate is closed.
+//! - `VolumePlan.is_of_preview`: the same.
 
 use crate::{decide::Rejection, event::Event, state::State};
 use holdfast_types::upgrade::ProgramVersion;
@@ -45,6 +54,8 @@ impl Event {
             Self::Volume(event) if event.refines_history() => Some(Feature::V1_1),
             Self::Undelete(_) => Some(Feature::V1_1),
             Self::SecondFactor(_) => Some(Feature::V1_1),
+            Self::Git(event) if event.change.is_new_in_1_1() => Some(Feature::V1_1),
+            Self::Secrets(event) if event.marks_for_builds() || event.keeps_authors() => Some(Feature::V1_1),
             Self::ReleaseCreated { manifest, .. }
                 if manifest.volumes.iter().any(|volume| volume.renamed_from.is_some()) =>
             {

@@ -42,6 +42,7 @@ mod decide;
 mod deploys;
 mod environments;
 mod event;
+mod event_class;
 mod event_scopes;
 mod feature_gates;
 pub mod git;

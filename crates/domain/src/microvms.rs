@@ -12,7 +12,7 @@ use crate::{
     state::{Environment, State, Volume},
 };
 use holdfast_types::{
-    EnvId, EventId, Name, NodeId, OrgId,
+    EnvId, EventId, Name, OrgId,
     manifest::{EnvLabel, Manifest, ValidationError},
     microvm::MicroVm,
 };
@@ -161,13 +161,20 @@ pub(crate) fn check_planned(state: &State, events: &[Event], context: &Context) 
     Ok(())
 }
 
-/// One environment of an org, or all, also deleted ones whose instances still stop.
+/// One environment of an org with the previews of its pull requests, or all, also deleted ones whose instances still stop.
 fn envs_in<'a>(state: &'a State, org: OrgId, scope: Option<&EnvLabel>) -> Vec<(EnvId, &'a Environment)> {
     let is_in = |env: &Environment| {
         let app = state.apps.get(&env.app).filter(|app| app.org == org);
-        app.is_some_and(|app| scope.is_none_or(|it| it.app == app.name && it.env == env.name))
+        app.is_some_and(|app| {
+            scope.is_none_or(|it| it.app == app.name && names_of(env).any(|name| *name == it.env))
+        })
     };
     state.envs.iter().map(|(id, env)| (*id, env.as_ref())).filter(|(_, env)| is_in(env)).collect()
+}
+
+/// The names whose requirements hold for an environment.
+fn names_of(env: &Environment) -> impl Iterator<Item = &Name> {
+    std::iter::once(&env.name).chain(&env.parent)
 }
 
 /// The instances of one environment of an org, or of all, that were placed before its requirement and do not meet it.
@@ -226,7 +233,10 @@ impl State {
 
     /// The same for an environment that may not exist yet.
     pub fn required_microvm_in(&self, org: OrgId, env: EnvLabel) -> Option<MicroVm> {
-        strictest(self.requirements_in(org, env))
+        match self.env_of(org, &env) {
+            Some(id) => self.required_microvm(id),
+            None => strictest(self.requirements_in(org, env)),
+        }
     }
 
     fn requirements_in(&self, org: OrgId, env: EnvLabel) -> impl Iterator<Item = Requirement> {
@@ -238,8 +248,18 @@ impl State {
         let env = if self.microvms.is_empty() { None } else { self.envs.get(&env) };
         let owned = env.and_then(|env| Some((self.apps.get(&env.app)?, env)));
         owned.into_iter().flat_map(move |(app, env)| {
-            self.requirements_in(app.org, EnvLabel { app: app.name.clone(), env: env.name.clone() })
+            let labels = names_of(env).map(|name| EnvLabel { app: app.name.clone(), env: name.clone() });
+            labels.flat_map(move |label| self.requirements_in(app.org, label))
         })
+    }
+
+    /// Notes that a preview is for a pull request to the branch that `parent` follows.
+    pub(crate) fn set_parent(&mut self, envelope: &Envelope, preview: EnvId, parent: EnvId) {
+        let name = self.envs.get(&parent).map(|parent| parent.name.clone());
+        if self.envs.get(&preview).is_some_and(|env| env.parent != name) {
+            self.with_env(preview, envelope, |env| env.parent = name);
+            self.touch_volumes_of(envelope, preview);
+        }
     }
 
     pub(crate) fn apply_microvms(
@@ -258,8 +278,7 @@ impl State {
         for env in envs {
             self.touch_env(env, envelope);
             // The plan of a volume has the requirement.
-            let nodes: Vec<NodeId> = self.volumes.of_env(env).map(|(_, volume)| volume.node).collect();
-            nodes.into_iter().for_each(|node| self.touch_node(envelope, node));
+            self.touch_volumes_of(envelope, env);
         }
     }
 }

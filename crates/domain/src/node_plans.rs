@@ -41,7 +41,9 @@ pub fn node_plan(state: &State, identity: &str, id: NodeId) -> Option<NodePlan> 
                 reference: "holdfast-builder".to_owned(),
                 digest: Digest::from_sha256([0; 32]),
             };
-            of_process(names, instance, &build.workload(), image)
+            let spec = of_process(names, instance, &build.workload(), image);
+            let Some(run) = state.runs.get(instance_id) else { continue };
+            InstanceSpec { env_id: state.sandbox_of(run), ..spec }
         } else {
             let Some(release) = state.releases.get(&instance.release) else { continue };
             let Some(process) = release.manifest.workload(&instance.process) else { continue };

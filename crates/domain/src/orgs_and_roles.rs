@@ -15,7 +15,7 @@ use crate::{
 };
 use holdfast_types::{
     DurationMs, EnvId, EventId, Name, NamespaceId, NamespacePath, OrgId, PersonId, RoleScope, Timestamp,
-    TokenId,
+    TokenId, git::Privilege,
 };
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeSet;
@@ -286,6 +286,12 @@ impl State {
     /// Whether an actor may deploy to an environment.
     pub fn may_deploy(&self, actor: Actor, env: EnvId) -> bool {
         self.has_role(actor, &WRITERS, self.env_scope(env))
+    }
+
+    /// Whether an actor may read a namespace of configuration, by a role or by a grant to its connection.
+    pub fn may_read_namespace(&self, actor: Actor, org: OrgId, path: &NamespacePath) -> bool {
+        let reader = self.lender(actor, &Privilege::Namespace(path.clone()));
+        actor == Actor::System || self.has_role(reader, &Role::PEOPLE, self.named_namespace_scope(org, path))
     }
 
     /// Whether an actor may deploy every environment of an org, also those that do not exist yet.

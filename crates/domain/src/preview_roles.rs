@@ -12,6 +12,7 @@ use crate::{
 };
 use holdfast_types::{
     EnvId, OrgId, RoleScope, Timestamp,
+    git::Privilege,
     manifest::EnvLabel,
     plan::RouteMatch,
     registry::{Repository, login_name},
@@ -43,7 +44,7 @@ pub(crate) fn check(before: &State, decision: &Decision, context: &Context) -> R
         return Ok(());
     }
     let after = applied(before, events, context);
-    let all = affected([before, &after], decision);
+    let all = affected([before, &after], decision, actor);
     let may = |scope: Option<RoleScope>| before.has_role(actor, &WRITERS, scope);
     let is_by_previews = all.iter().any(|env| may(before.previews_scope(env.org, &env.label.app)));
     let is_by_name =
@@ -62,16 +63,22 @@ pub(crate) fn check(before: &State, decision: &Decision, context: &Context) -> R
         if !before.envs.contains_key(&env.id) {
             check_name(before, env, context.now)?;
         }
-        check_routes(&after, env.id, events)?;
-        if !after.allows(env.id).is_subset(&before.allows(env.id)) {
-            let path = "network.allow_from".to_owned();
-            return Err(PreviewRefusal::Claim { path, what: "an environment" });
+        check_routes(&after, env.id, events, |route| {
+            before.is_granted(actor, &Privilege::Route(route.clone()))
+        })?;
+
+        for peer in after.allows(env.id).difference(&before.allows(env.id)) {
+            if !before.is_granted(actor, &Privilege::Peer((*peer).clone())) {
+                let path = "network.allow_from".to_owned();
+                return Err(PreviewRefusal::Claim { path, what: "an environment" });
+            }
         }
     }
     check_images(before, &after, events, actor)
 }
 
-/// Rejects a decision that gives the preview of a fork anything of other environments, whoever has connected them.
+/// Rejects a decision that gives the preview of a fork anything of other environments. The grants that other pull
+/// requests have got do not count for it.
 pub(crate) fn check_fork(
     before: &State,
     decision: &Decision,
@@ -88,10 +95,11 @@ pub(crate) fn check_fork(
         let mut serving = siblings.filter_map(|it| before.release_of(it.serving));
         serving.any(|it| it.images.all().any(|image| image.pinned.reference == reference))
     };
-    let mut images = release.iter().flat_map(|it| it.images.all()).map(|image| &image.pinned.reference);
+    let images: Vec<&String> =
+        release.iter().flat_map(|it| it.images.all()).map(|image| &image.pinned.reference).collect();
     let what = if check_name(before, &env, context.now).is_err() {
         "a name that a role or another environment's allow_from refers to"
-    } else if check_routes(&after, env.id, &decision.events).is_err() {
+    } else if check_routes(&after, env.id, &decision.events, |_| false).is_err() {
         "a host name or a port of its own"
     } else if !after.allows(env.id).is_empty() {
         "network.allow_from"
@@ -101,7 +109,9 @@ pub(crate) fn check_fork(
         || after.volumes.of_env(env.id).any(|(_, it)| it.origin != Origin::Empty)
     {
         "data of another environment"
-    } else if images.any(|image| needs_login(image) && !is_of_app(image)) {
+    } else if images.iter().any(|image| before.is_granted(context.actor, &Privilege::of_image(image))) {
+        "an image that a person has granted to other pull requests"
+    } else if images.iter().any(|image| needs_login(image) && !is_of_app(image)) {
         "a new image from a registry at which the org is logged in"
     } else {
         return Ok(());
@@ -110,9 +120,13 @@ pub(crate) fn check_fork(
 }
 
 /// The environments of a decision. What it creates is only in the later state, what it removes only in the earlier one.
-fn affected(states: [&State; 2], decision: &Decision) -> Vec<Affected> {
+fn affected(states: [&State; 2], decision: &Decision, actor: Actor) -> Vec<Affected> {
     let mut ids: BTreeSet<EnvId> = decision.done.env.into_iter().collect();
     for event in &decision.events {
+        // The progress of a pull request is recorded with the connected environment, and changes nothing that runs there.
+        if matches!(event, Event::Git(_)) && states[0].is_push_token(actor) {
+            continue;
+        }
         ids.extend(states.iter().find_map(|state| env_of(state, event.subject())));
     }
     ids.into_iter().filter_map(|id| states.iter().find_map(|state| describe(state, id))).collect()
@@ -163,11 +177,16 @@ fn has_deployer(state: &State, scope: &RoleScope, now: Timestamp) -> bool {
     tokens.chain(users).any(|granted| granted.roles.get(scope).is_some_and(|role| WRITERS.contains(role)))
 }
 
-/// Rejects a new route, unless it has a generated host. The routes that a preview already has cause no such event.
-fn check_routes(after: &State, env: EnvId, events: &[Event]) -> Result<(), PreviewRefusal> {
+/// Rejects a new route, unless it has a generated host or a grant. The routes that a preview already has cause no such event.
+fn check_routes(
+    after: &State,
+    env: EnvId,
+    events: &[Event],
+    is_granted: impl Fn(&RouteMatch) -> bool,
+) -> Result<(), PreviewRefusal> {
     for event in events {
         let Event::RouteRequested { matches, .. } = event else { continue };
-        if is_generated(after, matches) {
+        if after.is_generated_route(matches) || is_granted(matches) {
             continue;
         }
         let release = after.envs.get(&env).and_then(|env| after.release_of(env.target()));
@@ -178,12 +197,6 @@ fn check_routes(after: &State, env: EnvId, events: &[Event]) -> Result<(), Previ
         return Err(PreviewRefusal::Claim { path, what: "a host name or a port" });
     }
     Ok(())
-}
-
-/// Whether a route has a name directly below the domain. Every deploy has checked that such a name is its own.
-fn is_generated(state: &State, matches: &RouteMatch) -> bool {
-    let RouteMatch::Http { host, .. } = matches else { return false };
-    state.reserved_label(host).is_some_and(|label| host.as_str() == format!("{label}.{}", state.domain()))
 }
 
 /// Rejects a deploy of a pushed image that the actor may not pull.
@@ -200,4 +213,12 @@ fn check_images(before: &State, after: &State, events: &[Event], actor: Actor) -
         }
     }
     Ok(())
+}
+
+impl State {
+    /// Whether a route has a name directly below the domain. Every deploy checks that such a name is its own.
+    pub(crate) fn is_generated_route(&self, matches: &RouteMatch) -> bool {
+        let RouteMatch::Http { host, .. } = matches else { return false };
+        self.reserved_label(host).is_some_and(|label| host.as_str() == format!("{label}.{}", self.domain()))
+    }
 }

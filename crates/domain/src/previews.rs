@@ -72,13 +72,20 @@ pub enum PreviewRefusal {
     Image(String),
     #[error("the preview of a pull request from a fork cannot have {0}")]
     Fork(&'static str),
+    #[error(
+        "{0} exists, and was not made for this pull request; if it is no longer needed, delete it with: holdfast envs \
+         delete {env} --app {app}",
+        env = .0.env,
+        app = .0.app
+    )]
+    Adopted(EnvLabel),
 }
 
 impl PreviewRefusal {
     /// The problem code on the wire.
     pub const fn code(&self) -> &'static str {
         match self {
-            Self::Permanent(_) => "conflict",
+            Self::Permanent(_) | Self::Adopted(_) => "conflict",
             Self::Reserved | Self::Lifetime(_) => "invalid_request",
             Self::NotPreview(_)
             | Self::Admitted(_)

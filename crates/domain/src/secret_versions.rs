@@ -53,6 +53,8 @@ pub enum VersionDetails {
     Apply { confirmed: BTreeSet<SecretKey>, reused: BTreeSet<SecretKey> },
     /// The rollback of a release takes each of these values from the version with that number.
     Rollback { restored: BTreeMap<SecretKey, u32> },
+    /// The build of a pull request has copied the values into its preview. Each keeps its author.
+    Copied { variables: BTreeMap<SecretKey, Variable>, authors: BTreeMap<SecretKey, Actor> },
 }
 
 impl Default for VersionDetails {
@@ -81,6 +83,20 @@ impl SecretEvent {
             | Self::RolloutScheduled { env, .. }
             | Self::Revealed { env, .. } => Some(*env),
         }
+    }
+
+    /// Whether it copies values together with their authors.
+    pub(crate) const fn keeps_authors(&self) -> bool {
+        matches!(self, Self::VersionMade { details: VersionDetails::Copied { .. }, .. })
+    }
+
+    /// Whether it makes a secret one for builds only.
+    pub(crate) fn marks_for_builds(&self) -> bool {
+        let Self::VersionMade { details, .. } = self else { return false };
+        let (VersionDetails::User { variables } | VersionDetails::Copied { variables, .. }) = details else {
+            return false;
+        };
+        variables.values().any(|variable| variable.recipients == Recipients::Builds)
     }
 
     /// The aggregate it belongs to.
@@ -125,6 +141,11 @@ impl SecretValue {
     /// Whether the value is that of a variable which is no secret.
     pub fn is_plain(&self) -> bool {
         self.variable.as_ref().is_some_and(|variable| variable.is_plain)
+    }
+
+    /// Whether only builds get the value.
+    pub fn is_for_builds(&self) -> bool {
+        self.variable.as_ref().is_some_and(|variable| variable.recipients == Recipients::Builds)
     }
 
     /// The last value that an apply brought under this name.
@@ -267,6 +288,10 @@ impl State {
                         || (own.workloads.is_empty() && release.manifest.secrets.required.contains(name))
                 }
                 Some(Recipients::Only(_)) => false,
+                Some(Recipients::Builds) => {
+                    names.remove(name);
+                    continue;
+                }
             };
             if is_given {
                 variables.insert(name.clone());
@@ -370,6 +395,27 @@ impl State {
         deploys.filter_map(|deploy| self.release_of(deploy)).any(|release| release.is_database_login(name))
     }
 
+    /// Who has chosen a value that can change what a program does. None for what a push has brought or generated: that
+    /// reaches only the places that a manifest refers to, and the approval of a grant is about just such content.
+    pub fn author_of(&self, value: &SecretValue) -> Option<Actor> {
+        let is_of_connection = match value.by {
+            Actor::Token(token) => self.tokens.get(&token).is_some_and(|token| token.connection.is_some()),
+            _ => false,
+        };
+        let is_of_push = is_of_connection && value.origin == Origin::Apply && value.variable.is_none();
+        if is_of_push { None } else { Some(value.by) }
+    }
+
+    /// The authors of the present variables and secrets of an environment.
+    pub fn value_authors(&self, env: EnvId) -> BTreeSet<Actor> {
+        let current = self.secrets.bundles.get(&env).and_then(|bundle| bundle.current());
+        current
+            .iter()
+            .flat_map(|current| current.values.values())
+            .filter_map(|value| self.author_of(value))
+            .collect()
+    }
+
     /// Whether an environment, if it exists, has a secret now.
     pub fn has_secret(&self, env: Option<EnvId>, name: &SecretKey) -> bool {
         let current = env.and_then(|env| self.secrets.bundles.get(&env)?.current());
@@ -454,7 +500,7 @@ impl State {
             let kept =
                 earlier.and_then(|it| it.variable.clone()).map(|it| Variable { is_plain: false, ..it });
             let (origin, variable) = match details {
-                VersionDetails::User { variables } => {
+                VersionDetails::User { variables } | VersionDetails::Copied { variables, .. } => {
                     let replaced = earlier.and_then(SecretValue::last_applied).cloned().map(Box::new);
                     (Origin::User { replaced }, variables.get(name).cloned().or(kept))
                 }
@@ -465,6 +511,11 @@ impl State {
         }
         match details {
             VersionDetails::User { .. } => {}
+            VersionDetails::Copied { authors, .. } => {
+                for (name, value) in &mut values {
+                    value.by = authors.get(name).copied().unwrap_or(value.by);
+                }
+            }
             VersionDetails::Apply { confirmed, reused } => {
                 for (name, value) in values.iter_mut().filter(|(name, _)| reused.contains(*name)) {
                     value.by = bundle.rolled_back(name).map_or(by, |earlier| earlier.by);

@@ -88,7 +88,7 @@ pub struct State {
     /// The releases that are kept.
     #[serde(with = "crate::deploys::shared_files")]
     pub releases: OrdMap<ReleaseId, Arc<Release>>,
-    /// By org, registries that may be inside a network: an operator has deployed from them, or a release of them served.
+    /// By org, registries that may be inside a network: an operator has deployed from them.
     pub registries: OrdSet<(OrgId, String)>,
     pub deploys: OrdMap<DeployId, Arc<Deploy>>,
     pub instances: OrdMap<InstanceId, Arc<Instance>>,
@@ -182,6 +182,7 @@ impl State {
         self.follow_renames(envelope);
         self.follow_volumes(envelope);
         self.follow_kept(envelope);
+        self.follow_job_memory(envelope);
         self.apply_overlay(envelope);
     }
 

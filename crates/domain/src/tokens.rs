@@ -6,7 +6,7 @@ use crate::{
     orgs_and_roles::{Granted, check_role, find_user, keeps_owners},
     state::{Holder, Origin, State},
 };
-use holdfast_types::{DurationMs, Name, NodeId, OrgId, Timestamp, TokenId};
+use holdfast_types::{DurationMs, EnvId, Name, NodeId, OrgId, Timestamp, TokenId};
 use imbl::OrdSet;
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeSet;
@@ -122,7 +122,9 @@ fn issue(
 /// Revokes a token, unless the org would lose its last owner.
 fn revoke(state: &State, id: TokenId, context: &Context) -> Result<Decision, Rejection> {
     let token = state.tokens.get(&id).ok_or_else(|| missing(format!("token {id}")))?;
-    if token.dead {
+    // A thief may have logged out with a stolen token, after connecting a repository with it.
+    let is_still_grantor = token.is_logged_out && state.git_grantors().contains(&Actor::Token(id));
+    if token.dead && !is_still_grantor {
         return Ok(done(Vec::new(), "already revoked"));
     }
     // An expiring token counts too: all tokens created over HTTP expire, and an irrevocable first token would be worse
@@ -168,6 +170,11 @@ pub struct Token {
     pub is_of_login: bool,
     /// Whether the token was revoked or used up.
     pub dead: bool,
+    /// Whether its user has ended it without a sign that it was stolen: by a request with this very token, or by setting up
+    /// a second factor.
+    pub is_logged_out: bool,
+    /// The environment for whose Git connection it was made.
+    pub connection: Option<EnvId>,
     /// The number of events about this token so far.
     pub sequence: u64,
 }
@@ -200,11 +207,12 @@ impl State {
         if now.since(self.token_sweep.at) < TOKEN_SWEEP_INTERVAL {
             return;
         }
-        let authors: BTreeSet<Actor> = self.releases.values().map(|release| release.author).collect();
+        let mut needed: BTreeSet<Actor> = self.releases.values().map(|release| release.author).collect();
+        needed.extend(self.git_grantors());
         let ended = self.tokens.iter().filter(|(_, token)| !token.lives(now));
         let mut old: Vec<TokenId> = ended.map(|(id, _)| *id).collect();
         old.truncate(old.len().saturating_sub(ENDED_TOKENS_KEPT));
-        old.retain(|id| !authors.contains(&Actor::Token(*id)));
+        old.retain(|id| !needed.contains(&Actor::Token(*id)));
         let before = std::mem::replace(&mut self.token_sweep, TokenSweep { at: now, ended: OrdSet::new() });
         for id in old {
             if before.ended.contains(&id) {
@@ -239,6 +247,10 @@ impl State {
                 self.kill_token(id);
                 if let Some(found) = self.tokens.get_mut(&id) {
                     found.sequence = envelope.sequence;
+                    // Only the login that sets up a factor revokes tokens as a user and without a request.
+                    let is_enrolment =
+                        matches!(envelope.actor, Actor::Person(_)) && envelope.request.is_none();
+                    found.is_logged_out = envelope.actor == Actor::Token(id) || is_enrolment;
                 }
                 return;
             }
@@ -266,6 +278,8 @@ impl State {
             origin,
             is_of_login: user.is_some_and(|person| envelope.actor == Actor::Person(person)),
             dead: false,
+            is_logged_out: false,
+            connection: None,
             sequence,
         };
         self.sweep_tokens();

@@ -18,23 +18,52 @@ const SSH: &str = r#"export GIT_SSH_COMMAND="ssh -F none -i /proc/$$/fd/0 -o Ide
     -o ConnectTimeout=15 -o ServerAliveInterval=20 -o StrictHostKeyChecking=yes -o HostKeyAlias=pinned \
     -o UserKnownHostsFile=/dev/null -o GlobalKnownHostsFile=/dev/null -o 'KnownHostsCommand=/bin/echo pinned $HOST_KEY' \
     ${ADDRESS:+-o HostName=$ADDRESS}""#;
-/// Gives Git the token for the URLs that this helper is configured for.
-const HELPER: &str = r#"!f() { printf 'username=%s\npassword=%s\n' "$LOGIN" "$TOKEN"; }; f"#;
+/// Gives Git the token. If `$LISTED` is set, the path that Git asks for must be one of its lines: Git itself would match each
+/// repository below such a path too.
+const HELPER: &str = r#"!f() {
+    if [ -n "${LISTED-}" ]; then
+        path=$(sed -n 's/^path=//p')
+        path=${path%/}
+        printf '%s\n' "$LISTED" | grep -qxF -e "${path%/info/lfs}" || return 0
+    fi
+    [ -z "$TOKEN" ] || printf 'username=%s\npassword=%s\n' "$LOGIN" "$TOKEN"
+}; f"#;
+/// Fetches the LFS files of one repository. Git LFS asks for the credentials of the repository itself, wherever on its host
+/// `.lfsconfig` leads. So that file must name the LFS server of a listed repository, or it gets no token.
+const PULL_LFS: &str = r#"
+    if [ -n "${LISTED-}" ] && [ -n "$(git ls-files .lfsconfig)" ]; then
+        endpoint=$(git lfs env | sed -n 's/^Endpoint=\([^ ]*\).*/\1/p')
+        name=${endpoint#"$WEB_ORIGIN"/}
+        [ "$name" != "$endpoint" ] && printf '%s\n' "$LISTED" | grep -qxF -e "${name%/info/lfs}" || export TOKEN=
+    fi
+    [ -z "$(git ls-files ':(attr:filter=lfs)')" ] || git lfs pull >&2"#;
+/// Stands in for `ssh`. It runs `$PINNED_SSH` only if its last argument, the command for the server, is a line of `$REQUESTS`.
+const SSH_FOR_LISTED: &str = r#"
+    for request; do :; done
+    set -f
+    IFS='
+'
+    for listed in $REQUESTS; do
+        [ "$request" != "$listed" ] || eval "exec $PINNED_SSH \"\$@\""
+    done
+    echo "the connection does not list this repository, so it gets no deploy key." >&2
+    exit 1"#;
 /// Checks out the commit `$2` of the repository `$1`, whose ids have the format `$3`. Prints its author, its subject,
-/// and a hash of the files that the other arguments match. The URLs that a fork names do not get the deploy key.
+/// and a hash of the files that the other arguments match.
 const FETCH: &str = r#"
     umask 022
+    if [ -n "${REQUESTS-}" ]; then
+        export PINNED_SSH="$GIT_SSH_COMMAND" GIT_SSH_VARIANT=ssh GIT_SSH_COMMAND='sh -c "$SSH_FOR_LISTED" ssh'
+    fi
     git init --quiet --template= --object-format="$3"
     git remote add origin "$1"
     git fetch --quiet --depth=1 --no-tags origin "$2"
-    leave_repository() {
-        [ "$IS_FORK" = false ] ||
-            export GIT_SSH_VARIANT=ssh GIT_SSH_COMMAND='echo a fork gets no deploy key for other URLs. >&2; false'
-    }
-    [ -z "$(git ls-tree "$2" .lfsconfig)" ] || leave_repository
-    git checkout --quiet --detach "$2"
-    leave_repository
-    if [ -f .gitmodules ]; then git submodule --quiet update --init --recursive --depth=1; fi
+    GIT_LFS_SKIP_SMUDGE=1 git checkout --quiet --detach "$2"
+    sh -ec "$PULL_LFS"
+    if [ -f .gitmodules ]; then
+        GIT_LFS_SKIP_SMUDGE=1 git submodule --quiet update --init --recursive --depth=1
+        git submodule --quiet foreach --recursive 'sh -ec "$PULL_LFS"'
+    fi
     shift 3
     git log -1 --format='%<(200,trunc)%an%n%<(200,trunc)%s'
     git ls-files --stage -- "$@" >.git/files
@@ -133,7 +162,7 @@ impl Remote {
     async fn list(&self, egress: &Client, script: &str) -> Result<String, GitError> {
         let listed = async {
             let addresses = self.addresses(egress).await?;
-            let mut settings = self.settings(&self.url.web_origin());
+            let mut settings = self.settings();
             settings.push(("http.followRedirects".to_owned(), "false".to_owned()));
             if !self.url.host().starts_with('[') {
                 let text = |it: &IpAddr| if it.is_ipv6() { format!("[{it}]") } else { it.to_string() };
@@ -156,10 +185,10 @@ impl Remote {
     /// Git has failed.
     pub async fn fetch(&self, checkout: &Checkout, folder: &Path) -> Result<(Commit, Digest), GitError> {
         let origin = self.url.web_origin();
-        // The submodules of a stranger must not read other repositories with the token.
-        let is_fork = checkout.pull.is_some_and(|pull| pull.is_fork);
-        let mut settings = self.settings(&if is_fork { self.url.to_string() } else { origin.clone() });
-        settings.push(("credential.useHttpPath".to_owned(), is_fork.to_string()));
+        let listed = self.listed_repositories(checkout);
+
+        let mut settings = self.settings();
+        settings.push(("credential.useHttpPath".to_owned(), listed.is_some().to_string()));
         if !self.url.is_ssh() {
             settings.push((format!("url.{origin}/.insteadOf"), format!("git@{}:", self.url.host())));
         }
@@ -168,7 +197,11 @@ impl Remote {
         command
             .args([&checkout.commit, format])
             .args(&checkout.source.paths)
-            .env("IS_FORK", is_fork.to_string())
+            .env("SSH_FOR_LISTED", SSH_FOR_LISTED)
+            .env("PULL_LFS", PULL_LFS)
+            .env("WEB_ORIGIN", &origin)
+            .env("LISTED", listed.as_deref().unwrap_or_default().join("\n"))
+            .env("REQUESTS", ssh_requests(&listed.unwrap_or_default()))
             .env("TMPDIR", folder.join(".git"));
         let output = self.run(command, Some(folder)).await?;
         let unexpected = || GitError::Other("Git has not described the commit".to_owned());
@@ -180,8 +213,26 @@ impl Remote {
         Ok((Commit::new(&checkout.commit, author, subject), files))
     }
 
-    /// Git's whole configuration. The token is for URLs that begin with `scope`.
-    fn settings(&self, scope: &str) -> Vec<(String, String)> {
+    /// The repositories on this host that get the credentials in a fetch, each with and without `.git`, as in `team/app`. None
+    /// means all of them.
+    fn listed_repositories(&self, checkout: &Checkout) -> Option<Vec<String>> {
+        let is_fork = checkout.pull.is_some_and(|pull| pull.is_fork);
+        if checkout.submodules.is_none() && !is_fork {
+            return None;
+        }
+
+        let submodules =
+            checkout.submodules.iter().flatten().filter_map(|url| url.parse::<RepositoryUrl>().ok());
+        let mut names = Vec::new();
+        for url in submodules.chain([self.url.clone()]).filter(|url| url.host() == self.url.host()) {
+            names.push(url.name().to_owned());
+            names.push(format!("{}.git", url.name()));
+        }
+        Some(names)
+    }
+
+    /// Git's whole configuration. The token is only for the host of the repository.
+    fn settings(&self) -> Vec<(String, String)> {
         let fixed = [
             ("core.fsync", "none"),
             ("core.hooksPath", "/dev/null"),
@@ -191,12 +242,12 @@ impl Remote {
             ("filter.lfs.process", "git-lfs filter-process"),
             ("filter.lfs.required", "true"),
         ];
-        let helper = self
-            .credentials
-            .token
-            .as_ref()
-            .map(|_| (format!("credential.{scope}.helper"), HELPER.to_owned()));
-        fixed.into_iter().map(|(key, value)| (key.to_owned(), value.to_owned())).chain(helper).collect()
+        let mut settings = Vec::from(fixed.map(|(key, value)| (key.to_owned(), value.to_owned())));
+
+        if self.credentials.token.is_some() {
+            settings.push((format!("credential.{}.helper", self.url.web_origin()), HELPER.to_owned()));
+        }
+        settings
     }
 
     /// A script whose first argument is the URL.
@@ -238,8 +289,14 @@ impl Remote {
 
     /// Puts the usual failures into words with a way on, and quotes Git for the others.
     fn explain(&self, errors: &str) -> GitError {
-        let is_of_part = errors.contains("submodule") || errors.contains("smudge");
+        let is_of_part = errors.contains("submodule") || errors.contains("batch response");
         let says = |texts: &[&str]| !is_of_part && texts.iter().any(|text| errors.contains(text));
+        let lacks_credentials =
+            errors.contains("could not read Username") || errors.contains("gets no deploy key");
+        if is_of_part && lacks_credentials {
+            return unlisted_submodule(errors);
+        }
+
         let text = if says(&["Host key verification failed"]) {
             "the SSH server has another key than the pinned one; if its operator has changed it, run: holdfast git \
              connect --host-key FINGERPRINT"
@@ -265,4 +322,30 @@ impl Remote {
         };
         GitError::Other(text.to_owned())
     }
+}
+
+/// The error for a submodule that has got no credentials. Git names its URL, as in `clone of 'URL' into submodule path`.
+fn unlisted_submodule(errors: &str) -> GitError {
+    let named = errors
+        .split_once("clone of '")
+        .and_then(|(_, rest)| rest.split_once('\'')?.0.parse::<RepositoryUrl>().ok());
+    let url = named.map_or("URL".to_owned(), |url| url.to_string());
+    GitError::Other(format!(
+        "a private submodule gets credentials only if the connection lists it, and never for a fork; list all of them \
+         with: holdfast git connect --submodule {url} --with-token (over SSH without --with-token)"
+    ))
+}
+
+/// The commands with which Git and Git LFS read these repositories over SSH, one in each line.
+fn ssh_requests(names: &[String]) -> String {
+    let mut requests = String::new();
+    for name in names {
+        // The path begins with a slash in a URL with `ssh://`, and not in the form `git@host:path`.
+        for path in [name.clone(), format!("/{name}")] {
+            requests += &format!("git-upload-pack '{path}'\n");
+            requests += &format!("git-lfs-authenticate {path} download\n");
+            requests += &format!("git-lfs-transfer {path} download\n");
+        }
+    }
+    requests
 }

@@ -1,6 +1,6 @@
 //! Runs a program that talks to a stranger's server.
 //!
-//! It gets no variable of this process, and runs as `nobody` if this process is root. Landlock hides all files but the
+//! It gets no variable of this process, and runs as `nobody`, in a group of its own, if this process is root. Landlock hides all files but the
 //! system's programs and its own folder, where the kernel has Landlock. Its whole process group ends with the call.
 
 use landlock::{
@@ -19,8 +19,12 @@ use tokio::{
     process::Command,
 };
 
-/// The user and group of the program, if this process is root.
+/// The user of the program, if this process is root. It must be one that `ssh` finds in `/etc/passwd`.
 pub const NOBODY: u32 = 65534;
+/// Its group. Only a process with the same user and the same group can read the variables, the open files or the memory of
+/// another (`ptrace(2)`, "Ptrace access mode checking"). Other programs run as `nobody` too, so this is a group that neither
+/// Debian nor systemd gives out (Debian Policy 9.2.2, <https://systemd.io/UIDS-GIDS/>).
+const GROUP: u32 = 65531;
 /// The most output that is read. It is enough to list 50,000 branches.
 const OUTPUT_BYTES_MAX: u64 = 4 << 20;
 /// What programs need to start, to find hosts and to check certificates.
@@ -50,7 +54,7 @@ pub(crate) async fn run(mut command: Command, folder: Option<&Path>, secret: &st
     input.set_permissions(Permissions::from_mode(0o400))?;
     if rustix::process::geteuid().is_root() {
         std::os::unix::fs::fchown(&input, Some(NOBODY), None)?;
-        command.uid(NOBODY).gid(NOBODY);
+        command.uid(NOBODY).gid(GROUP);
     }
     command.current_dir(folder.unwrap_or(Path::new("/"))).process_group(0);
     command.stdin(input).stdout(Stdio::piped()).stderr(Stdio::piped());
@@ -102,6 +106,39 @@ mod tests {
         command.arg(file.path());
         let output = run(command, None, "key").await.expect("it runs");
         assert_eq!((output.status.code(), &output.stdout[..]), (Some(1), &b"key"[..]));
+    }
+
+    #[tokio::test]
+    async fn other_processes_of_nobody_cannot_read_its_variables_or_its_secret() {
+        if !rustix::process::geteuid().is_root() {
+            return;
+        }
+        let folder = tempfile::tempdir().expect("a folder");
+        std::os::unix::fs::chown(folder.path(), Some(NOBODY), None).expect("given away");
+
+        let mut command = shell("echo $$ >id; mv id started; while [ ! -e done ]; do sleep 0.02; done");
+        command.env("TOKEN", "token");
+        let look = async {
+            let id = loop {
+                match std::fs::read_to_string(folder.path().join("started")) {
+                    Ok(id) => break id.trim().to_owned(),
+                    Err(_) => tokio::time::sleep(std::time::Duration::from_millis(10)).await,
+                }
+            };
+
+            let mut other = Command::new("cat");
+            other
+                .uid(NOBODY)
+                .gid(NOBODY)
+                .args(["comm", "environ", "fd/0"].map(|file| format!("/proc/{id}/{file}")));
+            let seen = other.output().await.expect("it runs").stdout;
+            std::fs::write(folder.path().join("done"), "").expect("written");
+            seen
+        };
+
+        let (ran, seen) = tokio::join!(run(command, Some(folder.path()), "key"), look);
+        assert!(ran.expect("it runs").status.success());
+        assert_eq!(String::from_utf8_lossy(&seen), "sh\n");
     }
 
     #[tokio::test]

@@ -1,7 +1,7 @@
 //! Plan and apply: what a manifest would change, and changing it.
 
 use crate::{
-    deploy_command::{check, check_volume_images, check_volumes, command, existing, existing_id},
+    deploy_command::{check, check_volumes, command, existing, existing_id},
     manifest_diff, memory_caps, microvms, previews, projects,
     routes::{self, ports},
     secrets,
@@ -12,16 +12,18 @@ use axum::{
     extract::State,
     response::{IntoResponse, Response},
 };
-use holdfast_api::{ApplyRequest, PlanAnswer, PlanQuery, ReleaseManifest, memory_caps::with_unused};
+use holdfast_api::{
+    ApplyRequest, HIDDEN_FILE, PlanAnswer, PlanQuery, ReleaseManifest, memory_caps::with_unused,
+};
 use holdfast_domain::{
     Author, Command, Context, DeployCommand, Draft, Ports, Rejection, memory_caps::shortage_after,
-    routes::ports::PortRefusal,
+    routes::ports::PortRefusal, state::Environment,
 };
 use holdfast_server_http::{
-    Caller, Http, Path, Prepared, Query, RawRequest, Read, Result, Versioned, image_pinning,
+    Caller, Http, Path, Prepared, Query, RawRequest, Read, Result, Versioned, image_pinning, instance_access,
     lookup::EnvironmentRef, missing, submission, write,
 };
-use holdfast_types::{Name, OrgId};
+use holdfast_types::{Name, OrgId, manifest::Manifest};
 use std::{collections::BTreeSet, sync::Arc};
 
 /// `POST …/apply`: with `?plan=true` nothing is written, and no request id is needed.
@@ -65,7 +67,6 @@ pub(crate) async fn prepare(
     let shown =
         |name: Option<&Name>| name.map_or(request.digest.as_ref(), |it| request.digests.get(it)).cloned();
     let images = image_pinning::pin(http, caller, org, &request.manifest, shown).await?;
-    check_volume_images(http, caller, org, &request, &images).await?;
 
     let state = http.core.state();
     volumes::empty_starts::check(&state, org, &request)?;
@@ -78,18 +79,55 @@ pub(crate) async fn prepare(
     let expires = request.expires;
     let project = request.project.clone();
     let given = request.secrets.clone();
-    let prepared =
-        secrets::with_generated(http, caller, command(http, org, request, images).await, given).await;
+    let prepared = secrets::with_generated(http, command(http, org, request, images).await, given).await;
     prepared.map(|prepared| {
         prepared.map(|apply| projects::with_project(previews::with_expiry(apply, expires), project))
     })
 }
 
-/// `GET …/manifest`. It needs only read access, as the event that declared the release has it too.
+/// Makes each file of a planned manifest differ from the present one, unless the caller may read those. Otherwise plans could
+/// test guesses at their content. Returns whether it has done so.
+fn mask_hidden_files(
+    state: &holdfast_domain::State,
+    caller: &Caller,
+    env: Option<&Environment>,
+    manifest: &mut Manifest,
+    warnings: &mut Vec<String>,
+) -> bool {
+    let releases = env.iter().flat_map(|env| &env.releases).filter_map(|id| state.releases.get(id));
+    let mut with_files =
+        releases.filter(|release| release.manifest.workloads().any(|(_, it)| !it.files.is_empty()));
+    if with_files.all(|release| instance_access::may_read_files(state, caller, release)) {
+        return false;
+    }
+
+    let mut is_masked = false;
+    for file in manifest.workloads_mut().flat_map(|(_, workload)| &mut workload.files) {
+        file.content = "\0".repeat(file.content.len()).into();
+        is_masked = true;
+    }
+    if is_masked {
+        warnings.push(
+            "you may not read the files of some releases, so this plan shows each file as changed".to_owned(),
+        );
+    }
+    is_masked
+}
+
+/// `GET …/manifest`. Everyone who may read the environment gets it, but not always the content of its files.
 pub(crate) async fn manifest(read: Read, env: EnvironmentRef) -> Result<ReleaseManifest> {
     let release = manifest_diff::target(&read.state, &env.record)
         .ok_or_else(|| missing(format_args!("a release of {}/{}", env.app, env.record.name)))?;
-    Ok(ReleaseManifest { release: u64::from(release.number), manifest: release.declared().clone() })
+
+    let mut manifest = release.declared().clone();
+    let mut are_files_hidden = false;
+    if !instance_access::may_read_files(&read.state, &read.caller, release) {
+        for file in manifest.workloads_mut().flat_map(|(_, workload)| &mut workload.files) {
+            file.content = HIDDEN_FILE.into();
+            are_files_hidden = true;
+        }
+    }
+    Ok(ReleaseManifest { release: u64::from(release.number), manifest, are_files_hidden })
 }
 
 pub(crate) async fn plan(
@@ -102,7 +140,6 @@ pub(crate) async fn plan(
     check(&request.manifest)?;
     check_volumes(http, org, &request)?;
     let images = image_pinning::pin(http, caller, org, &request.manifest, |_| None).await?;
-    check_volume_images(http, caller, org, &request, &images).await?;
     let (state, ports) = ports::for_manifest(http, &request.manifest).await;
     let mut ports = Ports { confirmed: request.take_ports.clone(), ..ports };
     let refusals = ports.refusals(&state, caller.actor(), &request.manifest);
@@ -115,19 +152,28 @@ pub(crate) async fn plan(
     let env = request.env.clone();
     let mut manifest = Box::new(request.manifest.clone());
     let env_id = existing_id(&state, org, &request);
+    if let Some(env) = env_id
+        && !request.secrets.is_empty()
+    {
+        // The plan tells whether a value is that of a secret.
+        instance_access::check_inputs(&state, caller, env)?;
+    }
     let (given, about_given) =
         secrets::plan_given(http, org, env_id, &request.secrets, &mut manifest).await?;
     let draft = state.draft(org, &request.env, &request.manifest, &images, ports.edges);
     let apply = DeployCommand::Apply { org, env, manifest, images: images.clone(), ports };
-    let no_room =
-        check_decision(http, caller, org, &previews::with_expiry(Command::Deploy(apply), request.expires))?;
-    let Draft { declared, manifest, images, mut warnings } =
+    let apply = previews::with_expiry(Command::Deploy(apply), request.expires);
+    instance_access::check_command(http, caller, &apply).await?;
+    let no_room = check_decision(http, caller, org, &apply)?;
+    let Draft { declared, mut manifest, images, mut warnings } =
         draft.map_err(|error| submission::would_be_refused(&error))?;
     let env = existing(&state, org, &request).map(Arc::as_ref);
     let releases = env.iter().flat_map(|env| &env.releases).filter_map(|id| state.releases.get(id));
     let mut same = releases.filter(|release| *release.declared() == declared);
-    let release_exists =
-        same.any(|release| manifest.workloads().all(|(name, _)| release.image_of(name) == images.of(name)));
+    let is_masked = mask_hidden_files(&state, caller, env, &mut manifest, &mut warnings);
+    let release_exists = !is_masked
+        && same
+            .any(|release| manifest.workloads().all(|(name, _)| release.image_of(name) == images.of(name)));
     let mut changes = manifest_diff::changes(&state, env, &manifest, &images);
     if let Some(now) = env.and_then(|env| manifest_diff::target(&state, env)).filter(|_| changes.is_empty()) {
         changes = manifest_diff::declared_changes(now.declared(), &declared);
@@ -152,6 +198,7 @@ pub(crate) async fn plan(
     changes.extend(expiry);
     warnings.extend(is_preview);
     warnings.extend(port_warnings);
+    warnings.extend(env_id.and_then(|env| volumes::warnings::of_new_namespace(&state, env, &manifest)));
     warnings.extend(crate::keeping::warning_of_apply(&state, caller, org, &request));
     warnings.extend(no_room.filter(|_| !changes.is_empty()));
     warnings.extend(routes::missing_passwords(&state, env_id, &request));
@@ -160,10 +207,11 @@ pub(crate) async fn plan(
     let reopened_routes = undone_changes::reopened_routes(&state, &applier, &manifest);
     let uncovered = volumes::uncovered::paths(&state, org, &request, &images);
     let is_of_other_project = projects::is_of_other(&state, caller, org, &request);
+    let app_secrets = secrets::reaching_app(&state, env_id, &manifest, &images);
     let image = images.main().clone();
     let images = images.by_workload(&manifest);
     let answer = PlanAnswer {
-        changes,
+        changes: manifest_diff::without_file_hashes(changes),
         image,
         images,
         release_exists,
@@ -174,6 +222,7 @@ pub(crate) async fn plan(
         reopened_routes,
         has_unseen_changes: applier.has_unseen_changes(&state),
         is_of_other_project,
+        app_secrets,
         warnings,
     };
     Ok(Versioned::new(state.head, answer))
@@ -181,7 +230,12 @@ pub(crate) async fn plan(
 
 /// Fails as the apply would fail, if everything that can be confirmed is confirmed. Returns a warning if the hosts
 /// have too little memory for it.
-fn check_decision(http: &Http, caller: &Caller, org: OrgId, command: &Command) -> Result<Option<String>> {
+pub(crate) fn check_decision(
+    http: &Http,
+    caller: &Caller,
+    org: OrgId,
+    command: &Command,
+) -> Result<Option<String>> {
     let now = http.core.now();
     let actor = caller.actor();
     let judged = Some(caller.judged);

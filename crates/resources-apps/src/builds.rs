@@ -11,7 +11,7 @@ use holdfast_api::{
     builds::{BuildCall, BuildJob, BuildRequest, Checkout, CommitApply},
 };
 use holdfast_domain::{
-    Command,
+    Command, Feature,
     git::{GitCommand, GitStep},
     plan::NO_BUILDER,
     runs::RunCommand,
@@ -64,6 +64,7 @@ pub(crate) async fn of_node(
                 secrets::give_to_preview(&http, &build.owner, &build.env).await?;
             }
             let state = http.core.state();
+            check_value_authors(&state, &build)?;
             let read = Read {
                 http: http.clone(),
                 caller: build.owner,
@@ -80,6 +81,7 @@ pub(crate) async fn of_node(
                     source: connection.settings.source.clone(),
                     commit: push.commit.id.clone(),
                     pull: push.pull,
+                    submodules: git::submodules_for(&state, connection, push),
                 }),
                 status: of_push.map(|_| status::of(&read, &build.env)).transpose()?,
             };
@@ -89,6 +91,7 @@ pub(crate) async fn of_node(
             return Err(refused(Code::Forbidden, "the build of a pull request from a fork gets no secrets"));
         }
         (BuildCall::Secrets(names), _) => {
+            check_value_authors(&state, &build)?;
             Json(secrets::of_build(&http, &state, &build.env, names).await?).into_response()
         }
         (_, None) => return Err(gone()),
@@ -104,14 +107,29 @@ pub(crate) async fn of_node(
         }
         (BuildCall::Built { request, images }, Some((env, number, _, push))) => {
             if push.state == PushState::Building {
-                let CommitApply { request, notes } = *request;
-                let apply = CommitApply { request: with_images(&build, request, &images)?, notes };
+                let CommitApply { request, notes, build_secrets } = *request;
+                let request = with_images(&build, request, &images)?;
+                let apply = CommitApply { request, notes, build_secrets };
                 let sealed = git::keys::seal_request(&http, org, &apply).await?;
                 report(env, GitStep::Built { push: number, sealed }).await?;
             }
             Json(()).into_response()
         }
     })
+}
+
+/// Refuses the values of an environment to a build whose cache was chosen for those of other authors.
+fn check_value_authors(state: &holdfast_domain::State, build: &NodeBuild) -> Result<()> {
+    let expected = state.runs.get(build.run).map(|run| &run.value_authors);
+    let is_as_expected =
+        expected.is_some_and(|expected| state.value_authors(build.env.id).is_subset(expected));
+    if is_as_expected || !state.supports(Feature::V1_1) {
+        return Ok(());
+    }
+    Err(refused(
+        Code::Conflict,
+        "someone else has set a variable or a secret while this build started; start it again",
+    ))
 }
 
 /// The apply of a commit. Of what the builder reports only the manifest, its values and its project count,
@@ -130,7 +148,7 @@ fn with_images(
     };
     replace(&mut manifest.image.reference);
     manifest.workloads_mut().filter_map(|(_, workload)| workload.image.as_mut()).for_each(replace);
-    // Whoever may push to the repository does not get the disks of the cluster, even if an operator has connected it.
+    // Such a reference means a folder or an image on the machine of whoever wrote it, and never one of the server.
     let is_on_disk =
         |image: &str| ["oci:", "local:", "build:"].iter().any(|prefix| image.starts_with(prefix));
     if let Some((_, image)) = manifest.images().find(|(_, image)| is_on_disk(image)) {

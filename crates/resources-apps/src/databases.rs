@@ -10,9 +10,7 @@ use holdfast_domain::{
     volumes::{Restoration, Restore, Source, Volume, VolumeCommand},
 };
 use holdfast_server_http::{
-    ActionPreview, GuardedAction, Prepared, Result, Write, bound, image_pinning,
-    instance_access::{self, Through},
-    lookup, refused,
+    ActionPreview, GuardedAction, Prepared, Result, Write, bound, image_pinning, lookup, refused,
     submission::would_be_refused,
 };
 use holdfast_types::{
@@ -94,7 +92,6 @@ pub(crate) async fn restore_beside(
     let Write { http, caller, state, body, .. } = &write;
     let VolumeRef { env, record, .. } = &volume;
     let present = server_of(record)?;
-    instance_access::check(http, caller, env.id, Through::Volume(&record.name)).await?;
     caller.must_reach(state, state.named_env_scope(env.org, &env.app, &body.into))?;
     if state.env_names.contains_key(&(env.record.app, body.into.clone())) {
         let hint =
@@ -113,7 +110,7 @@ pub(crate) async fn restore_beside(
     let images = Pins::new(&manifest, |_, _| Arc::new(server.image.clone().into()));
     let apply =
         deploy_command::command(http, env.org, ApplyRequest::new(body.into.clone(), manifest), images).await;
-    let prepared = secrets::with_generated(http, caller, apply, <_>::default()).await?;
+    let prepared = secrets::with_generated(http, apply, <_>::default()).await?;
     Ok(prepared.map(|apply| {
         Command::Volume(VolumeCommand::RestoreBeside { apply: Box::new(apply), restore, rooms })
     }))
@@ -127,7 +124,6 @@ pub(crate) async fn upgrade(
     let Write { http, caller, state, body, .. } = &write;
     let VolumeRef { env, record, .. } = &volume;
     let old = server_of(record)?;
-    instance_access::check(http, caller, env.id, Through::Volume(&record.name)).await?;
     let is_official = old.image.reference == Database::default_image(old.database.version);
     let reference =
         body.image.clone().or(is_official.then(|| Database::default_image(body.version))).ok_or_else(

@@ -1,9 +1,9 @@
 //! Checks a manifest and makes the command that deploys it, for every operation that starts a deploy.
 
 use crate::routes::ports;
-use holdfast_api::{ApplyRequest, Code, Problem};
+use holdfast_api::{ApplyRequest, Code, HIDDEN_FILE, Problem};
 use holdfast_domain::{Command, DeployCommand, Ports, State as Decided, state::Environment};
-use holdfast_server_http::{Caller, Http, Result, image_access, instance_access, refused, submission};
+use holdfast_server_http::{Http, Result, refused, submission};
 use holdfast_types::{EnvId, OrgId, image::Pins, limits, manifest::Manifest};
 use std::sync::Arc;
 
@@ -25,24 +25,6 @@ pub(crate) fn check_volumes(http: &Http, org: OrgId, request: &ApplyRequest) -> 
         .map_err(|rejection| submission::would_be_refused(&rejection))
 }
 
-/// Refuses volumes that would give developers an image that they may not pull, or configuration that they may not read.
-pub(crate) async fn check_volume_images(
-    http: &Http,
-    caller: &Caller,
-    org: OrgId,
-    request: &ApplyRequest,
-    images: &Pins,
-) -> Result<()> {
-    let state = http.core.state();
-    let Some(env) = existing_id(&state, org, request) else { return Ok(()) };
-    let names = state.volume_names_for(env, &request.manifest);
-    if caller.pulls_as_operator(&state) {
-        let restricted = state.restricted_images(caller.actor(), env, images);
-        return image_access::check_fallback(http, env, &request.manifest, images, &names, &restricted).await;
-    }
-    instance_access::check_manifest(http, caller, env, &request.manifest, images, &names).await
-}
-
 /// Validates a manifest by itself, before a registry is asked.
 pub(crate) fn check(manifest: &Manifest) -> Result<()> {
     let errors = manifest.errors();
@@ -50,6 +32,17 @@ pub(crate) fn check(manifest: &Manifest) -> Result<()> {
         let all: Vec<String> = errors.iter().take(limits::MANIFEST_ERRORS).map(ToString::to_string).collect();
         return Err(Problem::new(Code::InvalidManifest, all.join("\n")).with_path(first.path.clone()).into());
     }
+
+    for (name, workload) in manifest.workloads() {
+        if let Some(file) = workload.files.iter().find(|file| *file.content == *HIDDEN_FILE) {
+            let detail =
+                format!("the content of the file {} was hidden from whoever copied this manifest", file.path);
+            let problem =
+                Problem::new(Code::InvalidManifest, detail).with_hint("put the file's real content there");
+            return Err(problem.with_path(format!("{}.files", manifest.workload_path(name))).into());
+        }
+    }
+
     let size = serde_json::to_vec(manifest).map_or(usize::MAX, |bytes| bytes.len());
     // JSON includes the defaults that a manifest file may omit, so it can be longer.
     if size > 2 * limits::MANIFEST_BYTES {

@@ -28,6 +28,7 @@ pub(crate) async fn show(read: Read, env: EnvironmentRef) -> Result<DeployTimeli
         earlier.filter_map(|other| history.deploys.get(other)).find(|it| it.state == DeployState::Succeeded);
     let before = served.and_then(|served| state.releases.get(&served.release));
     let releases = before.zip(state.releases.get(&deploy.release));
+    let changes = releases.map(|(before, after)| manifest_diff::between(before, after)).unwrap_or_default();
     Ok(DeployTimeline {
         from: started(deploy),
         to,
@@ -44,7 +45,7 @@ pub(crate) async fn show(read: Read, env: EnvironmentRef) -> Result<DeployTimeli
             .and_then(|served| state.release_number(env.id, served.release))
             .map(u64::from),
         are_changes_forgotten: served.is_some() && releases.is_none(),
-        changes: releases.map(|(before, after)| manifest_diff::between(before, after)).unwrap_or_default(),
+        changes: manifest_diff::without_file_hashes(changes),
     })
 }
 

@@ -24,7 +24,7 @@ use holdfast_server_cluster::Forwarded;
 use holdfast_server_http::{
     ApiError, Caller, FromPath as _, Http, Path, PathParams, Result, Stopping,
     agent_relay::AgentRequest,
-    instance_access::{self, Through},
+    instance_access,
     layers::{audit, forwarding},
     lookup::EnvironmentRef,
     missing, refused,
@@ -199,8 +199,7 @@ impl Session {
             None => {
                 let (id, instance) = choose(&state, &self.env, request)?;
                 let release = state.releases.get(&instance.release).ok_or_else(|| missing("its release"))?;
-                instance_access::check(&self.http, &self.caller, self.env.id, Through::Instance(release))
-                    .await?;
+                instance_access::check_session(&self.http, &self.caller, release).await?;
                 (id, instance)
             }
         };

@@ -13,18 +13,20 @@ use holdfast_api::{
     git::VALUES_OF_PREVIEWS,
 };
 use holdfast_domain::{
-    Command, DeployCommand, State as Decided,
-    secrets::{Origin, Preparation, Sealed, SecretsCommand, VersionDetails, Wrapped},
+    Command, DeployCommand, Feature, State as Decided,
+    secrets::{Origin, Preparation, Sealed, SecretsCommand, VersionDetails, Workloads, Wrapped},
     state::SecretValue,
 };
 use holdfast_server_core::encryption::{AssociatedData, DataKey};
 use holdfast_server_http::{
     Caller, FromPath as _, Http, Order, Prepared, Query, RawRequest, Read, Result, Versioned, Write,
-    instance_access, layers::forwarding, lookup::EnvironmentRef, missing, page, refused,
+    layers::forwarding, lookup::EnvironmentRef, missing, page, refused,
 };
 use holdfast_server_services::actor_names::name_of;
 use holdfast_types::{
-    EnvId, Name, OrgId, SecretKey, hex, limits,
+    EnvId, Name, OrgId, SecretKey, hex,
+    image::Pins,
+    limits,
     manifest::{Manifest, SecretFormat},
 };
 use std::collections::{BTreeMap, BTreeSet};
@@ -102,6 +104,7 @@ async fn variable_rows(http: &Http, state: &Decided, org: OrgId, env: EnvId) -> 
             value: text.map(|text| text.reveal().to_owned()),
             processes: workloads.map(|it| it.recipients(name, variable)).unwrap_or_default(),
             referenced: workloads.is_some_and(|it| it.places(name)),
+            build_only: value.is_for_builds(),
         });
     }
     rows
@@ -126,10 +129,7 @@ pub(crate) async fn plain_values(
 pub(crate) async fn give_to_preview(http: &Http, caller: &Caller, env: &EnvironmentRef) -> Result<()> {
     let lock = http.core.keyring().map_err(Problem::from)?.lock().await;
     let state = http.core.state();
-    let name = VALUES_OF_PREVIEWS.parse().expect("it is a valid name");
-    // An environment that merely has this name keeps its secrets.
-    let only_has_values = |id: &EnvId| !state.is_preview(*id) && state.envs[id].releases.is_empty();
-    let source = state.env_names.get(&(env.record.app, name)).copied().filter(only_has_values);
+    let source = state.source_of_preview_values(env.id);
     let Some((source, bundle)) = source.and_then(|id| Some((id, state.secrets.bundles.get(&id)?))) else {
         return Ok(());
     };
@@ -137,10 +137,20 @@ pub(crate) async fn give_to_preview(http: &Http, caller: &Caller, env: &Environm
     let own = state.secrets.bundles.get(&env.id).and_then(|it| it.current());
     let mut values = Values::new();
     let mut variables = BTreeMap::new();
+    let mut authors = BTreeMap::new();
     for (name, value) in bundle.current().iter().flat_map(|it| &it.values) {
         if own.and_then(|it| it.values.get(name)).is_none_or(|known| known.at < value.at) {
+            // A deploy checks the authors only for the namespaces that it newly binds.
+            if let Some(path) = state.closed_namespaces(value.by, env.id).first() {
+                let detail = format!(
+                    "this preview reads the namespace {path}, and {name} of the environment {VALUES_OF_PREVIEWS} was set by \
+                     someone who may not; set it again yourself, or remove it"
+                );
+                return Err(refused(Code::Forbidden, detail));
+            }
             values.insert(name.clone(), decrypt(&key, (env.org, source), name, value)?);
             variables.extend(value.variable.clone().map(|variable| (name.clone(), variable)));
+            authors.insert(name.clone(), value.by);
         }
     }
     if values.is_empty() {
@@ -148,7 +158,11 @@ pub(crate) async fn give_to_preview(http: &Http, caller: &Caller, env: &Environm
     }
     let next = NextVersion::open(http, &state, env.org, Some(env.id)).await?;
     let set = next.encrypt(http, values);
-    let details = VersionDetails::User { variables };
+    let details = if state.supports(Feature::V1_1) {
+        VersionDetails::Copied { variables, authors }
+    } else {
+        VersionDetails::User { variables }
+    };
     let change = SecretsCommand::Change {
         env: env.id,
         base: next.base,
@@ -241,7 +255,6 @@ pub(crate) async fn set(write: Write<SecretsRequest>, org: OrgId) -> Result<Prep
         return Ok((preparation, lock).into());
     }
     let EnvironmentRef { id: env, record, .. } = found?;
-    instance_access::check_variables(&state, &write.caller, env)?;
     write.precondition.check(Some(record.changed))?;
     // A rotation sets the login only after the database has it, and not as a variable.
     if let Some(name) = secrets.keys().find(|name| options.is_some() && state.is_database_login(env, name)) {
@@ -284,12 +297,7 @@ pub(crate) async fn set(write: Write<SecretsRequest>, org: OrgId) -> Result<Prep
 
 /// Adds values to an apply: those of its request that differ, and random ones for the secrets that its manifest generates
 /// and its environment lacks.
-pub(crate) async fn with_generated(
-    http: &Http,
-    caller: &Caller,
-    command: Command,
-    given: Values,
-) -> Result<Prepared> {
+pub(crate) async fn with_generated(http: &Http, command: Command, given: Values) -> Result<Prepared> {
     let Command::Deploy(apply @ DeployCommand::Apply { org, env: name, manifest, .. }) = &command else {
         return Ok(command.into());
     };
@@ -308,10 +316,6 @@ pub(crate) async fn with_generated(
     let Comparison { changed: mut values, confirmed, .. } = compare(http, &state, *org, env, &given).await?;
     if names.is_empty() && values.is_empty() && confirmed.is_empty() {
         return Ok(command.into());
-    }
-    // If the deploy fails, the values stay until its rollback, and the release that serves gets them with a restart.
-    if let Some(env) = env {
-        instance_access::check_variables(&state, caller, env)?;
     }
     let next = NextVersion::open(http, &state, *org, env).await?;
     let mut reused = BTreeSet::new();
@@ -466,6 +470,31 @@ pub(crate) fn plan(
     (generated, warning)
 }
 
+/// The secrets that some process or task would get with a release.
+pub(crate) fn reaching_app(
+    state: &Decided,
+    env: Option<EnvId>,
+    manifest: &Manifest,
+    images: &Pins,
+) -> BTreeSet<SecretKey> {
+    let secret_names = manifest.secret_names();
+    let workloads = Workloads { manifest, images, secret_names: &secret_names };
+    let current = env.and_then(|env| state.secrets.bundles.get(&env)?.current());
+
+    let mut names: BTreeSet<SecretKey> = secret_names.values().flatten().cloned().collect();
+    for (name, value) in current.iter().flat_map(|current| &current.values) {
+        let is_given = match &value.variable {
+            Some(variable) => !workloads.recipients(name, variable).is_empty(),
+            // A manifest without references gets all secrets in one file.
+            None => secret_names.is_empty(),
+        };
+        if is_given && !value.is_plain() {
+            names.insert(name.clone());
+        }
+    }
+    names
+}
+
 /// What encrypts the next version of an environment's secrets. The keyring must be locked.
 struct NextVersion {
     org: OrgId,
@@ -574,7 +603,6 @@ async fn opened(http: &Http, env: EnvId, key: &Wrapped) -> Result<DataKey> {
 
 /// `POST …/secrets/rollback`
 pub(crate) async fn rollback(write: Write<SecretsRollbackRequest>, env: EnvironmentRef) -> Result<Prepared> {
-    instance_access::check_variables(&write.state, &write.caller, env.id)?;
     // Otherwise values that are encrypted for the next version at the same time would be refused.
     let lock = write.http.core.keyring().map_err(Problem::from)?.lock().await;
     let command = SecretsCommand::RollBack { env: env.id, to: write.body.version };
@@ -588,11 +616,8 @@ pub(crate) async fn reveal(write: Write<RevealRequest>, env: EnvironmentRef) -> 
     let RevealRequest { name } = write.body;
     // The password of a preview's route is generated for the people who deploy and review it. The login of a database
     // is open to those who can run commands in it.
-    let release = variables::target(state, env.id).filter(|_| state.is_database_login(env.id, &name));
-    if let Some(release) = release {
-        instance_access::check(http, &write.caller, env.id, instance_access::Through::Instance(release))
-            .await?;
-    } else if !(state.is_preview(env.id) && state.is_route_password(env.id, &name)) {
+    let is_route_password = state.is_preview(env.id) && state.is_route_password(env.id, &name);
+    if !is_route_password && !state.is_database_login(env.id, &name) {
         write.caller.must_reveal(state)?;
     }
     let org = env.org;
@@ -604,7 +629,7 @@ pub(crate) async fn reveal(write: Write<RevealRequest>, env: EnvironmentRef) -> 
     let aad = AssociatedData::Secret { org, env, version: value.since, name: &name };
     let text = key.open(&aad, &value.sealed).map_err(Problem::from)?;
     let by = write.caller.actor();
-    tracing::warn!(%by,secret=%name,env=%state.env_label(env),"revealing a secret");
+    tracing::warn!(%by, secret = %name, env = %state.env_label(env), "a request asks to reveal a secret");
     let command = SecretsCommand::Reveal { env, version: bundle.newest(), name };
     Ok((Command::Secrets(command), text).into())
 }

@@ -9,15 +9,12 @@ use holdfast_domain::{
     runs::{Cause, NewRun, Run, RunCommand},
 };
 use holdfast_server_http::{
-    Caller, FromPath, Order, PathParams, Read, Result, Write,
-    instance_access::{self, Through},
-    lookup::EnvironmentRef,
-    missing, page,
+    Caller, FromPath, Order, PathParams, Read, Result, Write, lookup::EnvironmentRef, missing, page,
 };
 use holdfast_types::{
     InstanceId, Name,
     manifest::Task,
-    run::{Attached, Outcome, RunVolumes},
+    run::{Attached, Outcome},
 };
 
 /// A run that a path names.
@@ -90,19 +87,6 @@ pub(crate) async fn start(write: Write<RunRequest>, env: EnvironmentRef) -> Resu
     let state = &write.state;
     let RunRequest { name, command, timeout, attached, terminal, volumes } = write.body;
     let name = name.map_or_else(|| exec::process_of(state, &env, None), Ok)?;
-    if attached || !command.is_empty() {
-        // The one that rolls out may serve by the time this is decided.
-        for deploy in [state.deploy_for(env.id, Cause::Request), env.record.rolling] {
-            let Some(release) = state.release_of(deploy) else { continue };
-            instance_access::check(&write.http, &write.caller, env.id, Through::Instance(release)).await?;
-            let holder = release.manifest.volume_holder(&name).filter(|_| volumes == Some(RunVolumes::With));
-            let Some(holder) = holder else { continue };
-            let borrowed: Vec<Name> = release.manifest.volumes_of(holder).map(|it| it.name.clone()).collect();
-            for volume in &borrowed {
-                instance_access::check(&write.http, &write.caller, env.id, Through::Volume(volume)).await?;
-            }
-        }
-    }
     let attached = attached.then_some(if terminal { Attached::Terminal } else { Attached::Pipes });
     Ok(Command::Run(RunCommand::Start { env: env.id, name, command, timeout, attached, volumes }))
 }

@@ -38,6 +38,12 @@ pub(crate) fn choose(
 ) -> Result<BTreeMap<SecretKey, Variable>> {
     let mut variables = BTreeMap::new();
     let Some(options) = options else { return Ok(variables) };
+    if options.build_only && (options.plain || !options.processes.is_empty()) {
+        return Err(refused(
+            Code::InvalidRequest,
+            "a secret for builds only is not plain, and has no processes",
+        ));
+    }
     let workloads = env.and_then(|env| target(state, env)).map(Release::workloads);
     check_processes(workloads, &options.processes)?;
     let current = env.and_then(|env| state.secrets.bundles.get(&env)?.current());
@@ -98,6 +104,9 @@ fn recipients(
     if !options.processes.is_empty() {
         return Ok(Some(Recipients::Only(options.processes.clone())));
     }
+    if options.build_only || earlier.is_some_and(|variable| variable.recipients == Recipients::Builds) {
+        return Ok(Some(Recipients::Builds));
+    }
     let is_used = |variable: &&Variable| workloads.is_none_or(|it| !it.recipients(name, variable).is_empty());
     if let Some(earlier) = earlier.filter(is_used) {
         return Ok(Some(earlier.recipients.clone()));
@@ -148,6 +157,7 @@ pub(crate) fn warnings(state: &State, env: Option<EnvId>, manifest: &Manifest, i
                  the manifest's value: holdfast {command} unset {name}"
             ));
         } else if recipients.is_empty()
+            && !value.is_for_builds()
             && !may_be_interpolated
             && !workloads.places(name)
             && !manifest.secrets.required.contains(name)

@@ -15,7 +15,7 @@ use holdfast_server_http::{
     receipt::id_of, refused, request_visibility::principal_org, streams,
 };
 use holdfast_server_services::actor_names::name_of;
-use holdfast_types::{EventId, RoleScope, ValueKind, limits};
+use holdfast_types::{EventId, RoleScope, ValueKind, limits, manifest::Manifest};
 use std::{collections::VecDeque, sync::Arc, time::Duration};
 use tokio::{sync::watch, time::Instant};
 
@@ -352,6 +352,9 @@ pub(crate) fn data(event: &holdfast_domain::Event) -> serde_json::Value {
     if matches!(event, Secrets(_) | Registry(_) | Certificate(_) | Volume(_)) {
         unsealed(&mut fields);
     }
+    if let Event::ReleaseCreated { manifest, .. } = event {
+        hide_files(manifest, &mut fields);
+    }
     if let holdfast_domain::Event::Git(_) = event {
         unsealed(&mut fields["change"]);
     }
@@ -362,7 +365,9 @@ pub(crate) fn data(event: &holdfast_domain::Event) -> serde_json::Value {
         for edit in fields.get_mut("edits").and_then(Value::as_array_mut).into_iter().flatten() {
             shorten(edit);
         }
-        for key in ["content", "body", "hash"] {
+        // The hash of a request covers the files of its manifest.
+        fields.remove("body");
+        for key in ["content", "hash"] {
             if let Some(Value::Array(bytes)) = fields.get(key) {
                 let hex: String =
                     bytes.iter().filter_map(Value::as_u64).map(|byte| format!("{byte:02x}")).collect();
@@ -371,6 +376,21 @@ pub(crate) fn data(event: &holdfast_domain::Event) -> serde_json::Value {
         }
     }
     fields
+}
+
+/// Replaces the content of a release's files by their sizes. The hash of the release goes too, because it covers them.
+fn hide_files(manifest: &Manifest, fields: &mut serde_json::Value) {
+    let mut shown = manifest.clone();
+    let mut has_files = false;
+    for file in shown.workloads_mut().flat_map(|(_, workload)| &mut workload.files) {
+        file.content = format!("({} bytes)", file.content.len()).into();
+        has_files = true;
+    }
+
+    if has_files && let Some(fields) = fields.as_object_mut() {
+        fields.insert("manifest".to_owned(), serde_json::to_value(shown).unwrap_or_default());
+        fields.remove("content");
+    }
 }
 
 /// Replaces a long value by its size, and removes a secret.

@@ -21,7 +21,7 @@ pub(crate) async fn list(read: Read, (): ()) -> Result<Page<OrgRow>> {
         let row = OrgRow { id: *id, name: name.clone(), created: id.time(), requires_second_factor };
         rows.push((name.to_string(), row));
     }
-    Ok(read.page(rows.into_iter()))
+    Ok(read.page(rows))
 }
 
 /// `POST /v1/orgs`

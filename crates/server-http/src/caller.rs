@@ -5,13 +5,15 @@ use crate::{
     response::{ApiError, Result, missing, refused},
 };
 use axum::{extract::FromRequestParts, http::request::Parts};
-use holdfast_api::Code;
+use holdfast_api::{Code, operation::Exposure};
 use holdfast_domain::{
     Actor, Role, State as Decided,
     images::Pullable,
     state::{Holder, Scope},
 };
-use holdfast_types::{EnvId, EventId, Name, NodeId, OrgId, PersonId, TokenId, registry::Repository};
+use holdfast_types::{
+    EnvId, EventId, Name, NodeId, OrgId, PersonId, TokenId, git::Privilege, registry::Repository,
+};
 use std::collections::BTreeSet;
 
 /// The SHA-256 of a session's cookie and CSRF token.
@@ -28,11 +30,14 @@ pub struct Caller {
     pub session: Option<SessionKey>,
     /// What the called operation needs.
     pub permission: Permission,
+    /// What the called operation declares. Without an operation it is [`Exposure::Command`].
+    pub exposure: Exposure,
     /// Set if the server acts with this caller's rights for code that others may have written.
     pub delegation: Option<Delegation>,
 }
 
-/// For what a server builds and deploys with a user's rights. It never uses an operator's access to registries then.
+/// For what a server does with a user's rights: builds, and the pushes of a connection that has no token yet. It never uses
+/// an operator's access to registries then.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Delegation {
     Environment,
@@ -81,31 +86,54 @@ pub enum Principal {
 impl Caller {
     /// A caller that was authenticated against this state.
     pub const fn new(by: Credential, who: Principal, state: &Decided) -> Self {
-        Self { by, who, session: None, judged: state.head, permission: Permission::Own, delegation: None }
+        Self {
+            by,
+            who,
+            session: None,
+            judged: state.head,
+            permission: Permission::Own,
+            exposure: Exposure::Command,
+            delegation: None,
+        }
     }
 
-    /// A user or a token for whom the server deploys to `env` without a request. The log checks that it is still valid.
-    pub fn on_behalf_of(state: &Decided, actor: Actor, env: EnvId) -> Result<Self> {
-        let found = || match actor {
-            Actor::Person(person) => {
-                let user = state.people.get(&person).filter(|user| user.is_present())?;
-                Some((Credential::Session { person, proof: EventId::ZERO }, user.role, user.org))
-            }
-            Actor::Token(id) => {
-                let token = state.tokens.get(&id).filter(|token| token.lives(state.at))?;
-                Some((Credential::Token(id), token.role, token.org?))
-            }
+    /// A user or a token for whom the server deploys without a request. The log checks that it is still valid.
+    pub fn deploying_as(state: &Decided, actor: Actor) -> Result<Self> {
+        let found = match actor {
+            Actor::Person(person) => state.people.get(&person).map(|user| {
+                (
+                    Credential::Session { person, proof: EventId::ZERO },
+                    Principal::Person { role: user.role, org: user.org },
+                )
+            }),
+            Actor::Token(id) => state.tokens.get(&id).and_then(|token| {
+                Some((Credential::Token(id), Principal::Person { role: token.role, org: token.org? }))
+            }),
             Actor::System | Actor::Node(_) => None,
         };
-        let (by, role, org) =
-            found().ok_or_else(|| refused(Code::Forbidden, "its user or token is no longer valid"))?;
-        let delegation =
-            Some(if state.is_preview(env) { Delegation::Preview } else { Delegation::Environment });
-        Ok(Self {
-            permission: Permission::Deploy,
-            delegation,
-            ..Self::new(by, Principal::Person { role, org }, state)
-        })
+
+        let (by, who) =
+            found.ok_or_else(|| refused(Code::Forbidden, "its user or token no longer exists"))?;
+        Ok(Self { permission: Permission::Deploy, ..Self::new(by, who, state) })
+    }
+
+    /// A valid user or token for whom the server runs code for `env` that others may have written.
+    pub fn on_behalf_of(state: &Decided, actor: Actor, env: EnvId) -> Result<Self> {
+        if !state.is_valid(actor, state.at) {
+            return Err(refused(Code::Forbidden, "its user or token is no longer valid"));
+        }
+
+        let delegation = if state.is_preview(env) { Delegation::Preview } else { Delegation::Environment };
+        Ok(Self { delegation: Some(delegation), ..Self::deploying_as(state, actor)? })
+    }
+
+    /// The caller whose rights count for an image: the grantor, if this is a push with a grant for the image's repository.
+    pub(crate) fn for_image(&self, state: &Decided, reference: &str) -> Self {
+        let lender = state.lender(self.actor(), &Privilege::of_image(reference));
+        if lender == self.actor() {
+            return *self;
+        }
+        Self::deploying_as(state, lender).unwrap_or(*self)
     }
 
     /// Whether the caller may use internal registries, and the logins and files of the cluster's machines.

@@ -84,6 +84,13 @@ async fn too_large(max: ByteSize, body: &mut Body) -> ApiError {
     refused(Code::BodyTooLarge, detail)
 }
 
+/// Reads a body that is refused for a while in the background, so that a client that is still sending sees the answer.
+pub(crate) fn drain(body: Body) {
+    let mut chunks = body.into_data_stream();
+    let read = async move { while let Some(Ok(_)) = chunks.next().await {} };
+    tokio::spawn(tokio::time::timeout(REQUEST_DRAIN_WAIT.into(), read));
+}
+
 /// Parses JSON. An empty body is an empty object. Numbers that would be rounded are refused: see [`holdfast_api::exact_json`].
 pub(crate) fn json<T: DeserializeOwned>(bytes: &[u8]) -> Result<T> {
     let bytes = if bytes.iter().all(u8::is_ascii_whitespace) { b"{}" } else { bytes };

@@ -129,12 +129,13 @@ async fn decide(
         return if wants_explanation {
             Ok(Json(without_token(name, explained?)).into_response())
         } else {
-            Ok(submit(http, &submission, command(None)).await.answer?.into_response())
+            Ok(submit(http, caller, &submission, command(None)).await.answer?.into_response())
         };
     }
     let core = http.clone();
+    let own_caller = *caller;
     run(http, caller, request, name, explained, move |confirmed| async move {
-        submit(&core, &submission, command(Some(confirmed))).await
+        submit(&core, &own_caller, &submission, command(Some(confirmed))).await
     })
     .await
 }
@@ -147,7 +148,10 @@ fn without_token(act: String, explained: ActionPreview) -> Explained {
     Explained { act, will, touches, irreversible, invariants, overrides, facts, token, expires_ms }
 }
 
-async fn submit(http: &Http, submission: &Submission, command: Command) -> Finished {
+async fn submit(http: &Http, caller: &Caller, submission: &Submission, command: Command) -> Finished {
+    if let Err(error) = crate::instance_access::check_command(http, caller, &command).await {
+        return Finished::refused(error);
+    }
     match submission.submit(http, command).await {
         Ok(executed) => Finished::in_log(done(executed.event, executed.done.summary)),
         Err(error) => Finished::refused(error),

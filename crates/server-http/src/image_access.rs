@@ -16,12 +16,12 @@ use holdfast_types::{EnvId, Name, OrgId, image::Pins, manifest::Manifest, plan::
 use std::{collections::BTreeSet, sync::Arc};
 
 /// Fails unless the caller may pull all images of a release.
-pub async fn check_release(http: &Http, caller: &Caller, org: OrgId, release: &Release) -> Result<()> {
+pub(crate) async fn check_release(http: &Http, caller: &Caller, org: OrgId, release: &Release) -> Result<()> {
     check_images(http, caller, org, release, release.images.all().map(|it| &it.pinned).collect()).await
 }
 
 /// Fails unless the caller may pull these images of a release. Sources are asked only for those that an operator pinned.
-pub async fn check_images(
+pub(crate) async fn check_images(
     http: &Http,
     caller: &Caller,
     org: OrgId,
@@ -72,7 +72,7 @@ pub(crate) async fn check_manifest(
 
 /// Fails if an image that is closed to developers would fill a volume that a developer's image gets: by sharing it, or
 /// in the release that gets it back if the deploy fails. `restricted`: those of `images` that are developers'.
-pub async fn check_fallback(
+pub(crate) async fn check_fallback(
     http: &Http,
     env: EnvId,
     manifest: &Manifest,

@@ -122,6 +122,7 @@ pub async fn resolve(
         let pullable = caller.pullable_images(&http.core.state(), &repository);
         return pushed(http, &repository, &pullable, name, (reference, pinned)).await.map(Arc::new);
     }
+    let caller = &caller.for_image(&http.core.state(), reference);
     let trust = trust(http, caller, org, &registry_of(reference).unwrap_or_default());
     let login = login(http, caller.pulls_as_operator(&http.core.state()), org, reference).await?;
     let has_login = matches!(login, Login::User(_));
@@ -146,6 +147,7 @@ pub(crate) async fn source(http: &Http, caller: &Caller, org: OrgId, image: &Pin
         let registries = http.registries.clone().with_cluster(Arc::new(http.pushed_images()?.clone()));
         Source::new(&repository.reference(digest), &registries, Trust::Trusted, Login::None)
     } else {
+        let caller = &caller.for_image(&http.core.state(), reference);
         let trust = trust(http, caller, org, &registry_of(reference).unwrap_or_default());
         let is_operator = caller.pulls_as_operator(&http.core.state());
         let login = login(http, is_operator, org, reference).await?;

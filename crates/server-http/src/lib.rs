@@ -20,7 +20,7 @@ mod cookies;
 mod extract;
 pub mod git_polls;
 pub mod guarded_action;
-pub mod image_access;
+mod image_access;
 pub mod image_files;
 pub mod image_pinning;
 pub mod image_resolver;

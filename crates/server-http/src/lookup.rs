@@ -105,6 +105,9 @@ impl FromPath for NodeBuild {
             let build = state.build(run)?;
             let id = state.instances.get(&run).filter(|it| it.node == node && it.is_live())?.env;
             let record = state.envs.get(&id).filter(|_| state.may_deploy(build.by, id))?.clone();
+            if build.push.is_some_and(|(env, _)| state.lost_push_rights(env, state.at).is_some()) {
+                return None;
+            }
             let app = state.apps.get(&record.app)?;
             Some(Self {
                 run,

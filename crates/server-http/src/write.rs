@@ -1,11 +1,12 @@
 //! Handlers that write: they get the body and the resource that the path names, and return a command.
 //!
 //! Everything else is the same for each of them and happens here: the request id, the verdict that the request got
-//! before, `If-Match`, the decision of the log, and the receipt.
+//! before, `If-Match`, the check of what the command gets at, the decision of the log, and the receipt.
 
 use crate::{
     caller::Caller,
     extract::{PathParams, RawRequest},
+    instance_access,
     lookup::FromPath,
     receipt::Executed,
     response::{Result, Versioned},
@@ -77,9 +78,10 @@ impl Prepared {
         Self { command: change(self.command), ..self }
     }
 
-    /// Has the log decide the command without a request.
+    /// Checks what the command gets at, and has the log decide it without a request.
     pub async fn decide(self, http: &Http, caller: &Caller) -> Result<()> {
         let Self { command, lock: _held, .. } = self;
+        instance_access::check_command(http, caller, &command).await?;
         crate::submission::decide(http, caller.actor(), Some(caller.judged), command).await.map(drop)
     }
 
@@ -155,7 +157,7 @@ fn mount(operation: &Declared, start: Arc<StartWrite<Prepared>>) -> Handler {
             return Ok(submission.receipt(&http, executed, None).await);
         }
         let prepared = start(&http, &caller, path, &submission, &request)?.await?;
-        execute(&http, &submission, prepared).await
+        execute(&http, &caller, &submission, prepared).await
     };
     Handler::new(operation, answer)
 }
@@ -169,11 +171,13 @@ pub fn open(http: &Http, caller: &Caller, request: &RawRequest) -> Result<(Submi
 
 fn execute<'a>(
     http: &'a Http,
+    caller: &'a Caller,
     submission: &'a Submission,
     prepared: Prepared,
 ) -> BoxFuture<'a, Result<Versioned<Receipt>>> {
     Box::pin(async move {
         let Prepared { command, secret, lock, namespace, warnings } = prepared;
+        instance_access::check_command(http, caller, &command).await?;
         let executed = submission.submit(http, command).await;
         let executed = executed.map_err(|refused| match &namespace {
             Some(path) => refused.about(path),
@@ -200,5 +204,5 @@ pub async fn once<C: Into<Prepared>>(
         return Ok(submission.receipt(http, executed, None).await);
     }
     let prepared = prepare(&submission).await?.into();
-    execute(http, &submission, prepared).await
+    execute(http, caller, &submission, prepared).await
 }

@@ -51,5 +51,5 @@ pub use holdfast_server_storage::{
     images::Store as ImageStore,
 };
 pub use holdfast_server_storage::{backups, graphs};
-pub use router::router;
+pub use router::{router, with_state as router_with_state};
 pub use server::{Config, Initialised, Server, ServerError, address_of, init};

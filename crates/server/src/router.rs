@@ -9,8 +9,8 @@ pub fn router(core: Core, options: Options) -> Router {
     with_state(core, options).0
 }
 
-/// The same with the state of its handlers.
-pub(crate) fn with_state(core: Core, options: Options) -> (Router, Http) {
+/// The same with the state of its handlers, which the leader's work on pushes shares.
+pub fn with_state(core: Core, options: Options) -> (Router, Http) {
     let handlers = [
         holdfast_resources_apps::handlers(),
         holdfast_resources_cluster::handlers(),

@@ -75,6 +75,8 @@ pub fn volume_plan() -> VolumePlan {
         origin: Some(Origin::Empty),
         database: None,
         is_disposable: false,
+        job_memory: None,
+        is_of_preview: false,
         writer: None,
         sharers: Vec::new(),
         snapshot: Default::default(),

@@ -172,7 +172,7 @@ const TESTS_MAY_USE: &[(&str, &[&str])] = &[
     ("holdfast", &["testkit"]),
     ("log", &["testkit"]),
     ("oci", &["testkit"]),
-    ("server", &["console", "formats"]),
+    ("server", &["console", "formats", "manifest"]),
 ];
 
 const GOLDEN: &str = "crates/tidy/golden/crate_edges.txt";

@@ -23,8 +23,10 @@ pub struct BuildLimits {
     pub timeout: DurationMs,
 }
 
-/// The id under which a host isolates the builds of an environment. No environment has it, so a build shares neither a
+/// The id under which a host isolates builds, and keeps their cache. No environment has it, so a build shares neither a
 /// network nor user ids with any. The highest bit of an id is that of its time, and is first set in the year 6429.
-pub const fn sandbox_of(env: EnvId) -> EnvId {
-    EnvId::from_u128(env.as_u128() | 1 << 127)
+///
+/// `owner` tells the sandboxes of one environment apart. With 0 all builds of the environment share one, as in version 1.0.
+pub const fn sandbox_of(env: EnvId, owner: u128) -> EnvId {
+    EnvId::from_u128((env.as_u128() ^ owner) | 1 << 127)
 }

@@ -1,9 +1,12 @@
 //! Deploys from Git: what an environment is connected to, and what becomes of a push.
 
-use crate::named_enum;
+use crate::{NamespacePath, manifest::EnvLabel, named_enum, plan::RouteMatch};
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeSet;
+
+/// The environment whose variables and secrets the previews of pull requests get, except those of forks.
+pub const VALUES_OF_PREVIEWS: &str = "preview";
 
 /// The characters that are kept of a commit's author, and of the first line of its message.
 const TEXT_CHARS_MAX: usize = 120;
@@ -94,6 +97,50 @@ pub struct PullRequest {
     pub number: u64,
     /// Whether its commits come from outside the repository's own branches.
     pub is_fork: bool,
+}
+
+named_enum! {
+    /// The two kinds of pushes of a connection. Each has a token and grants of its own.
+    #[derive(JsonSchema)]
+    pub enum PushKind {
+        /// The branch has moved.
+        Branch = "branch",
+        /// The head of a pull request has moved.
+        PullRequest = "pull_request",
+    }
+}
+
+/// One thing that the role of a connection does not allow, and that a person can grant to it.
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize, JsonSchema)]
+#[serde(rename_all = "snake_case")]
+pub enum Privilege {
+    /// To read exactly this namespace of configuration.
+    Namespace(NamespacePath),
+    /// To have this route, which needs an operator, or in a preview a developer of the whole app.
+    Route(RouteMatch),
+    /// To pull the images of this repository, whatever their tags.
+    Image(String),
+    /// To let this environment connect to a preview.
+    Peer(EnvLabel),
+}
+
+impl Privilege {
+    /// The privilege that covers the reference of an image.
+    pub fn of_image(reference: &str) -> Self {
+        Self::Image(crate::registry::without_version(reference).to_owned())
+    }
+}
+
+/// Completes the sentence "Pushes may …".
+impl std::fmt::Display for Privilege {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        match self {
+            Self::Namespace(path) => write!(f, "read the configuration {path}"),
+            Self::Route(route) => write!(f, "have the route {route}"),
+            Self::Image(repository) => write!(f, "pull the images of {repository}"),
+            Self::Peer(env) => write!(f, "let {env} connect"),
+        }
+    }
 }
 
 named_enum! {

@@ -60,6 +60,16 @@ pub fn split_registry(reference: &str) -> (Option<&str>, &str) {
     }
 }
 
+/// A reference without its tag and its digest.
+pub fn without_version(reference: &str) -> &str {
+    let named = reference.split_once('@').map_or(reference, |(named, _)| named);
+    match named.rsplit_once(':') {
+        // A colon before a slash belongs to the port of the registry.
+        Some((repository, tag)) if !tag.contains('/') => repository,
+        _ => named,
+    }
+}
+
 /// The registry that a reference names, as its login is kept: host and port in lower case, `docker.io` for Docker Hub.
 /// None for a layout, and for the cluster's own registry.
 pub fn login_name(reference: &str) -> Option<String> {

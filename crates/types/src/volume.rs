@@ -85,6 +85,12 @@ pub struct VolumePlan {
     /// Whether its manifest says that its data can be lost.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub is_disposable: bool,
+    /// The most memory for a container that proves, restores, copies or imports its data, if a cap or a quota limits that.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub job_memory: Option<ByteSize>,
+    /// Whether its environment is a preview, whose jobs let those of other environments go first.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub is_of_preview: bool,
 }
 
 /// Where a host keeps a volume. Its snapshots and backups are the same in each case.
@@ -386,6 +392,9 @@ pub struct Usage {
     pub growth_per_day: Option<ByteSize>,
     /// What the agent does with it now, for people: `backing up, 40 %`.
     pub activity: Option<String>,
+    /// Why that work has no memory, if it has waited long or cannot expect any. A clause with the way on.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub memory_wait: Option<String>,
     /// Present if it holds a database.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub database: Option<DatabaseUsage>,

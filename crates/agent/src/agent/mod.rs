@@ -8,6 +8,7 @@ mod housekeeping;
 mod memory_caps;
 mod sleeping_envs;
 
+use crate::runtime::admission;
 use crate::{
     builds::Builds,
     config::Config,
@@ -31,7 +32,7 @@ use crate::{
 use futures_util::FutureExt as _;
 use holdfast_agent_host::{
     blocking::blocking,
-    disk_pressure,
+    capacity, disk_pressure,
     disk_reserve::Reserve,
     helper::Helper,
     paths::AgentPaths,
@@ -184,12 +185,15 @@ impl Agent {
         network.observe(|id| journal.last(id), BTreeSet::new());
         network.enforce_firewall(link.servers(), false).await;
         network.update().await;
-        let runtimes = MicroVms::open(containers, config.microvms.clone(), images.clone()).await;
+        let runtimes =
+            MicroVms::open(containers, config.microvms.clone(), images.clone(), job_reserve(&config)).await;
         let deps = VolumeDeps { runtimes: runtimes.clone(), images: &images, secrets: &secrets };
         let volumes = open_volumes(&config, disk, Arc::clone(&link), deps, plan.clone()).await;
         let helper =
             |role| Some(Helper { role, directory: paths.helper(role), program: config.program.clone()? });
+        let plan = watch::Sender::new(plan);
         let shared = Subsystems {
+            plans: plan.subscribe(),
             dns: ResolverSupervisor::new(helper("resolver"), network.addresses.gateway()),
             builds: Builds::open(
                 &config.data_dir,
@@ -218,7 +222,7 @@ impl Agent {
         };
         let inner = AgentState {
             deliveries: config.logs_to.iter().cloned().map(Delivery::new).collect(),
-            plan: watch::Sender::new(plan),
+            plan,
             config,
             shared: Arc::new(shared),
             link,
@@ -244,7 +248,7 @@ impl Agent {
 
     /// Resources for instances: as configured, else those of the machine.
     pub fn capacity(&self) -> holdfast_types::plan::Capacity {
-        self.inner.config.capacity.unwrap_or_else(holdfast_agent_host::capacity::capacity)
+        self.inner.config.capacity.unwrap_or_else(capacity::capacity)
     }
 
     /// The hosts that internal names avoid, for the overlay to keep up to date.
@@ -376,6 +380,13 @@ async fn open_volumes(
         })
     };
     Arc::new(blocking(open).await)
+}
+
+/// The memory for the proofs, restores and imports of this host.
+fn job_reserve(config: &Config) -> Arc<admission::Reserve> {
+    let offered = config.capacity.unwrap_or_else(capacity::capacity).memory;
+    let size = config.job_memory.unwrap_or(admission::Reserve::default_size(offered));
+    admission::Reserve::new(size, capacity::available_memory)
 }
 
 /// Assigns an address range, in which the instances that already exist keep their addresses.

@@ -5,6 +5,7 @@ use crate::{
     instance::subsystems::Subsystems,
     runtime::{
         Created, NetworkSettings, Parts, StartError,
+        admission::Reservation,
         bind_mounts::{Access, Bind},
         folders::Layers,
         secrets_file::SecretsFile,
@@ -54,6 +55,8 @@ impl Subsystems {
     async fn try_create(&self, id: InstanceId, inputs: Inputs) -> Result<Created, StartError> {
         let no_network = |error: &dyn std::fmt::Display| StartError::new(Reason::NetworkFailed, error);
         let Inputs { spec, image, layers, secrets, volumes, access } = inputs;
+        let reservation = Reservation::planned(self.plans.borrow().as_deref(), id, &spec)?;
+
         let endpoint = self.network.addresses.assign(id, spec.env_id).map_err(|error| no_network(&error))?;
         if let Err(error) = self.dns.add(Entry::of(id, &spec, Some(endpoint.address), false)).await {
             tracing::error!(instance = %id, %error, "names may not resolve for this instance at first");
@@ -61,6 +64,7 @@ impl Subsystems {
         let logs = Arc::clone(&self.logs);
         let logged = Arc::clone(&spec);
         let parts = Parts {
+            reservation,
             config: config_files::mount_source(&self.paths.config, &spec),
             spec: Arc::clone(&spec),
             image,

@@ -18,6 +18,8 @@ use tokio::sync::{Notify, watch};
 
 pub(crate) struct Subsystems {
     pub(crate) runtime: Arc<dyn Runtime>,
+    /// The newest plan of the node.
+    pub(crate) plans: watch::Receiver<Option<Arc<holdfast_types::plan::NodePlan>>>,
     pub(crate) network: Network,
     /// Output of the instances.
     pub(crate) logs: Arc<Store>,

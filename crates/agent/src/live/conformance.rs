@@ -4,6 +4,7 @@ use super::*;
 use crate::runtime::{
     Containers, Exec, Execution, ExitCode, InstanceAddresses, MicroVms, Parts, Runtime, StartError, Streams,
     Transport, UserNamespaces,
+    admission::{Reservation, Reserve},
     bind_mounts::{Access, Bind},
 };
 use futures_util::FutureExt as _;
@@ -34,7 +35,8 @@ async fn open(paths: AgentPaths, images: &ImageStore) -> Arc<dyn Runtime> {
     let tools = preflight::check(&paths.instances).expect("the tools are installed");
     let namespaces = Arc::new(UserNamespaces::new(&paths, crate::WithoutUserNamespaces::Refuse));
     let containers = Containers::new(tools, paths, namespaces).expect("control groups");
-    let runtimes = MicroVms::open(containers, super::microvms::config(), images.clone()).await;
+    let reserve = Reserve::new(ByteSize::from_mib(1024), holdfast_agent_host::capacity::available_memory);
+    let runtimes = MicroVms::open(containers, super::microvms::config(), images.clone(), reserve).await;
     tokio::spawn(async move { runtimes.one_offs.hypervisor.watch(&runtimes.one_offs, || {}).await });
     runtimes.instances
 }
@@ -78,6 +80,7 @@ impl Fixture {
     pub(super) async fn create(&self, app: &Instance) -> Result<(), StartError> {
         let bind = |mount: &Mount| Bind { source: self.volume(), mount: mount.clone() };
         let parts = Parts {
+            reservation: Reservation::unchecked(app.spec.memory),
             layers: crate::runtime::folders::Layers::new(),
             spec: Arc::new(self.spec(app)),
             image: self.images.ensure(&app.spec.image).await.expect("it is cached"),

@@ -376,6 +376,7 @@ impl Host {
             cluster: "test".into(),
             metrics: Some(self.metrics_wanted),
             capacity: None,
+            job_memory: None,
             edges: self.edges.clone(),
             services: self.services.clone(),
             instance_range: self.range,

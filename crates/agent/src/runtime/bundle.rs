@@ -75,7 +75,27 @@ impl Host<'_> {
         parts: Parts,
         wrap: impl Wrap,
     ) -> Result<Bundle, StartError> {
-        let Parts { spec, image, layers, secrets, config, mut volumes, access, network, on_prepared } = parts;
+        let Parts {
+            reservation,
+            spec,
+            image,
+            layers,
+            secrets,
+            config,
+            mut volumes,
+            access,
+            network,
+            on_prepared,
+        } = parts;
+        if spec.memory > reservation.memory() {
+            let what = format!(
+                "its cap of {} is more than the {} that are reserved",
+                spec.memory,
+                reservation.memory()
+            );
+            return Err(StartError::new(Reason::RuntimeFailed, &what));
+        }
+
         let spec = &*spec;
         let image = &*image;
         let own = self.paths.instance(id);
@@ -128,6 +148,7 @@ impl Host<'_> {
             config: sources.config,
             init: self.needs_init(id, spec, image)?.then_some(&self.tools.init),
             max_open_files: self.max_open_files,
+            is_job: reservation.is_of_job(),
         };
         let config =
             oci_spec::render(&input).map_err(|error| StartError::new(Reason::CommandInvalid, &error))?;

@@ -71,6 +71,22 @@ pub(super) fn complete(spec: &mut InstanceSpec) {
     }
 }
 
+/// Removes the manifest's settings of memory, for a job that has less than they were chosen for. Defaults follow the cap.
+pub(crate) fn without_memory_settings(spec: &mut InstanceSpec) {
+    const SIZES: [&str; 6] = [
+        "shared_buffers",
+        "work_mem",
+        "maintenance_work_mem",
+        "temp_buffers",
+        "wal_buffers",
+        "min_dynamic_shared_memory",
+    ];
+
+    if let Some(database) = &mut spec.database {
+        database.settings.retain(|name, _| !SIZES.contains(&name.as_str()));
+    }
+}
+
 /// The command that gives the database `app` its extensions and its login trigger. It does nothing in an instance that has the
 /// script of version 1.0, which knows neither that step nor this variable.
 pub(crate) fn prepare_database_command() -> Vec<String> {

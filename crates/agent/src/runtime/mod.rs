@@ -5,11 +5,13 @@
 //!                 adopt ──┘ (a later agent)
 //! ```
 //! A runtime gets all that an instance is made of as [`Parts`]. It does not connect networks, keep logs or fetch anything:
-//! the supervisor does that around it. Instances keep running when the agent ends.
+//! the supervisor does that around it. Instances keep running when the agent ends. One of the parts is a reservation of memory,
+//! which only [`admission`] gives.
 //!
 //! [`Containers`] is the implementation with `runc` and `conmon`, and [`MicroVms`] builds on it. `live/conformance.rs` tests
 //! what each must do.
 
+pub(crate) mod admission;
 mod attach;
 pub(crate) mod bind_mounts;
 mod bundle;
@@ -244,6 +246,8 @@ pub(crate) struct Runtimes {
 
 /// What an instance is made of.
 pub(crate) struct Parts {
+    /// The cap of `spec` must be within it.
+    pub(crate) reservation: admission::Reservation,
     pub(crate) spec: Arc<InstanceSpec>,
     pub(crate) image: Arc<UnpackedImage>,
     pub(crate) layers: folders::Layers,

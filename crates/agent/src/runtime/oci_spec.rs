@@ -64,6 +64,8 @@ pub(crate) struct SpecInput<'a> {
     pub(crate) init: Option<&'a PathBuf>,
     /// The highest limit of open files that the agent can set.
     pub(crate) max_open_files: u64,
+    /// Whether it is a job of the agent, which the kernel kills before any app when the host runs out of memory.
+    pub(crate) is_job: bool,
 }
 
 /// The capabilities of root in an instance: the usual ones of container engines, without raw sockets and device files.
@@ -267,6 +269,9 @@ fn process(input: &SpecInput<'_>) -> Result<Value, NoCommand> {
         "noNewPrivileges": true,
         "capabilities": {"bounding": CAPABILITIES, "permitted": capabilities, "effective": capabilities},
     });
+    if input.is_job {
+        process["oomScoreAdj"] = json!(1000);
+    }
     let (soft, hard) = open_files(input.spec, input.max_open_files);
     // Core dumps would fill the scratch layer.
     process["rlimits"] = json!([
@@ -376,6 +381,7 @@ mod tests {
         let image = ImageConfig { env: vec!["MODE=slow".into(), "OWN=1".into()], ..ImageConfig::default() };
         let init = PathBuf::from("/usr/bin/tini-static");
         let input = SpecInput {
+            is_job: false,
             folders: &[],
             volumes: &[],
             id: InstanceId::from_u128(9),

@@ -5,6 +5,7 @@
 
 use super::{
     Exec, Exit, ExitCode, Parts, Runtime, Streams,
+    admission::{Reservation, Reserve},
     bind_mounts::{Access, Bind},
     microvm::Hypervisor,
 };
@@ -17,7 +18,7 @@ use holdfast_types::{
     plan::{InstanceSpec, Reason},
     volume::{Mount, VolumePlan},
 };
-use std::{net::Ipv6Addr, os::fd::OwnedFd, path::PathBuf, sync::Arc};
+use std::{net::Ipv6Addr, os::fd::OwnedFd, path::PathBuf, pin::pin, sync::Arc};
 use tokio::time::timeout;
 use tokio_util::sync::CancellationToken;
 
@@ -28,6 +29,10 @@ const OUTPUT_BYTES: usize = limits::VOLUME_ERROR_BYTES * 2 / 3;
 pub(crate) const TOOL: &str = "/holdfast-guest";
 /// How long a tool may work on a volume.
 const TOOL_TIMEOUT: DurationMs = DurationMs::from_secs(24 * 3600);
+
+/// Why a background job has ended early.
+pub(crate) const PREEMPTED: &str =
+    "it has made way for a restore, an import or a deploy that needed its memory";
 
 /// A command and its instance.
 pub(crate) struct OneOff {
@@ -56,12 +61,14 @@ pub(crate) struct Piped {
 }
 
 /// A command did not succeed.
-#[derive(Debug)]
+#[derive(Debug, thiserror::Error)]
 pub(crate) enum OneOffError {
     /// The command has reached no result: it was not started, it was cancelled, it ran out of time or memory, or its
     /// microVM has failed.
+    #[error("{0}")]
     NotRun(String),
     /// The command ended with an error. A [`Piped`] command may also have taken too long.
+    #[error("{0}")]
     Failed(String),
 }
 
@@ -72,29 +79,56 @@ pub(crate) struct OneOffs {
     /// The paths of that runtime.
     pub(super) paths: AgentPaths,
     pub(crate) hypervisor: Arc<Hypervisor>,
+    /// Where they get their reservations.
+    pub(crate) reserve: Arc<Reserve>,
 }
 
 impl OneOffs {
-    /// Runs a command in a new instance, and removes that.
-    pub(crate) async fn run(&self, one_off: OneOff, cancel: &CancellationToken) -> Result<(), OneOffError> {
-        // The image is not evicted while it is held.
+    /// Runs a command in a new instance with the reserved memory as its cap, and removes that instance.
+    pub(crate) async fn run(
+        &self,
+        one_off: OneOff,
+        reservation: Reservation,
+        cancel: &CancellationToken,
+    ) -> Result<(), OneOffError> {
         let id = one_off.id;
         let name = one_off.name;
+        let declared = one_off.spec.memory;
+        // The image is not evicted while it is held.
         let _image = Arc::clone(&one_off.image);
         self.remove(id).await.map_err(|error| OneOffError::NotRun(error.to_string()))?;
-        let ended = self.run_to_end(one_off, cancel).await;
+
+        let until = cancel.child_token();
+        let preempted = reservation.preempted();
+        let mut run = pin!(self.run_to_end(one_off, &reservation, &until));
+        let ended = tokio::select! {
+            ended = &mut run => ended,
+            () = preempted.cancelled() => {
+                until.cancel();
+                run.await.map_err(|_| OneOffError::NotRun(PREEMPTED.into()))
+            }
+        };
+        let has_lacked_memory = reservation.memory() < declared && self.runtime.usage(id).oom_kills > 0;
+
         if let Err(error) = self.remove(id).await {
             tracing::warn!(%error, "cannot remove the instance of {name}; retried before the next run");
+        }
+        if has_lacked_memory && ended.is_err() {
+            return Err(OneOffError::NotRun(format!(
+                "it ran out of memory at {}, less than the declared {declared}; such work is bound by the process's cap, \
+                 the quota, the node's free memory and half of the agent's --job-memory",
+                reservation.memory()
+            )));
         }
         ended
     }
 
-    /// Starts an instance and leaves it running, for commands through [`Self::runtime`]. The caller holds its image, and calls
-    /// [`Self::remove`], also after an error.
-    pub(crate) async fn start(&self, one_off: OneOff) -> Result<(), OneOffError> {
+    /// Starts an instance and leaves it running, for commands through [`Self::runtime`]. The caller holds its image and its
+    /// reservation, and calls [`Self::remove`], also after an error or when [`Reservation::preempted`] says so.
+    pub(crate) async fn start(&self, one_off: OneOff, reservation: &Reservation) -> Result<(), OneOffError> {
         let id = one_off.id;
         self.remove(id).await.map_err(|error| OneOffError::NotRun(error.to_string()))?;
-        let spec = self.create(one_off).await?;
+        let spec = self.create(one_off, reservation).await?;
         self.runtime.start(id, &spec).await.map_err(|error| OneOffError::NotRun(error.detail))
     }
 
@@ -141,11 +175,18 @@ impl OneOffs {
     }
 
     /// Creates the instance, and returns the specification that it has.
-    async fn create(&self, one_off: OneOff) -> Result<Arc<InstanceSpec>, OneOffError> {
+    async fn create(
+        &self,
+        one_off: OneOff,
+        reservation: &Reservation,
+    ) -> Result<Arc<InstanceSpec>, OneOffError> {
         let OneOff { id, spec, image, secrets, config, data, .. } = one_off;
-        let spec = Arc::new(InstanceSpec { address: Ipv6Addr::LOCALHOST, init: true, run: None, ..spec });
+        let memory = reservation.memory();
+        let spec =
+            Arc::new(InstanceSpec { memory, address: Ipv6Addr::LOCALHOST, init: true, run: None, ..spec });
         let bind = |mount: &Mount| Bind { source: data.clone(), mount: mount.clone() };
         let parts = Parts {
+            reservation: reservation.clone(),
             layers: super::folders::Layers::new(),
             volumes: spec.volumes.iter().map(bind).collect(),
             spec: Arc::clone(&spec),
@@ -160,10 +201,15 @@ impl OneOffs {
         Ok(spec)
     }
 
-    async fn run_to_end(&self, mut one_off: OneOff, cancel: &CancellationToken) -> Result<(), OneOffError> {
+    async fn run_to_end(
+        &self,
+        mut one_off: OneOff,
+        reservation: &Reservation,
+        cancel: &CancellationToken,
+    ) -> Result<(), OneOffError> {
         let OneOff { id, name, limit, .. } = one_off;
         let piped = one_off.piped.take();
-        let spec = self.create(one_off).await?;
+        let spec = self.create(one_off, reservation).await?;
         let cancelled = || OneOffError::NotRun("cancelled".into());
         let started =
             cancel.run_until_cancelled(self.runtime.start(id, &spec)).await.ok_or_else(cancelled)?;

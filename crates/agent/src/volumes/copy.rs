@@ -4,6 +4,7 @@
 //! reads an earlier snapshot, or a backup that is restored for it. A copy in has the volume to itself.
 //! Both run in a microVM if a guest may have written the volume.
 
+use super::job_memory::Work;
 use super::{Volume, Volumes, jobs};
 use crate::{
     archive::{self, Owners},
@@ -138,11 +139,14 @@ fn in_guest(
     let tool = OneOff { piped: Some(piped), ..volume.tool(image, "the copy", &[TOOL, "idle"]) };
     let one_offs = volume.context.one_offs.clone();
     let cancel = CancellationToken::new();
+    let reserved = tasks.block_on(volume.reserve(&tool.spec, Work::Transfer, &cancel));
+    let reservation = reserved.map_err(io::Error::other)?;
+
     let mut from = Watched(from, Arc::new(Notify::new()));
     let until = cancel.clone();
     let progress = Arc::clone(&from.1);
     let ended = tasks.spawn(async move {
-        let mut run = pin!(one_offs.run(tool, &until));
+        let mut run = pin!(one_offs.run(tool, reservation, &until));
         let stalled = async { while timeout(GUEST_COPY_STALL.into(), progress.notified()).await.is_ok() {} };
         tokio::select! {
             ended = &mut run => return ended,
@@ -159,7 +163,7 @@ fn in_guest(
         cancel.cancel();
     }
     let ended = tasks.block_on(ended)?;
-    passed.and(ended.map_err(|(OneOffError::Failed(why) | OneOffError::NotRun(why))| io::Error::other(why)))
+    passed.and(ended.map_err(io::Error::other))
 }
 
 fn copy_out(

@@ -8,6 +8,7 @@ mod attachment;
 mod copy;
 mod growth;
 mod import;
+mod job_memory;
 mod jobs;
 mod lifecycle;
 #[cfg(test)]
@@ -270,11 +271,12 @@ fn inspect(volume: &Volume) -> Option<Usage> {
     let record = volume.record();
     let now = SystemClock.now();
     let activity = volume.activity.lock().clone();
+    let memory_wait = volume.memory_wait.lock().map(|cause| cause.to_string());
     match record.report.condition {
         Condition::Deleted => return None,
         Condition::Creating | Condition::Failed(_) => {
             let free = volume.plan.borrow().size;
-            return activity.is_some().then(|| Usage { free, activity, ..Usage::default() });
+            return activity.is_some().then(|| Usage { free, activity, memory_wait, ..Usage::default() });
         }
         Condition::Damaged(_) => {}
         Condition::Ready => match pool.errors(volume.id) {
@@ -311,6 +313,7 @@ fn inspect(volume: &Volume) -> Option<Usage> {
         inodes_free,
         growth_per_day: record.samples.per_day(now, used),
         activity,
+        memory_wait,
         database: jobs::database_usage(volume),
     })
 }

@@ -9,6 +9,7 @@ use crate::{
     control_link::ControlLink,
     runtime::{
         Frozen, Runtime, StartError,
+        admission::NoRoom,
         bind_mounts::Bind,
         one_off::{OneOff, OneOffs},
     },
@@ -59,6 +60,8 @@ pub(crate) struct Volume {
     pub(crate) jobs: jobs::JobState,
     pub(super) record: RecordStore,
     pub(super) activity: Mutex<Option<String>>,
+    /// Why a container that is to work on it has no memory, if that is worth telling.
+    pub(super) memory_wait: Mutex<Option<NoRoom>>,
     /// Also marked as changed when the plan or the record has changed.
     pub(super) state: watch::Sender<State>,
     /// Held during an import into its database.
@@ -119,6 +122,7 @@ impl Volume {
             jobs: jobs::JobState::default(),
             record,
             activity: Mutex::default(),
+            memory_wait: Mutex::default(),
             state: watch::Sender::default(),
             importing: Arc::default(),
             operation: Mutex::default(),

@@ -32,6 +32,8 @@ pub struct Declared {
     pub access: Access,
     /// Where the caller needs the permission.
     pub reach: Reach,
+    /// Whether it runs code or reads data in an environment.
+    pub exposure: Exposure,
     /// Whether a session must have logged in again shortly before, because it creates a token, a user or a role.
     pub needs_reauthentication: bool,
     /// Which server of a cluster answers.
@@ -66,6 +68,22 @@ pub enum Reach {
     Cluster,
     /// Any part of what the path names. The handler shows and changes only what is within the caller's scopes.
     Filtered,
+}
+
+/// How an operation lets its caller get at what the instances of an environment see: their secrets, configuration, images
+/// and files. The server checks the caller for all of that, at the point that this names.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Exposure {
+    /// It neither runs code that the caller chooses, nor reads data. The server refuses it if its command would.
+    Nothing,
+    /// Its command may give the environment code, images or variables. That is checked before the command is decided.
+    Command,
+    /// It reads or writes the volume that its path names. That is checked before its handler runs.
+    Volume,
+    /// It opens a session in an instance. That is checked when the instance is chosen.
+    Session,
+    /// Its answer has the content of mounted files, which is hidden from callers who fail the check.
+    Files,
 }
 
 /// The permission that an operation needs. The server maps roles to permissions.
@@ -332,6 +350,7 @@ impl<I, O> Operation<I, O> {
             summary: "",
             access,
             reach: Reach::Path,
+            exposure: Exposure::Nothing,
             needs_reauthentication: false,
             served_by,
             query: &[],
@@ -363,6 +382,11 @@ impl<I, O> Operation<I, O> {
     /// Sets the summary from its documentation, which begins with a space.
     pub(crate) const fn called(mut self, summary: &'static str) -> Self {
         self.declared.summary = summary.split_at(1).1;
+        self
+    }
+
+    pub(crate) const fn exposing(mut self, exposure: Exposure) -> Self {
+        self.declared.exposure = exposure;
         self
     }
 
@@ -443,12 +467,12 @@ impl<I, O> Operation<I, O> {
     }
 }
 
-/// Declares operations. The documentation of each is its summary.
+/// Declares operations. The documentation of each is its summary. Each has to name its [`Exposure`].
 macro_rules! operations {
-    ($(#[doc = $summary:literal] $name:ident: $type:ty = $declared:expr;)*) => {
+    ($(#[doc = $summary:literal] $name:ident: $type:ty = $declared:expr => $exposure:ident;)*) => {
         $(
             #[doc = $summary]
-            pub const $name: $type = $declared.called($summary);
+            pub const $name: $type = $declared.called($summary).exposing($crate::operation::Exposure::$exposure);
         )*
 
         /// Every operation there is. What is not here is not served.

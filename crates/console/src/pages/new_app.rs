@@ -91,6 +91,13 @@ async fn initial_input(page: &PageContext) -> ApiResult<FormData> {
     let mut fields = Vec::new();
     if status_of(page, &app, &env).await?.is_some_and(|status| status.release.is_some()) {
         let current = page.get(&routes::ENV_MANIFEST, &[&app, &env], "").await?;
+        if current.are_files_hidden {
+            let detail =
+                "this manifest has files that only those may read who may run commands in its environment";
+            return Err(Problem::new(Code::Forbidden, detail)
+                .with_hint("holdfast apply -f YOUR_MANIFEST")
+                .into());
+        }
         fields.push(("text".to_owned(), holdfast_manifest::to_text(&current.manifest)));
         fields.push((EDIT.to_owned(), "yes".to_owned()));
     }

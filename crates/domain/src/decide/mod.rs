@@ -15,24 +15,21 @@ use crate::{
     certificates,
     cluster::{ClusterCommand, decide as cluster},
     config::decide as config,
-    deploys::{decide as deploys, recent_changes::Author, stops::StopEvent},
+    deploys::decide as deploys,
     event::{Actor, Envelope, Event},
     instances::decide as instances,
     log_backups, node_loss,
     nodes::{NodeCommand, decide as nodes},
     registries,
     requests::{Done, Verdict, decide as requests},
-    runs::{NewRun, RunEvent},
     secrets::decide as secrets,
     state::{Decided, Person, State},
     tokens,
-    undelete::UndeleteEvent,
     upgrades::UpgradeCommand,
     users::decide as users,
-    volumes::VolumeEvent,
     webhooks,
 };
-use holdfast_types::{AppId, EnvId, Epoch, NodeId, OrgId, TokenId, limits, project::ProjectId, volume::Task};
+use holdfast_types::{AppId, EnvId, Epoch, NodeId, OrgId, TokenId, limits, project::ProjectId};
 
 /// The events and the answer that a command causes.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -61,8 +58,7 @@ impl Decision {
         project.repository = project.repository.or_else(|| known?.repository.clone());
         let is_new = known.is_none_or(|known| known.repository != project.repository);
 
-        let is_push = context.request.is_none() && state.has_built_push(env);
-        let author = if is_push { Author::Push } else { Author::Actor(context.actor) };
+        let author = state.author(context.actor, context.request.map(|(id, _)| id), env);
         let catches_up =
             record.is_some_and(|env| !env.recent_changes.unseen(author, Some(&project)).is_empty());
         let deploys = self.events.iter().any(|event| matches!(event, Event::DeployStarted { .. }));
@@ -215,6 +211,7 @@ pub fn decide(state: &State, command: &Command, context: &Context) -> Result<Dec
     crate::preview_roles::check(state, &decision, context)?;
     crate::microvms::check_planned(state, &decision.events, context)?;
     crate::images::check_deploy(state, &decision.events, context)?;
+    crate::secrets::build_only::check(state, &decision.events, context)?;
     check_quotas(state, &decision.events, context)?;
     crate::allowances::check(state, &decision.events, context)?;
     Ok(decision)
@@ -318,33 +315,9 @@ pub(crate) fn applied(state: &State, events: &[Event], context: &Context) -> Sta
     after
 }
 
-/// The environment that may declare more after an event.
-fn charged_env(state: &State, event: &Event) -> Option<EnvId> {
-    match event {
-        Event::DeployStarted { env, .. }
-        | Event::ScaleSet { env, .. }
-        | Event::CapSet { env, .. }
-        | Event::Undelete(UndeleteEvent::EnvUndeleted { env, .. })
-        | Event::Stop(StopEvent::Started { env, .. })
-        | Event::Run(RunEvent::Created { new: NewRun { env, .. }, .. })
-        | Event::Volume(VolumeEvent::Created { env, .. }) => Some(*env),
-        Event::Volume(
-            VolumeEvent::RestoreStarted { restore, .. } | VolumeEvent::CopyStarted { restore, .. },
-        ) => Some(restore.env),
-        Event::Volume(
-            VolumeEvent::Resized { volume, .. }
-            | VolumeEvent::TaskRequested { volume, task: Task::Snapshot, .. },
-        )
-        | Event::Undelete(UndeleteEvent::VolumeUndeleted { volume, .. }) => {
-            state.volumes.get(*volume).map(|volume| volume.env)
-        }
-        _ => None,
-    }
-}
-
 /// Rejects events that exceed a quota, by the instances that they create or by what they declare.
 pub(crate) fn check_quotas(state: &State, events: &[Event], context: &Context) -> Result<(), Rejection> {
     crate::quotas::admit(state, events, context)?;
-    let env = events.iter().find_map(|event| charged_env(state, event));
+    let env = events.iter().find_map(|event| event.class().claim?.env(state));
     env.map_or(Ok(()), |env| crate::quotas::check(state, env, events, context))
 }

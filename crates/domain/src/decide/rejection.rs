@@ -95,6 +95,8 @@ pub enum Rejection {
     #[error(transparent)]
     Image(#[from] crate::images::ImageRefusal),
     #[error(transparent)]
+    Git(#[from] crate::git::GitRefusal),
+    #[error(transparent)]
     Quota(#[from] crate::quotas::QuotaRefusal),
     #[error(transparent)]
     Microvm(#[from] MicrovmRefusal),
@@ -140,7 +142,9 @@ impl Rejection {
             Self::Crowded | Self::Exhausted(_) => "rate_limited",
             Self::Invalid { .. } => "invalid_request",
             Self::TokenDead | Self::JoinExpired { .. } | Self::AuthorityMoved(_) => "unauthenticated",
-            Self::JoinLimit { .. } | Self::Microvm(MicrovmRefusal::NotOperator(_)) => "forbidden",
+            Self::JoinLimit { .. } | Self::Git(_) | Self::Microvm(MicrovmRefusal::NotOperator(_)) => {
+                "forbidden"
+            }
             Self::Moved { .. } => "confirmation_stale",
             Self::Unconfirmed { .. } => "confirmation_required",
             Self::Config(refusal) => refusal.code(),

@@ -158,7 +158,8 @@ impl State {
                     sequence: envelope.sequence,
                 };
                 self.deploys.insert(*deploy, Arc::new(made));
-                if self.operates_cluster(envelope.actor) && !self.is_of_push(envelope, *env) {
+                let is_push = envelope.request.is_none() && self.has_push_of_maker(*env);
+                if self.operates_cluster(envelope.actor) && !is_push {
                     self.name_registries(*release);
                 }
                 let mut forgotten = None;

@@ -10,7 +10,7 @@ use crate::{
     state::State,
 };
 use holdfast_types::{
-    DeployId, EnvId, EventId, Name, ReleaseId, Timestamp, manifest::Route, plan::RouteMatch,
+    DeployId, EnvId, EventId, Name, ReleaseId, RequestId, Timestamp, manifest::Route, plan::RouteMatch,
     project::ProjectId,
 };
 use serde::{Deserialize, Serialize};
@@ -216,7 +216,13 @@ impl State {
     }
 
     fn author_of_event(&self, envelope: &Envelope, env: EnvId) -> Author {
-        if self.is_of_push(envelope, env) { Author::Push } else { Author::Actor(envelope.actor) }
+        self.author(envelope.actor, envelope.request, env)
+    }
+
+    /// The author of a change to an environment. A connection stays the same author when it gets new tokens.
+    pub(crate) fn author(&self, actor: Actor, request: Option<RequestId>, env: EnvId) -> Author {
+        let is_push = self.is_push_token(actor) || (request.is_none() && self.has_push_of_maker(env));
+        if is_push { Author::Push } else { Author::Actor(actor) }
     }
 
     fn edit_recent_changes(&mut self, env: EnvId) -> Option<&mut RecentChanges> {

@@ -12,6 +12,7 @@ use crate::{
 use holdfast_types::{
     DurationMs, EnvId, Name, ReleaseId, SecretKey, Timestamp,
     database::DatabaseServer,
+    git::Privilege,
     image::Pins,
     manifest::{self, Manifest, Process},
     plan::{PinnedImage, RoutedPort, registry_of},
@@ -159,7 +160,6 @@ impl State {
         if to == ReleaseState::Promoted {
             let env = release.env;
             release.failure = None;
-            self.name_registries(id);
             self.with_env(env, envelope, |env| {
                 env.promoted.retain(|other| *other != id);
                 env.promoted.push(id);
@@ -185,7 +185,7 @@ impl State {
             volume_names: VolumeNames::default(),
             manifest,
             declared,
-            restricted: if self.is_of_push(envelope, env) {
+            restricted: if envelope.request.is_none() && self.has_push_of_maker(env) {
                 images.all().map(|image| image.pinned.clone()).collect()
             } else {
                 self.restricted_images(envelope.actor, env, &images)
@@ -209,12 +209,13 @@ impl State {
     /// The images of a new release that are restricted. An operator who keeps a developer's image, to attach a volume
     /// for example, does not vouch for it.
     pub fn restricted_images(&self, author: Actor, env: EnvId, images: &Pins) -> Vec<PinnedImage> {
-        let is_operator = author == Actor::System || self.operates_cluster(author);
         let earlier = || {
             let ids = self.envs.get(&env).into_iter().flat_map(|env| &env.releases);
             ids.filter_map(|id| self.releases.get(id))
         };
         let is_restricted = |image: &&PinnedImage| {
+            let lender = self.lender(author, &Privilege::of_image(&image.reference));
+            let is_operator = author == Actor::System || self.operates_cluster(lender);
             // Any developer of the app may have pushed it.
             let is_pushed = Repository::of(&image.reference).is_some();
             let was_restricted =

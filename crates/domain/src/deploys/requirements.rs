@@ -4,7 +4,7 @@ use super::releases::ReleaseSpec;
 use crate::{
     decide::Rejection,
     deploys::releases::has_same_spec,
-    event::{Actor, DeployKind, Role},
+    event::{Actor, DeployKind},
     instances::shared_volumes::Sharer,
     sleep::{MemorySource, Pool},
     state::{Environment, Instance, Node, State},
@@ -149,7 +149,7 @@ fn unset_secrets(manifest: &Manifest, is_set: impl Fn(&SecretKey) -> bool) -> Op
 /// Whether the org has every namespace of configuration that a manifest names, and its author may read it.
 pub(crate) fn config(state: &State, org: OrgId, manifest: &Manifest, author: Actor) -> Result<(), Rejection> {
     for (index, path) in manifest.config.namespaces.iter().enumerate() {
-        let problem = if !may_read(state, author, org, path) {
+        let problem = if !state.may_read_namespace(author, org, path) {
             format!(
                 "you may not read the namespace {path}: ask an admin for a role on it (holdfast users grant NAME --role viewer \
                  --namespace {path}, or holdfast tokens grant TOKEN --role viewer --namespace {path}), or leave it out"
@@ -180,7 +180,9 @@ pub(crate) fn variable_authors(
         if serving.is_some_and(|release| release.manifest.config.namespaces.contains(path)) {
             continue;
         }
-        let foreign = current.values.iter().filter(|(_, value)| !may_read(state, value.by, org, path));
+        let foreign = current.values.iter().filter(|(_, value)| {
+            state.author_of(value).is_some_and(|author| !state.may_read_namespace(author, org, path))
+        });
         let names = foreign.map(|(name, _)| name.as_str()).collect::<Vec<_>>().join(" ");
         if !names.is_empty() {
             let problem = format!(
@@ -192,11 +194,6 @@ pub(crate) fn variable_authors(
         }
     }
     Ok(())
-}
-
-/// Whether an actor may read a namespace of configuration now.
-pub(crate) fn may_read(state: &State, actor: Actor, org: OrgId, path: &NamespacePath) -> bool {
-    actor == Actor::System || state.has_role(actor, &Role::PEOPLE, state.named_namespace_scope(org, path))
 }
 
 /// A deleted environment that needs a namespace of configuration to come back, if there is one.

@@ -120,6 +120,8 @@ pub struct Environment {
     pub app: AppId,
     /// The name is unique in the app.
     pub name: Name,
+    /// For the preview of a pull request: the name of the connected environment, whose requirement of microVMs it has too.
+    pub parent: Option<Name>,
     /// The releases that are kept, ordered by number, oldest first.
     pub releases: Vec<ReleaseId>,
     /// The numbers of the releases that were forgotten last, for the history of deploys.
@@ -180,6 +182,7 @@ impl State {
                 let made = Environment {
                     app,
                     name,
+                    parent: None,
                     releases: Vec::new(),
                     forgotten_numbers: Vec::new(),
                     forgotten_images: ForgottenImages::default(),

@@ -1,21 +1,27 @@
 //! Decisions about connections and pushes.
 
-use super::{Connection, GitChange, GitCommand, GitEvent, GitStep, Push, Settings};
+use super::{
+    Connection, GitChange, GitCommand, GitEvent, GitRefusal, GitStep, Identity, Push, Settings,
+    grants::{self, GRANTS_MAX},
+    identity::identify,
+};
 use crate::{
     apps::decide::deletion,
     decide::{Command, Context, Decision, Rejection, applied, at_most, conflict, dispatch, done, missing},
     environments::resolve_target,
-    event::Event,
-    previews::{LIFETIME_MAX, PreviewCommand},
+    event::{Actor, Event},
+    feature_gates::Feature,
+    previews::{LIFETIME_MAX, PreviewCommand, PreviewRefusal},
     quotas::shares::Tenant,
     runs::{RunCommand, RunEvent},
     state::State,
 };
 use holdfast_types::{
     Digest, EnvId, OrgId,
-    git::{Commit, PullRequest, PushState},
-    manifest::EnvLabel,
+    git::{Commit, Privilege, PullRequest, PushKind, PushState},
+    manifest::{EnvLabel, Manifest},
 };
+use std::collections::BTreeSet;
 
 /// The connected environments of one org. The leader polls each of them.
 const CONNECTIONS_MAX: usize = 200;
@@ -30,11 +36,18 @@ const NOTES_MAX: usize = 8;
 /// Decides a command about Git.
 pub(crate) fn decide(state: &State, command: &GitCommand, context: &Context) -> Result<Decision, Rejection> {
     match command {
-        GitCommand::Connect { org, label, settings } => connect(state, *org, label, settings, context),
+        GitCommand::Connect { org, label, settings, submodules } => {
+            connect(state, *org, label, settings, submodules, context)
+        }
         GitCommand::Step(env, step) => {
             let absent = || missing(format!("a Git connection of {}", state.env_label(*env)));
             let connection = state.git.get(env).ok_or_else(absent)?;
             let (events, summary) = Connected { state, env: *env, connection, context }.step(step)?;
+
+            // The token for previews has no role on the connected environment, and nobody reads its answers.
+            if state.is_push_token(context.actor) {
+                return Ok(done(events, summary));
+            }
             Ok(done(events, summary).with_env(state.envs[env].app, *env))
         }
     }
@@ -45,6 +58,7 @@ fn connect(
     org: OrgId,
     label: &EnvLabel,
     settings: &Settings,
+    submodules: &BTreeSet<String>,
     context: &Context,
 ) -> Result<Decision, Rejection> {
     let new_env = EnvId::from_parts(context.now, context.random_bits(1));
@@ -54,26 +68,54 @@ fn connect(
     if state.is_preview(env) {
         return Err(conflict(label.to_string(), "a preview", "follow a branch"));
     }
-    if !applied(state, &target.events, context).may_connect(context.actor, env, settings, context.now) {
+    if !applied(state, &target.events, context).may_deploy_pushes(context.actor, env, settings.widest_kind())
+    {
         return Err(conflict("your role", "not on the whole app", "create previews"));
     }
-    if state.role_of(context.actor) != state.role_of(state.holder_of(context.actor)) {
+    let acts_as_maker = !state.supports(Feature::V1_1);
+    if acts_as_maker && state.role_of(context.actor) != state.role_of(state.holder_of(context.actor)) {
         let cannot = "connect a repository, whose pushes would get the user's rights";
         return Err(conflict("this token", "limited to a lower role than its user has", cannot));
     }
     check_count(state, org, env)?;
+
+    // Other code gets other tokens, and so neither the grants nor the build cache of the code before it.
+    let mut kept = Identity::Ended;
     if let Some(connection) = state.git.get(&env) {
+        if connection.settings.has_same_code(settings) {
+            kept = connection.identity;
+        }
+        let has_other_forge = !connection.settings.has_same_forge(settings);
+        if has_other_forge && let Identity::Tokens { previews, .. } = &mut kept {
+            *previews = None;
+        }
+
         let old = Connected { state, env, connection, context };
         if !connection.settings.deploys_like(settings) {
             target.events.extend(old.cancel(None, "the connection was changed")?);
         }
-        if !settings.source.previews || connection.settings.source.url != settings.source.url {
+        if !settings.source.previews
+            || has_other_forge
+            || connection.settings.source.url != settings.source.url
+        {
             target.events.extend(old.forget_pull_requests()?);
         }
     }
     target
         .events
         .push(Event::Git(GitEvent { env, change: GitChange::Connected(Box::new(settings.clone())) }));
+
+    if state.git.get(&env).map_or(!submodules.is_empty(), |old| old.submodules != *submodules) {
+        let change = GitChange::SubmodulesSet { urls: submodules.clone() };
+        target.events.push(Event::Git(GitEvent { env, change }));
+    }
+    if !acts_as_maker {
+        let tokens = identify(&applied(state, &target.events, context), env, kept, context);
+        target.events.extend(tokens);
+        let granted = grants::grant_what_serves(&applied(state, &target.events, context), env, context.now);
+        target.events.extend(granted);
+    }
+
     let summary = format!("connected {label} to the branch {}", settings.source.branch);
     Ok(done(target.events, summary).with_env(target.app, env))
 }
@@ -98,14 +140,10 @@ impl Connected<'_> {
     fn step(&self, step: &GitStep) -> Result<(Vec<Event>, &'static str), Rejection> {
         let only = |change| vec![self.event(change)];
         Ok(match step.clone() {
-            GitStep::Disconnect => {
-                let ended =
-                    [self.cancel(None, "it was disconnected")?, self.forget_pull_requests()?].concat();
-                (
-                    [ended, only(GitChange::Disconnected)].concat(),
-                    "disconnected the repository; the app keeps running, and so do previews until they expire",
-                )
-            }
+            GitStep::Disconnect => (
+                self.disconnect()?,
+                "disconnected the repository; the app keeps running, and so do previews until they expire",
+            ),
             GitStep::Pause => (only(GitChange::Paused), "paused deploys from Git"),
             GitStep::Resume { log } => {
                 let events = only(GitChange::Resumed { log: log.clone() });
@@ -114,10 +152,12 @@ impl Connected<'_> {
                 (events, pause.unwrap_or("resumed deploys from Git"))
             }
             GitStep::Retry { pull, after } => (self.retry(pull, after)?, "queued the last commit"),
-            GitStep::Approve { push } => {
-                self.may_act_on(self.push_in(push, PushState::Waiting)?)?;
-                (only(GitChange::Approved { push }), "approved the commit")
-            }
+            GitStep::Approve { push } => (self.approve(push)?, "approved the commit"),
+            GitStep::RevokeGrant { grant } => (
+                self.revoke_grant(grant)?,
+                "revoked the grant; what is deployed keeps running, and keeps the routes that it has",
+            ),
+            GitStep::Identify => (self.identify(), "noted"),
             GitStep::See { since, .. } if since != self.connection.since => (Vec::new(), "noted"),
             GitStep::See { commit, pull, .. } => (self.see(commit, pull)?, "noted"),
             GitStep::Close { pull } => (self.close(pull)?, "noted"),
@@ -127,10 +167,10 @@ impl Connected<'_> {
                 self.push_in(push, PushState::Building)?;
                 (only(GitChange::Built { push, sealed }), "noted")
             }
-            GitStep::Hold { push, questions } => {
-                self.push_in(push, PushState::Built)?;
-                (only(GitChange::Held { push, questions }), "noted")
+            GitStep::Hold { push, questions, privileges } => {
+                (self.hold(push, questions, privileges)?, "noted")
             }
+            GitStep::Requeue { push, why } => (self.requeue(push, &why)?, "noted"),
             GitStep::Apply { push, apply, notes } => (self.apply(push, *apply, &notes)?, "noted"),
             GitStep::End { push, from, state, why } => {
                 self.push_in(push, from)?;
@@ -153,8 +193,9 @@ impl Connected<'_> {
 
     /// A role on the connected environment alone gives no say about previews.
     fn may_act_on(&self, push: &Push) -> Result<(), Rejection> {
-        let Context { actor, now, .. } = *self.context;
-        if push.pull.is_some() && !self.state.may_connect(actor, self.env, &self.connection.settings, now) {
+        if push.pull.is_some()
+            && !self.state.may_deploy_pushes(self.context.actor, self.env, PushKind::PullRequest)
+        {
             return Err(conflict("your role", "not on the whole app", "deploy previews"));
         }
         Ok(())
@@ -166,6 +207,70 @@ impl Connected<'_> {
             Some(_) => Err(conflict("the connection", "paused", "deploy")),
             None => Ok(()),
         }
+    }
+
+    fn disconnect(&self) -> Events {
+        let mut events = self.cancel(None, "it was disconnected")?;
+        events.extend(self.forget_pull_requests()?);
+        events.push(self.event(GitChange::Disconnected));
+
+        for token in self.connection.identity.tokens() {
+            if self.state.is_valid(Actor::Token(token), self.context.now) {
+                events.push(Event::TokenRevoked { token });
+            }
+        }
+        Ok(events)
+    }
+
+    /// Gives tokens to a connection that has none. One of version 1.0 also gets grants for what its pushes use already.
+    fn identify(&self) -> Vec<Event> {
+        let Self { state, env, connection, context } = *self;
+        if context.actor != Actor::System || matches!(connection.identity, Identity::Tokens { .. }) {
+            return Vec::new();
+        }
+
+        let mut events = identify(state, env, Identity::Ended, context);
+        if connection.identity == Identity::Maker {
+            let granted = grants::grant_what_serves(&applied(state, &events, context), env, context.now);
+            events.extend(granted);
+        }
+        events
+    }
+
+    fn hold(&self, number: u64, questions: String, privileges: BTreeSet<Privilege>) -> Events {
+        self.push_in(number, PushState::Queued).or_else(|_| self.push_in(number, PushState::Built))?;
+        at_most("grants that one commit needs", privileges.len(), GRANTS_MAX)?;
+
+        let mut events = vec![self.event(GitChange::Held { push: number, questions })];
+        if !privileges.is_empty() {
+            events.push(self.event(GitChange::Requested { push: number, privileges }));
+        }
+        Ok(events)
+    }
+
+    fn approve(&self, number: u64) -> Events {
+        let push = self.push_in(number, PushState::Waiting)?;
+        self.may_act_on(push)?;
+
+        let mut events = vec![self.event(GitChange::Approved { push: number })];
+        events.extend(grants::grant(self.state, self.env, push.kind(), &push.requested, self.context.actor)?);
+        Ok(events)
+    }
+
+    fn revoke_grant(&self, grant: u32) -> Events {
+        if !self.connection.grants.contains_key(&grant) {
+            return Err(missing(format!("grant {grant} of {}", self.state.env_label(self.env))));
+        }
+        Ok(vec![self.event(GitChange::GrantRevoked { grant })])
+    }
+
+    fn requeue(&self, number: u64, why: &str) -> Events {
+        let push = self.push_in(number, PushState::Building)?;
+
+        let mut events = self.end(number, PushState::Skipped, why)?;
+        let commit = push.commit.id.clone();
+        events.push(self.event(GitChange::Pushed { commit, pull: push.pull, is_retry: true }));
+        Ok(events)
     }
 
     /// Ends a push that is pending, and stops its build.
@@ -249,17 +354,30 @@ impl Connected<'_> {
 
     /// Decides a command for the environment of a push. That of a pull request creates or renews its preview.
     fn in_target(&self, push: &Push, command: Command) -> Result<Decision, Rejection> {
+        let Self { state, env, context, .. } = *self;
         self.check_active()?;
-        let Some(pull) = push.pull else { return dispatch(self.state, &command, self.context) };
+        if state.push_actor(env, push.kind()) != Some(context.actor) {
+            return Err(conflict("the token of its connection", "replaced", "deploy"));
+        }
+
+        let Some(pull) = push.pull else { return dispatch(state, &command, context) };
+        if pull.is_fork && state.approved_questions(env, push, context.now).is_none() {
+            return Err(conflict("the approval of this commit", "no longer valid", "be used"));
+        }
+
+        // Another environment of that name has the secrets and data of those who made it.
+        if let Some((org, label)) = state.org_of(env).zip(state.push_target(env, push.pull))
+            && let Some(existing) = state.env_of(org, &label)
+            && self.connection.previews.get(&pull.number) != Some(&existing)
+        {
+            return Err(PreviewRefusal::Adopted(label).into());
+        }
+
         let command =
             Command::Preview(PreviewCommand::Apply { apply: Box::new(command), lifetime: LIFETIME_MAX });
-        let decision = dispatch(self.state, &command, self.context)?;
+        let decision = dispatch(state, &command, context)?;
         if pull.is_fork {
-            let existing = decision.done.env.filter(|env| self.state.envs.contains_key(env));
-            if existing.is_some() && existing.as_ref() != self.connection.previews.get(&pull.number) {
-                return Err(conflict("a preview with its name", "there already", "be given to a fork"));
-            }
-            crate::preview_roles::check_fork(self.state, &decision, self.context)?;
+            crate::preview_roles::check_fork(state, &decision, context)?;
         }
         Ok(decision)
     }
@@ -298,6 +416,24 @@ impl Connected<'_> {
         Ok(events)
     }
 
+    /// A value that was removed after the build may still be in the image, so its author must be able to read the namespaces
+    /// that the push newly binds.
+    fn check_value_authors(&self, push: &Push, target: EnvId, manifest: &Manifest) -> Result<(), Rejection> {
+        let state = self.state;
+        let Some(org) = state.org_of(target) else { return Ok(()) };
+        let serving = state.envs.get(&target).and_then(|env| state.release_of(env.serving));
+
+        for path in &manifest.config.namespaces {
+            let is_bound = serving.is_some_and(|release| release.manifest.config.namespaces.contains(path));
+            if !is_bound
+                && push.value_authors.iter().any(|author| !state.may_read_namespace(*author, org, path))
+            {
+                return Err(GitRefusal::BuiltWithForeignValue(path.clone()).into());
+            }
+        }
+        Ok(())
+    }
+
     fn apply(&self, number: u64, apply: Command, notes: &[String]) -> Events {
         let push = self.push_in(number, PushState::Built)?;
         let Decision { mut events, done } = self.in_target(push, apply)?;
@@ -306,6 +442,10 @@ impl Connected<'_> {
         };
         let after = applied(self.state, &events, self.context);
         let record = &after.envs[&target];
+        if let Some(release) = after.release_of(record.target()) {
+            self.check_value_authors(push, target, &release.manifest)?;
+        }
+
         let release = record.target().and_then(|deploy| after.deploys.get(&deploy)).map(|it| it.release);
         let notes =
             notes.iter().take(NOTES_MAX).map(|note| note.chars().take(WHY_CHARS_MAX).collect()).collect();

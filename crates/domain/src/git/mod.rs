@@ -9,19 +9,27 @@
 //!
 //! Invariant `push_deploys_once`: a push gets at most one build and one deploy, and none once a newer push of its branch
 //! or pull request is recorded. Both are decided in the same command that starts them.
+//!
+//! Invariant `a_push_has_its_own_rights`: a push acts as a token of its connection, and gets nothing beyond that token's
+//! role but what is in the connection's grants (docs/decisions/0177-indirect-access.md).
 
 pub(crate) mod decide;
+mod grants;
+mod identity;
 mod state;
 
-pub use state::{Connection, Push};
+pub use grants::{GitRefusal, PushGrant};
+pub use identity::{Grantor, Identity};
+pub use state::{Connection, FORK_QUESTION, Push};
 
 use crate::{decide::Command, event::Subject, sealed::Sealed};
 use holdfast_types::{
-    DeployId, Digest, EnvId, EventId, InstanceId, OrgId, ReleaseId,
-    git::{Commit, GitSource, PullRequest, PushState},
+    DeployId, Digest, EnvId, EventId, InstanceId, OrgId, ReleaseId, TokenId,
+    git::{Commit, GitSource, Privilege, PullRequest, PushKind, PushState},
     manifest::EnvLabel,
 };
 use serde::{Deserialize, Serialize};
+use std::collections::BTreeSet;
 
 /// An event of a connected environment. Stored: see [`crate::Event`].
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -34,7 +42,7 @@ pub struct GitEvent {
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum GitChange {
-    /// The environment follows this source, with the rights of the event's actor.
+    /// The environment follows this source for as long as the event's actor may deploy there.
     Connected(Box<Settings>),
     Disconnected,
     Paused,
@@ -90,6 +98,43 @@ pub enum GitChange {
     Closed {
         pull: u64,
     },
+    /// Pushes act as these tokens from now on. There is one for previews only if the connection makes them.
+    Identified {
+        branch: TokenId,
+        previews: Option<TokenId>,
+    },
+    /// The push that was just held needs these privileges, which its approval grants.
+    Requested {
+        push: u64,
+        privileges: BTreeSet<Privilege>,
+    },
+    /// Pushes of this kind may use a privilege of the event's actor. The platform grants those of the connection's maker.
+    Granted {
+        to: PushKind,
+        privilege: Privilege,
+    },
+    /// The grant with this number has ended.
+    GrantRevoked {
+        grant: u32,
+    },
+    /// Submodules from these URLs get the connection's credentials, and no others do.
+    SubmodulesSet {
+        urls: BTreeSet<String>,
+    },
+}
+
+impl GitChange {
+    /// Whether version 1.0 cannot read it.
+    pub(crate) const fn is_new_in_1_1(&self) -> bool {
+        matches!(
+            self,
+            Self::Identified { .. }
+                | Self::Requested { .. }
+                | Self::Granted { .. }
+                | Self::GrantRevoked { .. }
+                | Self::SubmodulesSet { .. }
+        )
+    }
 }
 
 /// What `holdfast git connect` sets.
@@ -121,6 +166,11 @@ impl GitEvent {
             GitChange::Applied { .. } => "git.applied",
             GitChange::Ended { .. } => "git.ended",
             GitChange::Closed { .. } => "git.pull_request_closed",
+            GitChange::Identified { .. } => "git.identified",
+            GitChange::Requested { .. } => "git.grants_requested",
+            GitChange::Granted { .. } => "git.granted",
+            GitChange::GrantRevoked { .. } => "git.grant_revoked",
+            GitChange::SubmodulesSet { .. } => "git.submodules_set",
         };
         (kind, Subject::Environment(self.env))
     }
@@ -129,7 +179,7 @@ impl GitEvent {
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum GitCommand {
     /// Connects an environment, which is created if it is new, or changes its connection.
-    Connect { org: OrgId, label: EnvLabel, settings: Box<Settings> },
+    Connect { org: OrgId, label: EnvLabel, settings: Box<Settings>, submodules: BTreeSet<String> },
     /// Anything else, for a connected environment.
     Step(EnvId, GitStep),
 }
@@ -148,11 +198,17 @@ pub enum GitStep {
         after: u64,
         pull: Option<u64>,
     },
+    /// Lets a push go on, and grants what it has requested.
     Approve {
         push: u64,
     },
+    RevokeGrant {
+        grant: u32,
+    },
 
     // From the leader.
+    /// Gives its tokens to a connection that was made by version 1.0, or has come back with its environment.
+    Identify,
     /// A poll with the settings of the event `since` has found this commit. Writes nothing if that is known.
     See {
         since: EventId,
@@ -165,9 +221,16 @@ pub enum GitStep {
     Build {
         push: u64,
     },
+    /// Lets a push that is queued or built wait for a person.
     Hold {
         push: u64,
         questions: String,
+        privileges: BTreeSet<Privilege>,
+    },
+    /// Stops the build of a push, and queues its commit again as a new push.
+    Requeue {
+        push: u64,
+        why: String,
     },
     /// Decides `apply` for a push that is built.
     Apply {

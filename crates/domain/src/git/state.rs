@@ -1,23 +1,29 @@
 //! Connections with their pushes, and what events do to them.
 
-use super::{GitChange, GitEvent, Settings};
+use super::{GitChange, GitEvent, Grantor, Identity, PushGrant, Settings};
 use crate::{
     deploys::DeployFailure,
     event::{Actor, DeployKind, Envelope, Event},
+    feature_gates::Feature,
     sealed::Sealed,
-    state::{Person, State, WRITERS},
+    state::State,
 };
 use holdfast_types::{
     DeployId, Digest, EnvId, EventId, InstanceId, Timestamp,
-    git::{Commit, PullRequest, PushState},
+    git::{Commit, Privilege, PullRequest, PushKind, PushState},
     manifest::EnvLabel,
 };
 use imbl::OrdMap;
 use serde::{Deserialize, Serialize};
-use std::{collections::BTreeMap, sync::Arc};
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    sync::Arc,
+};
 
 /// The pushes that are kept besides the newest one of the branch and of each open pull request.
 const PUSHES_KEPT: u64 = 50;
+/// Why the push of a fork waits before its build.
+pub const FORK_QUESTION: &str = "it comes from a fork; read its changes before you approve it";
 
 /// An environment's connection to a branch.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -25,8 +31,15 @@ pub struct Connection {
     pub settings: Settings,
     /// The event that made these settings.
     pub since: EventId,
-    /// The user, or the token of no user, with whose rights pushes are deployed.
-    pub by: Actor,
+    /// The credential that made these settings. Pushes are deployed only while it stands, and may deploy there.
+    pub maker: Grantor,
+    pub identity: Identity,
+    /// By their numbers, which begin at 1 and are not used again.
+    pub grants: BTreeMap<u32, PushGrant>,
+    /// The number of the newest grant that there ever was.
+    last_grant: u32,
+    /// The URLs of the submodules that get its credentials.
+    pub submodules: BTreeSet<String>,
     pub is_paused: bool,
     /// By their numbers, which begin at 1.
     pub pushes: OrdMap<u64, Arc<Push>>,
@@ -53,8 +66,14 @@ pub struct Push {
     pub(super) files: Option<Digest>,
     /// The encrypted request for its apply, from the end of its build until it is applied.
     pub request: Option<Sealed>,
+    /// The authors of the variables and secrets that its build could use.
+    pub(super) value_authors: BTreeSet<Actor>,
+    /// The privileges that its approval will grant.
+    pub requested: BTreeSet<Privilege>,
     /// The questions that a person has agreed to.
-    pub approved: Option<String>,
+    approved: Option<String>,
+    /// The credential of that person.
+    approver: Option<Grantor>,
     /// The number of its release.
     pub release: Option<u32>,
     pub deploy: Option<DeployId>,
@@ -68,28 +87,31 @@ impl Push {
         self.pull.is_some_and(|pull| pull.is_fork)
     }
 
+    /// Whether it is of the branch or of a pull request.
+    pub const fn kind(&self) -> PushKind {
+        if self.pull.is_some() { PushKind::PullRequest } else { PushKind::Branch }
+    }
+
     fn new(commit: &str, pull: Option<PullRequest>, seen: Timestamp) -> Self {
-        let (why, run, files, request, approved, release, deploy, notes) = Default::default();
-        let commit = Commit::new(commit, "", "");
         let mut push = Self {
-            commit,
+            commit: Commit::new(commit, "", ""),
             pull,
             seen,
             state: PushState::Queued,
-            why,
-            run,
-            files,
-            request,
-            approved,
-            release,
-            deploy,
-            notes,
+            why: None,
+            run: None,
+            files: None,
+            request: None,
+            value_authors: BTreeSet::new(),
+            requested: BTreeSet::new(),
+            approved: None,
+            approver: None,
+            release: None,
+            deploy: None,
+            notes: Vec::new(),
         };
         if push.is_of_fork() {
-            push.set(
-                PushState::Waiting,
-                Some("it comes from a fork; read its changes before you approve it"),
-            );
+            push.set(PushState::Waiting, Some(FORK_QUESTION));
         }
         push
     }
@@ -97,6 +119,7 @@ impl Push {
     fn set(&mut self, state: PushState, why: Option<&str>) {
         self.state = state;
         self.why = why.map(str::to_owned);
+        self.requested.clear();
         self.request.take_if(|_| !state.is_pending());
     }
 }
@@ -109,7 +132,7 @@ impl Connection {
     }
 
     /// The connection as it is kept with its deleted environment, whose builds and deploys end.
-    pub(crate) fn without_open_pushes(&self) -> Self {
+    pub(super) fn without_open_pushes(&self) -> Self {
         let mut kept = self.clone();
         for (number, push) in &self.pushes {
             if push.state.is_pending() || push.state == PushState::Deploying {
@@ -137,10 +160,26 @@ impl Connection {
         }
     }
 
+    /// A new grant replaces one of the same privilege, which may no longer be in force.
+    fn add_grant(&mut self, envelope: &Envelope, to: PushKind, privilege: &Privilege) {
+        let by = if envelope.actor == Actor::System { self.maker } else { Grantor::of(envelope) };
+        self.grants.retain(|_, old| old.to != to || old.privilege != *privilege);
+
+        self.last_grant += 1;
+        self.grants
+            .insert(self.last_grant, PushGrant { to, privilege: privilege.clone(), by, at: envelope.at });
+    }
+
     /// `release` is the number of the release that a push was applied as.
-    fn apply(&mut self, change: &GitChange, at: Timestamp, release: Option<u32>) {
+    fn apply(&mut self, change: &GitChange, envelope: &Envelope, release: Option<u32>) {
         match change {
-            GitChange::Connected(_) | GitChange::Disconnected => {}
+            GitChange::Connected(_) | GitChange::Disconnected | GitChange::Identified { .. } => {}
+            GitChange::Requested { push, privileges } => {
+                self.edit(*push, |it| it.requested.clone_from(privileges))
+            }
+            GitChange::Granted { to, privilege } => self.add_grant(envelope, *to, privilege),
+            GitChange::GrantRevoked { grant } => drop(self.grants.remove(grant)),
+            GitChange::SubmodulesSet { urls } => self.submodules.clone_from(urls),
             GitChange::Paused => self.is_paused = true,
             GitChange::Resumed { log } => {
                 self.is_paused = false;
@@ -148,7 +187,7 @@ impl Connection {
             }
             GitChange::Pushed { commit, pull, is_retry } => {
                 self.deployed_files.take_if(|_| *is_retry && pull.is_none());
-                self.add(Push::new(commit, *pull, at));
+                self.add(Push::new(commit, *pull, envelope.at));
             }
             GitChange::Building { push, run, target } => {
                 let pull = self.pushes.get(push).and_then(|it| it.pull);
@@ -171,6 +210,8 @@ impl Connection {
             }
             GitChange::Approved { push } => self.edit(*push, |it| {
                 it.approved = it.why.take();
+                it.approver = Some(Grantor::of(envelope));
+                it.requested.clear();
                 it.state = if it.request.is_some() { PushState::Built } else { PushState::Queued };
             }),
             GitChange::Applied { push, deploy, notes, .. } => {
@@ -199,6 +240,15 @@ impl Connection {
 }
 
 impl State {
+    /// Keeps the authors of a build's values with its push, which may wait for longer than the run is remembered.
+    fn note_value_authors(&mut self, env: EnvId, number: u64) {
+        let Some(connection) = self.git.get_mut(&env).map(Arc::make_mut) else { return };
+        let run = connection.pushes.get(&number).and_then(|push| self.runs.get(push.run?.0));
+        if let Some(run) = run {
+            connection.edit(number, |push| push.value_authors.clone_from(&run.value_authors));
+        }
+    }
+
     /// The environment that gets a pull request of a connected environment, or its branch. None if the name of that
     /// preview would be too long.
     pub fn push_target(&self, env: EnvId, pull: Option<PullRequest>) -> Option<EnvLabel> {
@@ -211,36 +261,20 @@ impl State {
         Some(EnvLabel { app: self.apps.get(&record.app)?.name.clone(), env: name })
     }
 
-    /// Whether an event of a deploy to `env` comes from a push. Those who push are no operators, whoever has connected it.
-    pub(crate) fn is_of_push(&self, envelope: &Envelope, env: EnvId) -> bool {
-        envelope.request.is_none() && self.has_built_push(env)
-    }
-
-    /// Whether a push is built, and waits for its apply to `env`.
-    pub(crate) fn has_built_push(&self, env: EnvId) -> bool {
-        let mut heads =
-            self.git.values().flat_map(|it| it.heads.values().filter_map(|head| it.pushes.get(head)));
-        heads.any(|push| push.state == PushState::Built && push.run.is_some_and(|(_, target)| target == env))
-    }
-
-    /// Whether an actor may connect an environment with these settings. Previews need a role on the whole app.
-    pub(super) fn may_connect(&self, actor: Actor, env: EnvId, settings: &Settings, now: Timestamp) -> bool {
-        let exists = match actor {
-            Actor::Person(id) => self.people.get(&id).is_some_and(Person::is_present),
-            Actor::Token(id) => self.tokens.get(&id).is_some_and(|token| token.lives(now)),
-            Actor::System | Actor::Node(_) => false,
-        };
-        let app = || self.subject_scope(crate::Subject::App(self.envs.get(&env)?.app));
-        exists
-            && self.may_deploy(actor, env)
-            && (!settings.source.previews || self.has_role(actor, &WRITERS, app()))
+    /// The questions about a push that a person has agreed to, unless that person's credential or role has ended since.
+    pub fn approved_questions<'a>(&self, env: EnvId, push: &'a Push, now: Timestamp) -> Option<&'a str> {
+        let approver = push.approver?;
+        if !self.is_standing(approver, now) || !self.may_deploy_pushes(approver.actor, env, push.kind()) {
+            return None;
+        }
+        push.approved.as_deref()
     }
 
     /// Why a connection deploys nothing now, with the way on. `log` is the identity of this log.
     pub fn git_pause(&self, env: EnvId, log: &str, now: Timestamp) -> Option<&'static str> {
         let connection = self.git.get(&env)?;
-        Some(if !self.may_connect(connection.by, env, &connection.settings, now) {
-            "the user who connected it may no longer deploy here; take it over with: holdfast git connect"
+        Some(if let Some(why) = self.lost_push_rights(env, now) {
+            why
         } else if connection.settings.log != log {
             "the cluster was restored from a backup; go on with: holdfast git resume"
         } else if connection.is_paused {
@@ -258,6 +292,17 @@ impl State {
         match change {
             GitChange::Connected(settings) => self.connect(envelope, *env, settings),
             GitChange::Disconnected => drop(self.git.remove(env)),
+            GitChange::Built { push, .. } => self.note_value_authors(*env, *push),
+            GitChange::Identified { branch, previews } => {
+                self.apply_identified(
+                    envelope,
+                    *env,
+                    Identity::Tokens { branch: *branch, previews: *previews },
+                );
+            }
+            GitChange::Building { target, .. } if target != env && self.supports(Feature::V1_1) => {
+                self.set_parent(envelope, *target, *env);
+            }
             GitChange::Applied { push, release: Some(release), .. } => {
                 if let Some(release) = self.releases.get_mut(release).map(Arc::make_mut) {
                     release.commit =
@@ -268,28 +313,36 @@ impl State {
             _ => {}
         }
         if let Some(connection) = self.git.get_mut(env) {
-            Arc::make_mut(connection).apply(change, envelope.at, number);
+            Arc::make_mut(connection).apply(change, envelope, number);
         }
     }
 
     /// New settings keep the history. The branch is deployed anew if they change what its commit means, or if that
     /// commit has failed before its deploy.
     fn connect(&mut self, envelope: &Envelope, env: EnvId, settings: &Settings) {
-        let (is_paused, pushes, heads, previews, deployed_files) = Default::default();
-        let by = self.holder_of(envelope.actor);
+        let mut maker = Grantor::of(envelope);
+        if !self.supports(Feature::V1_1) {
+            // Version 1.0 remembers the user, and not the credential.
+            maker = Grantor { actor: self.holder_of(envelope.actor), since: None };
+        }
+
         let since = envelope.id;
         let mut new = Connection {
             settings: settings.clone(),
             since,
-            by,
-            is_paused,
-            pushes,
-            heads,
-            previews,
-            deployed_files,
+            maker,
+            identity: Identity::Maker,
+            grants: BTreeMap::new(),
+            last_grant: 0,
+            submodules: BTreeSet::new(),
+            is_paused: false,
+            pushes: OrdMap::new(),
+            heads: BTreeMap::new(),
+            previews: BTreeMap::new(),
+            deployed_files: None,
         };
         if let Some(old) = self.git.get(&env) {
-            new = Connection { settings: new.settings, since, by, ..Connection::clone(old) };
+            new = Connection { settings: new.settings, since, maker, ..Connection::clone(old) };
             let has_failed =
                 old.head(None).is_some_and(|(_, it)| it.state == PushState::Failed && it.deploy.is_none());
             if has_failed || !old.settings.deploys_like(settings) {
@@ -303,7 +356,12 @@ impl State {
     /// Notes what another event means to connections.
     pub(crate) fn follow_git(&mut self, envelope: &Envelope) {
         match &envelope.event {
-            Event::EnvironmentDeleted { env, .. } => drop(self.git.remove(env)),
+            Event::EnvironmentDeleted { env, .. } => {
+                let Some(connection) = self.git.remove(env) else { return };
+                for token in connection.identity.tokens() {
+                    self.kill_token(token);
+                }
+            }
             Event::DeployStarted { env, kind: DeployKind::Apply | DeployKind::Rollback, .. }
                 if envelope.request.is_some() =>
             {
@@ -340,6 +398,22 @@ impl State {
 }
 
 impl Settings {
+    /// The kind of its pushes that needs the wider role.
+    pub(super) const fn widest_kind(&self) -> PushKind {
+        if self.source.previews { PushKind::PullRequest } else { PushKind::Branch }
+    }
+
+    /// Whether the same server says which pull requests are the team's own.
+    pub(super) fn has_same_forge(&self, other: &Self) -> bool {
+        self.source.forge == other.source.forge
+    }
+
+    /// Whether the same people decide what both deploy.
+    pub(super) fn has_same_code(&self, other: &Self) -> bool {
+        let [one, other] = [self, other].map(|it| (&it.source.url, &it.source.branch, &it.source.dir));
+        one == other
+    }
+
     /// Whether both make the same release of a commit of the same branch.
     pub(super) fn deploys_like(&self, other: &Self) -> bool {
         let [one, other] =

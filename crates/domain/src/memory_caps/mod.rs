@@ -9,7 +9,7 @@
 //! So a higher cap is reserved by the event that sets it, and a lower one frees memory when the host has acknowledged it.
 
 pub(crate) mod decide;
-mod room;
+pub(crate) mod room;
 mod state;
 
 pub use room::{Shortage, ShortageKind, run_waiting_for_room, shortage, shortage_after, waiting_for_room};

@@ -7,10 +7,13 @@ use crate::{
     event::Event,
     instances::volume_handover::ReplicaSlot,
     sleep::{MemorySource, Pool},
-    state::{Instance, State},
+    state::State,
 };
 use holdfast_types::{ByteSize, EnvId, InstanceId, Name, NodeId, manifest::Strategy};
-use std::{cmp::Reverse, collections::BTreeMap};
+use std::{
+    cmp::Reverse,
+    collections::{BTreeMap, BTreeSet},
+};
 
 /// An instance for which no host has enough memory.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -32,18 +35,18 @@ pub enum ShortageKind {
 
 /// The first instance of an environment's target that finds no room, when its present instances have made way.
 pub fn shortage(state: &State, env: EnvId) -> Option<Shortage> {
-    shortage_if_replacing(state, env, |_| true)
+    shortage_if_replacing(Room::without_builds_of(state, env), env, |_| true)
 }
 
 /// The [`shortage`] if only some processes need the extra instance of a rolling deploy.
-fn shortage_if_replacing(state: &State, env: EnvId, is_replaced: impl Fn(&Name) -> bool) -> Option<Shortage> {
+fn shortage_if_replacing(
+    mut room: Room<'_>,
+    env: EnvId,
+    is_replaced: impl Fn(&Name) -> bool,
+) -> Option<Shortage> {
+    let state = room.state;
     let demand = state.demands(env).pop()?;
-    let mut room = Room::of(state);
     state.instances_of(env).for_each(|(id, _)| room.give_back(id));
-    // A build takes all that a small host has left, and still holds it for a moment when its image is deployed.
-    let builds =
-        state.runs.of(env).filter(|(id, run)| run.of.build.is_some() && state.instances.contains_key(id));
-    builds.for_each(|(id, _)| room.give_back(id));
     let mut slots = Vec::new();
     for (process, count) in &demand.counts {
         let mut homes = state.replicas_of(env).filter(|(_, it)| it.is_live() && it.process == *process);
@@ -81,14 +84,49 @@ pub fn waiting_for_room(state: &State, id: EnvId) -> Option<Shortage> {
         let memory = state.replica_memory(id, &process, declared);
         return Some(Shortage { process, memory, kind: ShortageKind::RollingDeploy });
     }
-    if env.rolling.is_none() && live().count() >= state.wanted(env).values().sum::<u32>() as usize {
+    if !lacks_instances(state, id) {
         return None;
     }
-    let is_old = |it: &Instance| env.rolling.is_some_and(|deploy| !state.is_as_of(it, deploy));
-    let is_rolling = state.strategy(env) == Strategy::Rolling;
-    shortage_if_replacing(state, id, |process| {
-        is_rolling && live().any(|it| it.process == *process && is_old(it))
-    })
+    next_shortage(Room::without_builds_of(state, id), id)
+}
+
+/// Whether an environment is being deployed, or has fewer instances than it wants.
+pub(crate) fn lacks_instances(state: &State, id: EnvId) -> bool {
+    let env = &state.envs[&id];
+    let live = state.replicas_of(id).filter(|(_, it)| it.is_live()).count();
+    env.rolling.is_some() || live < state.wanted(env).values().sum::<u32>() as usize
+}
+
+/// The shortage of an environment whose deploy has come as far as it has.
+fn next_shortage(room: Room<'_>, id: EnvId) -> Option<Shortage> {
+    let state = room.state;
+    let env = &state.envs[&id];
+
+    let mut replaced = BTreeSet::new();
+    if let Some(deploy) = env.rolling
+        && state.strategy(env) == Strategy::Rolling
+    {
+        let old = state.replicas_of(id).filter(|(_, it)| it.is_live() && !state.is_as_of(it, deploy));
+        replaced.extend(old.map(|(_, it)| &it.process));
+    }
+    shortage_if_replacing(room, id, |process| replaced.contains(process))
+}
+
+/// Whether the instances that an environment lacks, or a task of its deploy, would find no room if a node had so much
+/// memory free.
+pub(crate) fn is_short_with(state: &State, env: EnvId, node: NodeId, free: ByteSize) -> bool {
+    let mut room = Room::of(state);
+    room.free.insert(node, free.bytes());
+
+    let hosts = state.nodes.iter().filter(|(_, node)| node.takes_instances());
+    let most_free = hosts.map(|(id, _)| room.free[id]).max().unwrap_or(0);
+    for (_, run) in state.runs.of(env).filter(|(_, run)| run.is_pending() && run.is_of_deploy()) {
+        let memory = state.workload_of(run).map(|task| task.host_memory(state.required_microvm(env)));
+        if memory.is_some_and(|memory| memory.bytes() > most_free) {
+            return true;
+        }
+    }
+    next_shortage(room, env).is_some()
 }
 
 /// A pending run of an environment for which no host has the memory.
@@ -156,6 +194,17 @@ impl<'a> Room<'a> {
     fn of(state: &'a State) -> Self {
         let free = state.nodes.iter().map(|(id, node)| (*id, node.free().bytes())).collect();
         Self { state, free, pools: BTreeMap::new() }
+    }
+
+    /// A build takes all that a small host has left, but makes way for the deploy of its environment.
+    fn without_builds_of(state: &'a State, env: EnvId) -> Self {
+        let mut room = Self::of(state);
+        for (id, run) in state.runs.of(env) {
+            if run.of.build.is_some() && state.instances.contains_key(&id) {
+                room.give_back(id);
+            }
+        }
+        room
     }
 
     fn pool(&mut self, node: NodeId) -> &mut Pool {

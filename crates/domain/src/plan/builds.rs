@@ -1,14 +1,19 @@
-//! Which host runs a build.
+//! Which host runs a build, and when a build has to make way.
+//!
+//! A build takes the memory that its host has left, so it can come to hold what others need. Invariant
+//! `builds_block_no_deploy`: it is then stopped. A preview never stops the build of another kind of environment.
 
 use super::Observed;
 use crate::{
+    memory_caps::room::{is_short_with, lacks_instances},
     placement::{Ask, Fleet, Obstacle},
-    runs::Run,
+    runs::{Run, builds::sizes},
     state::State,
 };
 use holdfast_types::{
-    DurationMs, InstanceId, NodeId, Timestamp,
+    ByteSize, DurationMs, EnvId, InstanceId, NodeId, Timestamp,
     build::{self, BuildLimits},
+    manifest::Process,
 };
 use std::collections::BTreeMap;
 
@@ -18,6 +23,8 @@ pub const NO_BUILDER: &str =
 
 /// How long a new deploy keeps builds from the last memory of a host, so that its own instances are placed first.
 const DEPLOY_HEAD_START: DurationMs = DurationMs::from_secs(20);
+/// How long a new deploy waits before builds make way for it. The build of its own image ends within this time.
+const DEPLOY_GRACE: DurationMs = DurationMs::from_secs(5);
 
 /// Why a build has no host now.
 pub(super) enum BuildWait {
@@ -49,7 +56,7 @@ pub(super) fn choose_host(
     let memory = workload.host_memory(state.required_microvm(env));
     let ask = Ask { memory, ..Ask::new(state, env, &run.of.name, &workload, 1) };
     let cached = state.runs.of(env).rev().find_map(|(_, it)| it.of.build.and(it.node));
-    let is_build = |id: InstanceId| state.build(id).is_some();
+    let yields = state.is_preview(env) && has_pending_lasting_build(state);
     let is_deploying =
         state.deploys.values().any(|it| it.ended.is_none() && now.since(it.started) < DEPLOY_HEAD_START);
     let mut candidates = Vec::new();
@@ -62,20 +69,26 @@ pub(super) fn choose_host(
                 .to_owned();
             continue;
         };
-        let others = state.instances_on(id).filter(|(id, it)| it.holds_memory() && is_build(*id));
+        let has_others = state.envs_building_on(id).next().is_some();
         // A build would rather wait for the memory of another build than fail for lack of it.
         let is_crowded =
-            (is_deploying || others.count() > 0) && slot.free < limits.memory.bytes().max(memory.bytes());
+            (is_deploying || has_others) && slot.free < limits.memory.bytes().max(memory.bytes());
+        let takes_turn_of_other = yields && slot.free < 2 * limits.memory.bytes();
         match slot.obstacle(&ask, 0) {
             Some(Obstacle::Runtime(obstacle)) => why = format!("the host that builds {obstacle}"),
-            _ if is_crowded || state.is_building_for(id, env) => has_turn = true,
+            _ if is_crowded || takes_turn_of_other || state.is_building_for(id, env) => has_turn = true,
             Some(_) => {
                 why = format!(
                     "no host has {} of memory left for a build; make room with: holdfast memory fit",
                     build::MEMORY_MIN
                 );
             }
-            None => candidates.push((slot.free.min(limits.memory.bytes()), cached == Some(id), id, limits)),
+            None => match harmless_cap(state, env, id, limits.memory) {
+                Some(memory) => {
+                    candidates.push((memory, cached == Some(id), id, BuildLimits { memory, ..limits }))
+                }
+                None => has_turn = true,
+            },
         }
     }
     match candidates.into_iter().max_by_key(|(memory, has_cache, id, _)| (*memory, *has_cache, *id)) {
@@ -86,21 +99,107 @@ pub(super) fn choose_host(
     }
 }
 
-/// The pending build that the org of a run starts next. Its apps take turns, and within an app previews come last.
+/// The pending build that the org of a run starts next. Its apps take turns. Previews have a line of their own.
 fn next_in_line(state: &State, run: &Run) -> Option<InstanceId> {
     let mut last_turns = BTreeMap::new();
     let mut pending = Vec::new();
-    for (env, record) in state.envs.iter().filter(|(env, _)| state.org_of(**env) == state.org_of(run.of.env))
-    {
+    for (env, record) in &state.envs {
+        if state.org_of(*env) != state.org_of(run.of.env)
+            || state.is_preview(*env) != state.is_preview(run.of.env)
+        {
+            continue;
+        }
         for (id, build) in state.runs.of(*env).filter(|(_, it)| it.of.build.is_some()) {
             let last = last_turns.entry(record.app).or_default();
             *last = build.started.max(*last);
-            pending.extend(build.is_pending().then(|| (record.app, state.is_preview(*env), id)));
+            if build.is_pending() {
+                pending.push((record.app, id));
+            }
         }
     }
-    pending
-        .into_iter()
-        .map(|(app, is_preview, id)| (last_turns[&app], is_preview, id))
-        .min()
-        .map(|(.., id)| id)
+    pending.into_iter().map(|(app, id)| (last_turns[&app], id)).min().map(|(_, id)| id)
+}
+
+/// The pending builds of all environments that are no previews.
+fn pending_lasting_builds(state: &State) -> impl Iterator<Item = (InstanceId, &Run)> {
+    let lasting = state.envs.keys().filter(|env| !state.is_preview(**env));
+    lasting.flat_map(|env| state.runs.of(*env)).filter(|(_, run)| run.of.build.is_some() && run.is_pending())
+}
+
+fn has_pending_lasting_build(state: &State) -> bool {
+    pending_lasting_builds(state).next().is_some()
+}
+
+/// The environments that lack instances, and that go before a build for `builder`.
+fn rivals(state: &State, builder: EnvId) -> Vec<EnvId> {
+    let mut rivals = Vec::new();
+    for (id, env) in &state.envs {
+        let rolling = env.rolling.and_then(|deploy| state.deploys.get(&deploy));
+        let is_outranked = state.is_preview(*id) && !state.is_preview(builder);
+        // The build may be of the very change that lets its own environment start again.
+        let needs_this_build = *id == builder && rolling.is_none();
+        let awaits_secrets = rolling.is_some_and(|deploy| state.awaits_secrets(deploy));
+
+        if !is_outranked && !needs_this_build && !awaits_secrets && lacks_instances(state, *id) {
+            rivals.push(*id);
+        }
+    }
+    rivals
+}
+
+/// The largest cap up to `wanted` with which a build for `env` leaves a node the memory that its rivals need. None if even
+/// the least cap would hold one up.
+fn harmless_cap(state: &State, env: EnvId, node: NodeId, wanted: ByteSize) -> Option<ByteSize> {
+    let free = state.nodes[&node].free();
+    let mut rivals = rivals(state, env);
+    rivals.retain(|rival| !is_short_with(state, *rival, node, free));
+
+    for cap in sizes(wanted.min(free)) {
+        let taken = Process::new(cap).host_memory(state.required_microvm(env));
+        let left = ByteSize::from_bytes(free.bytes().saturating_sub(taken.bytes()));
+        if !rivals.iter().any(|rival| is_short_with(state, *rival, node, left)) {
+            return Some(cap);
+        }
+    }
+    None
+}
+
+/// Why a build that runs has to stop, because something that goes before it waits for its memory.
+pub(super) fn displacement(
+    state: &State,
+    observed: &Observed,
+    fleet: &Fleet,
+    now: Timestamp,
+    id: InstanceId,
+) -> Option<&'static str> {
+    let build = state.instances.get(&id).filter(|instance| instance.is_live())?;
+    let node = build.node;
+    let free = state.nodes.get(&node)?.free();
+
+    let builds = state.instances_on(node).filter(|(id, it)| it.holds_memory() && state.build(*id).is_some());
+    let of_builds: u64 = builds.map(|(_, instance)| instance.memory.bytes()).sum();
+    let freed = ByteSize::from_bytes(free.bytes() + of_builds);
+
+    for rival in rivals(state, build.env) {
+        let rolling = state.envs[&rival].rolling.and_then(|deploy| state.deploys.get(&deploy));
+        let is_new = rolling.is_some_and(|deploy| now.since(deploy.started) < DEPLOY_GRACE);
+        if !is_new && is_short_with(state, rival, node, free) && !is_short_with(state, rival, node, freed) {
+            return Some("a deploy needed its memory");
+        }
+    }
+
+    // A build that waits for another one of its own kind gains nothing from the end of a preview's build.
+    if !state.envs_building_on(node).all(|env| state.is_preview(env)) {
+        return None;
+    }
+    let limits = observed.agent(node)?.builds?;
+    for (waiting, run) in pending_lasting_builds(state) {
+        let has_turn = next_in_line(state, run) == Some(waiting) && free < limits.memory;
+        if has_turn
+            && matches!(choose_host(state, observed, fleet, now, (waiting, run)), Err(BuildWait::Turn))
+        {
+            return Some("the build of an environment that is no preview needed its memory");
+        }
+    }
+    None
 }

@@ -11,15 +11,17 @@ use super::{
 use crate::{
     alert_kinds::Alert,
     state::{NodeState, Route, State},
+    volumes::Volume,
 };
 use holdfast_types::{
     EnvHealth::{Degraded, Down, Healthy, Unknown},
-    InstanceNote, Name, NodeId, NoteKind, Timestamp,
+    InstanceNote, Name, NodeId, NoteKind, Timestamp, VolumeId,
     advice::{ANY_NODE, Advice},
     env_fault::{EnvFault, Symptom, Unreachable, VolumeFault},
     limits,
     plan::NodeRole,
     sleep::SleepState,
+    volume::{Condition, DesiredVolume, Origin},
 };
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -258,15 +260,24 @@ pub(super) fn of_sleep(inventory: &Inventory<'_>) -> Option<Difference> {
     Some(note(Healthy, Symptom::CannotSleep, &detail))
 }
 
-/// The alerts of declared volumes, except those that are differences too.
+/// The alerts of declared volumes, except those that are differences too, and their jobs that are held up.
 pub(super) fn of_volumes(inventory: &Inventory<'_>) -> Vec<Difference> {
     let state = inventory.state;
     let env = inventory.env_id;
     let mut lines = Vec::new();
     for (id, volume) in state.volumes.of_env(env) {
-        if !volume.is_current() || state.declared_volume(env, &volume.name).is_none() {
+        if state.declared_volume(env, &volume.name).is_none() {
             continue;
         }
+
+        if let Some((state, detail)) = held_up_job(inventory, id, volume) {
+            let fault = EnvFault::Volume { name: volume.short_name(), volume: Some(id), state, detail };
+            lines.push(inventory.note(Degraded, fault));
+        }
+        if !volume.is_current() {
+            continue;
+        }
+
         for (alert, raised) in &volume.alerts {
             let state = match alert {
                 Alert::VolumeFull => VolumeFault::NearlyFull,
@@ -280,4 +291,32 @@ pub(super) fn of_volumes(inventory: &Inventory<'_>) -> Vec<Difference> {
         }
     }
     lines
+}
+
+/// A proof that waits for memory, or a restore that is late and will still replace the present data.
+fn held_up_job(inventory: &Inventory<'_>, id: VolumeId, volume: &Volume) -> Option<(VolumeFault, String)> {
+    let usage =
+        inventory.observed.agent(volume.node).and_then(|agent| agent.volumes.as_ref()?.usage.get(&id));
+    let memory_wait = usage.and_then(|usage| usage.memory_wait.as_ref());
+    let label = &volume.label;
+    if volume.is_current() {
+        return memory_wait.map(|why| (VolumeFault::Unproven, format!("volume {label}: {why}")));
+    }
+    if !volume.is_pending || volume.desired != DesiredVolume::Active {
+        return None;
+    }
+
+    let can_succeed = volume.report.damage.is_empty() && !matches!(volume.origin, Origin::Upgrade { .. });
+    let (fault, progress) = match (&volume.report.condition, memory_wait) {
+        (_, Some(why)) => (VolumeFault::BeingCreated, format!("waits ({why})")),
+        (Condition::Failed(why), None) if can_succeed => {
+            (VolumeFault::NotCreated, format!("has failed, and is tried again ({why})"))
+        }
+        _ => return None,
+    };
+    let give_up = Advice::DeleteVolume { volume: id };
+    Some((
+        fault,
+        format!("a restore of {label} {progress}. It will replace the present data; to give up: {give_up}"),
+    ))
 }

@@ -3,7 +3,7 @@
 
 use super::{
     Observed, PLACEMENT_RETRY, backoff,
-    builds::{BuildWait, choose_host},
+    builds::{BuildWait, choose_host, displacement},
     environment_inventory::{Inventory, Mode},
     node_liveness::is_offline,
     rollout::Pass,
@@ -13,6 +13,7 @@ use crate::{
     InstanceCommand,
     decide::Command,
     deploys::DeployFailure,
+    git::{GitCommand, GitStep},
     instances::volume_handover::obstacle,
     placement::{Ask, Fleet},
     runs::{Cause, Run, RunCommand, deploy_tasks::Migration, lent_volumes::Loan},
@@ -20,7 +21,9 @@ use crate::{
     state::State,
 };
 use holdfast_types::{
-    DurationMs, InstanceId, Name, NodeId, Timestamp, limits,
+    DurationMs, InstanceId, Name, NodeId, Timestamp,
+    git::PushState,
+    limits,
     manifest::Blocks,
     run::Outcome,
     wait::{DeployWait, TaskWait},
@@ -218,6 +221,8 @@ impl Pass<'_, '_> {
                 } else if let Ok(node) = choose_node(state, inventory.observed, fleet, now, id, run) {
                     self.push_run(RunCommand::Place { run: id, node }, format!("{} is to run", run.of.name));
                 }
+            } else if run.of.build.is_some() && run.end.is_none() {
+                self.make_way(id, run);
             } else if is_due_for_hand_over(state, id) {
                 let command = Command::Instance(InstanceCommand::HandOver { instance: id });
                 self.push(
@@ -240,6 +245,25 @@ impl Pass<'_, '_> {
             && let Some((task, Migration::Due { .. })) = self.inventory.next_migration()
         {
             self.push_run(RunCommand::Migrate { deploy, task: task.clone() }, "its dependencies are ready");
+        }
+    }
+
+    /// Stops a build that holds up a deploy or a more urgent build. The commit of a push is queued again.
+    fn make_way(&mut self, id: InstanceId, run: &Run) {
+        let Inventory { state, observed, now, .. } = *self.inventory;
+        let fleet = self.round.fleet.get_or_insert_with(|| Fleet::new(state, observed, now));
+        let Some(why) = displacement(state, observed, fleet, now, id) else { return };
+
+        let Some((env, number)) = run.of.build.and_then(|build| build.push) else {
+            let advice = format!("{why}; run the same command again");
+            return self.push_run(RunCommand::Stop { run: id, why: advice }, why);
+        };
+
+        // Otherwise the build has done its work, and is about to end.
+        let push = state.git.get(&env).and_then(|connection| connection.pushes.get(&number));
+        if push.is_some_and(|push| push.state == PushState::Building) {
+            let step = GitStep::Requeue { push: number, why: format!("{why}, so the commit is built again") };
+            self.push(Command::Git(GitCommand::Step(env, step)), self.inventory.env.changed, why);
         }
     }
 

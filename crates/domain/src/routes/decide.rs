@@ -16,6 +16,7 @@ use crate::{
 };
 use holdfast_types::{
     EnvId, Name, OrgId, RouteId,
+    git::Privilege,
     manifest::{EnvLabel, HttpOptions, Manifest, Route as Declared, RouteRules},
     plan::RouteMatch,
 };
@@ -87,9 +88,10 @@ fn check_reserved(
     index: usize,
     key: &RouteMatch,
 ) -> Result<(), Rejection> {
-    server_names::check(&ports.server_names, state, context.actor, index, key)?;
+    let actor = state.lender(context.actor, &Privilege::Route(key.clone()));
+    server_names::check(&ports.server_names, state, actor, index, key)?;
     if key.listen().is_some() {
-        ports.check(state, context.actor, index, key)?;
+        ports.check(state, actor, index, key)?;
     }
     Ok(())
 }

@@ -15,6 +15,7 @@ use crate::{
 };
 use holdfast_types::{
     HostName, Name, NodeId, PortRange,
+    git::Privilege,
     limits::{HOLDFAST_PORTS, HOLDFAST_UDP_PORTS},
     manifest::Manifest,
     plan::{HttpListeners, NodeRole, RouteMatch},
@@ -156,7 +157,23 @@ impl Ports {
     pub fn refusals(&self, state: &State, actor: Actor, manifest: &Manifest) -> Vec<PortRefusal> {
         let routes = manifest.routes.iter().enumerate();
         let new = routes.filter_map(|(index, route)| Some((index, new_port(state, route)?)));
-        new.filter_map(|(index, key)| self.check(state, actor, index, &key).err()).collect()
+
+        let mut refusals = Vec::new();
+        for (index, key) in new {
+            let actor = state.lender(actor, &Privilege::Route(key.clone()));
+            refusals.extend(self.check(state, actor, index, &key).err());
+        }
+        refusals
+    }
+
+    /// Whether only an operator may add this route: for its port, or because it is a wildcard over the name of a server.
+    pub(crate) fn needs_operator(&self, key: &RouteMatch) -> bool {
+        if let Some(port) = key.listen() {
+            return !self.range.contains(port) || self.in_use.contains_key(key);
+        }
+
+        let Some(host) = key.host() else { return false };
+        host.wildcard_parent().is_some() && self.server_names.iter().any(|name| host.covers(name.as_str()))
     }
 
     /// Whether a manifest asks for a port that no route has, or for a URL.

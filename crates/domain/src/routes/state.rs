@@ -148,6 +148,7 @@ impl State {
             Some((process, port, proxy_protocol)) => (Some(process), Some(port), proxy_protocol),
             None => (None, None, ProxyProtocol::Off),
         };
+        let requester = self.lender(envelope.actor, &holdfast_types::git::Privilege::Route(matches.clone()));
         let made = Route {
             env,
             matches,
@@ -156,7 +157,7 @@ impl State {
             proxy_protocol,
             http: HttpOptions::default(),
             rules: RouteRules::default(),
-            by: self.holder_of(envelope.actor),
+            by: self.holder_of(requester),
             is_granted,
             state: Requested,
             routed: self.generation_of(envelope.id),

@@ -8,6 +8,7 @@ use crate::{
     decide::{Context, Decision, Rejection, at_most, check_quotas, conflict, done, missing},
     environments::resolve_target,
     event::{Actor, Event},
+    feature_gates::Feature,
     instances::decide::address_of,
     quotas::shares::Tenant,
     state::State,
@@ -15,9 +16,12 @@ use crate::{
 use holdfast_types::{
     ByteSize, DeployId, DurationMs, EnvId, InstanceId, MilliCpu, NodeId, OrgId, ReleaseId,
     build::{self, BuildLimits},
+    git::VALUES_OF_PREVIEWS,
     manifest::{EnvLabel, Process, Task},
 };
 use serde::{Deserialize, Serialize};
+use sha2::{Digest as _, Sha256};
+use std::collections::BTreeSet;
 
 /// The builds of one environment that wait or run at once.
 const OPEN_BUILDS_MAX: usize = 8;
@@ -58,11 +62,56 @@ impl State {
         self.runs.get(id)?.of.build.as_ref()
     }
 
-    /// Whether a node has a build of the org of `env`. An org builds one image at a time on each node.
-    pub(crate) fn is_building_for(&self, node: NodeId, env: EnvId) -> bool {
-        let mut builds =
+    /// The id under which a host isolates a build, and keeps its cache. Its steps and its secrets can leave anything there, so
+    /// builds share a cache only if the same credential has started them, and the same people have set their values.
+    pub fn sandbox_of(&self, run: &Run) -> EnvId {
+        let Some(build) = run.of.build.filter(|_| self.supports(Feature::V1_1)) else {
+            return build::sandbox_of(run.of.env, 0);
+        };
+
+        let authors: BTreeSet<Actor> =
+            run.value_authors.iter().map(|author| self.holder_of(*author)).collect();
+        let key = postcard::to_allocvec(&(build.by, authors)).expect("actors are plain data");
+        let hash = Sha256::digest(key);
+        build::sandbox_of(run.of.env, u128::from_be_bytes(hash[..16].try_into().expect("it has 32 bytes")))
+    }
+
+    /// The authors of the values that a build gets if it starts now. That of a pull request first copies values to its preview.
+    pub(super) fn authors_for_build(&self, id: InstanceId) -> BTreeSet<Actor> {
+        let Some(run) = self.runs.get(id) else { return BTreeSet::new() };
+        let mut authors = self.value_authors(run.of.env);
+
+        let push = run.of.build.and_then(|build| build.push);
+        let pull = push.and_then(|(env, number)| self.git.get(&env)?.pushes.get(&number)?.pull);
+        if pull.is_some_and(|pull| !pull.is_fork)
+            && let Some(source) = self.source_of_preview_values(run.of.env)
+        {
+            authors.extend(self.value_authors(source));
+        }
+        authors
+    }
+
+    /// The environment whose values the previews of pull requests get. One that merely has its name keeps its secrets.
+    pub fn source_of_preview_values(&self, preview: EnvId) -> Option<EnvId> {
+        let name = VALUES_OF_PREVIEWS.parse().expect("it is a valid name");
+        let source = *self.env_names.get(&(self.envs.get(&preview)?.app, name))?;
+        let only_has_values = !self.is_preview(source) && self.envs.get(&source)?.releases.is_empty();
+        only_has_values.then_some(source)
+    }
+
+    /// The environments of the builds that hold memory on a node.
+    pub(crate) fn envs_building_on(&self, node: NodeId) -> impl Iterator<Item = EnvId> {
+        let builds =
             self.instances_on(node).filter(|(id, it)| it.holds_memory() && self.build(*id).is_some());
-        builds.any(|(_, it)| self.org_of(it.env) == self.org_of(env))
+        builds.map(|(_, instance)| instance.env)
+    }
+
+    /// Whether a node has a build that one for `env` has to wait for. On each node an org builds one image for previews at a
+    /// time, and one for its other environments.
+    pub(crate) fn is_building_for(&self, node: NodeId, env: EnvId) -> bool {
+        self.envs_building_on(node).any(|other| {
+            self.org_of(other) == self.org_of(env) && self.is_preview(other) == self.is_preview(env)
+        })
     }
 }
 
@@ -139,7 +188,7 @@ pub(super) fn place(
 }
 
 /// Memory caps from `largest` down to the least, each about an eighth below the one before.
-fn sizes(largest: ByteSize) -> impl Iterator<Item = ByteSize> {
+pub(crate) fn sizes(largest: ByteSize) -> impl Iterator<Item = ByteSize> {
     let mebibytes = std::iter::successors(Some(largest.bytes() >> 20), |size| Some(size * 7 / 8 / 32 * 32));
     mebibytes.map(ByteSize::from_mib).take_while(|size| *size > build::MEMORY_MIN).chain([build::MEMORY_MIN])
 }

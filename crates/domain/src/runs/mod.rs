@@ -11,7 +11,7 @@
 //! failure, and then only by `retries` or a new apply. The agent starts a run at most once. No two migrations (runs of
 //! tasks with `when = "deploy"`) of an environment run at once, nor two runs of a task without `overlap`.
 
-mod builds;
+pub(crate) mod builds;
 pub(crate) mod decide;
 pub(crate) mod deploy_tasks;
 pub(crate) mod lent_volumes;

@@ -3,7 +3,7 @@
 use super::{Cause, NewRun, RunEvent, schedule::Cursor};
 use crate::{
     alert_kinds::Alert,
-    event::{DeployKind, Envelope, Event, Subject},
+    event::{Actor, DeployKind, Envelope, Event, Subject},
     state::State,
 };
 use holdfast_types::{
@@ -35,6 +35,8 @@ pub struct Run {
     pub ended: Option<(Timestamp, EventId)>,
     /// A later run or a new apply has taken its place: it is not retried, and fails no deploy.
     pub(super) is_replaced: bool,
+    /// For a build that has its host: the authors whose variables and secrets it may get.
+    pub value_authors: BTreeSet<Actor>,
     /// The number of events about this run so far.
     pub sequence: u64,
 }
@@ -69,9 +71,6 @@ impl Run {
             attached: self.of.attached,
             builds_for: self.of.build.map(|_| self.of.env),
         });
-        if self.of.build.is_some() {
-            spec.env_id = holdfast_types::build::sandbox_of(self.of.env);
-        }
         (spec.ports, spec.routed, spec.health, spec.stable) = Default::default();
         if !self.of.command.is_empty() {
             let mut words = self.of.command.clone();
@@ -214,7 +213,9 @@ impl State {
                 self.touch_run(envelope, *id);
             }
             RunEvent::Limited { run, limits } => {
+                let value_authors = self.authors_for_build(*run);
                 let Some(run) = self.runs.edit(*run) else { return };
+                run.value_authors = value_authors;
                 run.of.timeout = limits.timeout;
                 run.of.build.iter_mut().for_each(|build| build.memory = limits.memory);
             }
@@ -303,6 +304,7 @@ impl State {
             end: None,
             ended: None,
             is_replaced: false,
+            value_authors: BTreeSet::new(),
             sequence: envelope.sequence,
         };
         self.prune_runs(new);

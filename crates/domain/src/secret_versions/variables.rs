@@ -3,7 +3,7 @@
 //! They are stored and rolled out like every other secret. A node gets each one as the variable
 //! `NAME = "${secrets.NAME}"`, so agents do not tell them from the references of a manifest.
 
-use holdfast_types::{Name, SecretKey, image::Pins, manifest::Manifest};
+use holdfast_types::{Name, SecretKey, image::Pins, manifest::Manifest, registry::without_version};
 use serde::{Deserialize, Serialize};
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -24,6 +24,8 @@ pub enum Recipients {
     App(OwnImage),
     /// The user chose these.
     Only(BTreeSet<Name>),
+    /// Only builds get the secret. No instance does, and no manifest may refer to it.
+    Builds,
 }
 
 /// The only image of an app when a variable was set. Both fields are empty if the app was not deployed yet.
@@ -68,12 +70,7 @@ impl Workloads<'_> {
 
     /// The reference of a workload's image, without tag and digest.
     fn repository(&self, workload: &Name) -> &str {
-        let reference = &self.images.of(workload).reference;
-        let named = reference.split_once('@').map_or(reference.as_str(), |(named, _)| named);
-        named
-            .rsplit_once(':')
-            .filter(|(_, tag)| !tag.contains('/'))
-            .map_or(named, |(repository, _)| repository)
+        without_version(&self.images.of(workload).reference)
     }
 
     /// Whether a workload runs a later version of an app's own image.
@@ -110,6 +107,7 @@ impl Workloads<'_> {
         match &variable.recipients {
             Recipients::Only(chosen) => chosen.contains(process),
             Recipients::App(own) => !self.places(name) && self.runs_own_image(own, process),
+            Recipients::Builds => false,
         }
     }
 

@@ -12,6 +12,7 @@
 //! is a rollout like any other. In a release with references an instance gets only the secrets that its process names,
 //! and stays as long as those are the same.
 
+pub(crate) mod build_only;
 pub(crate) mod decide;
 mod release_rollback;
 mod restored_authors;
@@ -87,6 +88,11 @@ pub enum SecretRefusal {
     Moved { env: String, base: u32, newest: u32 },
     #[error("release {release} of {env} requires {}: first deploy a release that does not", SecretKey::list(.names))]
     Required { env: String, release: u32, names: Vec<SecretKey> },
+    #[error(
+        "release {release} of {env} gives {name} to the app, so it cannot be a secret for builds only; deploy a release \
+         without {name}, or remove the mark with: holdfast secrets unset {name}, then holdfast secrets set {name}"
+    )]
+    ForBuildsOnly { env: String, release: u32, name: SecretKey },
     #[error("{env} has no earlier version of its secrets; to remove some, use holdfast secrets unset NAME")]
     NoEarlier { env: String },
     #[error("another request has just created or deleted {env}; try again")]
@@ -105,7 +111,10 @@ impl SecretRefusal {
     pub const fn code(&self) -> &'static str {
         match self {
             Self::Moved { .. } | Self::Replaced { .. } => "version_conflict",
-            Self::Required { .. } | Self::NoEarlier { .. } | Self::ForeignAuthor { .. } => "conflict",
+            Self::Required { .. }
+            | Self::ForBuildsOnly { .. }
+            | Self::NoEarlier { .. }
+            | Self::ForeignAuthor { .. } => "conflict",
         }
     }
 }

@@ -6,7 +6,6 @@
 use super::SecretRefusal;
 use crate::{
     decide::Rejection,
-    deploys::requirements::may_read,
     environments::find_env,
     state::{Bundle, BundleVersion, Environment, SecretValue, State},
 };
@@ -31,7 +30,7 @@ pub(super) fn check(
         let mut names = Vec::new();
         for (name, value) in values {
             let mut known = checked.iter().filter_map(|version| version.values.get(name));
-            if !known.any(|it| it.since == value.since) && !may_read(state, value.by, org, path) {
+            if !known.any(|it| it.since == value.since) && !state.may_read_namespace(value.by, org, path) {
                 names.push(name.clone());
             }
         }

@@ -236,9 +236,21 @@ impl State {
             routes,
             grants: self.host_names.grants_of_own_names(id),
             certificates,
-            git: self.git.get(&id).map(|connection| Arc::new(connection.without_open_pushes())),
+            git: self.kept_connection(id),
             operators,
         })
+    }
+
+    /// The volumes that are kept of a deleted environment or volume, and that its purge removes.
+    pub fn volumes_of_kept(&self, id: KeptId) -> Vec<(VolumeId, &crate::state::Volume)> {
+        let Some(env) = self.env_of_kept(id) else { return Vec::new() };
+        let mut volumes = Vec::new();
+        for (volume_id, volume) in self.volumes.of_env(env) {
+            if volume.is_kept() && (id == KeptId::Env(env) || id == KeptId::Volume(volume_id)) {
+                volumes.push((volume_id, &**volume));
+            }
+        }
+        volumes
     }
 
     fn restore_env(&mut self, envelope: &Envelope, id: EnvId, app: AppId, name: &Name) {

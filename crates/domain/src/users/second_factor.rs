@@ -11,7 +11,7 @@
 use super::decide::revoke_tokens;
 use crate::{
     decide::{Context, Decision, Rejection, check_user_unchanged, conflict, done},
-    event::{Envelope, Event, Subject},
+    event::{Actor, Envelope, Event, Subject},
     orgs_and_roles::find_user,
     state::{Person, State},
 };
@@ -208,6 +208,7 @@ fn apply_to_user(person: &mut Person, envelope: &Envelope, event: &SecondFactorE
         }
         (SecondFactorEvent::Reset { .. }, factor) => {
             *factor = None;
+            person.logins_revoked = envelope.id;
             end_password_sessions(person, envelope);
         }
         (SecondFactorEvent::Disabled { .. }, factor) => *factor = None,
@@ -324,5 +325,16 @@ fn reset(state: &State, id: PersonId, context: &Context) -> Result<Decision, Rej
 
     let mut events = vec![Event::SecondFactor(SecondFactorEvent::Reset { person: id })];
     events.extend(revoke_tokens(state, id, context));
-    Ok(done(events, format!("reset the second factor of user {}", person.name)))
+
+    let is_grantor =
+        state.git_grantors().into_iter().any(|actor| state.holder_of(actor) == Actor::Person(id));
+    let paused = if is_grantor {
+        "; what they have connected or approved in Git has to be renewed: holdfast git"
+    } else {
+        ""
+    };
+    Ok(done(
+        events,
+        format!("reset the second factor of user {}, and revoked that user's tokens{paused}", person.name),
+    ))
 }

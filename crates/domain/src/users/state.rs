@@ -31,6 +31,9 @@ pub struct Person {
     pub second_factor: Option<super::second_factor::SecondFactor>,
     /// The identity with which it can log in through a provider.
     pub link: Option<Link>,
+    /// The last event that replaced or removed its password or identity, or reset its second factor. Whoever had those may have
+    /// acted as the user before.
+    pub logins_revoked: EventId,
     /// The event that last changed it.
     pub changed: EventId,
     /// The time of that event.
@@ -184,6 +187,7 @@ impl State {
                 password_origin: origin,
                 second_factor: None,
                 link,
+                logins_revoked: EventId::ZERO,
                 changed,
                 changed_at: envelope.at,
                 removed,
@@ -207,15 +211,19 @@ impl State {
             Event::UserPasswordChanged { hash, .. } => {
                 person.hash = hash;
                 person.password = envelope.id;
+                person.logins_revoked = envelope.id;
                 person.password_origin = origin;
             }
             Event::UserLinked { identity, .. } => {
                 let link = Link { identity: identity.clone(), event: envelope.id, origin };
-                let before = person.link.replace(link);
-                before.map(|before| self.identities.remove(&before.identity));
+                if let Some(before) = person.link.replace(link) {
+                    person.logins_revoked = envelope.id;
+                    self.identities.remove(&before.identity);
+                }
                 self.identities.insert(identity, id);
             }
             Event::UserUnlinked { .. } => {
+                person.logins_revoked = envelope.id;
                 let before = person.link.take();
                 before.map(|before| self.identities.remove(&before.identity));
             }

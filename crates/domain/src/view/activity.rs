@@ -5,6 +5,7 @@
 
 use crate::{
     event::{Actor, Envelope, Event, Subject},
+    event_class::{Lifecycle, Rank},
     runs::{Cause, RunEvent},
     volumes::{VolumeEvent, replica_name},
     webhooks::WebhookEvent,
@@ -23,54 +24,6 @@ pub const ACTIVITY_KEPT: usize = 100;
 pub const DELETED_TOPICS_KEPT: usize = 50;
 /// Tokens of one org that keep their entries. No event says that a token has expired.
 const TOKEN_TOPICS_KEPT: usize = 200;
-
-/// The kinds that are listed although no user caused them.
-const OF_SYSTEM: [&str; 23] = [
-    "deploy.started",
-    "deploy.succeeded",
-    "deploy.failed",
-    "environment.deleted",
-    "environment.purged",
-    "volume.purged",
-    "run.ended",
-    "memory.cap_set",
-    "alert.raised",
-    "node.health_changed",
-    "certificate.issued",
-    "certificate.order_failed",
-    "certificate.expiring",
-    "certificate.expired",
-    "backup.failed",
-    "backup.recovered",
-    "volume.failed",
-    "change.published",
-    "change.suspended",
-    "rollout.paused",
-    "rollout.finished",
-    "rollout.aborted",
-    "webhook.suspended",
-];
-/// Prefixes of kinds that only ever accompany what a user asked for.
-const STEPS: [&str; 15] = [
-    "user.code_used",
-    "environment.kept",
-    "volume.kept",
-    "git.pushed",
-    "git.building",
-    "git.applied",
-    "git.held",
-    "git.ended",
-    "environment.project_set",
-    "request.",
-    "instance.",
-    "release.",
-    "app.created",
-    "environment.created",
-    "secrets.key_",
-];
-/// Prefixes of kinds that stand for a request only if it caused nothing else.
-const MINOR: [&str; 6] =
-    ["route.", "scale.set", "deploy.failed", "environment.expiry_set", "rollout.started", "volume.deleted"];
 
 /// The topic of an event decides who may see the event.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
@@ -146,20 +99,20 @@ impl ActivityIndex {
     /// Adds the entry of an event, if it gets one.
     fn list(&mut self, envelope: &Envelope) -> Option<()> {
         let Envelope { id, event, request, .. } = envelope;
-        let kind = event.kind();
-        let is_in = |prefixes: &[&str]| prefixes.iter().any(|prefix| kind.starts_with(prefix));
+        let class = event.class();
         let is_listed = match (envelope.actor, event) {
-            (_, Event::TokenCreated { node: Some(_), .. }) => false,
-            (Actor::Token(_) | Actor::Person(_), _) => !is_in(&STEPS),
+            (Actor::Token(_) | Actor::Person(_), _) => class.rank != Rank::Step,
             // Other runs are reported by their deploy, or by an alert.
-            _ if kind == "run.ended" && !self.names.contains_key(&event.subject()) => false,
-            _ => OF_SYSTEM.contains(&kind),
+            (_, Event::InstanceChanged { .. }) => {
+                class.is_notable && self.names.contains_key(&event.subject())
+            }
+            _ => class.is_notable,
         };
         let topic = is_listed.then(|| topic(envelope))??;
         let first = self.request.filter(|(open, _)| Some(*open) == *request).map_or(*id, |(_, first)| first);
         self.request = request.map(|request| (request, first));
         let events = &mut Arc::make_mut(self.topics.entry(topic).or_default()).events;
-        let is_minor = is_in(&MINOR) && !kind.starts_with("route.grant_");
+        let is_minor = class.rank == Rank::Minor;
         if let Some(earlier) = events.get_max().copied().filter(|earlier| *earlier >= first) {
             if earlier != self.minor || is_minor {
                 return None;
@@ -228,16 +181,11 @@ impl ActivityIndex {
 
     /// Drops the topic that an org deleted longest ago when it has too many. A name that is used again is not deleted.
     fn follow_deletions(&mut self, envelope: &Envelope) -> Option<()> {
-        let is_deletion = match envelope.event.kind() {
-            "app.deleted" | "environment.deleted" | "namespace.deleted" => true,
-            "app.created" | "environment.created" | "environment.expiry_set" | "namespace.created" => false,
-            "app.undeleted" | "environment.undeleted" => false,
-            _ => return None,
-        };
+        let lifecycle = envelope.event.class().lifecycle?;
         let scope = envelope.scope.as_ref()?;
         let deleted = self.deleted.entry(scope.org()?.clone()).or_default();
         deleted.retain(|other| other != scope);
-        if is_deletion {
+        if lifecycle == Lifecycle::Deleted {
             deleted.push(scope.clone());
         }
         if deleted.len() > DELETED_TOPICS_KEPT {

@@ -1,12 +1,17 @@
 //! Volumes in the plans of nodes.
 
-use crate::state::State;
+use crate::{
+    event::{Envelope, Event},
+    feature_gates::Feature,
+    state::{State, Volume},
+};
 use holdfast_types::{
-    InstanceId, Name, NodeId, VolumeId,
+    ByteSize, EnvId, InstanceId, Name, NodeId, VolumeId,
     manifest::Manifest,
+    quota::Resource,
     volume::{DesiredVolume, Mount, Origin, Sharing, VolumePlan},
 };
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 impl State {
     /// A volume in the plan of its node; none once it is gone.
@@ -31,7 +36,57 @@ impl State {
             is_trusted: volume.is_trusted,
             database: volume.database.clone(),
             is_disposable: volume.is_disposable,
+            job_memory: self.job_memory(volume),
+            is_of_preview: self.supports(Feature::V1_1) && self.is_preview(volume.env),
         })
+    }
+
+    /// The most memory that a job on a volume may have: no more than its database has as its cap, and no more than one
+    /// instance could get of the quotas. What a release declares says neither, because a stopped process counts for nothing.
+    fn job_memory(&self, volume: &Volume) -> Option<ByteSize> {
+        if !self.supports(Feature::V1_1) {
+            return None;
+        }
+        let env = self.envs.get(&volume.env)?;
+        let app = self.apps.get(&env.app)?;
+
+        let mut bounds = Vec::new();
+        for holder in [None, Some(&app.name)] {
+            let Some(quota) = self.limits(app.org, holder).get(&Resource::Memory).copied() else { continue };
+            let share = if self.is_preview(volume.env) { quota / 2 } else { quota };
+            bounds.push(ByteSize::from_bytes(share));
+        }
+        if volume.database.is_some() {
+            bounds.extend(env.caps.get(&volume.name).map(|cap| cap.size));
+        }
+        bounds.into_iter().min()
+    }
+
+    /// Gives new plans to the nodes with the volumes of an environment.
+    pub(crate) fn touch_volumes_of(&mut self, envelope: &Envelope, env: EnvId) {
+        let nodes: Vec<NodeId> = self.volumes.of_env(env).map(|(_, volume)| volume.node).collect();
+        for node in nodes {
+            self.touch_node(envelope, node);
+        }
+    }
+
+    /// Gives new plans to the nodes whose volumes may have another [`VolumePlan::job_memory`] after an event.
+    pub(crate) fn follow_job_memory(&mut self, envelope: &Envelope) {
+        if !self.supports(Feature::V1_1) {
+            return;
+        }
+        let only_org = match &envelope.event {
+            Event::CapSet { env, .. } => return self.touch_volumes_of(envelope, *env),
+            Event::QuotaSet { org, .. } => Some(*org),
+            Event::FormatRaised { .. } => None,
+            _ => return,
+        };
+
+        let volumes = self.volumes.all.values().filter(|volume| only_org.is_none_or(|org| volume.org == org));
+        let nodes: BTreeSet<NodeId> = volumes.map(|volume| volume.node).collect();
+        for node in nodes {
+            self.touch_node(envelope, node);
+        }
     }
 }
 

@@ -1,12 +1,14 @@
 //! Pushes from their poll to their deploy, and the placement of their builds.
 
 use crate::{
+    microvms,
     previews::developer_on,
     quotas::{self, MIB},
     sim_cluster::{SimCluster, manifest, name, pins, scale},
 };
 use holdfast_domain::{
     Actor, Command, DeployCommand, Event, Ports, Rejection, Role, TokenCommand,
+    config::{ConfigCommand, Inherits},
     git::{GitChange, GitCommand, GitEvent, GitStep, Push, Settings},
     memory_caps::shortage,
     node_plans,
@@ -14,10 +16,11 @@ use holdfast_domain::{
     runs::RunCommand,
 };
 use holdfast_types::{
-    ByteSize, Digest, DurationMs, EnvId, InstanceId, RequestId,
+    ByteSize, Digest, DurationMs, EnvId, InstanceId, RequestId, TokenId,
     build::BuildLimits,
-    git::{Commit, GitSource, PullRequest, PushState},
+    git::{Commit, GitSource, Privilege, PullRequest, PushKind, PushState},
     manifest::Manifest,
+    microvm::Support,
     plan::{Change, Desired},
     quota::Resource,
     run::{Outcome, RunEnd},
@@ -37,6 +40,18 @@ pub fn events() -> Vec<Event> {
     changes.map(|change| Event::Git(GitEvent { env: EnvId::from_u128(4), change })).into()
 }
 
+pub fn events_of_grants() -> Vec<Event> {
+    let privilege = Privilege::Namespace("payroll".parse().expect("a path"));
+    let changes = [
+        GitChange::Identified { branch: TokenId::from_u128(5), previews: None },
+        GitChange::Requested { push: 1, privileges: [privilege.clone()].into() },
+        GitChange::Granted { to: PushKind::Branch, privilege },
+        GitChange::GrantRevoked { grant: 1 },
+        GitChange::SubmodulesSet { urls: ["https://git.test/team/theme.git".to_owned()].into() },
+    ];
+    changes.map(|change| Event::Git(GitEvent { env: EnvId::from_u128(4), change })).into()
+}
+
 fn shop(tag: &str) -> Manifest {
     manifest("shop", tag, &[("web", 1, 64)], None)
 }
@@ -50,21 +65,39 @@ struct Fixture {
 
 impl Fixture {
     fn new() -> Self {
+        Self::connected_by(|sim| developer_on(sim, 9, "app:acme/shop"))
+    }
+
+    fn connected_by_owner() -> Self {
+        Self::connected_by(|sim| Actor::Token(sim.create_token(10, Role::Owner, None)))
+    }
+
+    fn connected_by(maker: fn(&mut SimCluster) -> Actor) -> Self {
         let mut sim = SimCluster::new();
         let node = sim.add_host("one", 1024);
         sim.machine(node).builds =
             Some(BuildLimits { memory: ByteSize::from_mib(2048), timeout: DurationMs::from_secs(600) });
         sim.apply(shop("0")).expect("applied");
         sim.run(20);
-        let by = developer_on(&mut sim, 9, "app:acme/shop");
+        let by = maker(&mut sim);
         let label = "shop/prod".parse().expect("a label");
-        let connect = GitCommand::Connect { org: sim.org, label, settings: settings() };
+        let connect =
+            GitCommand::Connect { org: sim.org, label, settings: settings(), submodules: <_>::default() };
         sim.submit_by(by, Command::Git(connect)).expect("connected");
         Self { env: sim.env("shop", "prod"), sim, by }
     }
 
     fn step(&mut self, step: GitStep) -> Result<Vec<Event>, Rejection> {
-        self.sim.submit_by(self.by, Command::Git(GitCommand::Step(self.env, step)))
+        let actor = match &step {
+            GitStep::Build { push } | GitStep::Apply { push, .. } => self.actor_of(*push),
+            _ => self.by,
+        };
+        self.sim.submit_by(actor, Command::Git(GitCommand::Step(self.env, step)))
+    }
+
+    /// The token of the connection that a push acts as.
+    fn actor_of(&self, push: u64) -> Actor {
+        self.sim.state.push_actor(self.env, self.push(push).kind()).expect("it has tokens")
     }
 
     fn push(&self, number: u64) -> &Push {
@@ -244,8 +277,7 @@ fn app_with_many_builds_does_not_starve_another() {
 
 #[test]
 fn push_does_not_pull_images_as_the_operator_who_connected_it() {
-    let mut fixture = Fixture::new();
-    fixture.by = Actor::Token(fixture.sim.create_token(10, Role::Owner, None));
+    let mut fixture = Fixture::connected_by_owner();
     assert!(fixture.sim.state.operates_cluster(fixture.by));
     let push = fixture.see("a", None);
     fixture.build(push, 1);
@@ -267,4 +299,80 @@ fn connection_comes_back_with_its_environment() {
     assert_eq!(fixture.push(open).state, PushState::Skipped);
     let next = fixture.see("b", None);
     assert_eq!(fixture.push(next).state, PushState::Queued);
+}
+
+#[test]
+fn connection_of_version_1_0_gets_tokens_and_grants_for_what_serves() {
+    let mut fixture = Fixture::connected_by(|sim| {
+        sim.state.format = 1;
+        let create = ConfigCommand::CreateNamespace {
+            org: sim.org,
+            path: "payroll".parse().expect("a path"),
+            inherits: Inherits::Front,
+            description: "".into(),
+            settings: Default::default(),
+            writers: None,
+        };
+        let owner = Actor::Token(sim.create_token(10, Role::Owner, None));
+        sim.submit_by(owner, Command::Config(create)).expect("created");
+        owner
+    });
+    let env = fixture.env;
+    let mut reading = shop("1");
+    reading.config.namespaces.push("payroll".parse().expect("a path"));
+    let push = fixture.see("a", None);
+    assert_eq!(fixture.actor_of(push), fixture.by, "servers of version 1.0 must be able to go on");
+    fixture.build(push, 1);
+    fixture.apply(push, "prod", reading).expect("applied");
+
+    fixture.sim.state.format = 2;
+    assert_eq!(fixture.sim.state.push_actor(env, PushKind::Branch), None);
+    fixture.sim.ok(Command::Git(GitCommand::Step(env, GitStep::Identify)));
+
+    let state = &fixture.sim.state;
+    let [branch, previews] = PushKind::ALL.map(|kind| state.push_actor(env, kind).expect("a token"));
+    let path = "payroll".parse().expect("a path");
+    assert!(state.may_deploy(branch, env) && !state.operates_cluster(branch));
+    assert!(state.may_read_namespace(branch, fixture.sim.org, &path));
+    assert!(!state.may_deploy(previews, env) && !state.may_read_namespace(previews, fixture.sim.org, &path));
+}
+
+#[test]
+fn preview_of_a_pull_request_inherits_the_requirement_of_microvms() {
+    let mut fixture = Fixture::new();
+    let node = fixture.sim.node_named("one");
+    fixture.sim.machine(node).microvms = Some(Support::Kvm);
+    fixture.sim.ok(microvms::require(&fixture.sim, Some("shop/prod"), microvms::KVM));
+
+    let push = fixture.see("a", Some(PullRequest { number: 7, is_fork: false }));
+    let run = fixture.start_build(push);
+    let plan = node_plans::node_plan(&fixture.sim.state, LOG, node).expect("a plan");
+    assert_eq!(plan.instances[&run].spec.microvm, microvms::KVM);
+    assert_eq!(fixture.sim.state.required_microvm(fixture.sim.env("shop", "pr-7")), microvms::KVM);
+}
+
+#[test]
+fn build_makes_way_for_the_deploy_of_another_app_and_is_queued_again() {
+    let mut fixture = Fixture::new();
+    let push = fixture.see("a", None);
+    fixture.start_build(push);
+
+    fixture.sim.apply(manifest("blog", "1", &[("web", 1, 256)], None)).expect("applied");
+    fixture.sim.run(40);
+    let blog = fixture.sim.env("blog", "prod");
+    assert!(fixture.sim.state.envs[&blog].serving.is_some());
+    assert_eq!([push, push + 1].map(|it| fixture.push(it).state), [PushState::Skipped, PushState::Queued]);
+}
+
+#[test]
+fn build_of_a_preview_makes_way_for_that_of_production() {
+    let mut fixture = Fixture::new();
+    let of_preview = fixture.see("a", Some(PullRequest { number: 7, is_fork: false }));
+    fixture.start_build(of_preview);
+
+    let of_branch = fixture.see("b", None);
+    let run = fixture.start_build(of_branch);
+    fixture.sim.run(20);
+    assert!(fixture.sim.state.runs.get(run).is_some_and(|run| run.started.is_some()));
+    assert_eq!(fixture.push(of_preview).state, PushState::Skipped);
 }

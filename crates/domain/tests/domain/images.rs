@@ -85,7 +85,6 @@ fn new_image_replaces_only_its_processes() {
     let web = running(&sim, node, "web");
     assert_eq!((&web.1.image, running(&sim, node, "db")), (&image("registry.test/shop:2"), db));
     assert_eq!(node_plan(&sim.state, "test", node).expect("a plan").kept_images.len(), 3);
-    assert!(sim.state.registries.contains(&(sim.org, "db.test".into())));
     let (_, exposure) = sim.state.node_access.exposures(node).next().expect("one environment");
     assert_eq!(Vec::from_iter(&exposure.registries), ["db.test", "registry.test"]);
 

@@ -15,7 +15,7 @@ fn named(sim: &SimCluster) -> Vec<&str> {
 }
 
 #[test]
-fn registry_is_added_by_operator_deploy_or_served_release() {
+fn only_the_deploy_of_an_operator_opens_a_registry() {
     let mut sim = SimCluster::new();
     sim.add_host("a", 512);
     let [developer, operator] = [(2, Role::Developer), (3, Role::Operator)]
@@ -31,10 +31,14 @@ fn registry_is_added_by_operator_deploy_or_served_release() {
     deploy(&mut sim, developer, "blog", "registry.internal:5000/blog:2");
     assert_eq!(named(&sim), ["10.0.0.1:5000"]);
     sim.run(12);
-    assert_eq!(named(&sim), ["10.0.0.1:5000", "registry.internal:5000"], "it serves");
+    assert_eq!(
+        named(&sim),
+        ["10.0.0.1:5000"],
+        "nor does one that serves: its name could resolve to an internal address later"
+    );
 
-    sim.delete_env(sim.env("blog", "prod")).expect("deleted");
-    assert_eq!(named(&sim).len(), 2, "it stays named");
+    sim.delete_env(sim.env("shop", "prod")).expect("deleted");
+    assert_eq!(named(&sim), ["10.0.0.1:5000"], "it stays named");
 }
 
 #[test]

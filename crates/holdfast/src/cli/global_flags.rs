@@ -48,7 +48,7 @@ const USES: &[(&[&str], &str)] = &[
     (&[WRITE, ENV], "run"),
     (&[READ, ENV], "git, git show, git logs, git webhook"),
     (&[WRITE, ENV, WAIT], "git connect, git deploy, git approve"),
-    (&[WRITE, ENV], "git pause, git resume, git disconnect"),
+    (&[WRITE, ENV], "git pause, git resume, git revoke, git disconnect"),
     (&[WRITE, ENV, WAIT], "apply, deploy, restart, rollback"),
     (&[WRITE, ENV, WAIT], "scale, stop, start"),
     (&[READ, ENV], "memory, memory list"),

@@ -30,7 +30,7 @@ use holdfast_types::manifest::{DeployPolicy, Image, Manifest, Process, SCHEMA};
 use holdfast_types::{ByteSize, DurationMs, EventId, Name, SecretKey, plan::PinnedImage};
 use serde::Serialize;
 use std::{
-    collections::BTreeMap,
+    collections::{BTreeMap, BTreeSet},
     path::{Path, PathBuf},
     rc::Rc,
 };
@@ -146,6 +146,7 @@ pub async fn apply(context: &Context, global: &Global, args: ApplyArgs) -> Resul
     // The manifest of a preview may need more than the first question has named.
     let sources = Sources::find(context, &loaded).await?;
     settle(&loaded.consent)?;
+    let build_secrets = manifest::build_secrets(&loaded.manifest, &loaded.builds);
     let manifest = sources.send_all(context, loaded, &BuildRequest { expires: args.expires }).await?;
     let mode = if args.plan { ApplyMode::PlanOnly } else { ApplyMode::Apply(args.yes, naming) };
     let take_ports = args.take_port.into_iter().collect();
@@ -161,11 +162,12 @@ pub async fn apply(context: &Context, global: &Global, args: ApplyArgs) -> Resul
         secrets,
         ..ApplyRequest::new(context.env.clone(), manifest)
     };
-    apply_manifest(context, request, mode).await.map_err(|failure| match sources.flags_to_send() {
-        Some(flags) if failure.problem.code == Code::ImageNotFound => {
-            failure.with_hint(format!("to send the image from this machine, the same command with {flags}"))
+    apply_manifest(context, request, mode, &build_secrets).await.map_err(|failure| {
+        match sources.flags_to_send() {
+            Some(flags) if failure.problem.code == Code::ImageNotFound => failure
+                .with_hint(format!("to send the image from this machine, the same command with {flags}")),
+            _ => failure,
         }
-        _ => failure,
     })?;
     if !args.plan && context.form.is_text() {
         notes.remember();
@@ -193,6 +195,7 @@ async fn apply_manifest(
     context: &Context,
     mut request: ApplyRequest,
     mode: ApplyMode,
+    build_secrets: &BTreeSet<SecretKey>,
 ) -> Result<(), Failure> {
     let env = EnvironmentName {
         org: context.org.clone(),
@@ -211,7 +214,7 @@ async fn apply_manifest(
         super::db::upgrade::offer(context, &env, &request.manifest).await?;
         plan = context.client.plan(&env.org, &request).await;
     }
-    let plan = plan.map_err(|error| {
+    let mut plan = plan.map_err(|error| {
         let failure = Failure::of_read(error);
         let manifest = &request.manifest;
         let failed =
@@ -219,6 +222,7 @@ async fn apply_manifest(
         let image = failed.map_or(manifest.image.reference.as_str(), |(_, reference)| reference);
         context.advised(Some(&env.app), with_import(failure, image))
     })?;
+    plan.warnings.extend(plan.build_secret_warnings(build_secrets));
     // With JSON standard error has only problems; `--plan` includes the warnings.
     let warn = || {
         for warning in &plan.warnings {
@@ -409,6 +413,7 @@ pub async fn deploy(context: &Context, args: DeployArgs) -> Result<(), Failure> 
             context,
             ApplyRequest::new(env.env, manifest),
             ApplyMode::Apply(args.yes, Naming::Explicit),
+            &BTreeSet::new(),
         )
         .await;
     };

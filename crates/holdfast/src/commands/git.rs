@@ -11,7 +11,7 @@ use crate::{
 use clap::{Args, Subcommand};
 use holdfast_api::{
     Code, Outcome, Problem, SecretText,
-    git::{GitAction, GitConnectRequest, GitStatus, PushRow},
+    git::{GitAction, GitConnectRequest, GitStatus, PushRow, PushToken},
     routes,
 };
 use holdfast_types::{DurationMs, EventId, git::PushState, limits};
@@ -39,9 +39,17 @@ pub enum GitVerb {
         pull_request: Option<u64>,
     },
     /// Let a commit go on that waits for a person
+    ///
+    /// You must be able to apply it yourself. The rights that it needs beyond those of a developer become grants, which
+    /// later commits may use too.
     Approve {
         /// The commit, as `holdfast git` shows it. That of a fork needs its full id
         commit: String,
+    },
+    /// End a grant that an approval has given to the connection
+    Revoke {
+        /// The number of the grant, as `holdfast git` shows it
+        grant: u32,
     },
     /// Print the output of a build
     Logs {
@@ -77,6 +85,9 @@ pub struct ConnectArgs {
     /// Make this published port of a Compose file public. Can be repeated
     #[arg(long, value_name = "PORT")]
     publish: Option<Vec<u16>>,
+    /// Give the token or the deploy key to the submodule with this URL too. Can be repeated; '' means none
+    #[arg(long = "submodule", value_name = "URL")]
+    submodules: Option<Vec<String>>,
     /// Give each pull request a preview. That needs a token
     #[arg(long)]
     previews: bool,
@@ -115,6 +126,9 @@ pub async fn run(context: &Context, verb: Option<GitVerb>) -> Result<(), Failure
         GitVerb::Pause => return write_progress::print_receipt(context, act(GitAction::Pause).await?).await,
         GitVerb::Resume => {
             return write_progress::print_receipt(context, act(GitAction::Resume).await?).await;
+        }
+        GitVerb::Revoke { grant } => {
+            return write_progress::print_receipt(context, act(GitAction::Revoke { grant }).await?).await;
         }
         GitVerb::Disconnect => {
             return write_progress::print_receipt(context, act(GitAction::Disconnect).await?).await;
@@ -250,8 +264,12 @@ impl Git<'_> {
         context.form.print(&status, || {
             let now = context.client.time();
             let source = &status.source;
-            let mut lines = vec![format!("{env} is deployed from Git, with the rights of {}.", status.by)];
+            let mut lines = vec![format!("{env} is deployed from Git, and was connected by {}.", status.by)];
             lines.extend(summary(&status));
+            lines.extend(status.tokens.iter().map(PushToken::sentence));
+            lines.extend(
+                status.submodules.iter().map(|url| format!("The submodule {url} gets the credentials too.")),
+            );
             lines.extend(
                 (!source.paths.is_empty())
                     .then(|| format!("A push must change a file in: {}", source.paths.join(" "))),
@@ -268,6 +286,10 @@ impl Git<'_> {
             );
             lines.extend(status.deploy_key.iter().map(|key| format!("The deploy key is: {key}")));
             lines.iter().for_each(|line| output::line(&context.advice(line)));
+            if !status.grants.is_empty() {
+                output::line("");
+                output::rows(context.form, &status.grants, now);
+            }
             output::line("");
             let count = if output::is_wide() { usize::MAX } else { PUSHES_LISTED };
             output::rows(context.form, &status.pushes[..count.min(status.pushes.len())], now);
@@ -338,6 +360,7 @@ impl Git<'_> {
             dir,
             paths,
             publish,
+            submodules,
             previews,
             no_previews,
             with_token,
@@ -348,8 +371,19 @@ impl Git<'_> {
             with_token.then(|| password::ask_secret("Access token: ")).transpose()?.map(SecretText::new);
         let publish = publish.map(|ports| ports.into_iter().collect());
         let previews = (previews || no_previews).then_some(previews);
-        let request =
-            GitConnectRequest { url, branch, dir, paths, publish, previews, token, web_url, host_key };
+        let submodules = submodules.map(|urls| urls.into_iter().collect());
+        let request = GitConnectRequest {
+            url,
+            branch,
+            dir,
+            paths,
+            publish,
+            previews,
+            token,
+            web_url,
+            host_key,
+            submodules,
+        };
         let done = self.context.write(routes::GIT_CONNECT, &self.env.names(), &request).await?;
         if !self.context.wait {
             return write_progress::print_receipt(self.context, done).await;

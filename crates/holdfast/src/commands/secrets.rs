@@ -87,6 +87,9 @@ pub enum SecretsVerb {
         from: Option<PathBuf>,
         #[command(flatten)]
         processes: ProcessArgs,
+        /// Give the secrets only to builds on the cluster, and never to the app
+        #[arg(long, conflicts_with = "process")]
+        build_only: bool,
     },
     /// Delete secrets
     Unset {
@@ -127,10 +130,13 @@ pub async fn run(context: &Context, verb: Option<SecretsVerb>) -> Result<(), Fai
     let done = match verb.unwrap_or(SecretsVerb::List) {
         SecretsVerb::List => return list(context, &env).await,
         SecretsVerb::History => return history(context, &env).await,
-        SecretsVerb::Set { names, file, from, processes } => {
+        SecretsVerb::Set { names, file, from, processes, build_only } => {
             let secrets = given(names, file, from)?;
-            let options =
-                VariableOptions { plain: false, processes: processes.process.into_iter().collect() };
+            let options = VariableOptions {
+                plain: false,
+                processes: processes.process.into_iter().collect(),
+                build_only,
+            };
             return set(context, &env, secrets, options).await;
         }
         SecretsVerb::Unset { names } => {
@@ -186,6 +192,7 @@ pub(super) async fn set(
 ) -> Result<(), Failure> {
     // If the read fails, the write says why.
     if options.processes.is_empty()
+        && !options.build_only
         && prompt::has_terminal()
         && let Ok(status) = context.client.read(routes::SECRETS, &env.names()).await
         && !status.process_choices.is_empty()
@@ -211,7 +218,7 @@ fn has_place(status: &SecretsStatus, name: &SecretKey) -> bool {
         || status
             .variables
             .iter()
-            .any(|row| row.name == *name && (row.referenced || !row.processes.is_empty()))
+            .any(|row| row.name == *name && (row.referenced || row.build_only || !row.processes.is_empty()))
 }
 
 fn ask_processes(choices: &[Name]) -> Result<BTreeSet<Name>, Failure> {
@@ -359,6 +366,11 @@ async fn list(context: &Context, env: &EnvironmentName) -> Result<(), Failure> {
     }
     let now = context.client.time();
     output::table_of(&status.secrets, now);
+    let for_builds: Vec<&str> =
+        status.variables.iter().filter(|row| row.build_only).map(|row| row.name.as_str()).collect();
+    if !for_builds.is_empty() {
+        output::line(&format!("Only builds get {}.", for_builds.join(", ")));
+    }
     if !status.missing.is_empty() {
         output::note(&context.advice(&still_missing(&status)));
     }

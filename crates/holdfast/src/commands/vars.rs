@@ -44,7 +44,11 @@ pub async fn run(context: &Context, verb: Option<VarsVerb>) -> Result<(), Failur
         VarsVerb::Set { pairs, from, processes } => {
             let values =
                 if from.is_some() { secrets::given(Vec::new(), None, from)? } else { values_of(pairs)? };
-            let options = VariableOptions { plain: true, processes: processes.process.into_iter().collect() };
+            let options = VariableOptions {
+                plain: true,
+                processes: processes.process.into_iter().collect(),
+                build_only: false,
+            };
             secrets::set(context, &env, values, options).await
         }
         VarsVerb::Unset { names } => {

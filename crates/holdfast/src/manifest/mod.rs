@@ -16,8 +16,9 @@ use crate::{
         directory::{self, Entry},
     },
 };
-use holdfast_types::{limits, manifest::Manifest};
+use holdfast_types::{SecretKey, limits, manifest::Manifest};
 use std::{
+    collections::BTreeSet,
     io::{self, ErrorKind},
     path::{Path, PathBuf},
     rc::Rc,
@@ -42,6 +43,17 @@ pub struct Loaded {
     pub name: String,
     /// What it was read from.
     pub text: String,
+}
+
+/// The secrets of the environment that the builds of a manifest get when they run on the cluster.
+pub fn build_secrets(manifest: &Manifest, builds: &Builds) -> BTreeSet<SecretKey> {
+    let mut names = BTreeSet::new();
+    for (_, reference) in manifest.images() {
+        if let Some(build) = builds.get(reference) {
+            names.extend(build.variables().filter_map(|name| name.parse().ok()));
+        }
+    }
+    names
 }
 
 /// Reads and checks the manifest in this file for an environment. `consent` is that of the file's directory.

@@ -59,6 +59,7 @@ pub async fn run(args: AgentArgs, global: Global) -> Result<(), Failure> {
         cluster: identity.cluster.clone(),
         metrics: Some(args.metrics),
         capacity,
+        job_memory: args.instances.job_memory,
         instance_range: args.instances.instance_range,
         edges: args.instances.edges,
         services: args.instances.services,

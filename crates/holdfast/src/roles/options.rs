@@ -190,6 +190,10 @@ pub struct InstancesArgs {
     /// host. It changes nothing on a machine that can
     #[arg(long)]
     pub allow_without_user_namespaces: bool,
+    /// The memory that proofs of backups, restores, imports and copies share on this machine. One app gets at most half of it
+    /// [default: a quarter of the memory for instances, and at least 1Gi]
+    #[arg(long, value_name = "SIZE")]
+    pub job_memory: Option<holdfast_types::ByteSize>,
     /// Build no images on this machine
     #[arg(long)]
     pub no_builds: bool,

@@ -1,6 +1,8 @@
 //! A user who logged in on one member writes through another, and loses access on all at once.
 
 use crate::cluster::ALL;
+use holdfast_rt::{Clock as _, SystemClock};
+use holdfast_server::totp;
 use holdfast_testkit::cluster::http_client::{self, Answer, Call};
 use holdfast_testkit::cluster::ledger::new_request_id;
 use holdfast_testkit::cluster::{Cluster, TIMEOUT, wait_some};
@@ -114,4 +116,45 @@ fn by_token(cluster: &Cluster, at: usize, leader: usize) {
     assert_eq!(out.status, 303, "{out:?}");
     let after = get(cluster, at, "/v1/whoami", &session[..3]);
     assert_eq!(after.status, 401, "logged out: {after:?}");
+}
+
+#[test]
+fn code_of_a_second_factor_works_once_in_the_cluster_and_also_without_quorum() {
+    let mut cluster = Cluster::of_three();
+    let leader = cluster.wait_leader(&ALL);
+    let at = (leader + 1) % 3;
+    let other = (leader + 2) % 3;
+    let id = new_request_id().to_string();
+    let ann = json!({ "name": "ann", "role": "admin", "password": PASSWORD });
+    let added = cluster.call(leader, &Call::post("/v1/members", &[("idempotency-key", &id)], &ann), TIMEOUT);
+    assert_eq!(added.expect("a response").status, 200);
+    login(&cluster, at);
+
+    let offer =
+        post(&cluster, at, "/v1/login/enrolment", &[], &json!({ "name": "ann", "password": PASSWORD }));
+    let secret = offer.body["secret"]
+        .as_str()
+        .and_then(totp::Secret::from_base32)
+        .unwrap_or_else(|| panic!("{offer:?}"));
+    let now = SystemClock.now();
+    let first = json!({ "name": "ann", "password": PASSWORD, "enrolment": offer.body["id"], "code": secret.code_at(now) });
+    let enrolled = post(&cluster, at, "/v1/login", &[], &first);
+    assert_eq!(enrolled.status, 200, "{enrolled:?}");
+
+    let with_code = |code: &Value| json!({ "name": "ann", "password": PASSWORD, "code": code });
+    let recovery_codes = &enrolled.body["recovery_codes"];
+    assert_eq!(post(&cluster, at, "/v1/login", &[], &with_code(&recovery_codes[0])).status, 200);
+    for member in [leader, other] {
+        let without_code = json!({ "name": "ann", "password": PASSWORD });
+        wait_some("the factor", || {
+            (post(&cluster, member, "/v1/login", &[], &without_code).status == 401).then_some(())
+        });
+        assert_eq!(post(&cluster, member, "/v1/login", &[], &with_code(&recovery_codes[0])).status, 401);
+    }
+
+    cluster.kill_all(&[leader, other]);
+    let next_code = with_code(&json!(secret.code_at(now.plus(totp::STEP))));
+    assert_eq!(post(&cluster, at, "/v1/login", &[], &next_code).status, 200);
+    assert_eq!(post(&cluster, at, "/v1/login", &[], &next_code).status, 401);
+    assert_eq!(post(&cluster, at, "/v1/login", &[], &with_code(&recovery_codes[1])).status, 503);
 }

@@ -69,7 +69,10 @@ fn pushes_deploy_wait_or_say_why_not() {
     shop.push("first");
     refuses_bad_connections(&fixture);
 
-    fixture.connect("--dir web --path web").success().stdout_has(&["http://shop.localhost"]);
+    // The token could read the submodule, but the connection does not list it.
+    fixture.connect("--dir web --path web").exits(1).stderr_has(&["--submodule"]);
+    fixture.connect(&format!("--submodule {URL}/team/theme.git")).success();
+    fixture.cli("git deploy", "").success().stdout_has(&["http://shop.localhost"]);
     let [style, large, seen] =
         ["/theme/style", "/large", "/seen"].map(|path| get(platform, "shop.localhost", path));
     assert_eq!([style, large], ["from a submodule", "from LFS"]);

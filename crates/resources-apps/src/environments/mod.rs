@@ -16,7 +16,7 @@ use holdfast_domain::{
     state::Release,
 };
 use holdfast_server_http::{
-    FromPath as _, Prepared, Read, Result, Write, image_access, image_pinning, instance_access,
+    FromPath as _, Prepared, Read, Result, Write, image_pinning,
     lookup::{AppRef, EnvironmentRef},
     missing, refused, submission,
 };
@@ -125,7 +125,7 @@ pub(crate) async fn rollback_plan(read: Read<RollbackQuery>, env: EnvironmentRef
     Ok(RollbackPlan {
         release: releases::row(state, &env.record, id)
             .ok_or_else(|| missing(format_args!("release {id}")))?,
-        changes,
+        changes: manifest_diff::without_file_hashes(changes),
         changed_secrets: undo.kept.into_iter().collect(),
         warnings,
     })
@@ -164,17 +164,12 @@ pub(crate) async fn rollback(write: Write<RollbackRequest>, env: EnvironmentRef)
     let http = &write.http;
     let ports = ports::now(&write.http);
     // The release is fixed here, so that the one that is checked is deployed.
-    let (id, to) = rollback_target(&write.state, &env, write.body.release.as_deref())?;
-    instance_access::check_manifest(http, &write.caller, env.id, &to.manifest, &to.images, &to.volume_names)
-        .await?;
-    image_access::check_fallback(http, env.id, &to.manifest, &to.images, &to.volume_names, &to.restricted)
-        .await?;
+    let (id, _) = rollback_target(&write.state, &env, write.body.release.as_deref())?;
     let values = if write.body.with_secrets { EarlierValues::Restore } else { EarlierValues::Leave };
     let undo = Undo::of(&write.state, env.id, id, values).map_err(|it| submission::would_be_refused(&it))?;
     if undo.is_empty() {
         return Ok(Command::Deploy(DeployCommand::Rollback { env: env.id, release: Some(id), ports }).into());
     }
-    instance_access::check_variables(&write.state, &write.caller, env.id)?;
     // Otherwise values that are encrypted for the next version at the same time would be refused.
     let lock = http.core.keyring().map_err(Problem::from)?.lock().await;
     let command = SecretsCommand::RollBackRelease { env: env.id, release: id, ports, values };
@@ -219,18 +214,14 @@ pub(crate) async fn deploy(write: Write<DeployRequest>, env: EnvironmentRef) -> 
         return Err(refused(Code::Conflict, detail).with_hint("holdfast apply"));
     };
     let process = process.as_ref();
-    let mut kept = std::collections::BTreeSet::new();
     let manifest = with_image(release.declared().clone(), process, image)?;
     let images = Pins::new(&manifest, |name, _| {
         if name == process {
             return resolved.clone();
         }
-        kept.insert(&release.images.get(name).pinned);
         release.images.get(name).clone()
     });
-    image_access::check_images(http, caller, env.org, release, kept).await?;
     let request = ApplyRequest::new(env.record.name.clone(), manifest);
-    deploy_command::check_volume_images(http, caller, env.org, &request, &images).await?;
     crate::volumes::uncovered::check(&state, env.org, &request, &images)?;
     Ok(deploy_command::command(http, env.org, request, images).await)
 }

@@ -4,14 +4,15 @@ use super::{keys, polls::missing_branch};
 use holdfast_api::{Code, SecretText, git::GitConnectRequest};
 use holdfast_domain::{
     Command,
-    git::{GitCommand, Settings},
+    git::{Connection, GitCommand, Settings},
     plan::NO_BUILDER,
 };
 use holdfast_git::{GitError, RepositoryUrl, forge, keys::fingerprint};
 use holdfast_server_http::{ApiError, Http, Prepared, Result, Write, lookup::parsed, refused};
 use holdfast_types::{OrgId, git::GitSource, limits, manifest::EnvLabel};
+use std::{collections::BTreeSet, sync::Arc};
 
-/// The most paths, and the most published ports.
+/// The most paths, the most published ports, and the most submodules.
 const ITEMS_MAX: usize = 32;
 /// The longest branch, folder or path.
 const TEXT_BYTES_MAX: usize = 255;
@@ -29,6 +30,8 @@ pub(crate) async fn connect(write: Write<GitConnectRequest>, org: OrgId) -> Resu
     caller.must_reach(&state, state.named_env_scope(org, &label.app, &label.env))?;
     let old = state.env_of(org, &label).and_then(|env| state.git.get(&env));
     let mut settings = merged(&http, old.map(|it| &it.settings), &body)?;
+    let same_repository = old.filter(|old| old.settings.source.url == settings.source.url);
+    let submodules = submodules(same_repository.map(Arc::as_ref), &body)?;
     if !http.can_build() {
         return Err(refused(Code::BuildFailed, NO_BUILDER));
     }
@@ -64,7 +67,7 @@ pub(crate) async fn connect(write: Write<GitConnectRequest>, org: OrgId) -> Resu
             (false, None) => {}
         }
     }
-    let command = Command::Git(GitCommand::Connect { org, label, settings: Box::new(settings) });
+    let command = Command::Git(GitCommand::Connect { org, label, settings: Box::new(settings), submodules });
     Ok(Prepared::from(command).with_warnings(warnings))
 }
 
@@ -110,6 +113,30 @@ fn merged(http: &Http, old: Option<&Settings>, body: &GitConnectRequest) -> Resu
         return Err(invalid("a web address needs the token for it; add --with-token"));
     }
     Ok(settings)
+}
+
+/// The URLs of the submodules that get the credentials. `old` is the present connection to the same repository.
+fn submodules(old: Option<&Connection>, body: &GitConnectRequest) -> Result<BTreeSet<String>> {
+    let before = old.map(|old| old.submodules.clone()).unwrap_or_default();
+    let Some(listed) = &body.submodules else { return Ok(before) };
+    if listed.len() > ITEMS_MAX {
+        return Err(invalid(format!("a connection lists at most {ITEMS_MAX} submodules")));
+    }
+
+    let mut urls = BTreeSet::new();
+    for text in listed.iter().filter(|text| !text.is_empty()) {
+        let url: RepositoryUrl =
+            text.parse().map_err(|why| invalid(format!("the URL of a submodule cannot be used: {why}")))?;
+        urls.insert(url.to_string());
+    }
+
+    // Otherwise every developer could read all repositories that a colleague's token may read.
+    let uses_stored_token = old.is_some_and(|old| old.settings.sealed.is_some()) && body.token.is_none();
+    if uses_stored_token && !urls.is_subset(&before) {
+        let detail = "the stored token is given to another repository only by someone who has it";
+        return Err(refused(Code::Forbidden, detail).with_hint("the same command with --with-token"));
+    }
+    Ok(urls)
 }
 
 /// Refuses a token that is none, or that would cross the internet without encryption.

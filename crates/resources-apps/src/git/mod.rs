@@ -7,16 +7,17 @@ pub(crate) mod connect;
 pub(crate) mod keys;
 mod polls;
 mod pushes;
+mod review;
 mod statuses;
 
 use axum::{extract::State, http::StatusCode};
 use holdfast_api::{
     Code, SecretText,
-    git::{GitAction, GitStatus, GitWebhook, PushRow},
+    git::{GitAction, GitStatus, GitWebhook, PushGrantRow, PushRow, PushToken},
     routes,
 };
 use holdfast_domain::{
-    Actor, Command, State as Decided,
+    Actor, Command, Feature, State as Decided,
     git::{Connection, GitCommand, GitStep, Push},
     plan::run_wait,
     routes::ports::EdgePorts,
@@ -25,8 +26,14 @@ use holdfast_server_http::{
     Http, Path, RawRequest, Read, Result, Write, lookup::EnvironmentRef, refused, submission,
 };
 use holdfast_server_services::actor_names::name_of;
-use holdfast_types::{EnvId, EventId, Name, OrgId, git::PushState};
-use std::{collections::BTreeMap, sync::Arc};
+use holdfast_types::{
+    EnvId, EventId, Name, OrgId,
+    git::{PushKind, PushState},
+};
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    sync::Arc,
+};
 use tokio_util::{sync::CancellationToken, task::AbortOnDropHandle};
 
 /// The webhooks of a connection that are remembered, so that a replay starts no poll.
@@ -75,8 +82,10 @@ pub async fn follow_all(http: Http, shutdown: CancellationToken) {
                 let Some(app) = state.envs.get(&env).and_then(|it| state.apps.get(&it.app)) else { continue };
                 tasks.entry((env, connection.since)).or_insert_with(|| {
                     let it = Followed { http: http.clone(), org: app.org, app: app.name.clone(), env };
-                    let loops =
-                        async move { tokio::join!(polls::run(&it), pushes::run(&it), statuses::run(&it)) };
+                    let loops = async move {
+                        pushes::identify(&it).await;
+                        tokio::join!(polls::run(&it), pushes::run(&it), statuses::run(&it))
+                    };
                     AbortOnDropHandle::new(tokio::spawn(loops))
                 });
             }
@@ -152,7 +161,10 @@ pub(crate) async fn show(read: Read, env: EnvironmentRef) -> Result<GitStatus> {
     let poll = http.git.of(connection.since);
     let facts = poll.facts.lock();
     Ok(GitStatus {
-        by: name_of(state, connection.by),
+        by: name_of(state, connection.maker.actor),
+        tokens: token_rows(state, connection),
+        grants: grant_rows(state, env.id, connection),
+        submodules: connection.submodules.clone(),
         paused: paused.map(str::to_owned),
         checked: facts.checked,
         notified: facts.notified,
@@ -164,6 +176,45 @@ pub(crate) async fn show(read: Read, env: EnvironmentRef) -> Result<GitStatus> {
     })
 }
 
+fn token_rows(state: &Decided, connection: &Connection) -> Vec<PushToken> {
+    let mut rows = Vec::new();
+    for pushes in PushKind::ALL {
+        if let Some(id) = connection.identity.token(pushes)
+            && let Some(token) = state.tokens.get(&id)
+        {
+            rows.push(PushToken { id, name: token.name.clone(), pushes });
+        }
+    }
+    rows
+}
+
+fn grant_rows(state: &Decided, env: EnvId, connection: &Connection) -> Vec<PushGrantRow> {
+    let mut rows = Vec::new();
+    for (number, grant) in &connection.grants {
+        rows.push(PushGrantRow {
+            number: *number,
+            pushes: grant.to,
+            privilege: grant.privilege.clone(),
+            by: name_of(state, grant.by.actor),
+            at: grant.at,
+            is_in_force: state.is_in_force(env, grant),
+        });
+    }
+    rows
+}
+
+/// The submodules that get the credentials in the build of a push. A builder of version 1.0 would ignore the list.
+pub(crate) fn submodules_for(
+    state: &Decided,
+    connection: &Connection,
+    push: &Push,
+) -> Option<BTreeSet<String>> {
+    if !state.supports(Feature::V1_1) {
+        return None;
+    }
+    Some(if push.is_of_fork() { BTreeSet::new() } else { connection.submodules.clone() })
+}
+
 /// `POST …/git/actions`
 pub(crate) async fn act(write: Write<GitAction>, env: EnvironmentRef) -> Result<Command> {
     let connection = connection_of(&write.state, &env)?;
@@ -171,7 +222,11 @@ pub(crate) async fn act(write: Write<GitAction>, env: EnvironmentRef) -> Result<
     let step = match write.body {
         GitAction::Pause => GitStep::Pause,
         GitAction::Resume => GitStep::Resume { log: write.http.core.cluster_id() },
-        GitAction::Approve { push } => GitStep::Approve { push },
+        GitAction::Approve { push } => {
+            Box::pin(pushes::check_approver(&followed, &write.caller, push)).await?;
+            GitStep::Approve { push }
+        }
+        GitAction::Revoke { grant } => GitStep::RevokeGrant { grant },
         GitAction::Disconnect => GitStep::Disconnect,
         GitAction::Deploy { pull_request: pull } => {
             let after = connection.head(pull).map_or(0, |(number, _)| number);

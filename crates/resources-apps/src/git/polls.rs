@@ -6,7 +6,7 @@ use holdfast_domain::{
     git::{Connection, GitStep},
 };
 use holdfast_git::forge::ForgeClient;
-use holdfast_types::git::PullRequest;
+use holdfast_types::git::{PullRequest, PushKind};
 use std::{collections::BTreeMap, time::Duration};
 
 /// The time between polls without a webhook.
@@ -113,7 +113,14 @@ async fn see(
     if connection.head(pull.map(|it| it.number)).is_some_and(|(_, known)| known.commit.id == commit) {
         return Ok(());
     }
-    // The connection's user pays for it with the environment's allowance.
+
+    // The connection's token pays for it with the environment's allowance.
+    let state = followed.http.core.state();
+    let actor = state.push_actor(followed.env, PushKind::Branch);
+    let Some(actor) = actor.filter(|actor| state.is_valid(*actor, followed.http.core.now())) else {
+        return Err("the connection has no valid token".to_owned());
+    };
+
     let step = GitStep::See { since: connection.since, commit: commit.to_owned(), pull };
-    followed.submit(connection.by, step).await.map(drop).map_err(|error| error.problem.detail)
+    followed.submit(actor, step).await.map(drop).map_err(|error| error.problem.detail)
 }

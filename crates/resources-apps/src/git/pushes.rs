@@ -1,18 +1,21 @@
-//! Takes each recorded push through its build to its deploy, with the rights of the user who connected it.
+//! Takes each recorded push through its build to its deploy. A push acts as a token of its connection, and passes the same
+//! checks as a request with that token.
 
-use super::{Followed, keys};
-use crate::{apply, manifest_diff, previews};
-use holdfast_api::{ApplyRequest, Code, PlanAnswer, ReopenedRoute, builds::CommitApply};
+use super::{
+    Followed, keys,
+    review::{self, Review},
+};
+use crate::{apply, previews};
+use holdfast_api::{ApplyRequest, Code, PlanAnswer, builds::CommitApply};
 use holdfast_domain::{
     Actor, Author, State,
-    git::{GitStep, Push},
+    git::{FORK_QUESTION, GitStep, Identity, Push},
     previews::LIFETIME_MAX,
 };
-use holdfast_server_http::{Caller, Result};
+use holdfast_server_http::{Caller, Prepared, Result};
 use holdfast_types::{
     EnvId,
-    git::PushState,
-    manifest::{Manifest, Volume},
+    git::{Privilege, PushKind, PushState},
     run::Outcome,
 };
 use std::time::Duration;
@@ -26,9 +29,10 @@ const PASSING: [Code; 5] =
 pub(super) async fn run(followed: &Followed) {
     let mut changes = followed.http.core.relevant_changes();
     while let Some(connection) = followed.connection() {
+        identify(followed).await;
         for &number in connection.heads.values() {
             let push = &connection.pushes[&number];
-            let Err(error) = advance(followed, connection.by, number, push).await else { continue };
+            let Err(error) = advance(followed, number, push).await else { continue };
             if !PASSING.contains(&error.problem.code) && followed.pause().is_none() {
                 let why = [Some(error.problem.detail), error.problem.hint]
                     .into_iter()
@@ -49,8 +53,15 @@ pub(super) async fn run(followed: &Followed) {
     }
 }
 
+/// Gives a connection its tokens, if it waits for them.
+pub(super) async fn identify(followed: &Followed) {
+    if followed.http.core.state().push_actor(followed.env, PushKind::Branch).is_none() {
+        let _tried_again = followed.submit(Actor::System, GitStep::Identify).await;
+    }
+}
+
 /// Takes the next step of a push, if one is due.
-async fn advance(followed: &Followed, by: Actor, number: u64, push: &Push) -> Result<()> {
+async fn advance(followed: &Followed, number: u64, push: &Push) -> Result<()> {
     match push.state {
         PushState::Building => {
             let Some((state, why)) = build_failure(&followed.http.core.state(), push) else { return Ok(()) };
@@ -59,10 +70,23 @@ async fn advance(followed: &Followed, by: Actor, number: u64, push: &Push) -> Re
                 .await
                 .map(drop)
         }
-        PushState::Queued if followed.pause().is_none() => {
-            followed.submit(by, GitStep::Build { push: number }).await.map(drop)
+        PushState::Queued | PushState::Built if followed.pause().is_none() => {
+            let state = followed.http.core.state();
+            let Some(actor) = state.push_actor(followed.env, push.kind()) else { return Ok(()) };
+
+            if push.is_of_fork()
+                && state.approved_questions(followed.env, push, followed.http.core.now()).is_none()
+            {
+                let review = Review { questions: vec![FORK_QUESTION.to_owned()], ..Review::default() };
+                return hold(followed, number, review).await;
+            }
+
+            if push.state == PushState::Queued {
+                build(followed, actor, number, push).await
+            } else {
+                Box::pin(deploy(followed, actor, number, push)).await
+            }
         }
-        PushState::Built if followed.pause().is_none() => Box::pin(deploy(followed, by, number, push)).await,
         _ => Ok(()),
     }
 }
@@ -81,32 +105,128 @@ fn build_failure(state: &State, push: &Push) -> Option<(PushState, String)> {
     })
 }
 
-async fn deploy(followed: &Followed, by: Actor, number: u64, push: &Push) -> Result<()> {
-    let Followed { http, org, .. } = followed;
-    let Some((sealed, (_, env))) = push.request.as_ref().zip(push.run) else { return Ok(()) };
-    let CommitApply { mut request, mut notes } = keys::open_request(http, *org, sealed).await?;
-    let state = http.core.state();
-    let caller = Caller::on_behalf_of(&state, by, env)?;
-    previews::generate_route_passwords(&state, *org, &mut request);
-    for (name, process) in request.manifest.processes.iter_mut().filter(|_| push.is_of_fork()) {
-        if process.database.as_mut().and_then(|database| database.copy_from.take()).is_some() {
-            notes.push(format!("the database {name} starts empty, because a fork gets no copied data"));
+async fn hold(followed: &Followed, number: u64, review: Review) -> Result<()> {
+    let hold = GitStep::Hold { push: number, questions: review.text(), privileges: review.privileges };
+    followed.submit(Actor::System, hold).await.map(drop)
+}
+
+/// Starts the build of a push. A build gets the secrets of its environment, so it needs all that the environment reads.
+async fn build(followed: &Followed, actor: Actor, number: u64, push: &Push) -> Result<()> {
+    let state = followed.http.core.state();
+    let target =
+        state.push_target(followed.env, push.pull).and_then(|label| state.env_of(followed.org, &label));
+
+    if let Some(target) = target
+        && can_get_grants(followed, push)
+        && is_own_target(followed, push, target)
+    {
+        let closed = state.closed_namespaces(actor, target);
+        if !closed.is_empty() {
+            let privileges = closed.into_iter().map(Privilege::Namespace).collect();
+            return hold(followed, number, Review { privileges, ..Review::default() }).await;
         }
     }
-    let planned = ApplyRequest { expires: push.pull.map(|_| LIFETIME_MAX), ..request.clone() };
-    let plan = apply::plan(http, &caller, Author::Push, *org, planned).await?.body;
-    let mut questions = questions(&state, env, &request.manifest, &plan);
-    // The route of an operator gives out its name, even if that name leads elsewhere.
-    if http.acme.has_dns_command && state.operates_cluster(by) {
-        let hosts = request.manifest.routes.iter().filter_map(|route| route.key()?.host());
-        let new = hosts
-            .filter(|host| !state.routes_of(env).any(|(_, it)| it.matches.host().as_ref() == Some(host)));
-        questions.extend(new.map(|host| format!("it may get a certificate for {host} through DNS")));
+
+    let caller = Caller::deploying_as(&state, actor)?;
+    Prepared::from(followed.command(GitStep::Build { push: number })).decide(&followed.http, &caller).await
+}
+
+/// Whether an approval could give a push more than the role of its token.
+fn can_get_grants(followed: &Followed, push: &Push) -> bool {
+    !push.is_of_fork()
+        && followed.connection().is_some_and(|connection| connection.identity != Identity::Maker)
+}
+
+/// Whether an environment is the connected one, or the preview that the connection has made for this pull request.
+fn is_own_target(followed: &Followed, push: &Push, target: EnvId) -> bool {
+    let Some(pull) = push.pull else { return true };
+    followed.connection().is_some_and(|connection| connection.previews.get(&pull.number) == Some(&target))
+}
+
+/// The apply that the build of a push has reported, and the environment that it is for. None unless the push is built.
+async fn built_apply(followed: &Followed, push: &Push) -> Result<Option<(CommitApply, EnvId)>> {
+    let Some((sealed, (_, env))) = push.request.as_ref().zip(push.run) else { return Ok(None) };
+    let mut apply = keys::open_request(&followed.http, followed.org, sealed).await?;
+    previews::generate_route_passwords(&followed.http.core.state(), followed.org, &mut apply.request);
+
+    if push.is_of_fork() {
+        for (name, process) in &mut apply.request.manifest.processes {
+            if process.database.as_mut().and_then(|database| database.copy_from.take()).is_some() {
+                apply
+                    .notes
+                    .push(format!("the database {name} starts empty, because a fork gets no copied data"));
+            }
+        }
     }
-    let questions = questions.join("; ");
-    if !questions.is_empty() && push.approved.as_ref() != Some(&questions) {
-        return followed.submit(Actor::System, GitStep::Hold { push: number, questions }).await.map(drop);
+    Ok(Some((apply, env)))
+}
+
+async fn plan(
+    followed: &Followed,
+    caller: &Caller,
+    push: &Push,
+    request: &ApplyRequest,
+) -> Result<PlanAnswer> {
+    let request = ApplyRequest { expires: push.pull.map(|_| LIFETIME_MAX), ..request.clone() };
+    Ok(apply::plan(&followed.http, caller, Author::Push, followed.org, request).await?.body)
+}
+
+/// Fails unless the caller could apply a push that waits, as if it were the caller's own manifest.
+pub(super) async fn check_approver(followed: &Followed, caller: &Caller, number: u64) -> Result<()> {
+    // The refusals of the approval itself say best what is missing.
+    apply::check_decision(
+        &followed.http,
+        caller,
+        followed.org,
+        &followed.command(GitStep::Approve { push: number }),
+    )?;
+
+    let Some(push) = followed.connection().and_then(|connection| connection.pushes.get(&number).cloned())
+    else {
+        return Ok(());
+    };
+    match built_apply(followed, &push).await? {
+        Some((apply, _)) => plan(followed, caller, &push, &apply.request).await.map(drop),
+        None => Ok(()),
     }
+}
+
+async fn deploy(followed: &Followed, actor: Actor, number: u64, push: &Push) -> Result<()> {
+    let Followed { http, org, .. } = followed;
+    let Some((apply, env)) = built_apply(followed, push).await? else { return Ok(()) };
+    let CommitApply { mut request, mut notes, build_secrets } = apply;
+
+    let state = http.core.state();
+    let caller = match state.git.get(&followed.env).map(|connection| connection.identity) {
+        Some(Identity::Maker) => Caller::on_behalf_of(&state, actor, env)?,
+        _ => Caller::deploying_as(&state, actor)?,
+    };
+
+    // A fork gets no grants, and its plan says what it cannot have.
+    let mut review = Review::default();
+    if !push.is_of_fork() {
+        review = review::of_manifest(followed, &caller, env, &request.manifest).await;
+    }
+
+    let planned = plan(followed, &caller, push, &request).await;
+    let may_lack_image = planned
+        .as_ref()
+        .is_err_and(|error| matches!(error.problem.code, Code::Forbidden | Code::RegistryUnauthorized));
+    if may_lack_image && can_get_grants(followed, push) {
+        review.privileges.extend(review::closed_images(followed, &caller, &request.manifest).await);
+    }
+
+    let plan = match planned {
+        Ok(plan) => plan,
+        Err(error) if review.privileges.is_empty() => return Err(error),
+        Err(_) => return hold(followed, number, review).await,
+    };
+    review.questions.extend(review::of_plan(&plan));
+    if !review.is_settled(state.approved_questions(followed.env, push, http.core.now())) {
+        return hold(followed, number, review).await;
+    }
+
+    notes.extend(plan.build_secret_warnings(&build_secrets));
     notes.extend(plan.warnings);
     request.take_ports = plan.ports_in_use;
     request.allow_ephemeral = plan.uncovered.into_iter().map(|it| it.path).collect();
@@ -114,74 +234,9 @@ async fn deploy(followed: &Followed, by: Actor, number: u64, push: &Push) -> Res
     request.reopen = plan.reopened_routes.into_iter().map(|it| it.route).collect();
     request.digest = Some(plan.image.digest);
     request.digests = plan.images.into_iter().map(|(name, image)| (name, image.digest)).collect();
-    let prepared = apply::prepare(http, &caller, Author::Push, *org, request).await?;
-    let of_push = |apply| followed.command(GitStep::Apply { push: number, apply: Box::new(apply), notes });
-    prepared.map(of_push).decide(http, &caller).await
-}
 
-/// What a manifest does that a person has to agree to. Those who can push may have no role in the cluster at all.
-fn questions(state: &State, env: EnvId, new: &Manifest, plan: &PlanAnswer) -> Vec<String> {
-    let old =
-        state.envs.get(&env).and_then(|it| manifest_diff::target(state, it)).map(|release| &release.manifest);
-    let mut all = Vec::new();
-    for (route, declared) in new.routes.iter().filter_map(|route| Some((route.key()?, route))) {
-        let known = state.routes_of(env).map(|(_, known)| known).find(|known| known.matches == route);
-        let is_new = known.is_none();
-        let is_changed = known
-            .is_some_and(|it| it.process != declared.process || it.rules.allow_from != declared.allow_from);
-        match route.listen() {
-            Some(port) if plan.ports_in_use.contains(&port) => {
-                all.push(format!("it takes port {port} from another program"))
-            }
-            Some(port) if is_new => all.push(format!("it makes port {port} public")),
-            Some(port) if is_changed => {
-                all.push(format!("it changes the process or the allowed addresses of port {port}"))
-            }
-            None if is_new && state.is_preview(env) => {
-                all.push(format!("it gives a preview the route {route}"))
-            }
-            _ => {}
-        }
-    }
-    for uncovered in plan.uncovered.iter().filter(|it| it.has_data) {
-        all.push(format!(
-            "{} would keep its files in {} outside of its volume",
-            uncovered.process, uncovered.path
-        ));
-    }
-    for empty in &plan.empty_starts {
-        all.push(format!("{} ({})", empty.problem(), empty.remedy()));
-    }
-    all.extend(plan.reopened_routes.iter().map(ReopenedRoute::problem));
-    let is_read = |path| old.is_some_and(|old| old.config.namespaces.contains(path));
-    let namespaces = new.config.namespaces.iter().filter(|path| !is_read(path));
-    all.extend(namespaces.map(|path| format!("it reads the configuration {path}")));
-    let is_admitted = |other| old.is_some_and(|old| old.network.allow_from.contains(other));
-    let admitted = new.network.allow_from.iter().filter(|other| !is_admitted(other));
-    all.extend(admitted.map(|other| format!("it lets {other} connect to its instances")));
-    let opened =
-        manifest_diff::opened_to_previews(old.map(Box::as_ref), new).filter(|_| !state.is_preview(env));
-    all.extend(opened.map(|name| format!("it lets previews copy the database {name}")));
-    let kept = |volume: &Volume| {
-        let default = || state.default_backup(env, &volume.name).filter(|_| !volume.disposable);
-        let Some(policy) = volume.backup.clone().or_else(default) else { return [0; 5] };
-        let [newest, daily, weekly, monthly] = policy.counts().map(u64::from);
-        [newest, daily, weekly, monthly, newest.saturating_mul(policy.every.as_ms())]
-    };
-    let names = state.volume_names_for(env, new);
-    for before in old.iter().flat_map(|old| &old.volumes).filter(|_| !state.is_preview(env)) {
-        match new.volumes.iter().find(|volume| *names.present(&volume.name) == before.name) {
-            None if !before.disposable => all.push(format!("it stops using the volume {}", before.name)),
-            Some(after) if after.disposable && !before.disposable => {
-                all.push(format!("it makes the volume {} disposable", before.name))
-            }
-            Some(after)
-                if kept(after).into_iter().zip(kept(before)).any(|(after, before)| after < before) =>
-            {
-                all.push(format!("it keeps fewer backups of the volume {}", before.name));
-            }
-            _ => {}
-        }
-    }
-    all
+    let prepared = apply::prepare(http, &caller, Author::Push, *org, request).await?;
+    let of_push = prepared
+        .map(|apply| followed.command(GitStep::Apply { push: number, apply: Box::new(apply), notes }));
+    of_push.decide(http, &caller).await
 }

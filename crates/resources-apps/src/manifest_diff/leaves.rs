@@ -7,6 +7,8 @@ use toml::{Table, Value};
 
 /// A longer text is shown by its size and hash.
 const SHOWN_BYTES_MAX: usize = 512;
+/// What stands between that size and the hash.
+const BEFORE_HASH: &str = ", sha256:";
 /// The keys that identify an element of a list. Of the first row whose first key it has, all count.
 const IDENTITIES: [&[&str]; 5] = [&["name"], &["listen"], &["host", "path"], &["process", "path"], &["path"]];
 
@@ -25,6 +27,16 @@ pub fn of(manifest: &Manifest) -> Flat {
     // A task shares its type with processes, but has no replicas.
     leaves.retain(|(path, _)| !manifest.tasks.keys().any(|name| *path == format!("tasks.{name}.replicas")));
     leaves
+}
+
+/// Whether a path is that of the content of a mounted file.
+pub(super) fn is_file_content(path: &str) -> bool {
+    path.ends_with(".content")
+}
+
+/// The size alone of a value that is shown by its size and hash.
+pub(super) fn without_hash(value: &str) -> String {
+    value.split_once(BEFORE_HASH).map_or(value, |(size, _)| size).to_owned()
 }
 
 fn add(path: String, value: Value, leaves: &mut Flat) {
@@ -48,11 +60,11 @@ fn add(path: String, value: Value, leaves: &mut Flat) {
             }
         }
         Value::String(text)
-            if path.ends_with(".content") || text.contains('\n') || text.len() > SHOWN_BYTES_MAX =>
+            if is_file_content(&path) || text.contains('\n') || text.len() > SHOWN_BYTES_MAX =>
         {
             leaves.push((
                 path,
-                format!("{} bytes, sha256:{}", text.len(), hex::encode(&Sha256::digest(&text)[..8])),
+                format!("{} bytes{BEFORE_HASH}{}", text.len(), hex::encode(&Sha256::digest(&text)[..8])),
             ));
         }
         other => leaves.push((path, shown(other))),

@@ -55,6 +55,22 @@ pub(crate) fn between(before: &Release, after: &Release) -> Vec<Difference> {
     compare(&values(before), &values(after))
 }
 
+/// The differences as users get them. Of a file they show only the size, because guesses at a password in it could be compared
+/// with its hash.
+pub(crate) fn without_file_hashes(mut changes: Vec<Difference>) -> Vec<Difference> {
+    for change in changes.iter_mut().filter(|change| leaves::is_file_content(&change.path)) {
+        change.before = change.before.as_deref().map(leaves::without_hash);
+        change.after = change.after.as_deref().map(leaves::without_hash);
+
+        if change.before == change.after
+            && let Some(after) = &mut change.after
+        {
+            after.push_str(", changed");
+        }
+    }
+    changes
+}
+
 /// Says what a deploy of this manifest leaves stopped; none if nothing.
 fn stop_warning(state: &State, env: &Environment, manifest: &Manifest) -> Option<String> {
     let id = *state.env_names.get(&(env.app, env.name.clone()))?;

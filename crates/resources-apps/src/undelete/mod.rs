@@ -7,14 +7,9 @@ use holdfast_api::{DeletedRow, Page, PurgeRequest, UndeleteRequest};
 use holdfast_domain::{
     Command, State,
     undelete::{Kept, KeptId, TakenRoutes, UndeleteCommand},
-    volumes::Volume,
 };
-use holdfast_server_http::{
-    ActionPreview, Credential, GuardedAction, Read, Result, Write,
-    instance_access::{self, Through},
-    purge_access,
-};
-use holdfast_types::{ByteSize, OrgId, VolumeId};
+use holdfast_server_http::{ActionPreview, Credential, GuardedAction, Read, Result, Write, purge_access};
+use holdfast_types::{ByteSize, OrgId};
 use serde_json::json;
 
 /// `GET …/deleted`
@@ -35,7 +30,7 @@ fn row(state: &State, id: KeptId, kept: &Kept) -> Option<DeletedRow> {
         KeptId::Volume(volume) => Some(state.volumes.get(volume)?.short_name()),
         KeptId::Env(_) => None,
     };
-    let bytes = kept_volumes(state, id).iter().map(|(_, volume)| volume.size.bytes()).sum();
+    let bytes = state.volumes_of_kept(id).iter().map(|(_, volume)| volume.size.bytes()).sum();
 
     Some(DeletedRow {
         id: id.to_string(),
@@ -49,18 +44,6 @@ fn row(state: &State, id: KeptId, kept: &Kept) -> Option<DeletedRow> {
     })
 }
 
-/// The volumes that the purge of an environment or a volume removes.
-fn kept_volumes(state: &State, id: KeptId) -> Vec<(VolumeId, &Volume)> {
-    let Some(env) = state.env_of_kept(id) else { return Vec::new() };
-    let mut volumes = Vec::new();
-    for (volume_id, volume) in state.volumes.of_env(env) {
-        if volume.is_kept() && (id == KeptId::Env(env) || id == KeptId::Volume(volume_id)) {
-            volumes.push((volume_id, &**volume));
-        }
-    }
-    volumes
-}
-
 /// `POST …/undelete`
 pub(crate) async fn undelete(write: Write<UndeleteRequest>, org: OrgId) -> Result<Command> {
     let Write { http, caller, state, body, .. } = write;
@@ -68,10 +51,6 @@ pub(crate) async fn undelete(write: Write<UndeleteRequest>, org: OrgId) -> Resul
 
     if let Some(name) = &body.name {
         for id in &ids {
-            // Under another name, other users and other processes get at the data.
-            for (_, volume) in kept_volumes(&state, *id) {
-                instance_access::check(&http, &caller, volume.env, Through::Volume(&volume.name)).await?;
-            }
             if let KeptId::Env(env) = id {
                 let app = &state.apps[&state.envs[env].app].name;
                 caller.must_reach(&state, state.named_env_scope(org, app, name))?;
@@ -117,7 +96,7 @@ fn explain_purge(state: &State, ids: &[KeptId]) -> ActionPreview {
             }
             KeptId::Volume(_) => format!("{label} cannot be brought back."),
         });
-        volumes.extend(kept_volumes(state, *id));
+        volumes.extend(state.volumes_of_kept(*id));
     }
 
     shown.touches.push("Nothing that is in use is affected. Backups stay.".to_owned());

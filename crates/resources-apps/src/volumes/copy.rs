@@ -23,12 +23,9 @@ use holdfast_api::{
 use holdfast_server_cluster::Forwarded;
 use holdfast_server_http::{
     Caller, FromPath as _, Http, Path, PathParams, Producer, Query, Result, Stopping, StreamPermit,
-    agent_relay::AgentRequest,
-    instance_access::{self, Through},
-    missing, refused, streams,
-    submission::would_be_refused,
+    agent_relay::AgentRequest, missing, refused, streams, submission::would_be_refused,
 };
-use holdfast_types::{EnvId, Name, NodeId, VolumeId, limits};
+use holdfast_types::{NodeId, VolumeId, limits};
 use std::convert::Infallible;
 use tokio::{
     sync::{mpsc, oneshot},
@@ -39,8 +36,6 @@ use tokio::{
 struct Copy {
     node: NodeId,
     node_name: String,
-    env: EnvId,
-    name: Name,
     ask: CopyAsk,
 }
 
@@ -57,7 +52,6 @@ pub(crate) async fn out(
     if let Some(Forwarded { by }) = parts.extensions.get().copied() {
         return copy.forward_to_agent(&http, by, &parts);
     }
-    instance_access::check(&http, &caller, copy.env, Through::Volume(&copy.name)).await?;
     let permit = http.streams.take(&http.core.state(), &caller)?;
     let pieces = copy.begin(&http, parts).await?;
     Ok(respond(RelayedPieces { http, caller, stopping, pieces, _permit: permit }))
@@ -78,7 +72,6 @@ pub(crate) async fn into(
     if let Some(Forwarded { by }) = parts.extensions.get().copied() {
         return copy.forward_to_agent(&http, by, &parts);
     }
-    instance_access::check(&http, &caller, copy.env, Through::Volume(&copy.name)).await?;
     let _permit = http.streams.take(&http.core.state(), &caller)?;
     let (input, _withdraw) = http.log_relay.offer_input(copy.ask.ask, copy.node);
     let answer = copy.begin(&http, parts).await?;
@@ -152,7 +145,7 @@ impl Copy {
             source,
             server: None,
         };
-        Ok(Self { node: record.node, node_name, env: record.env, name: record.name.clone(), ask })
+        Ok(Self { node: record.node, node_name, ask })
     }
 
     /// Sends the ask to the agent, and waits until it begins to answer.

@@ -27,7 +27,7 @@ use holdfast_domain::{
     volumes::{Rooms, Volume, VolumeCommand},
 };
 use holdfast_server_http::{
-    Caller, FromPath, Http, Order, PathParams, Read, Result, Write, image_access,
+    Caller, FromPath, Http, Order, PathParams, Read, Result, Write,
     lookup::{self, EnvironmentRef},
     missing, page, refused,
 };
@@ -216,9 +216,6 @@ pub(crate) async fn attach(write: Write<VolumeAttachRequest>, volume: VolumeRef)
     }
     let request = changed(&env, manifest)?;
     deploy_command::check_volumes(&write.http, env.org, &request)?;
-    image_access::check_release(&write.http, &write.caller, env.org, release).await?;
-    deploy_command::check_volume_images(&write.http, &write.caller, env.org, &request, &release.images)
-        .await?;
     Ok(deploy_command::command(&write.http, env.org, request, release.images.clone()).await)
 }
 
@@ -232,7 +229,6 @@ pub(crate) async fn detach(write: Write, volume: VolumeName) -> Result<Command> 
     if manifest == *release.declared() && state.volumes.named(env.id, &name, replica).is_none() {
         return Err(no_volume(&env, &write.path));
     }
-    image_access::check_release(&write.http, &write.caller, env.org, release).await?;
     // The images stay pinned. The layers of folders that went with the volume do not.
     let images = Pins::new(&manifest, |workload, _| release.images.get(workload).clone());
     Ok(deploy_command::command(&write.http, env.org, changed(&env, manifest)?, images).await)

@@ -25,6 +25,11 @@ impl Rows<'_> {
         problems.extend(self.offline_node(id, volume));
         problems.extend(self.nearly_full(id, volume));
 
+        if let Some(why) = self.usage(id, volume).and_then(|usage| usage.memory_wait.as_ref()) {
+            let hint =
+                format!("it goes on by itself when {} has the memory", node_name(self.state, volume.node));
+            problems.push(VolumeProblem::new(why.clone(), hint));
+        }
         if let Some(why) = &volume.report.grow_error {
             let what = format!("it has {} and cannot grow to {}: {why}", volume.report.size, volume.size);
             problems.push(VolumeProblem::new(what, self.fix_on_node(volume)));

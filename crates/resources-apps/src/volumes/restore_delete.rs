@@ -18,10 +18,7 @@ use holdfast_domain::{
     },
 };
 use holdfast_server_http::{
-    ActionPreview, GuardedAction, Result, Write, bound,
-    instance_access::{self, Through},
-    lookup, proof, refused,
-    submission::would_be_refused,
+    ActionPreview, GuardedAction, Result, Write, bound, lookup, proof, refused, submission::would_be_refused,
 };
 use holdfast_types::{RoleScope, Timestamp, VolumeId, volume::Origin};
 use serde_json::json;
@@ -40,7 +37,6 @@ pub(crate) async fn restore(write: Write<VolumeRestoreRequest>, volume: VolumeNa
         // pull the image that filled its volumes.
         write.caller.must_reach(state, Some(RoleScope::Cluster))?;
     }
-    instance_access::check(&write.http, &write.caller, env.id, Through::Volume(&name)).await?;
     let from = source(request, write.http.core.cluster_id())?;
     let to = request.to.as_ref().map(|text| lookup::node_named(state, text)).transpose()?;
     let restore = Restore { env: env.id, name, replica, of: id, from, to, size: request.size };
@@ -222,7 +218,7 @@ fn replacing(
     let node = node_name(state, old.node);
     shown.will.push(format!(
         "When the new volume is ready, it takes the name {name}, and the instance with the old volume is \
-         stopped. If the restore fails, nothing changes."
+         stopped. If the restore fails, nothing changes, and it is tried again until you delete the new volume."
     ));
     if let (Some(present), Some(restored)) = (&old.database, &new.database)
         && restored.database.version < present.database.version

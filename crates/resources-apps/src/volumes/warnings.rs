@@ -2,8 +2,9 @@
 
 use super::to_api::{handle, node_name};
 use crate::manifest_diff;
-use holdfast_domain::{State, plan::Observed, state::Release, volumes::VolumeNames};
+use holdfast_domain::{Actor, State, plan::Observed, state::Release, volumes::VolumeNames};
 use holdfast_server_core::LISTED_NAMES_MAX;
+use holdfast_server_services::actor_names::name_of;
 use holdfast_types::{
     EnvId, Name, NodeId, ReleaseId, SecretKey,
     image::Pins,
@@ -302,4 +303,33 @@ pub fn of_scale(
         }
     }
     warnings
+}
+
+/// Says that a release would read a new namespace beside files that someone without a role on it may have written.
+pub(crate) fn of_new_namespace(state: &State, env: EnvId, manifest: &Manifest) -> Option<String> {
+    let org = state.org_of(env)?;
+    let serving = state.release_of(state.envs.get(&env)?.serving)?;
+    let volume = manifest.volumes.iter().find(|volume| serving.declared_volume(&volume.name).is_some())?;
+
+    let users = state.people.keys().map(|id| Actor::Person(*id));
+    let services =
+        state.tokens.iter().filter(|(_, token)| token.connection.is_none()).map(|(id, _)| Actor::Token(*id));
+    let writers: Vec<Actor> = users
+        .chain(services)
+        .filter(|actor| state.is_valid(*actor, state.at) && state.may_deploy(*actor, env))
+        .collect();
+
+    for path in
+        manifest.config.namespaces.iter().filter(|path| !serving.manifest.config.namespaces.contains(path))
+    {
+        if let Some(writer) = writers.iter().find(|writer| !state.may_read_namespace(**writer, org, path)) {
+            return Some(format!(
+                "{} may not read the namespace {path}, and may have left files in the volume {}; if the app runs files from \
+                 there, they can reveal that namespace",
+                name_of(state, *writer),
+                volume.name
+            ));
+        }
+    }
+    None
 }

@@ -576,7 +576,7 @@ fn limit_volumes(all: &NodeVolumes, node: NodeId, state: &State) -> NodeVolumes 
     let unknown = state.volumes.unknown(node, all).take(LISTED_NAMES_MAX);
     let own = state.volumes.on_node(node).map(|(id, _)| id).chain(unknown).filter_map(|id| {
         let usage = all.usage.get(&id)?;
-        Some((id, Usage { activity: cut(&usage.activity), ..*usage }))
+        Some((id, Usage { activity: cut(&usage.activity), memory_wait: cut(&usage.memory_wait), ..*usage }))
     });
     NodeVolumes { room: all.room, unsupported: cut(&all.unsupported), usage: own.collect() }
 }

@@ -5,20 +5,21 @@ use crate::{
     audit_attempt::Attempt,
     bearer_tokens::{NEW_TOKEN, authenticate, of_token},
     caller::{Caller, Credential, Principal},
-    request_outcome,
+    extract::{self, PathParams},
+    instance_access, request_outcome,
     response::{ApiError, PendingProblem, Result, refused},
     sessions,
     state::{ApiState, Http},
 };
 use axum::{
-    extract::{MatchedPath, Request},
+    extract::{FromRequestParts as _, MatchedPath, Request},
     http::{Extensions, HeaderMap, HeaderValue, Uri},
     middleware::Next,
     response::{IntoResponse, Response},
 };
 use holdfast_api::{
     Code,
-    operation::{Access, Declared},
+    operation::{Access, Declared, Exposure},
     routes,
 };
 use holdfast_domain::state::Person;
@@ -59,7 +60,13 @@ pub(crate) async fn authorize(http: &Http, call: &error::Call, mut request: Requ
             if let Some(caller) = caller {
                 request.extensions_mut().insert(caller);
             }
-            let response = next.run(request).await;
+            let response = match caller {
+                // Boxed, since few requests are about the files of a volume.
+                Some(caller) if operation.exposure == Exposure::Volume => {
+                    Box::pin(run_if_volume_is_open(http, &caller, request, next)).await
+                }
+                _ => next.run(request).await,
+            };
             node_credentials::check(http, operation, caller.as_ref())
                 .map_or_else(IntoResponse::into_response, |()| response)
         }
@@ -73,6 +80,23 @@ pub(crate) async fn authorize(http: &Http, call: &error::Call, mut request: Requ
         response.headers_mut().insert(routes::HOLDFAST_SERVERS, servers);
     }
     response
+}
+
+/// Passes a request to its handler, unless the volume in its path is closed to the caller.
+async fn run_if_volume_is_open(http: &Http, caller: &Caller, request: Request, next: Next) -> Response {
+    let (mut parts, body) = request.into_parts();
+    let checked = match PathParams::from_request_parts(&mut parts, http).await {
+        Ok(path) => instance_access::check_volume(http, caller, &path).await,
+        Err(error) => Err(error),
+    };
+
+    match checked {
+        Ok(()) => next.run(Request::from_parts(parts, body)).await,
+        Err(error) => {
+            extract::drain(body);
+            error.into_response()
+        }
+    }
 }
 
 /// Forwards a request. Returns it if this server answers it after all.
@@ -129,6 +153,7 @@ fn authenticated(
         Access::Open => {}
         Access::May(permission) => {
             caller.permission = permission;
+            caller.exposure = operation.exposure;
             caller.must_call(&http.core.state(), operation, uri.path())?;
         }
         Access::Node => drop(caller.node()?),

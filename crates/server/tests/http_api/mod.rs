@@ -23,6 +23,7 @@ mod exec;
 mod fake_oidc_provider;
 mod generated_hosts;
 mod guarded_actions;
+mod indirect_access;
 mod logs;
 mod many_nodes;
 mod memory_caps;

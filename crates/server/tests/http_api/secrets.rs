@@ -678,7 +678,7 @@ async fn only_plain_variables_are_listed_with_their_values() {
     let api = TestServer::with_master_key().await;
     api.apply(IMAGE).await;
     for (variable, plain) in [("MODE", true), ("TOKEN", false)] {
-        let options = holdfast_api::VariableOptions { plain, processes: Default::default() };
+        let options = holdfast_api::VariableOptions { plain, ..Default::default() };
         let request = SecretsRequest { variables: Some(options), ..setting(&[(variable, "fast")]) };
         api.write(routes::SECRETS_SET, SHOP_PROD, &request).await.expect("set");
     }
@@ -686,11 +686,12 @@ async fn only_plain_variables_are_listed_with_their_values() {
     assert_eq!(rows.iter().map(|row| row.value.as_deref()).collect::<Vec<_>>(), [Some("fast"), None]);
     assert!(rows.iter().all(|row| row.processes == [name("web")]), "{rows:?}");
 
-    let options = holdfast_api::VariableOptions { plain: true, processes: Default::default() };
+    let options = holdfast_api::VariableOptions { plain: true, ..Default::default() };
     let request = SecretsRequest { variables: Some(options), ..setting(&[("TOKEN", "rotated")]) };
     assert_eq!(code(api.write(routes::SECRETS_SET, SHOP_PROD, &request).await), Code::Conflict);
 
-    let options = holdfast_api::VariableOptions { plain: true, processes: [name("other")].into() };
+    let options =
+        holdfast_api::VariableOptions { plain: true, processes: [name("other")].into(), build_only: false };
     let request = SecretsRequest { variables: Some(options), ..setting(&[("MODE", "slow")]) };
     assert_eq!(code(api.write(routes::SECRETS_SET, SHOP_PROD, &request).await), Code::NoSuchProcess);
 }

@@ -20,7 +20,7 @@ use holdfast_server::{
     Answer, Audit, Core, ImageQuery, Images, Journal, Options, Secret, Transport,
     encryption::{Keyring, Source},
     peer::{ApiCertificates, Authority, Identity},
-    router, serve_with,
+    router_with_state, serve_with,
 };
 use holdfast_types::{
     ByteSize, Digest, DurationMs, EnvId, Epoch, EventId, Generation, InstanceId, MilliCpu, Name, NamespaceId,
@@ -82,6 +82,8 @@ static IDENTITY: LazyLock<Identity> = LazyLock::new(|| {
 /// A server under test. Dropping it stops everything.
 pub struct TestServer {
     pub core: Core,
+    /// The state of its handlers.
+    pub http: holdfast_server::Http,
     pub log: Arc<MemoryLog>,
     pub clock: Arc<SimClock>,
     pub address: SocketAddr,
@@ -233,7 +235,11 @@ impl TestServer {
 
     /// A server with an audit journal and the first of [`KEYS`] as its master key.
     pub async fn with_master_key() -> Self {
-        let mut api = Self::audited().await;
+        Self::with_master_key_and(Options::default()).await
+    }
+
+    pub async fn with_master_key_and(options: Options) -> Self {
+        let mut api = Self::audited_with(&SimDisk::new(1), options).await;
         let dir = tempfile::tempdir().expect("a directory");
         api.core.set_keyring(Keyring::new(Source::File(key_file(dir.path(), &KEYS[..1]))).await);
         api.key_dir = Some(dir);
@@ -289,9 +295,11 @@ impl TestServer {
             tokio::spawn(recorder.run(stop_driver.clone()));
             options.audit = audit;
         }
-        let served = tokio::spawn(serve_pinned(listener, router(core.clone(), options), shutdown.clone()));
+        let (router, http) = router_with_state(core.clone(), options);
+        let served = tokio::spawn(serve_pinned(listener, router, shutdown.clone()));
         Self {
             core,
+            http,
             log,
             clock,
             address,

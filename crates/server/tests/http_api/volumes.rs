@@ -2,6 +2,7 @@
 
 mod backup_passwords;
 mod env_deletion;
+mod held_up_jobs;
 mod images;
 mod microvms;
 mod preview_backups;

@@ -6,6 +6,7 @@
 use super::{findings, run_script};
 use crate::runtime::{
     StartError,
+    admission::{Job, Priority},
     one_off::{OneOff, OneOffs},
     secrets_file::SecretsFile,
 };
@@ -14,11 +15,14 @@ use holdfast_types::{
     DurationMs, InstanceId,
     plan::{InstanceSpec, Reason},
 };
-use std::{path::PathBuf, sync::Arc};
+use std::{path::PathBuf, sync::Arc, time::Duration};
 use tokio_util::sync::CancellationToken;
 
 /// Creating a large extension in an emulated microVM can take minutes.
 const PREFLIGHT_TIMEOUT: DurationMs = DurationMs::from_secs(240);
+
+/// How long a deploy waits for the memory of its trial.
+const MEMORY_WAIT: Duration = Duration::from_secs(60);
 
 /// The instance that is to be tried.
 pub(crate) struct Preflight<'a> {
@@ -50,6 +54,15 @@ impl Preflight<'_> {
             config: Vec::new(),
             ..spec.clone()
         };
+
+        let job = Job::of(&spec, Priority::Foreground);
+        let reservation = match one_offs.reserve.reserve(job, MEMORY_WAIT, |_, _| ()).await {
+            Ok(reservation) => reservation,
+            Err(cause) => {
+                tracing::warn!(instance = %id, %cause, "cannot try the settings of the database; it starts without that");
+                return Ok(());
+            }
+        };
         let one_off = OneOff {
             // The instance itself has a control group of its id.
             id: InstanceId::from_u128(!id.as_u128()),
@@ -67,8 +80,9 @@ impl Preflight<'_> {
         let cancel = CancellationToken::new();
         let _ends_trial = cancel.clone().drop_guard();
         let one_offs = one_offs.clone();
-        let trial =
-            tokio::spawn(async move { run_script(&one_offs, one_off, &["preflight"], None, &cancel).await });
+        let trial = tokio::spawn(async move {
+            run_script(&one_offs, one_off, reservation, &["preflight"], None, &cancel).await
+        });
         let Ok(run) = trial.await else { return Ok(()) };
 
         if let Some(refusal) = findings::refusal(&run.findings) {

@@ -1,6 +1,9 @@
 //! Runs the script in an instance without a network, and collects its findings.
 
-use crate::runtime::one_off::{OneOff, OneOffError, OneOffs, Piped};
+use crate::runtime::{
+    admission::Reservation,
+    one_off::{OneOff, OneOffError, OneOffs, Piped},
+};
 use holdfast_types::database::script;
 use std::{io, os::fd::OwnedFd, time::Duration};
 use tokio::{io::AsyncReadExt as _, net::unix::pipe, time::timeout};
@@ -23,6 +26,7 @@ pub(crate) struct ScriptRun {
 pub(crate) async fn run_script(
     one_offs: &OneOffs,
     one_off: OneOff,
+    reservation: Reservation,
     arguments: &[&str],
     stdin: Option<OwnedFd>,
     cancel: &CancellationToken,
@@ -34,7 +38,7 @@ pub(crate) async fn run_script(
     let mut reading = tokio::spawn(read_findings(reader.into()));
 
     let piped = Some(Piped { command: script(arguments), stdin, stdout: Some(writer.into()) });
-    let ended = one_offs.run(OneOff { piped, ..one_off }, cancel).await;
+    let ended = one_offs.run(OneOff { piped, ..one_off }, reservation, cancel).await;
 
     let read = timeout(FINDINGS_TIMEOUT, &mut reading).await;
     reading.abort();

@@ -14,7 +14,8 @@ pub use support::MicroVmConfig;
 
 use super::{
     Containers, Created, Exec, Execution, Exit, Frozen, InstanceAddresses, Namespace, Parts, Ports, Runtime,
-    Runtimes, StartError, Transport, Usage, container::Stop, exit_reason, one_off::OneOffs, scratch,
+    Runtimes, StartError, Transport, Usage, admission::Reserve, container::Stop, exit_reason,
+    one_off::OneOffs, scratch,
 };
 use async_trait::async_trait;
 use holdfast_agent_host::{
@@ -68,14 +69,23 @@ pub(crate) struct MicroVms {
 
 impl MicroVms {
     /// Takes over the limits of instances that already run, and removes the one-off commands of an earlier agent.
-    pub(crate) async fn open(containers: Containers, config: MicroVmConfig, images: ImageStore) -> Runtimes {
+    pub(crate) async fn open(
+        containers: Containers,
+        config: MicroVmConfig,
+        images: ImageStore,
+        reserve: Arc<Reserve>,
+    ) -> Runtimes {
         let hypervisor = Arc::new(Hypervisor::new(config));
         let apart = containers.open();
         let boots = TenantPool::new("booting microVMs", AGENT_STARTS);
         let instances = Self { containers, hypervisor: Arc::clone(&hypervisor), images, boots };
         let paths = apart.paths.clone();
-        let one_offs =
-            OneOffs { runtime: Arc::new(Self { containers: apart, ..instances.clone() }), paths, hypervisor };
+        let one_offs = OneOffs {
+            runtime: Arc::new(Self { containers: apart, ..instances.clone() }),
+            paths,
+            hypervisor,
+            reserve,
+        };
         one_offs.remove_all().await;
         Runtimes { instances: Arc::new(instances), one_offs }
     }

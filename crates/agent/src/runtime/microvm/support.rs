@@ -3,6 +3,7 @@
 
 use crate::runtime::{
     StartError,
+    admission::{Job, Priority},
     one_off::{OneOffError, OneOffs},
 };
 use holdfast_agent_host::{preflight, start_and_reconcile_limits::AGENT_RECONCILE};
@@ -118,13 +119,19 @@ async fn probe(one_offs: &OneOffs, limit: Duration) -> Support {
     let cancel = CancellationToken::new();
     let probe =
         one_offs.tool(PROBE, None, MicroVm { allow_emulation: false }, "the probe", &["/e2fsck", "-V"]);
+    let job = Job::of(&probe.spec, Priority::Foreground);
+    let reservation = match one_offs.reserve.reserve(job, limit, |_, _| ()).await {
+        Ok(reservation) => reservation,
+        Err(cause) => return Support::Unavailable(format!("KVM could not be tried: {cause}")),
+    };
+
     let late = async {
         sleep(limit).await;
         cancel.cancel();
         std::future::pending().await
     };
     let why = tokio::select! {
-        ended = one_offs.run(probe, &cancel) => match ended {
+        ended = one_offs.run(probe, reservation, &cancel) => match ended {
             Ok(()) => return Support::Kvm,
             Err(_) if cancel.is_cancelled() => format!("no guest has booted within {limit:?}"),
             Err(OneOffError::Failed(why) | OneOffError::NotRun(why)) => why,

@@ -17,6 +17,8 @@ pub(super) enum Error {
     Disk(#[from] holdfast_pool::Error),
     #[error("the temporary server for the dump cannot be started: {0}")]
     Start(String),
+    #[error("{}; run the import again", crate::runtime::one_off::PREEMPTED)]
+    Preempted,
     #[error("a pipe to a program failed: {0}")]
     Pipe(#[from] std::io::Error),
     #[error(transparent)]

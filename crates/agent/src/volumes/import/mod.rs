@@ -126,7 +126,8 @@ impl Import<'_> {
         throwaway.start(self.spec).await?;
         self.sender.send(Frame::Started).await;
 
-        let archive = self.unless_interrupted(self.load(throwaway, client)).await?;
+        let load = self.unless_interrupted(self.load(throwaway, client));
+        let archive = throwaway.preempted().run_until_cancelled(load).await.ok_or(Error::Preempted)??;
         self.replace(throwaway, archive, client).await
     }
 

@@ -7,14 +7,18 @@ use super::{
     programs::{Instance, Program},
 };
 use crate::{
-    runtime::one_off::{OneOff, OneOffError},
-    volumes::Volume,
+    runtime::{admission::Reservation, one_off::OneOff},
+    volumes::{Volume, job_memory::Work},
 };
 use holdfast_agent_host::tenant::Tenant;
 use holdfast_dump::throwaway::Step;
 use holdfast_pool::Image;
 use holdfast_types::{ByteSize, database::VOLUME_PATH, plan::InstanceSpec, volume::Mount};
-use std::{path::PathBuf, sync::Arc};
+use std::{
+    path::PathBuf,
+    sync::{Arc, OnceLock},
+};
+use tokio_util::sync::CancellationToken;
 
 /// The smallest disk. An empty server with its WAL needs about half of it.
 const DISK_MIN: ByteSize = ByteSize::from_mib(256);
@@ -22,6 +26,8 @@ const DISK_MIN: ByteSize = ByteSize::from_mib(256);
 pub(super) struct Throwaway<'a> {
     volume: &'a Arc<Volume>,
     disk: Image,
+    /// Held from before the instance starts until it has been removed.
+    reservation: OnceLock<Reservation>,
 }
 
 /// The size of the disk. It holds the dump and the loaded database, each of which can be as large as the volume.
@@ -34,7 +40,7 @@ fn disk_size(volume: ByteSize, room: ByteSize) -> ByteSize {
 
 impl<'a> Throwaway<'a> {
     pub(super) fn new(volume: &'a Arc<Volume>) -> Self {
-        Self { volume, disk: Image::Import(volume.id) }
+        Self { volume, disk: Image::Import(volume.id), reservation: OnceLock::new() }
     }
 
     /// Makes the disk, and starts the instance like the serving one. Call [`Self::remove`] also after an error.
@@ -57,10 +63,19 @@ impl<'a> Throwaway<'a> {
         let image = images.ensure_as(&spec.image, access, context.secrets.login(tool.id, &spec)).await;
         let image = image.map_err(|error| Error::Start(error.to_string()))?;
 
+        let reserved = self.volume.reserve(&spec, Work::Transfer, &CancellationToken::new()).await;
+        let reservation = reserved.map_err(|error| Error::Start(error.to_string()))?;
+        let reservation = self.reservation.get_or_init(|| reservation);
+
         // The serving instance keeps this image from being evicted, and the import ends with that instance.
         let data = self.create_disk(&spec).await?;
-        let started = context.one_offs.start(OneOff { spec, image, data, ..tool }).await;
-        started.map_err(|(OneOffError::NotRun(why) | OneOffError::Failed(why))| Error::Start(why))
+        let started = context.one_offs.start(OneOff { spec, image, data, ..tool }, reservation).await;
+        started.map_err(|error| Error::Start(error.to_string()))
+    }
+
+    /// Is cancelled when the import of a preview must make way for more urgent work.
+    pub(super) fn preempted(&self) -> CancellationToken {
+        self.reservation.get().map(Reservation::preempted).unwrap_or_default()
     }
 
     /// Returns the directory for a container, or the image file for a microVM.
@@ -89,7 +104,7 @@ impl<'a> Throwaway<'a> {
 
     /// Removes the instance and its disk, as far as they exist.
     pub(super) async fn remove(self) {
-        let Self { volume, disk } = self;
+        let Self { volume, disk, reservation: _held } = self;
         if let Err(error) = volume.context.one_offs.remove(volume.tool_id(disk)).await {
             tracing::warn!(volume = %volume.id, %error, "cannot remove the instance of an import");
         }

@@ -11,11 +11,11 @@ use crate::{
         database::{
             ScriptRun,
             findings::{self, Verdict},
-            run_script,
+            run_script, without_memory_settings,
         },
         one_off::{OneOff, OneOffError},
     },
-    volumes::Volume,
+    volumes::{Volume, job_memory::Work},
 };
 use holdfast_agent_host::tenant::Tenant;
 use holdfast_pool::Image;
@@ -112,9 +112,20 @@ impl Tool<'_> {
         let limit = volume.plan.borrow().backup.as_ref().and_then(|it| it.verify_timeout);
         let is_proof = arguments[0] == "prove";
         let limit = if is_proof { limit.unwrap_or(tool.limit) } else { tool.limit };
-        let one_off = OneOff { spec, image, data: data.await?, limit, ..tool };
+        let mut one_off = OneOff { spec, image, data: data.await?, limit, ..tool };
 
-        match judge(name, run_script(&context.one_offs, one_off, arguments, stdin, cancel).await) {
+        let work = if is_proof { Work::Proof } else { Work::Preparation };
+        let run = match volume.reserve(&one_off.spec, work, cancel).await {
+            Ok(reservation) => {
+                if reservation.memory() < memory {
+                    without_memory_settings(&mut one_off.spec);
+                }
+                run_script(&context.one_offs, one_off, reservation, arguments, stdin, cancel).await
+            }
+            Err(error) => ScriptRun { findings: Default::default(), ended: Err(error) },
+        };
+
+        match judge(name, run) {
             Err(Failed::Other(why)) if is_proof => {
                 Err(Failed::Other(format!("the proof is incomplete, and says nothing about damage: {why}")))
             }

@@ -14,7 +14,7 @@ use super::{
 use crate::{
     config_files,
     runtime::one_off::{OneOff, OneOffError, TOOL},
-    volumes::{Record, RecordError, Volume, Writer},
+    volumes::{Record, RecordError, Volume, Writer, job_memory::Work},
 };
 use holdfast_agent_host::tenant::Tenant;
 use holdfast_rt::{Clock, SystemClock};
@@ -254,7 +254,11 @@ async fn check(
     if microvm.is_some() {
         background(move || Ok(own.context.pool.give_to_guest(aside))).await?.map_err(unusable)?;
         let check = volume.tool(aside, "e2fsck", &[TOOL, "check"]);
-        context.one_offs.run(check, cancel).await.map_err(|error| of_command("its check", error))?;
+        let checked = async {
+            let reservation = volume.reserve(&check.spec, Work::Proof, cancel).await?;
+            context.one_offs.run(check, reservation, cancel).await
+        };
+        checked.await.map_err(|error| of_command("its check", error))?;
     } else {
         background(move || Ok(own.context.pool.check(aside))).await?.map_err(unusable)?;
     }
@@ -380,7 +384,9 @@ async fn run_command(
         limit: limit.unwrap_or(VERIFY_COMMAND_TIMEOUT),
         piped: None,
     };
-    match (context.one_offs.run(one_off, cancel).await, missing) {
+
+    let reservation = volume.reserve(&one_off.spec, Work::Proof, cancel).await?;
+    match (context.one_offs.run(one_off, reservation, cancel).await, missing) {
         (Err(OneOffError::Failed(why)), Some(missing)) => {
             Err(not_run(&format!("{missing}; without them {why}")))
         }

@@ -11,10 +11,10 @@ use crate::{
 use axum::response::Response;
 use holdfast_api::{
     Code,
-    git::{GitStatus, GitWebhook, PushRow},
+    git::{GitStatus, GitWebhook, PushGrantRow, PushRow},
     routes,
 };
-use holdfast_types::git::PushState;
+use holdfast_types::git::{PushKind, PushState};
 use maud::{Markup, html};
 use serde_json::{Value, json};
 
@@ -23,7 +23,7 @@ pub(crate) static ACTIONS: &[Action] = &[
     Action::new("git-connect", "Connect", &routes::GIT_CONNECT)
         .command("git connect {url} --branch {branch} --dir {dir} --app {app} --env {env}")
         .note(
-            "Deploys the branch now and after each push, with your rights. The project needs no Dockerfile.",
+            "Deploys the branch now and after each push, as a developer of this environment. The project needs no Dockerfile.",
         )
         .fields(SETTINGS)
         .body(settings),
@@ -41,12 +41,16 @@ pub(crate) static ACTIONS: &[Action] = &[
         .body(|_| json!({"action": "resume"})),
     Action::new("git-approve", "Approve", &routes::GIT_ACTION)
         .command("git approve {commit} --app {app} --env {env}")
-        .note("Lets this very commit go on.")
+        .note("Lets this very commit go on, and grants it the rights that it names.")
         .body(|form| json!({"action": "approve", "push": number(form.get("push"))})),
     Action::new("git-disconnect", "Disconnect", &routes::GIT_ACTION)
         .command("git disconnect --app {app} --env {env}")
         .note("Forgets the repository with its token and keys. The app keeps running.")
         .body(|_| json!({"action": "disconnect"})),
+    Action::new("git-revoke", "Revoke", &routes::GIT_ACTION)
+        .command("git revoke {grant} --app {app} --env {env}")
+        .note("A push that needs this grant waits for an approval again.")
+        .body(|form| json!({"action": "revoke", "grant": number(form.get("grant"))})),
 ];
 
 const SETTINGS: &[Field] = &[
@@ -62,6 +66,7 @@ const SETTINGS: &[Field] = &[
     Field::new("dir", "Folder in the repository (optional)", Kind::Optional),
     Field::new("paths", "Deploy only changes in these paths (optional)", Kind::Optional),
     Field::new("publish", "Public ports of a Compose file (optional)", Kind::Optional),
+    Field::new("submodules", "URLs of private submodules (optional)", Kind::Optional),
     Field::new(
         "previews",
         "Pull requests",
@@ -74,6 +79,7 @@ fn settings(form: &FormData) -> Value {
     body["dir"] = form.get("dir").into();
     body["paths"] = form.get("paths").split_whitespace().collect();
     body["publish"] = form.get("publish").split_whitespace().map(number).collect();
+    body["submodules"] = form.get("submodules").split_whitespace().collect();
     body["previews"] = (form.get("previews") == "true").into();
     body
 }
@@ -111,8 +117,11 @@ async fn content(app: &AppPage) -> ApiResult<Markup> {
     let forms =
         app.forms().value("url", &source.url).value("branch", &source.branch).value("dir", &source.dir);
     let forms = forms.value("paths", source.paths.join(" ")).value("publish", ports.join(" "));
+    let submodules: Vec<&str> = status.submodules.iter().map(String::as_str).collect();
+    let forms = forms.value("submodules", submodules.join(" "));
     Ok(html! {
         (facts(app, &status))
+        div #grants data-renewed { @if !status.grants.is_empty() { (grants(app, &status.grants)) } }
         div #pushes data-renewed { (pushes(app, &status.pushes)) }
         @if let Some(webhook) = &webhook { (webhook_card(webhook)) }
         (forms.value("previews", source.previews).show(page, [&ACTIONS[0], &ACTIONS[5]]))
@@ -137,7 +146,10 @@ fn facts(app: &AppPage, status: &GitStatus) -> Markup {
             dl {
                 dt { "Repository" } dd { code { (source.url) } }
                 @if !source.dir.is_empty() { dt { "Folder" } dd { code { (source.dir) } } }
-                dt { "Deploys as" } dd { (status.by) }
+                dt { "Connected by" } dd { (status.by) }
+                @if !status.tokens.is_empty() {
+                    dt { "Rights" } dd { @for token in &status.tokens { (token.sentence()) " " } }
+                }
                 dt { "Last check" } dd { (maybe_time(status.checked, page.now, "not yet")) }
                 dt { "Last webhook" } dd { (maybe_time(status.notified, page.now, "none")) }
                 @if let Some(key) = &status.deploy_key { dt { "Deploy key" } dd { code { (key) } } }
@@ -180,6 +192,22 @@ fn pushes(app: &AppPage, rows: &[PushRow]) -> Markup {
         }),
     ];
     table("", "Pushes", "none yet", rows, &columns)
+}
+
+fn grants(app: &AppPage, rows: &[PushGrantRow]) -> Markup {
+    let columns: [Column<'_, PushGrantRow>; 5] = [
+        ("For", &|grant| match grant.pushes {
+            PushKind::Branch => html! { "the branch" },
+            PushKind::PullRequest => html! { "pull requests" },
+        }),
+        ("May", &|grant| html! { (grant.privilege) }),
+        ("Given", &|grant| html! { "by " (grant.by) " " (time(grant.at, app.page.now)) }),
+        ("State", &|grant| components::state(grant.state())),
+        ("Action", &|grant| {
+            app.forms().hidden("grant", grant.number).button(&app.page, &ACTIONS[6], "Revoke")
+        }),
+    ];
+    table("", "Grants", "none", rows, &columns)
 }
 
 fn webhook_card(webhook: &GitWebhook) -> Markup {

@@ -150,6 +150,13 @@ fn of_manifest(
 ) -> Markup {
     let link = |label: &str| edit_link(app, link_id, label);
     match manifest {
+        Ok(Some(current)) if current.are_files_hidden => html! {
+            p .note {
+                "As declared in release " (current.release) ", without the content of its files. Only those who may run "
+                "commands in this environment see them and edit the manifest here."
+            }
+            (part(&current.manifest))
+        },
         Ok(Some(current)) => html! {
             p .note { "As declared in release " (current.release) "." }
             (part(&current.manifest))

@@ -73,7 +73,8 @@ pub(super) async fn read(
     folders.send(target, &mut manifest, &consent).await?;
     let project = project_id::of(".".as_ref()).filter(|_| checkout.pull.is_none());
     let request = ApplyRequest { secrets, project, ..ApplyRequest::new(job.env.clone(), manifest) };
-    Ok(Project { apply: CommitApply { request, notes }, builds, consent })
+    let build_secrets = manifest::build_secrets(&request.manifest, &declared);
+    Ok(Project { apply: CommitApply { request, notes, build_secrets }, builds, consent })
 }
 
 /// Translates Compose files, a Dockerfile or a recognised project.
