@@ -147,6 +147,11 @@ impl Start {
         if let Err(error) = &ended {
             tracing::error!(%error, "consensus shut down with an error");
         }
+
+        // A request that was sent just as openraft ended can stay in its channel, where nothing answers or drops it.
+        let unknown = lock(&gate).answer_unknown();
+        unknown.send();
+
         if by_itself {
             log.fail("consensus stopped unexpectedly");
         }

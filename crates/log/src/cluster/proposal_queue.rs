@@ -413,6 +413,24 @@ mod tests {
     }
 
     #[test]
+    fn append_that_consensus_never_received_is_answered_when_it_dies() {
+        let log = open_alone(&SimDisk::new(1));
+        let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().expect("a runtime");
+        runtime.block_on(async {
+            log.authority().wait_for(Option::is_some).await.expect("it leads");
+            let backend: &dyn std::any::Any = &*log.0.backend;
+            let raft = backend.downcast_ref::<Raft<TypeConfig, StateMachine>>().expect("the default");
+
+            let answer = take(&mut lock(&log.0.gate), 0, &[1]).expect("is taken");
+            let _stuck_in_channel = lock(&log.0.gate).begin(&log.0.gate, raft).expect("is handed over");
+            raft.shutdown().await.expect("stops");
+
+            let answer = tokio::time::timeout(Duration::from_secs(10), answer).await;
+            assert_eq!(answer.expect("is answered"), Err(AppendError::Unknown));
+        });
+    }
+
+    #[test]
     fn append_returns_after_consensus_dies() {
         let log = open_alone(&SimDisk::new(1));
         let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().expect("a runtime");
