@@ -11,9 +11,8 @@
 
 use crate::{
     decide::{Context, Rejection, conflict},
-    event::{Actor, Event, Role, Roles},
+    event::{Actor, Event, Role, Roles, SecondFactorEvent},
     state::{Holder, Person, State},
-    users::second_factor::SecondFactorEvent,
 };
 use holdfast_types::{PersonId, RoleScope, Timestamp, TokenId};
 use serde::{Deserialize, Serialize};

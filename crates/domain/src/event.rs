@@ -28,6 +28,8 @@ use holdfast_types::{
 use serde::{Deserialize, Serialize};
 use std::{collections::BTreeSet, fmt, net::Ipv6Addr};
 
+pub use crate::users::second_factor::SecondFactorEvent;
+
 /// An event and what is known about it. `id` and `epoch` come from the log, the rest is stored.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Envelope {
@@ -572,7 +574,7 @@ pub enum Event {
     /// Something is kept after its deletion, brought back, or purged.
     Undelete(crate::undelete::UndeleteEvent),
     /// A user's second factor was set up, used or removed, or an org's requirement of one has changed.
-    SecondFactor(crate::users::second_factor::SecondFactorEvent),
+    SecondFactor(SecondFactorEvent),
 }
 
 impl Event {

@@ -27,7 +27,7 @@ use world::World;
 
 const STEPS: usize = 60;
 /// The share of the long run that CI has.
-const HISTORIES: u64 = 12;
+const HISTORIES: u64 = 24;
 
 fn number_from_env(variable: &str, default: u64) -> u64 {
     std::env::var(variable).map_or(default, |text| text.parse().expect("a number"))
