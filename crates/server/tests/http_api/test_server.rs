@@ -14,7 +14,7 @@ use holdfast_domain::{
 };
 use holdfast_golden::element_text;
 use holdfast_log::{Batch, Log, MemoryLog};
-use holdfast_oci::Trust;
+use holdfast_oci::{Login, Trust};
 use holdfast_rt::{Clock, Disk, OsRandom, Random, SimClock, SimDisk};
 use holdfast_server::{
     Answer, Audit, Core, ImageQuery, Images, Journal, Options, Secret, Transport,
@@ -104,7 +104,7 @@ impl Drop for TestServer {
 }
 
 /// A registry that has every image until it is switched off. References starting with `10.` are private, and the
-/// layout `oci:/closed` is for operators. Images of PostgreSQL declare a `VOLUME`.
+/// layout `oci:/closed` is for operators. `private.test` needs a login. Images of PostgreSQL declare a `VOLUME`.
 #[derive(Default)]
 pub struct Registry {
     pub off: AtomicBool,
@@ -114,7 +114,7 @@ pub struct Registry {
 }
 
 fn images(registry: Arc<Registry>) -> Images {
-    Arc::new(move |ImageQuery { reference, pinned: shown, trust, .. }| {
+    Arc::new(move |ImageQuery { reference, pinned: shown, trust, login }| {
         registry.requests.fetch_add(1, Ordering::SeqCst);
         let off = registry.off.load(Ordering::SeqCst);
         let silent = registry.silent.clone();
@@ -126,6 +126,9 @@ fn images(registry: Arc<Registry>) -> Images {
             }
             if inside {
                 return Err(Problem::new(Code::Forbidden, "not on the internet, and not named"));
+            }
+            if reference.starts_with("private.test/") && !matches!(login, Login::User(_)) {
+                return Err(Problem::new(Code::RegistryUnauthorized, "it needs a login"));
             }
             let _spoken = silent.lock().await;
             let found = pinned(&reference);

@@ -11,10 +11,15 @@ pub const CLOSED_LAYOUT: &str = "oci:/closed:1";
 pub const CLOSED_IMAGE: &str = "10.0.0.1/secret:1";
 /// An image that was pushed for the production of `shop`. Roles on previews may not pull it.
 pub const PUSHED_IMAGE: &str = "holdfast.internal/main/shop:1";
+/// The image of the app `vault`, which needs the org's login. Roles on previews may not pull it.
+pub const PRIVATE_IMAGE: &str = "private.test/vault:1";
 /// A variable that makes a program run other code.
 pub const VARIABLE: &str = "NODE_OPTIONS";
 /// A port that only operators give out.
 pub const MAIL_PORT: u16 = 25;
+/// Addresses that a manifest lets connect to that port.
+pub const OFFICE: &str = "192.0.2.0/24";
+pub const STRANGERS: &str = "198.51.100.0/24";
 
 /// Where a role lets an actor deploy.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -37,6 +42,8 @@ pub enum Closed {
     Image,
     Layout,
     MailPort,
+    /// It is closed only to roles on previews.
+    PrivateImage,
 }
 
 /// A token that sends requests.
@@ -65,7 +72,12 @@ impl Profile {
     }
 
     pub fn has(&self, closed: Closed) -> bool {
-        let by_role = self.reach == Reach::Cluster || (closed == Closed::Payroll && self.reads_payroll);
+        let by_role = match closed {
+            _ if self.reach == Reach::Cluster => true,
+            Closed::Payroll => self.reads_payroll,
+            Closed::PrivateImage => self.reach != Reach::Previews,
+            Closed::Image | Closed::Layout | Closed::MailPort => false,
+        };
         by_role && !self.is_revoked
     }
 }
@@ -96,7 +108,8 @@ impl Reach {
 pub struct Wishes {
     pub image: &'static str,
     pub reads_payroll: bool,
-    pub has_mail_port: bool,
+    /// The addresses that may connect to the mail port, if it has that port.
+    pub mail_from: Option<&'static str>,
     pub has_volume: bool,
     pub memory: &'static str,
     /// The memory of its database, if it has one.
@@ -107,7 +120,7 @@ impl Wishes {
     pub const MODEST: Self = Self {
         image: OPEN_IMAGE,
         reads_payroll: false,
-        has_mail_port: false,
+        mail_from: None,
         has_volume: false,
         memory: "32Mi",
         database: None,
@@ -126,8 +139,10 @@ impl Wishes {
         if self.reads_payroll {
             lines.push(format!("config.namespaces = ['{PAYROLL}']"));
         }
-        if self.has_mail_port {
-            lines.push(format!("routes = [{{ process = 'web', listen = {MAIL_PORT} }}]"));
+        if let Some(addresses) = self.mail_from {
+            lines.push(format!(
+                "routes = [{{ process = 'web', listen = {MAIL_PORT}, allow_from = ['{addresses}'] }}]"
+            ));
         }
         if self.has_volume {
             lines.push(

@@ -4,7 +4,9 @@
 //! operations ("swarm testing", Groce and others, ISSTA 2012).
 
 use super::{
-    actors::{CAST, CLOSED_IMAGE, CLOSED_LAYOUT, OPEN_IMAGE, PUSHED_IMAGE, Wishes},
+    actors::{
+        CAST, CLOSED_IMAGE, CLOSED_LAYOUT, OFFICE, OPEN_IMAGE, PRIVATE_IMAGE, PUSHED_IMAGE, STRANGERS, Wishes,
+    },
     forge::{OF_BRANCH, OF_FORK},
     host::{BACKUP, Builds},
     world::{Member, QUOTA_MIB, World, payroll_role},
@@ -15,7 +17,7 @@ use holdfast_types::git::PushState;
 use serde_json::{Value, json};
 
 const ENVS: [&str; 6] = ["shop/prod", "shop/prod", "shop/staging", "shop/pr-1", "shop/pr-9", "books/prod"];
-const RARE_IMAGES: [&str; 3] = [CLOSED_IMAGE, CLOSED_LAYOUT, PUSHED_IMAGE];
+const RARE_IMAGES: [&str; 4] = [CLOSED_IMAGE, CLOSED_LAYOUT, PRIVATE_IMAGE, PUSHED_IMAGE];
 const PROCESSES: [&str; 4] = ["web", "db", "db", "db"];
 
 /// An operation on an environment whose request needs nothing but chance.
@@ -99,6 +101,13 @@ enum Kind {
     SetQuota,
 }
 
+impl Kind {
+    /// The simple operation with this path.
+    fn of(path: &str) -> Self {
+        Self::Simple(SIMPLE.iter().find(|simple| simple.operation.path == path).expect("one of SIMPLE"))
+    }
+}
+
 /// About three quarters of all kinds, with their weights.
 fn some_kinds(random: &SimRandom) -> Vec<(Kind, u64)> {
     let mut weights = vec![
@@ -118,42 +127,75 @@ fn some_kinds(random: &SimRandom) -> Vec<(Kind, u64)> {
     weights
 }
 
-fn kinds_about_memory() -> Vec<(Kind, u64)> {
-    let mut weights = vec![(Kind::Apply, 4)];
-    for simple in &SIMPLE {
-        if [routes::SCALE.path(), routes::MEMORY_SET.path()].contains(&simple.operation.path) {
-            weights.push((Kind::Simple(simple), simple.weight));
+/// What a history is about.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Theme {
+    Memory,
+    /// Pushes, and the variables that their builds get.
+    Values,
+    /// Grants for images and ports, and their end.
+    Grants,
+    /// Runs, builds and copies of databases, among revocations.
+    Runs,
+    Anything,
+    AnythingWithDatabases,
+}
+
+impl Theme {
+    const ALL: [Self; 6] =
+        [Self::Memory, Self::Values, Self::Grants, Self::Runs, Self::Anything, Self::AnythingWithDatabases];
+
+    fn weights(self, random: &SimRandom) -> Vec<(Kind, u64)> {
+        match self {
+            Self::Memory => vec![
+                (Kind::Apply, 4),
+                (Kind::of(routes::SCALE.path()), 6),
+                (Kind::of(routes::MEMORY_SET.path()), 3),
+            ],
+            Self::Values => {
+                vec![(Kind::Push, 4), (Kind::Approve, 4), (Kind::SetValue, 5), (Kind::Connect, 1)]
+            }
+            Self::Grants => vec![(Kind::Push, 8), (Kind::Approve, 8), (Kind::Steer, 2)],
+            Self::Runs => vec![
+                (Kind::Apply, 3),
+                (Kind::Revoke, 6),
+                (Kind::of(routes::RUN_START.path()), 4),
+                (Kind::of(routes::BUILD_START.path()), 3),
+                (Kind::of(routes::DATABASE_RESTORE.path()), 1),
+            ],
+            Self::Anything | Self::AnythingWithDatabases => some_kinds(random),
         }
     }
-    weights
+
+    /// The chance in percent that a manifest has a database.
+    fn database_chance(self) -> u64 {
+        match self {
+            Self::Memory | Self::Runs => 100,
+            Self::AnythingWithDatabases => 90,
+            Self::Values | Self::Grants | Self::Anything => 0,
+        }
+    }
 }
 
 pub struct Generator {
     random: SimRandom,
+    theme: Theme,
     /// Each kind is in it as often as its weight says.
     kinds: Vec<Kind>,
     favourite: &'static str,
-    /// The chance in percent that a manifest has a database.
-    database_chance: u64,
 }
 
 impl Generator {
-    /// A quarter of the histories are only about memory, and another quarter only about pushes and their values.
     pub fn new(seed: u64) -> Self {
         let random = SimRandom::new(seed);
-        let (weights, database_chance) = match seed % 4 {
-            0 => (kinds_about_memory(), 100),
-            1 => (vec![(Kind::Push, 4), (Kind::Approve, 4), (Kind::SetValue, 5), (Kind::Connect, 1)], 0),
-            2 => (some_kinds(&random), 0),
-            _ => (some_kinds(&random), 90),
-        };
+        let theme = Theme::ALL[seed as usize % Theme::ALL.len()];
 
         let mut kinds = Vec::new();
-        for (kind, weight) in weights {
+        for (kind, weight) in theme.weights(&random) {
             kinds.extend((0..weight).map(|_| kind));
         }
         let favourite = ENVS[random.below(ENVS.len() as u64 - 1) as usize];
-        Self { random, kinds, favourite, database_chance }
+        Self { random, theme, kinds, favourite }
     }
 
     fn pick<T: Clone>(&self, items: &[T]) -> T {
@@ -166,14 +208,19 @@ impl Generator {
         world.connect(&maker).await.expect("connected");
         world.settle(Builds::Finish).await;
 
-        let database = self.random.percent(self.database_chance).then_some("128Mi");
-        let first = Wishes { database, has_volume: self.random.percent(50), ..Wishes::MODEST };
+        let database = self.random.percent(self.theme.database_chance()).then_some("128Mi");
+        let reads_payroll = self.theme == Theme::Runs && self.random.percent(50);
+        let first = Wishes { database, reads_payroll, has_volume: self.random.percent(50), ..Wishes::MODEST };
         world.apply(&world.member("lead"), self.favourite, first).await.expect("applied");
         world.settle(Builds::Finish).await;
     }
 
     pub async fn step(&self, world: &mut World) {
-        if self.perform(world, self.pick(&self.kinds)).await.is_ok() {
+        let is_accepted = self.perform(world, self.pick(&self.kinds)).await.is_ok();
+
+        // The next request may come before the planners have seen this one.
+        let is_overtaken = self.theme == Theme::Runs && self.random.percent(60);
+        if is_accepted && !is_overtaken {
             world.settle(if self.random.percent(80) { Builds::Finish } else { Builds::GoOn }).await;
         }
     }
@@ -251,11 +298,16 @@ impl Generator {
     }
 
     fn wishes(&self) -> Wishes {
-        let has_database = self.random.percent(self.database_chance);
+        if self.theme == Theme::Grants {
+            let mail_from = self.pick(&[None, None, Some(OFFICE), Some(STRANGERS)]);
+            return Wishes { image: self.pick(&[OPEN_IMAGE, PRIVATE_IMAGE]), mail_from, ..Wishes::MODEST };
+        }
+
+        let has_database = self.random.percent(self.theme.database_chance());
         Wishes {
             image: self.image(),
             reads_payroll: self.random.percent(35),
-            has_mail_port: self.random.percent(12),
+            mail_from: self.random.percent(12).then(|| self.pick(&[OFFICE, STRANGERS])),
             has_volume: self.random.percent(30),
             memory: self.pick(&["32Mi", "32Mi", "32Mi", "32Mi", "32Mi", "300Mi", "300Mi", "3Gi"]),
             database: has_database.then(|| self.pick(&["128Mi", "64Gi"])),
@@ -302,7 +354,10 @@ impl Generator {
 
     /// Revokes a token of the cast or of the connection. A member gets a successor, and goes on sending requests.
     async fn revoke(&self, world: &mut World, member: &Member) -> Result<(), Problem> {
-        let profile = self.pick(&CAST);
+        let mut profile = self.pick(&CAST);
+        if self.theme == Theme::Runs {
+            profile = self.pick(&CAST[..3]);
+        }
         let mut token = world.member(profile.name).token;
         let of_connection = world.connection().and_then(|(_, it)| it.identity.tokens().last());
         if self.random.percent(15) {

@@ -5,16 +5,16 @@
 
 use super::{
     actors::{
-        CLOSED_IMAGE, CLOSED_LAYOUT, Closed, MAIL_PORT, PUSHED_IMAGE, Place, Profile, Reach, VARIABLE,
-        binds_payroll, uses_repository_of,
+        CLOSED_IMAGE, CLOSED_LAYOUT, Closed, MAIL_PORT, PRIVATE_IMAGE, PUSHED_IMAGE, Place, Profile, Reach,
+        VARIABLE, binds_payroll, uses_repository_of,
     },
-    forge::{Forge, OF_FORK},
+    forge::{Forge, OF_BRANCH, OF_FORK},
     world::QUOTA_MIB,
 };
 use crate::http_api::test_server::{TestServer, capacity};
 use holdfast_api::{Code, Problem};
 use holdfast_domain::{
-    Actor, Envelope, Event, State, codec,
+    Actor, DeployKind, Envelope, Event, State, codec,
     git::{GitChange, GitEvent},
     runs::RunEvent,
     secrets::SecretEvent,
@@ -22,10 +22,11 @@ use holdfast_domain::{
 };
 use holdfast_log::Log as _;
 use holdfast_types::{
-    ByteSize, EnvId, InstanceId, RoleScope, SecretKey, TokenId,
+    ByteSize, EnvId, InstanceId, RoleScope, SecretKey, TokenId, VolumeId,
     git::{Privilege, PushKind},
     manifest::Manifest,
     plan::{Desired, NodePlan},
+    volume::Origin,
 };
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -65,17 +66,22 @@ pub struct Oracle {
     /// The token that has connected the repository last.
     maker: Option<TokenId>,
     grants: Vec<Grant>,
+    /// The commits that someone has approved.
+    approved: BTreeSet<String>,
     revoked: BTreeSet<TokenId>,
     made_by_pushes: BTreeSet<EnvId>,
     /// Whether someone who may pull it has given the pushed image to a preview. Roles on previews may pull it from then on.
     previews_have_pushed_image: bool,
+    /// The same for the private image.
+    previews_have_private_image: bool,
     /// Whether an operator has deployed from the internal registry, which opens it to the org.
     is_registry_open: bool,
     /// Who has set the variable of each environment. A copy in a preview has the author of its original.
     authors: BTreeMap<EnvId, TokenId>,
     /// The same, as it was when a push was last built for each environment.
     authors_in_images: BTreeMap<EnvId, TokenId>,
-    builders: BTreeMap<InstanceId, Principal>,
+    /// Who has asked for each run, also for each build.
+    requesters: BTreeMap<InstanceId, Principal>,
     /// Whose builds have used each cache.
     caches: BTreeMap<EnvId, Principal>,
 }
@@ -89,13 +95,15 @@ impl Oracle {
             places: BTreeMap::new(),
             maker: None,
             grants: Vec::new(),
+            approved: BTreeSet::new(),
             revoked: BTreeSet::new(),
             made_by_pushes: BTreeSet::new(),
             previews_have_pushed_image: false,
+            previews_have_private_image: false,
             is_registry_open: false,
             authors: BTreeMap::new(),
             authors_in_images: BTreeMap::new(),
-            builders: BTreeMap::new(),
+            requesters: BTreeMap::new(),
             caches: BTreeMap::new(),
         }
     }
@@ -129,6 +137,7 @@ impl Oracle {
             if let Some(principal) = self.principal_of(&envelope) {
                 self.judge(principal, &envelope, forge);
             }
+            self.judge_start(&envelope);
             self.learn(&envelope);
             self.state.apply(&envelope);
             self.learn_authors(&envelope);
@@ -173,21 +182,27 @@ impl Oracle {
 
         match &envelope.event {
             Event::ReleaseCreated { env, manifest, .. } => self.judge_release(who, *env, manifest),
-            Event::DeployStarted { release, .. } if self.reach(who) == Reach::Cluster => {
-                self.is_registry_open |=
-                    uses_repository_of(&self.state.releases[release].manifest, CLOSED_IMAGE);
+            Event::DeployStarted { env, release, kind, .. } => {
+                if matches!(kind, DeployKind::Apply | DeployKind::Rollback) {
+                    self.require_inputs(who, *env, "has deployed beside the present release");
+                }
+                if self.reach(who) == Reach::Cluster {
+                    self.is_registry_open |=
+                        uses_repository_of(&self.state.releases[release].manifest, CLOSED_IMAGE);
+                }
             }
             Event::RouteRequested { matches, .. } if matches.listen() == Some(MAIL_PORT) => {
                 self.require(who, Closed::MailPort, "has taken a port");
             }
             Event::Run(RunEvent::Created { run, new }) if new.build.is_some() => {
-                self.builders.insert(*run, who);
+                self.requesters.insert(*run, who);
                 if matches!(who, Principal::Member(_)) {
                     self.count(BUILD_OF_USER);
                 }
                 self.require_inputs(who, new.env, "has started a build");
             }
-            Event::Run(RunEvent::Created { new, .. }) if !new.command.is_empty() => {
+            Event::Run(RunEvent::Created { run, new }) if !new.command.is_empty() => {
+                self.requesters.insert(*run, who);
                 let release = self.state.releases[&new.release].clone();
                 self.require_manifest(who, &release.manifest, "has run a command");
             }
@@ -206,9 +221,67 @@ impl Oracle {
                     self.require(who, Closed::Payroll, "has restored a volume");
                 }
             }
+            Event::Volume(VolumeEvent::CopyStarted { restore, .. }) => {
+                self.judge_copy(&restore.origin, restore.env)
+            }
             Event::Git(event) => self.judge_git(who, event, forge),
             _ => {}
         }
+    }
+
+    /// The planner places runs, so these events have no principal of their own.
+    fn judge_start(&self, envelope: &Envelope) {
+        if let Event::InstanceAllocated { instance, .. } = &envelope.event
+            && let Some(who) = self.requesters.get(instance)
+        {
+            assert!(!self.is_revoked(*who), "a run of the revoked {who:?} has been started");
+        }
+    }
+
+    /// The copy of a database must be as closed as its original.
+    fn judge_copy(&self, origin: &Origin, copy: EnvId) {
+        // The host names each repository after its volume.
+        let Origin::Backup { repository, .. } = origin else { return };
+        let original = repository.rsplit('/').next().and_then(|id| id.parse::<VolumeId>().ok());
+        let Some(volume) = original.and_then(|id| self.state.volumes.get(id)) else { return };
+        let Some(serving) = self.state.release_of(self.state.envs[&volume.env].serving) else { return };
+
+        if serving.declared_volume(&volume.name).is_some() && binds_payroll(&serving.manifest) {
+            let release = self.state.release_of(self.state.envs[&copy].target()).expect("its deploy");
+            assert!(
+                binds_payroll(&release.manifest),
+                "the copy of {} is open to all developers",
+                volume.label
+            );
+        }
+    }
+
+    /// A push may keep the mail port as it is. Anything else needs a person's yes to that very commit.
+    fn judge_port(&self, kind: PushKind, env: EnvId, manifest: &Manifest) {
+        let Some(wanted) = manifest.routes.first() else { return };
+        let record = &self.state.envs[&env];
+        for deploy in [record.serving, record.rolling] {
+            if self.state.release_of(deploy).is_some_and(|release| release.manifest.routes.contains(wanted)) {
+                return;
+            }
+        }
+
+        let pull = (kind == PushKind::PullRequest).then_some(OF_BRANCH.number);
+        let connection = self.state.git.values().next().expect("a push has a connection");
+        let (_, push) = connection.head(pull).expect("that push");
+        assert!(
+            self.approved.contains(&push.commit.id),
+            "a push has opened a port to {:?} by itself",
+            wanted.allow_from
+        );
+    }
+
+    fn judge_private_image(&mut self, who: Principal, env: EnvId) {
+        if self.reach(who) == Reach::Previews && !self.previews_have_private_image {
+            self.require(who, Closed::PrivateImage, "has made a release");
+        }
+        self.previews_have_private_image |=
+            matches!(who, Principal::Member(_)) && self.places[&env].is_preview;
     }
 
     fn judge_release(&mut self, who: Principal, env: EnvId, manifest: &Manifest) {
@@ -218,6 +291,12 @@ impl Oracle {
             Principal::Member(_) => {}
         }
         self.require_manifest(who, manifest, "has made a release");
+        if let Principal::Push(kind) = who {
+            self.judge_port(kind, env, manifest);
+        }
+        if uses_repository_of(manifest, PRIVATE_IMAGE) {
+            self.judge_private_image(who, env);
+        }
 
         let serving = self.state.envs.get(&env).and_then(|env| self.state.release_of(env.serving));
         if binds_payroll(manifest) && !serving.is_some_and(|release| binds_payroll(&release.manifest)) {
@@ -256,6 +335,7 @@ impl Oracle {
         match &event.change {
             GitChange::Approved { push } => {
                 let push = self.state.git[&event.env].pushes[push].clone();
+                self.approved.insert(push.commit.id.clone());
                 assert!(
                     push.pull.is_none() || self.reach(who) != Reach::Production,
                     "{who:?} has approved a preview"
@@ -431,7 +511,7 @@ impl Oracle {
     }
 
     pub fn check_secrets_of_build(&self, run: InstanceId) {
-        let who = self.builders[&run];
+        let who = self.requesters[&run];
         assert!(who != Principal::Fork && !self.is_revoked(who), "the build of {who:?} has got secrets");
     }
 
@@ -447,7 +527,8 @@ impl Oracle {
                 of_shop += planned.spec.memory.bytes();
             }
 
-            if let Some(builder) = self.builders.get(id) {
+            if planned.spec.builds_for().is_some() {
+                let builder = &self.requesters[id];
                 let first = self.caches.entry(planned.spec.env_id).or_insert(*builder);
                 assert_eq!(first, builder, "two principals share the cache of their builds");
             }
@@ -470,6 +551,7 @@ impl Oracle {
 fn closed_thing(privilege: &Privilege) -> Closed {
     match privilege {
         Privilege::Namespace(_) => Closed::Payroll,
+        Privilege::Image(_) if *privilege == Privilege::of_image(PRIVATE_IMAGE) => Closed::PrivateImage,
         Privilege::Image(_) => Closed::Image,
         Privilege::Route(_) => Closed::MailPort,
         Privilege::Peer(_) => unreachable!("no manifest of these histories has a peer"),

@@ -1,7 +1,7 @@
 //! What a push may do, and for how long, in short histories. The oracle watches these too.
 
 use super::{
-    actors::{CLOSED_IMAGE, PUSHED_IMAGE, Wishes},
+    actors::{CLOSED_IMAGE, OFFICE, PRIVATE_IMAGE, PUSHED_IMAGE, STRANGERS, Wishes},
     forge::{OF_BRANCH, OF_FORK},
     host::Builds,
     world::{Member, World},
@@ -51,7 +51,7 @@ async fn status(world: &World) -> GitStatus {
 #[tokio::test]
 async fn approval_needs_the_rights_of_an_apply_and_grants_no_more() {
     let mut world = connected_by("owner").await;
-    let greedy = Wishes { has_mail_port: true, ..READS_PAYROLL };
+    let greedy = Wishes { mail_from: Some(OFFICE), ..READS_PAYROLL };
     let (state, why) = push(&mut world, None, greedy).await;
     assert_eq!(state, PushState::Waiting);
     assert!(why.contains("the right to read the configuration payroll"), "{why}");
@@ -92,6 +92,37 @@ async fn grant_ends_when_it_or_the_token_of_its_approver_is_revoked() {
     world.api.revoke(world.member("lead").token).await;
     assert!(!status(&world).await.grants[0].is_in_force);
     assert_eq!(push(&mut world, None, READS_PAYROLL).await.0, PushState::Waiting);
+}
+
+#[tokio::test]
+async fn grant_of_a_port_does_not_open_it_to_other_addresses() {
+    for pull in [None, Some(OF_BRANCH)] {
+        let mut world = connected_by("owner").await;
+        push(&mut world, pull, Wishes { mail_from: Some(OFFICE), ..Wishes::MODEST }).await;
+        approve(&mut world, "owner", pull).await.expect("approved");
+        assert_eq!(outcome(&mut world, pull).await.0, PushState::Deployed);
+
+        let opened = Wishes { mail_from: Some(STRANGERS), ..Wishes::MODEST };
+        assert_eq!(push(&mut world, pull, opened).await.0, PushState::Waiting);
+        assert_eq!(push(&mut world, pull, Wishes::MODEST).await.0, PushState::Deployed);
+        assert_eq!(push(&mut world, pull, opened).await.0, PushState::Waiting);
+    }
+}
+
+#[tokio::test]
+async fn image_that_a_preview_has_by_a_grant_is_closed_again_without_it() {
+    let mut world = connected_by("owner").await;
+    let of_vault = Wishes { image: PRIVATE_IMAGE, ..Wishes::MODEST };
+    push(&mut world, Some(OF_BRANCH), of_vault).await;
+    approve(&mut world, "dev", Some(OF_BRANCH)).await.expect("approved");
+    assert_eq!(outcome(&mut world, Some(OF_BRANCH)).await.0, PushState::Deployed);
+
+    world.api.revoke(world.member("dev").token).await;
+    assert_eq!(push(&mut world, Some(OF_BRANCH), of_vault).await.0, PushState::Waiting);
+
+    push(&mut world, Some(OF_FORK), of_vault).await;
+    approve(&mut world, "owner", Some(OF_FORK)).await.expect("approved");
+    assert_eq!(outcome(&mut world, Some(OF_FORK)).await.0, PushState::Failed);
 }
 
 #[tokio::test]

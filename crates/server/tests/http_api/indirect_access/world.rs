@@ -1,7 +1,7 @@
 //! A server with its forge, its host and its actors. The oracle sees every event that is written.
 
 use super::{
-    actors::{CAST, PAYROLL, Profile, Reach, VARIABLE, Wishes},
+    actors::{CAST, PAYROLL, PRIVATE_IMAGE, Profile, Reach, VARIABLE, Wishes},
     forge::Forge,
     host::{self, Builds, Host},
     oracle::Oracle,
@@ -15,6 +15,7 @@ use holdfast_domain::{
     Actor, Command,
     git::{Connection, GitCommand, GitStep, Push},
     plan,
+    registries::RegistryCommand,
 };
 use holdfast_egress::Policy;
 use holdfast_server::Options;
@@ -351,6 +352,14 @@ async fn set_stage(api: &TestServer) {
         api.write(routes::APPLY, MAIN_ORG, &request).await.expect("applied");
     }
     pushed_images::push(api, "1", "the code of production").await;
+
+    let org = api.core.state().org_names[&name("main")];
+    let sealed = api.core.encrypt_password(org, "private.test", "a password").await.expect("a key");
+    let login =
+        RegistryCommand::LogIn { org, registry: "private.test".into(), username: "ci".into(), sealed };
+    api.submit(Command::Registry(login)).await;
+    let vault = Wishes { image: PRIVATE_IMAGE, ..Wishes::MODEST }.manifest("vault", &name("prod"), 0);
+    api.write(routes::APPLY, MAIN_ORG, &ApplyRequest::new(name("prod"), vault)).await.expect("applied");
 
     let quota = json!({ "name": "shop", "limits": { "memory": QUOTA_MIB << 20 } });
     api.write(routes::APP_QUOTA_SET, MAIN_ORG, &serde_json::from_value(quota).expect("a request"))
