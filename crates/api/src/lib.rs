@@ -152,8 +152,8 @@ pub use orgs::{GrantRequest, OrgRequest, OrgRow};
 pub use overlay::{Link, OverlayReport};
 pub use problem_codes::{BodyError, Code, Outcome, Problem};
 pub use problem_list::{
-    BackupFault, CertificateFault, Check, Fault, FaultText, MemberFault, NodeFault, Passed, ProblemList,
-    ProblemRow, Severity, loss_text,
+    BackupFault, CertificateFault, Check, Fault, FaultText, GitFault, MemberFault, NodeFault, Passed,
+    ProblemList, ProblemRow, Severity, loss_text,
 };
 pub use pushed_images::{IMAGE_COPY_TIMEOUT, PushedImageRow, PushedImages, UPLOAD_OFFSET, UPLOAD_STALL};
 pub use quotas::{QuotaRequest, QuotaRow};

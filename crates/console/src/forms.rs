@@ -292,7 +292,7 @@ pub(crate) fn refused(RejectedForm { action, form, problem }: &RejectedForm, pag
                 "Your input is still in " a href={ "#" (id) } { "the form" }
                 @if action.has_secret(form) { ", except for secrets" }
                 "."
-            } @else {
+            } @else if !page.0.contains(&format!("action=\"/do/{}\"", action.key)) {
                 "This action is no longer available."
             }
         }

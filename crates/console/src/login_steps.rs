@@ -49,6 +49,7 @@ impl PendingLogin<'_> {
             input type="hidden" name="enrolment" value=(enrolment.id);
             input type="hidden" name="secret" value=(enrolment.secret.reveal());
             input type="hidden" name="uri" value=(enrolment.uri.reveal());
+            p { "A login will ask for a code besides your password. If you did not ask for this, your org requires it." }
             p { "Scan this QR code with an authenticator app." }
             p { (qr_code(enrolment.uri.reveal())) }
             p { "Or type this key into the app: " code .secret { (enrolment.secret.reveal()) } }
@@ -92,7 +93,7 @@ pub(crate) fn recovery_codes_page(codes: &[Password], csrf: &str, to: &str) -> R
             input type="hidden" name="session" value=(csrf);
             p {
                 "If you lose your device, each of these codes logs you in once, together with your password. "
-                "They are shown only now."
+                "They are shown only now. If you miss them, get new ones under Settings, on the page Users."
             }
             ul #recovery-codes { @for code in codes { li { code { (code.reveal()) } } } }
             button .primary { "I have saved them" }

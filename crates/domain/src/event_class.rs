@@ -354,8 +354,8 @@ const fn of_run(event: &RunEvent) -> Class<'static> {
 const fn of_second_factor(event: &SecondFactorEvent) -> Class<'static> {
     match event {
         SecondFactorEvent::CodeUsed { .. } => STEP,
+        SecondFactorEvent::RecoveryCodeUsed { .. } => MINOR,
         SecondFactorEvent::Enabled { .. }
-        | SecondFactorEvent::RecoveryCodeUsed { .. }
         | SecondFactorEvent::RecoveryCodesRenewed { .. }
         | SecondFactorEvent::Disabled { .. }
         | SecondFactorEvent::Reset { .. }

@@ -379,17 +379,26 @@ impl State {
         Pullable::Only(digests)
     }
 
-    /// Whether environments of an org have or had a release with this image, and the actor may deploy to none of them.
+    /// Whether environments of an org have or had a release with this image, and the actor may deploy to none of them. A
+    /// preview that a push has given the image does not count, because the push may have had a grant that has ended since.
     pub fn is_image_of_others(&self, actor: Actor, org: OrgId, digest: &Digest) -> bool {
         let mut is_released = false;
         for env in self.envs.keys().copied().filter(|env| self.org_of(*env) == Some(org)) {
-            if self.images_of_env(env).any(|image| image.digest == *digest) {
-                if self.may_deploy(actor, env) {
+            let record = &self.envs[&env];
+            let may_deploy = self.may_deploy(actor, env);
+            if !may_deploy && record.forgotten_images.has_digest(digest) {
+                is_released = true;
+            }
+
+            for release in record.releases.iter().filter_map(|id| self.releases.get(id)) {
+                if pinned_of(release).all(|image| image.digest != *digest) {
+                    continue;
+                }
+                if !may_deploy {
+                    is_released = true;
+                } else if !self.was_push_token(release.author) {
                     return false;
                 }
-                is_released = true;
-            } else if self.envs[&env].forgotten_images.has_digest(digest) && !self.may_deploy(actor, env) {
-                is_released = true;
             }
         }
         is_released

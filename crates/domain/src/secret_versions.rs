@@ -398,11 +398,8 @@ impl State {
     /// Who has chosen a value that can change what a program does. None for what a push has brought or generated: that
     /// reaches only the places that a manifest refers to, and the approval of a grant is about just such content.
     pub fn author_of(&self, value: &SecretValue) -> Option<Actor> {
-        let is_of_connection = match value.by {
-            Actor::Token(token) => self.tokens.get(&token).is_some_and(|token| token.connection.is_some()),
-            _ => false,
-        };
-        let is_of_push = is_of_connection && value.origin == Origin::Apply && value.variable.is_none();
+        let is_of_push =
+            self.was_push_token(value.by) && value.origin == Origin::Apply && value.variable.is_none();
         if is_of_push { None } else { Some(value.by) }
     }
 

@@ -132,7 +132,21 @@ fn revoke(state: &State, id: TokenId, context: &Context) -> Result<Decision, Rej
     if token.lives(context.now) && !token.granted.roles.is_empty() {
         keeps_owners(state, Actor::Token(id), &Roles::new(), context.now)?;
     }
-    let summary = format!("revoked token {id} ({})", token.name);
+
+    let mut summary = format!("revoked token {id} ({})", token.name);
+    if state.is_push_token(Actor::Token(id)) || state.git_grantors().contains(&Actor::Token(id)) {
+        summary +=
+            "; deploys from Git that depend on it wait until you connect or approve them again: holdfast git";
+    }
+    // A command may be halfway through a change of data, so a person decides whether it ends.
+    let running = state.runs.running_for(Actor::Token(id));
+    if let Some(first) = running.first() {
+        let count = running.len();
+        let label = state.runs.get(*first).map(|run| state.env_label(run.of.env)).unwrap_or_default();
+        summary += &format!(
+            "; runs that it has started go on ({count}), such as {first} in {label}: holdfast tasks stop {first}"
+        );
+    }
     Ok(done(vec![Event::TokenRevoked { token: id }], summary).with_token(id))
 }
 

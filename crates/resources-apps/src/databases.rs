@@ -46,7 +46,8 @@ fn only_database(state: &State, volume: &VolumeRef, image: &str, version: u32) -
     manifest.secrets.generate = login_secrets(name).into();
     manifest.secrets.formats.retain(|secret, _| login_secrets(name).contains(secret));
     (manifest.image, manifest.tasks, manifest.routes, manifest.sleep_after) = Default::default();
-    (manifest.secrets.required, manifest.config, manifest.network) = Default::default();
+    // Its namespaces stay, so that the copy is closed to the same people as the original.
+    (manifest.secrets.required, manifest.network) = Default::default();
     manifest.deploy = DeployPolicy {
         deadline: RESTORE_DEADLINE,
         stable: DurationMs::from_ms(0),

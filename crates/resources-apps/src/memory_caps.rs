@@ -147,7 +147,7 @@ pub(crate) fn unused(http: &Http, caller: &Caller, org: OrgId) -> Vec<UnusedMemo
 }
 
 /// The environments of an org that a caller may read.
-fn visible(state: &State, caller: &Caller, org: OrgId) -> BTreeMap<EnvLabel, EnvId> {
+pub(crate) fn visible(state: &State, caller: &Caller, org: OrgId) -> BTreeMap<EnvLabel, EnvId> {
     let readable = state.env_names.iter().filter_map(|((app, env), id)| {
         let app = state.apps.get(app).filter(|app| app.org == org)?;
         let may_read = caller.may(state, Permission::Read, &state.env_scope(*id)?);

@@ -3,7 +3,7 @@
 //! Invariant: an environment that is degraded, down or unknown has a problem of its own, or is among those that the
 //! problem of a host, link, edge or certificate affects.
 
-use crate::{certificates, environments::org_status, memory_caps, volumes::backup_store};
+use crate::{certificates, environments::org_status, git, memory_caps, volumes::backup_store};
 use holdfast_api::{
     CertificateFault, CertificateRow, CertificateState, Check, Fault, NodeFault, Passed, ProblemList,
 };
@@ -28,6 +28,7 @@ pub async fn add(read: &Read, org: OrgId, list: &mut ProblemList) -> Result<()> 
         list.passed.push(Passed::Apps { count: entries.len() as u32 });
     }
     list.problems.extend(memory_caps::problems(read, org).into_iter().map(Into::into));
+    list.problems.extend(git::problems(read, org).into_iter().map(Into::into));
     let mut grouping = Grouping::new(list);
     if !read.http.core.heartbeats().with_leases(|observed| proxies_have_certificates(&read.state, observed)) {
         grouping.add_certificates(

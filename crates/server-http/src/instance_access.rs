@@ -46,7 +46,7 @@ enum Through<'a> {
     Instance(&'a Release),
     /// The files of the volume with this name.
     Volume(&'a Name),
-    /// A release, whose programs get the volumes that it declares.
+    /// A release, whose programs run beside the present one, and get the volumes that it declares.
     Deploy(NextRelease<'a>),
 }
 
@@ -170,8 +170,8 @@ async fn check(http: &Http, caller: &Caller, Target { env, through }: Target<'_>
     }
 }
 
-/// Fails if a release would give the caller's programs a volume or an image that is closed to the caller. They would read
-/// the volume's files, and the release that serves would get the files that they write if the deploy fails.
+/// Fails if a release would give the caller's programs an environment, a volume or an image that is closed to the caller. They
+/// would read the volume's files, and the release that serves would get the files that they write if the deploy fails.
 async fn check_deploy(
     http: &Http,
     caller: &Caller,
@@ -181,6 +181,9 @@ async fn check_deploy(
 ) -> Result<()> {
     let state = http.core.state();
     let NextRelease { manifest, images, volume_names, restricted, keeps_images_of } = next;
+
+    // Its programs get the secrets, and reach the instances and databases of the release that still serves.
+    check_inputs(&state, caller, env)?;
 
     if let Some(present) = keeps_images_of {
         let old = present.images.all().map(|image| &image.pinned);

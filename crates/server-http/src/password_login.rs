@@ -200,8 +200,11 @@ fn wrong_code(http: &Http, user: &Candidate) -> ApiError {
     http.auth.logins.failed();
     tracing::warn!(name = %user.person.name, "a login had the right password and a wrong code");
 
-    let hint = "use the next code of your app, or an unused recovery code; if no code of the app works, check the clocks \
-                of your device and of the server";
+    let or_recovery = if user.person.second_factor.is_some() { ", or an unused recovery code" } else { "" };
+    let hint = format!(
+        "use the next code of your app{or_recovery}; if no code of the app works, check the clocks of your device and of \
+         the server"
+    );
     needs(LoginStep::Code, "the code is wrong, or was used before".to_owned()).with_hint(hint)
 }
 

@@ -237,6 +237,23 @@ pub enum Fault {
         /// A reason of its verdict, or a task that was started by hand and has failed lately.
         fault: EnvFault,
     },
+    /// The pushes to the branch that an environment follows are not deployed until a person acts.
+    Git {
+        /// The environment, as `app/env`.
+        env: EnvLabel,
+        /// What they wait for.
+        state: GitFault,
+    },
+}
+
+/// Why the pushes to a branch are not deployed.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[serde(rename_all = "snake_case")]
+pub enum GitFault {
+    /// The connection is paused, because it has lost its rights in this way.
+    RightsLost(String),
+    /// The newest commit, which has this short id, waits for an approval.
+    AwaitsApproval(String),
 }
 
 /// What is wrong with a server.
@@ -501,7 +518,7 @@ impl Fault {
             Self::ViewQuarantined { .. } => Check::Views,
             Self::RoutesClosed { .. } | Self::CertificateCoversOthers { .. } => Check::Routes,
             Self::Certificate { .. } => Check::Certificates,
-            Self::Memory { .. } | Self::Environment { .. } => Check::Apps,
+            Self::Memory { .. } | Self::Environment { .. } | Self::Git { .. } => Check::Apps,
         }
     }
 
@@ -522,6 +539,7 @@ impl Fault {
                 ..
             } => Severity::Advice,
             Self::Environment { health: EnvHealth::Deploying, .. }
+            | Self::Git { state: GitFault::AwaitsApproval(_), .. }
             | Self::Version { state: VersionFault::NewRelease(_) | VersionFault::NotFinalised(_) } => {
                 Severity::Waiting
             }

@@ -21,6 +21,8 @@ fn cluster_faults() -> Vec<Value> {
         json!({ "kind": "view_quarantined", "name": "apps", "detail": "DETAIL" }),
         json!({ "kind": "routes_closed", "detail": "DETAIL" }),
         json!({ "kind": "certificate_covers_others", "host": "shop.test", "env": "shop/prod", "detail": "DETAIL" }),
+        json!({ "kind": "git", "env": "shop/prod", "state": { "rights_lost": "DETAIL" } }),
+        json!({ "kind": "git", "env": "shop/prod", "state": { "awaits_approval": "4f2a9c1" } }),
     ];
     let unused = json!([{ "env": "blog/prod", "process": "db", "reserved": "1Gi", "used": "40Mi" }]);
     let no_room = json!({ "no_room": { "needed": "512Mi", "unused": unused } });

@@ -1,6 +1,6 @@
 //! The wording of problems, which the command line and the console share. `wording.txt` shows all of it.
 
-use super::{BackupFault, CertificateFault, Check, Fault, MemberFault, NodeFault, Passed};
+use super::{BackupFault, CertificateFault, Check, Fault, GitFault, MemberFault, NodeFault, Passed};
 use crate::memory_caps::{MemoryFault, with_unused};
 use crate::{MemberRow, OverlayReport, rounded_duration, upgrades::VersionFault};
 use holdfast_types::{
@@ -111,6 +111,7 @@ impl Fault {
             ),
             Self::Certificate { name, state, error } => of_certificate(name, *state, error.as_deref()),
             Self::Memory { env, process, state } => of_memory(env, process, state),
+            Self::Git { env, state } => of_git(env, state),
             Self::Infrastructure { fault } => of_infrastructure(fault),
             Self::Environment { env, health, fault } => of_environment(env, *health, fault),
         }
@@ -381,6 +382,15 @@ impl Check {
             Self::Certificates => "Certificates",
         }
     }
+}
+
+fn of_git(env: &EnvLabel, state: &GitFault) -> FaultText {
+    let (status, reason) = match state {
+        GitFault::RightsLost(why) => ("paused", format!("deploys from Git are paused: {why}")),
+        GitFault::AwaitsApproval(commit) => ("waiting", format!("commit {commit} waits for an approval")),
+    };
+    let next = format!("holdfast git --app {} --env {}", env.app, env.env);
+    FaultText::new(status, env.to_string(), reason).named(env).with_next(next)
 }
 
 fn of_memory(env: &EnvLabel, process: &Name, state: &MemoryFault) -> FaultText {

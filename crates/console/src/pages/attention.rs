@@ -179,6 +179,7 @@ fn step(row: &ProblemRow) -> Step {
             routes(env)
         }
         (Fault::Memory { env, .. }, _) => Step::new("View app", url_of(env)),
+        (Fault::Git { env, .. }, _) => Step::new("View pushes", format!("{}/git", url_of(env))),
         (Fault::NoHosts { .. }, _) => Step::new("View hosts", "/nodes"),
         (Fault::Certificate { .. }, _) => Step::new("View certificates", "/certificates"),
         (Fault::BackupStore { .. }, _) => Step::new("View volumes", "/volumes"),

@@ -38,7 +38,7 @@ pub(crate) static ACTIONS: &[Action] = &[
         .arguments(scope_flags),
     Action::new("revoke", "Revoke the token", &routes::TOKEN_REVOKE)
         .command("tokens revoke {id}")
-        .note("It stops working immediately, and open streams end."),
+        .note("It stops working immediately, and open streams end. Deploys from Git that depend on it wait."),
 ];
 
 /// `GET /tokens`

@@ -61,7 +61,7 @@ pub(crate) static ACTIONS: &[Action] = &[
     Action::new("reset-second-factor", "Reset the second factor", &routes::MEMBER_SECOND_FACTOR_RESET)
         .command("users second-factor reset {name}")
         .note("For a user who has lost the device and the recovery codes. Ends the user's tokens, and the sessions \
-             of the password."),
+             of the password. What the user has connected or approved in Git has to be renewed."),
     Action::new("link-member", "Link to a login provider", &routes::MEMBER_LINK)
         .command("users link {name} --issuer {issuer} --subject {subject}")
         .note("This identity can then log in as this user. A refused login shows issuer and subject.")

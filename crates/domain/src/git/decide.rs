@@ -146,6 +146,9 @@ impl Connected<'_> {
             ),
             GitStep::Pause => (only(GitChange::Paused), "paused deploys from Git"),
             GitStep::Resume { log } => {
+                if let Some(why) = self.state.lost_push_rights(self.env, self.context.now) {
+                    return Err(GitRefusal::RightsLost(why).into());
+                }
                 let events = only(GitChange::Resumed { log: log.clone() });
                 let pause =
                     applied(self.state, &events, self.context).git_pause(self.env, &log, self.context.now);

@@ -43,6 +43,8 @@ pub enum GitRefusal {
          value a new one yourself or remove it, and then build the commit again with: holdfast git deploy"
     )]
     BuiltWithForeignValue(NamespacePath),
+    #[error("deploys from Git stay paused, because {0}")]
+    RightsLost(&'static str),
 }
 
 /// The events with which an actor grants privileges to a connection.
@@ -124,9 +126,13 @@ impl State {
         self.lender(actor, privilege) != actor
     }
 
-    /// Whether the person who gave a grant of the connection of `env` could still give it, with the same credential.
+    /// Whether the person who gave a grant of the connection of `env` could still give it, with the same credential, and
+    /// the token that has got it is still valid.
     pub fn is_in_force(&self, env: EnvId, grant: &PushGrant) -> bool {
-        self.is_standing(grant.by, self.at) && self.may_grant(grant.by.actor, env, grant.to, &grant.privilege)
+        let has_token = self.push_actor(env, grant.to).is_some_and(|actor| self.is_valid(actor, self.at));
+        has_token
+            && self.is_standing(grant.by, self.at)
+            && self.may_grant(grant.by.actor, env, grant.to, &grant.privilege)
     }
 
     /// Whether an actor's own roles give it a privilege where pushes of this kind are deployed.

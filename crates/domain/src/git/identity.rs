@@ -164,6 +164,12 @@ impl State {
         person.is_present() && grantor.since.is_none_or(|since| person.logins_revoked <= since)
     }
 
+    /// Whether the token or the user that has asked for something no longer stands behind it. A logout changes nothing.
+    pub(crate) fn is_credential_revoked(&self, actor: Actor, now: Timestamp) -> bool {
+        matches!(actor, Actor::Token(_) | Actor::Person(_))
+            && !self.is_standing(Grantor { actor, since: None }, now)
+    }
+
     /// Whether an actor's roles let it have pushes of this kind deployed. Previews need a role on the whole app.
     pub(super) fn may_deploy_pushes(&self, actor: Actor, env: EnvId, kind: PushKind) -> bool {
         let app = self.envs.get(&env).and_then(|env| self.subject_scope(Subject::App(env.app)));
@@ -234,6 +240,12 @@ impl State {
     /// Whether an actor is a token of a connection.
     pub(crate) fn is_push_token(&self, actor: Actor) -> bool {
         self.connection_of_token(actor).is_some()
+    }
+
+    /// Whether an actor is a token of a connection, or has been one.
+    pub(crate) fn was_push_token(&self, actor: Actor) -> bool {
+        let Actor::Token(token) = actor else { return false };
+        self.tokens.get(&token).is_some_and(|token| token.connection.is_some())
     }
 
     /// Whether a deploy to `env` without a request comes from a push that acts as the maker of its connection. The events of

@@ -112,21 +112,21 @@ fn next_shortage(room: Room<'_>, id: EnvId) -> Option<Shortage> {
     shortage_if_replacing(room, id, |process| replaced.contains(process))
 }
 
-/// Whether the instances that an environment lacks, or a task of its deploy, would find no room if a node had so much
-/// memory free.
+/// Whether the instances that an environment lacks would find no room if a node had so much memory free.
 pub(crate) fn is_short_with(state: &State, env: EnvId, node: NodeId, free: ByteSize) -> bool {
     let mut room = Room::of(state);
     room.free.insert(node, free.bytes());
+    lacks_instances(state, env) && next_shortage(room, env).is_some()
+}
 
-    let hosts = state.nodes.iter().filter(|(_, node)| node.takes_instances());
-    let most_free = hosts.map(|(id, _)| room.free[id]).max().unwrap_or(0);
-    for (_, run) in state.runs.of(env).filter(|(_, run)| run.is_pending() && run.is_of_deploy()) {
-        let memory = state.workload_of(run).map(|task| task.host_memory(state.required_microvm(env)));
-        if memory.is_some_and(|memory| memory.bytes() > most_free) {
-            return true;
-        }
-    }
-    next_shortage(room, env).is_some()
+/// Whether a pending run would find no room if a node had so much memory free.
+pub(crate) fn is_run_short_with(state: &State, run: InstanceId, node: NodeId, free: ByteSize) -> bool {
+    let Some(run) = state.runs.get(run) else { return false };
+    let Some(workload) = state.workload_of(run) else { return false };
+    let memory = workload.host_memory(state.required_microvm(run.of.env));
+
+    let mut hosts = state.nodes.iter().filter(|(_, host)| host.takes_instances());
+    hosts.all(|(id, host)| memory > if *id == node { free } else { host.free() })
 }
 
 /// A pending run of an environment for which no host has the memory.

@@ -1,11 +1,12 @@
 //! Which host runs a build, and when a build has to make way.
 //!
 //! A build takes the memory that its host has left, so it can come to hold what others need. Invariant
-//! `builds_block_no_deploy`: it is then stopped. A preview never stops the build of another kind of environment.
+//! `builds_block_no_deploy`: it is then stopped. A preview never stops the build of another kind of environment, and its
+//! own build also makes way for their tasks.
 
 use super::Observed;
 use crate::{
-    memory_caps::room::{is_short_with, lacks_instances},
+    memory_caps::room::{is_run_short_with, is_short_with, lacks_instances},
     placement::{Ask, Fleet, Obstacle},
     runs::{Run, builds::sizes},
     state::State,
@@ -21,7 +22,7 @@ use std::collections::BTreeMap;
 pub const NO_BUILDER: &str =
     "no host can build images; install the package holdfast-builder on one that has loop devices";
 
-/// How long a new deploy keeps builds from the last memory of a host, so that its own instances are placed first.
+/// How long a deploy keeps later builds from the last memory of a host, so that its own instances are placed first.
 const DEPLOY_HEAD_START: DurationMs = DurationMs::from_secs(20);
 /// How long a new deploy waits before builds make way for it. The build of its own image ends within this time.
 const DEPLOY_GRACE: DurationMs = DurationMs::from_secs(5);
@@ -57,8 +58,7 @@ pub(super) fn choose_host(
     let ask = Ask { memory, ..Ask::new(state, env, &run.of.name, &workload, 1) };
     let cached = state.runs.of(env).rev().find_map(|(_, it)| it.of.build.and(it.node));
     let yields = state.is_preview(env) && has_pending_lasting_build(state);
-    let is_deploying =
-        state.deploys.values().any(|it| it.ended.is_none() && now.since(it.started) < DEPLOY_HEAD_START);
+    let is_deploying = has_deploy_ahead(state, run, now);
     let mut candidates = Vec::new();
     let mut has_turn = false;
     let mut why = NO_BUILDER.to_owned();
@@ -99,6 +99,22 @@ pub(super) fn choose_host(
     }
 }
 
+/// Whether a deploy has a head start on a build. Later deploys have none, or a series of them would hold it up for good.
+fn has_deploy_ahead(state: &State, build: &Run, now: Timestamp) -> bool {
+    for deploy in state.deploys.values() {
+        let is_new = deploy.ended.is_none() && now.since(deploy.started) < DEPLOY_HEAD_START;
+        if is_new && deploy.started <= build.created && !is_outranked(state, deploy.env, build.of.env) {
+            return true;
+        }
+    }
+    false
+}
+
+/// Whether an environment is a preview, and `other` is not.
+fn is_outranked(state: &State, env: EnvId, other: EnvId) -> bool {
+    state.is_preview(env) && !state.is_preview(other)
+}
+
 /// The pending build that the org of a run starts next. Its apps take turns. Previews have a line of their own.
 fn next_in_line(state: &State, run: &Run) -> Option<InstanceId> {
     let mut last_turns = BTreeMap::new();
@@ -130,21 +146,47 @@ fn has_pending_lasting_build(state: &State) -> bool {
     pending_lasting_builds(state).next().is_some()
 }
 
-/// The environments that lack instances, and that go before a build for `builder`.
+/// The environments that lack instances or have urgent runs, and that go before a build for `builder`.
 fn rivals(state: &State, builder: EnvId) -> Vec<EnvId> {
     let mut rivals = Vec::new();
     for (id, env) in &state.envs {
         let rolling = env.rolling.and_then(|deploy| state.deploys.get(&deploy));
-        let is_outranked = state.is_preview(*id) && !state.is_preview(builder);
         // The build may be of the very change that lets its own environment start again.
         let needs_this_build = *id == builder && rolling.is_none();
         let awaits_secrets = rolling.is_some_and(|deploy| state.awaits_secrets(deploy));
 
-        if !is_outranked && !needs_this_build && !awaits_secrets && lacks_instances(state, *id) {
+        if is_outranked(state, *id, builder) || needs_this_build || awaits_secrets {
+            continue;
+        }
+        if lacks_instances(state, *id) || !urgent_runs(state, *id, builder).is_empty() {
             rivals.push(*id);
         }
     }
     rivals
+}
+
+/// The pending runs of a rival that go before a build for `builder`. Only a preview makes way for all tasks, because a frequent
+/// schedule could keep a long build from ever ending.
+fn urgent_runs(state: &State, rival: EnvId, builder: EnvId) -> Vec<InstanceId> {
+    let mut urgent = Vec::new();
+    for (id, run) in state.runs.of(rival) {
+        if !run.is_pending() || run.of.build.is_some() {
+            continue;
+        }
+        if run.is_of_deploy()
+            || (is_outranked(state, builder, rival) && state.blocking_run(id, run).is_none())
+        {
+            urgent.push(id);
+        }
+    }
+    urgent
+}
+
+/// Whether a rival of a build for `builder` would lack room if a node had so much memory free.
+fn is_held_up(state: &State, rival: EnvId, builder: EnvId, node: NodeId, free: ByteSize) -> bool {
+    let runs = urgent_runs(state, rival, builder);
+    runs.iter().any(|run| is_run_short_with(state, *run, node, free))
+        || is_short_with(state, rival, node, free)
 }
 
 /// The largest cap up to `wanted` with which a build for `env` leaves a node the memory that its rivals need. None if even
@@ -152,12 +194,12 @@ fn rivals(state: &State, builder: EnvId) -> Vec<EnvId> {
 fn harmless_cap(state: &State, env: EnvId, node: NodeId, wanted: ByteSize) -> Option<ByteSize> {
     let free = state.nodes[&node].free();
     let mut rivals = rivals(state, env);
-    rivals.retain(|rival| !is_short_with(state, *rival, node, free));
+    rivals.retain(|rival| !is_held_up(state, *rival, env, node, free));
 
     for cap in sizes(wanted.min(free)) {
         let taken = Process::new(cap).host_memory(state.required_microvm(env));
         let left = ByteSize::from_bytes(free.bytes().saturating_sub(taken.bytes()));
-        if !rivals.iter().any(|rival| is_short_with(state, *rival, node, left)) {
+        if !rivals.iter().any(|rival| is_held_up(state, *rival, env, node, left)) {
             return Some(cap);
         }
     }
@@ -183,8 +225,12 @@ pub(super) fn displacement(
     for rival in rivals(state, build.env) {
         let rolling = state.envs[&rival].rolling.and_then(|deploy| state.deploys.get(&deploy));
         let is_new = rolling.is_some_and(|deploy| now.since(deploy.started) < DEPLOY_GRACE);
-        if !is_new && is_short_with(state, rival, node, free) && !is_short_with(state, rival, node, freed) {
-            return Some("a deploy needed its memory");
+        if !is_new
+            && is_held_up(state, rival, build.env, node, free)
+            && !is_held_up(state, rival, build.env, node, freed)
+        {
+            let is_deploy = lacks_instances(state, rival);
+            return Some(if is_deploy { "a deploy needed its memory" } else { "a task needed its memory" });
         }
     }
 

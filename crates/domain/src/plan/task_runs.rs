@@ -33,6 +33,8 @@ use holdfast_types::{
 const REQUEST_PLACEMENT_WAIT: DurationMs = DurationMs::from_secs(60);
 /// How long after its timeout and its stop grace the end of a run must have been reported.
 const END_REPORT_WAIT: DurationMs = DurationMs::from_secs(60);
+/// Why the run of a revoked credential does not start.
+const DISOWNED: &str = "the token or user that started it is no longer valid";
 
 impl<'a> Inventory<'a> {
     /// The tasks that the deploy under way waits for.
@@ -148,6 +150,10 @@ impl<'a> Inventory<'a> {
         if run.of.build.is_some() {
             return self.build_expiry(id, run);
         }
+        if self.is_disowned(run) {
+            return Some(DISOWNED.to_owned());
+        }
+
         let Some((_, release)) = self.state.target_of(run) else {
             let why = match run.of.cause {
                 Cause::Deploy => "no deploy waits for it",
@@ -167,6 +173,14 @@ impl<'a> Inventory<'a> {
             _ => run.of.start_within,
         };
         self.gives_up(id, run, wait)
+    }
+
+    /// Whether the credential behind a run has been revoked, or the connection behind a build has lost its rights.
+    fn is_disowned(&self, run: &Run) -> bool {
+        let Self { state, now, .. } = *self;
+        let connection = run.of.build.and_then(|build| build.push).map(|(env, _)| env);
+        state.is_credential_revoked(run.by, now)
+            || connection.is_some_and(|env| state.lost_push_rights(env, now).is_some())
     }
 
     /// A build waits long for its turn, but not for a host.
@@ -205,6 +219,8 @@ impl Pass<'_, '_> {
                 self.push_run(RunCommand::Stop { run: id, why: why.to_owned() }, why);
             } else if let Some(why) = inventory.silence(run).filter(|_| run.end.is_none()) {
                 self.push_run(RunCommand::Lose { run: id, why: why.clone() }, why);
+            } else if run.is_open_build() && inventory.is_disowned(run) {
+                self.stop_build(id, run, DISOWNED);
             } else if let Some(why) = run.may_start().then(|| inventory.expiry(id, run)).flatten() {
                 self.push_run(RunCommand::Withdraw { run: id, why: why.clone() }, why);
             } else if run.is_pending() {
@@ -248,12 +264,18 @@ impl Pass<'_, '_> {
         }
     }
 
-    /// Stops a build that holds up a deploy or a more urgent build. The commit of a push is queued again.
+    /// Stops a build that holds up a deploy or a more urgent build.
     fn make_way(&mut self, id: InstanceId, run: &Run) {
         let Inventory { state, observed, now, .. } = *self.inventory;
         let fleet = self.round.fleet.get_or_insert_with(|| Fleet::new(state, observed, now));
-        let Some(why) = displacement(state, observed, fleet, now, id) else { return };
+        if let Some(why) = displacement(state, observed, fleet, now, id) {
+            self.stop_build(id, run, why);
+        }
+    }
 
+    /// Stops a build that is not at fault itself. The commit of a push is queued again.
+    fn stop_build(&mut self, id: InstanceId, run: &Run, why: &'static str) {
+        let state = self.inventory.state;
         let Some((env, number)) = run.of.build.and_then(|build| build.push) else {
             let advice = format!("{why}; run the same command again");
             return self.push_run(RunCommand::Stop { run: id, why: advice }, why);

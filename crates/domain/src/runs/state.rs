@@ -24,6 +24,8 @@ use std::{
 pub struct Run {
     #[serde(with = "crate::codec::as_text")]
     pub of: NewRun,
+    /// Who has asked for it. That is the system for the runs of deploys and schedules.
+    pub by: Actor,
     pub created: Timestamp,
     pub node: Option<NodeId>,
     /// The time at which the agent reported the start.
@@ -55,6 +57,11 @@ impl Run {
     /// Whether its program may still be started.
     pub const fn may_start(&self) -> bool {
         self.started.is_none() && self.withdrawn.is_none() && self.end.is_none()
+    }
+
+    /// Whether it is a build that has neither ended nor been told to.
+    pub(crate) const fn is_open_build(&self) -> bool {
+        self.of.build.is_some() && self.withdrawn.is_none() && self.end.is_none()
     }
 
     /// Whether both are of one name, and have the same kind of cause.
@@ -115,6 +122,17 @@ impl Runs {
     pub fn of(&self, env: EnvId) -> impl DoubleEndedIterator<Item = (InstanceId, &Run)> {
         let ids = self.envs.get(&env).into_iter().flat_map(|history| &history.runs);
         ids.filter_map(|id| Some((*id, self.get(*id)?)))
+    }
+
+    /// The tasks and commands that an actor has started, and that still run.
+    pub(crate) fn running_for(&self, actor: Actor) -> Vec<InstanceId> {
+        let mut running = Vec::new();
+        for (id, run) in &self.all {
+            if run.by == actor && run.of.build.is_none() && run.started.is_some() && run.end.is_none() {
+                running.push(*id);
+            }
+        }
+        running
     }
 
     /// The raised alert of a task.
@@ -297,6 +315,7 @@ impl State {
     fn add_run(&mut self, envelope: &Envelope, id: InstanceId, new: &NewRun) {
         let run = Run {
             of: new.clone(),
+            by: envelope.actor,
             created: envelope.at,
             node: None,
             started: None,

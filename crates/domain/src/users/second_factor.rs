@@ -291,7 +291,9 @@ fn decide_own(state: &State, change: &OwnChange, context: &Context) -> Result<De
             if let Some(org) = state.org_requiring_second_factor(person) {
                 return Err(conflict(
                     "your second factor",
-                    format!("required by org {org}"),
+                    format!(
+                        "required by org {org} (an admin ends that with: holdfast users second-factor require --off)"
+                    ),
                     "be switched off",
                 ));
             }

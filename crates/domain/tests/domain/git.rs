@@ -19,7 +19,7 @@ use holdfast_types::{
     ByteSize, Digest, DurationMs, EnvId, InstanceId, RequestId, TokenId,
     build::BuildLimits,
     git::{Commit, GitSource, Privilege, PullRequest, PushKind, PushState},
-    manifest::Manifest,
+    manifest::{Manifest, Process, Task},
     microvm::Support,
     plan::{Change, Desired},
     quota::Resource,
@@ -361,6 +361,61 @@ fn build_makes_way_for_the_deploy_of_another_app_and_is_queued_again() {
     fixture.sim.run(40);
     let blog = fixture.sim.env("blog", "prod");
     assert!(fixture.sim.state.envs[&blog].serving.is_some());
+    assert_eq!([push, push + 1].map(|it| fixture.push(it).state), [PushState::Skipped, PushState::Queued]);
+}
+
+#[test]
+fn build_of_a_preview_makes_way_for_a_task() {
+    let mut fixture = Fixture::new();
+    let mut blog = manifest("blog", "1", &[("web", 1, 64)], None);
+    blog.tasks.insert(name("job"), Task::new(Process::new(ByteSize::from_mib(300))));
+    fixture.sim.apply(blog).expect("applied");
+    fixture.sim.run(20);
+    let push = fixture.see("a", Some(PullRequest { number: 7, is_fork: false }));
+    fixture.start_build(push);
+
+    let env = fixture.sim.env("blog", "prod");
+    let start = RunCommand::Start {
+        env,
+        name: name("job"),
+        command: Vec::new(),
+        timeout: None,
+        attached: None,
+        volumes: None,
+    };
+    fixture.sim.ok(Command::Run(start));
+    fixture.sim.run(20);
+    assert!(fixture.sim.state.runs.of(env).any(|(_, run)| run.started.is_some()));
+    assert_eq!([push, push + 1].map(|it| fixture.push(it).state), [PushState::Skipped, PushState::Queued]);
+}
+
+#[test]
+fn series_of_deploys_does_not_hold_up_a_build() {
+    let mut fixture = Fixture::new();
+    let push = fixture.see("a", None);
+    fixture.step(GitStep::Build { push }).expect("started");
+    let (run, _) = fixture.push(push).run.expect("a run");
+
+    let end = fixture.sim.now.plus(DurationMs::from_secs(30));
+    while fixture.sim.now < end {
+        let mut blog = manifest("blog", &fixture.sim.state.head.to_string(), &[("web", 1, 16)], None);
+        blog.deploy.stable = DurationMs::from_secs(40);
+        fixture.sim.apply(blog).expect("applied");
+        fixture.sim.run(6);
+    }
+    assert!(fixture.sim.state.runs.get(run).is_some_and(|run| run.started.is_some()));
+}
+
+#[test]
+fn build_stops_when_its_connection_loses_its_rights() {
+    let mut fixture = Fixture::new();
+    let push = fixture.see("a", None);
+    let run = fixture.start_build(push);
+
+    let Actor::Token(token) = fixture.by else { panic!("a token") };
+    fixture.sim.ok(Command::Token(TokenCommand::Revoke { token }));
+    fixture.sim.run(10);
+    assert!(fixture.sim.state.runs.get(run).is_some_and(|run| run.withdrawn.is_some()));
     assert_eq!([push, push + 1].map(|it| fixture.push(it).state), [PushState::Skipped, PushState::Queued]);
 }
 

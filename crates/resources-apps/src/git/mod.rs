@@ -10,9 +10,10 @@ mod pushes;
 mod review;
 mod statuses;
 
+use crate::memory_caps;
 use axum::{extract::State, http::StatusCode};
 use holdfast_api::{
-    Code, SecretText,
+    Code, Fault, GitFault, SecretText,
     git::{GitAction, GitStatus, GitWebhook, PushGrantRow, PushRow, PushToken},
     routes,
 };
@@ -174,6 +175,27 @@ pub(crate) async fn show(read: Read, env: EnvironmentRef) -> Result<GitStatus> {
         pushes: connection.pushes.iter().rev().map(row).collect(),
         source,
     })
+}
+
+/// The connections of an org whose branch is not deployed until a person acts. A client of version 1.0 could not read these.
+pub(crate) fn problems(read: &Read, org: OrgId) -> Vec<Fault> {
+    let state = &read.state;
+    let mut faults = Vec::new();
+    if state.git.is_empty() || !state.supports(Feature::V1_1) {
+        return faults;
+    }
+
+    for (env, id) in memory_caps::visible(state, &read.caller, org) {
+        let Some(connection) = state.git.get(&id) else { continue };
+        if let Some(why) = state.lost_push_rights(id, read.http.core.now()) {
+            faults.push(Fault::Git { env, state: GitFault::RightsLost(why.to_owned()) });
+        } else if let Some((_, push)) = connection.head(None)
+            && push.state == PushState::Waiting
+        {
+            faults.push(Fault::Git { env, state: GitFault::AwaitsApproval(push.commit.short().to_owned()) });
+        }
+    }
+    faults
 }
 
 fn token_rows(state: &Decided, connection: &Connection) -> Vec<PushToken> {

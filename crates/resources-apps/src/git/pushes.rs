@@ -20,6 +20,9 @@ use holdfast_types::{
 };
 use std::time::Duration;
 
+/// What the approver of a commit reads when nobody knows its manifest yet.
+const UNBUILT: &str = "it is not built yet, and waits again if its manifest needs more";
+
 /// The wait after the log has not answered, and between looks while nothing changes.
 const RETRY_INTERVAL: Duration = Duration::from_secs(10);
 /// The refusals that say nothing about a push. Asking again is safe, because the log takes each of its steps once.
@@ -123,7 +126,7 @@ async fn build(followed: &Followed, actor: Actor, number: u64, push: &Push) -> R
         let closed = state.closed_namespaces(actor, target);
         if !closed.is_empty() {
             let privileges = closed.into_iter().map(Privilege::Namespace).collect();
-            return hold(followed, number, Review { privileges, ..Review::default() }).await;
+            return hold(followed, number, Review { privileges, questions: vec![UNBUILT.to_owned()] }).await;
         }
     }
 

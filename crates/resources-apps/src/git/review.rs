@@ -55,8 +55,7 @@ pub(super) async fn of_manifest(
     manifest: &Manifest,
 ) -> Review {
     let (state, ports) = ports::for_manifest(&followed.http, manifest).await;
-    let mut review =
-        Review { privileges: BTreeSet::new(), questions: questions(&state, caller.actor(), env, manifest) };
+    let mut review = Review { privileges: BTreeSet::new(), questions: questions(&state, env, manifest) };
     let Some(connection) = state.git.get(&followed.env) else { return review };
 
     // Until the upgrade is finalised there are no grants. A person then confirms each new use of the maker's rights.
@@ -148,13 +147,10 @@ pub(super) fn of_plan(plan: &PlanAnswer) -> Vec<String> {
 }
 
 /// What a manifest does within the role of a developer, and that a person has to agree to all the same.
-fn questions(state: &State, actor: Actor, env: EnvId, new: &Manifest) -> Vec<String> {
+fn questions(state: &State, env: EnvId, new: &Manifest) -> Vec<String> {
     let mut questions = Vec::new();
-    // A preview needs a grant for each port and each peer, and its data is not kept.
-    if state.is_preview(env) {
-        return questions;
-    }
 
+    // A grant for a port says nothing about who may connect to it, so these are asked in spite of one.
     for declared in &new.routes {
         let Some(route) = declared.key() else { continue };
         let Some(port) = route.listen() else { continue };
@@ -166,9 +162,13 @@ fn questions(state: &State, actor: Actor, env: EnvId, new: &Manifest) -> Vec<Str
                 questions.push(format!("it changes the process or the allowed addresses of port {port}"));
             }
             Some(_) => {}
-            None if state.is_granted(actor, &Privilege::Route(route)) => {}
             None => questions.push(format!("it makes port {port} public")),
         }
+    }
+
+    // A preview needs a grant for each peer, and its data is not kept.
+    if state.is_preview(env) {
+        return questions;
     }
 
     let old = state

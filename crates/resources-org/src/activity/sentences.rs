@@ -52,6 +52,7 @@ const TEMPLATES: &[(&str, &str)] = &[
     ("deploy.failed", "could not deploy {}"),
     ("deploy.succeeded", "finished deploying {}"),
     ("domain.set", "set the domain of generated host names to {domain}"),
+    ("git.grant_revoked", "revoked grant {grant} of the pushes to {}"),
     ("image.pushed", "pushed an image of {app}"),
     ("image.removed", "removed images of {app}"),
     ("microvms.cleared", "no longer requires microVMs for {env}"),

@@ -191,7 +191,16 @@ fn pushes(app: &AppPage, rows: &[PushRow]) -> Markup {
             }
         }),
     ];
-    table("", "Pushes", "none yet", rows, &columns)
+
+    html! {
+        (table("", "Pushes", "none yet", rows, &columns))
+        @if rows.iter().any(|push| push.state == PushState::Waiting) {
+            p .note {
+                "An approval grants each right that the commit needs to later pushes too, until you revoke it. Once an environment "
+                "reads a namespace of configuration, only developers with a role on that namespace can deploy or run commands there."
+            }
+        }
+    }
 }
 
 fn grants(app: &AppPage, rows: &[PushGrantRow]) -> Markup {
@@ -207,7 +216,16 @@ fn grants(app: &AppPage, rows: &[PushGrantRow]) -> Markup {
             app.forms().hidden("grant", grant.number).button(&app.page, &ACTIONS[6], "Revoke")
         }),
     ];
-    table("", "Grants", "none", rows, &columns)
+
+    html! {
+        (table("", "Grants", "none", rows, &columns))
+        @if rows.iter().any(|grant| !grant.is_in_force) {
+            p .note {
+                "A grant lapses when its giver loses that right or the login that gave it, and when the token of the pushes is "
+                "revoked. The next push that needs it waits for an approval."
+            }
+        }
+    }
 }
 
 fn webhook_card(webhook: &GitWebhook) -> Markup {

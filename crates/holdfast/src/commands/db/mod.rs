@@ -107,6 +107,11 @@ impl DatabaseArg {
     async fn find(&self, context: &Context) -> Result<(Name, VolumeRow), Failure> {
         let env = context.environment()?;
         let all = databases(context, env.app.clone()).await?;
+        if all.is_empty() {
+            // The list is also empty for a user who may not see the environment.
+            context.read(routes::ENV, &env.names()).await?;
+        }
+
         let is_meant = |row: &&VolumeRow| match &self.name {
             Some(name) => row.name == name.as_str(),
             None => all.len() == 1 || row.state != VolumeState::Detached,

@@ -62,11 +62,25 @@ async fn mounted_file_is_shown_only_to_those_who_may_run_commands_there() {
         assert!(shown.are_files_hidden && json!(shown.manifest).to_string().contains(HIDDEN_FILE));
     }
 
-    let dev = world.member("dev").client;
-    let right_guess = dev.plan(&name("main"), &with_file(Wishes::MODEST, CONTENT)).await.expect("a plan");
-    let wrong_guess =
-        dev.plan(&name("main"), &with_file(Wishes::MODEST, &CONTENT.to_uppercase())).await.expect("a plan");
-    assert_eq!(right_guess, wrong_guess);
+    // A plan would tell whether a guess at the content is right.
+    let guess = with_file(Wishes::MODEST, CONTENT);
+    let refused = world.member("dev").client.plan(&name("main"), &guess).await.unwrap_err();
+    assert!(refused.to_string().contains("the environment reads the configuration payroll"), "{refused}");
+
+    let changed = with_file(reads_payroll, "another key");
+    let plan = world.member("lead").client.plan(&name("main"), &changed).await.expect("a plan");
+    assert!(!json!(plan).to_string().contains(CONTENT));
+}
+
+#[tokio::test]
+async fn release_without_the_namespace_does_not_run_beside_one_that_reads_it() {
+    let mut world = World::start().await;
+    let closed = Wishes { reads_payroll: true, database: Some("128Mi"), ..Wishes::MODEST };
+    world.apply(&world.member("lead"), "shop/prod", closed).await.expect("applied");
+    world.settle(Builds::Finish).await;
+
+    let refused = world.apply(&world.member("dev"), "shop/prod", Wishes::MODEST).await.unwrap_err();
+    assert!(refused.detail.contains("the environment reads the configuration payroll"), "{refused:?}");
 }
 
 #[tokio::test]

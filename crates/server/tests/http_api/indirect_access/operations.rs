@@ -303,6 +303,15 @@ impl Generator {
             return Wishes { image: self.pick(&[OPEN_IMAGE, PRIVATE_IMAGE]), mail_from, ..Wishes::MODEST };
         }
 
+        if self.theme == Theme::Memory {
+            let memory = self.pick(&["32Mi", "32Mi", "32Mi", "300Mi"]);
+            return Wishes {
+                memory,
+                database: Some(self.pick(&["128Mi", "64Gi", "64Gi"])),
+                ..Wishes::MODEST
+            };
+        }
+
         let has_database = self.random.percent(self.theme.database_chance());
         Wishes {
             image: self.image(),

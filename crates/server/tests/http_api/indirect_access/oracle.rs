@@ -261,7 +261,8 @@ impl Oracle {
         let Some(wanted) = manifest.routes.first() else { return };
         let record = &self.state.envs[&env];
         for deploy in [record.serving, record.rolling] {
-            if self.state.release_of(deploy).is_some_and(|release| release.manifest.routes.contains(wanted)) {
+            let present = self.state.release_of(deploy).and_then(|release| release.manifest.routes.first());
+            if present.is_some_and(|present| present.allow_from == wanted.allow_from) {
                 return;
             }
         }

@@ -8,7 +8,8 @@ use super::{
 };
 use crate::http_api::test_server::*;
 use holdfast_api::{
-    Code, EnrolmentRequest, LoginRequest, OwnTokenRequest, Password, PersonChange, Problem, TokenRole,
+    Code, EnrolmentRequest, Fault, GitFault, LoginRequest, OwnTokenRequest, Password, PersonChange, Problem,
+    TokenRole,
     git::{GitAction, GitStatus},
     routes,
 };
@@ -48,6 +49,18 @@ async fn status(world: &World) -> GitStatus {
     world.api.owner().read(routes::GIT, SHOP_PROD).await.expect("a connection")
 }
 
+async fn git_faults(world: &World) -> Vec<GitFault> {
+    let list = world.api.owner().read(routes::PROBLEMS, MAIN_ORG).await.expect("the problems");
+
+    let mut faults = Vec::new();
+    for row in list.problems {
+        if let Fault::Git { state, .. } = row.fault {
+            faults.push(state);
+        }
+    }
+    faults
+}
+
 #[tokio::test]
 async fn approval_needs_the_rights_of_an_apply_and_grants_no_more() {
     let mut world = connected_by("owner").await;
@@ -56,12 +69,15 @@ async fn approval_needs_the_rights_of_an_apply_and_grants_no_more() {
     assert_eq!(state, PushState::Waiting);
     assert!(why.contains("the right to read the configuration payroll"), "{why}");
 
+    assert!(matches!(git_faults(&world).await[..], [GitFault::AwaitsApproval(_)]));
+
     for lacking in ["ann", "dev", "lead"] {
         assert_eq!(approve(&mut world, lacking, None).await.unwrap_err().code, Code::Forbidden, "{lacking}");
     }
     approve(&mut world, "owner", None).await.expect("approved");
     assert_eq!(outcome(&mut world, None).await.0, PushState::Deployed);
     assert_eq!(status(&world).await.grants.len(), 2);
+    assert_eq!(git_faults(&world).await, []);
 
     assert_eq!(push(&mut world, None, greedy).await.0, PushState::Deployed, "later pushes use the grants");
     assert_eq!(
@@ -152,6 +168,9 @@ async fn revoked_token_of_a_connection_pauses_it_until_it_is_connected_again() {
     world.api.revoke(tokens[0].id).await;
     assert_eq!(push(&mut world, None, Wishes::MODEST).await.0, PushState::Queued);
     assert!(status(&world).await.paused.is_some_and(|why| why.starts_with("its token was revoked")));
+    assert!(matches!(git_faults(&world).await[..], [GitFault::RightsLost(_)]));
+    let resumed = world.act_on_git(&world.member("owner"), GitAction::Resume).await;
+    assert!(resumed.unwrap_err().detail.contains("stay paused"));
 
     world.connect(&world.member("owner")).await.expect("connected");
     assert_eq!(outcome(&mut world, None).await.0, PushState::Deployed);
