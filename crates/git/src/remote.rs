@@ -13,10 +13,11 @@ const LIST_MEMORY_KIB: u32 = 128 << 10;
 /// The characters of Git's own message that an error has.
 const MESSAGE_CHARS_MAX: usize = 300;
 
-/// Makes `ssh` use the key on the script's input, and only with a server that has the pinned key.
+/// Makes `ssh` use the key on the script's input, and only with a server that has the pinned key. That input is both the key
+/// file and the file of known hosts, because `KnownHostsCommand` fails in a group other than the one of the user.
 const SSH: &str = r#"export GIT_SSH_COMMAND="ssh -F none -i /proc/$$/fd/0 -o IdentitiesOnly=yes -o BatchMode=yes \
     -o ConnectTimeout=15 -o ServerAliveInterval=20 -o StrictHostKeyChecking=yes -o HostKeyAlias=pinned \
-    -o UserKnownHostsFile=/dev/null -o GlobalKnownHostsFile=/dev/null -o 'KnownHostsCommand=/bin/echo pinned $HOST_KEY' \
+    -o UserKnownHostsFile=/dev/null -o GlobalKnownHostsFile=/proc/$$/fd/0 -o UpdateHostKeys=no \
     ${ADDRESS:+-o HostName=$ADDRESS}""#;
 /// Gives Git the token. If `$LISTED` is set, the path that Git asks for must be one of its lines: Git itself would match each
 /// repository below such a path too.
@@ -239,6 +240,8 @@ impl Remote {
             ("maintenance.auto", "false"),
             ("http.lowSpeedLimit", "100"),
             ("http.lowSpeedTime", "60"),
+            // Without this line, `git lfs pull` takes LFS for not installed, leaves the pointers, and succeeds.
+            ("filter.lfs.clean", "git-lfs clean -- %f"),
             ("filter.lfs.process", "git-lfs filter-process"),
             ("filter.lfs.required", "true"),
         ];
@@ -253,7 +256,7 @@ impl Remote {
     /// A script whose first argument is the URL.
     fn command(&self, script: &str, settings: &[(String, String)]) -> tokio::process::Command {
         let mut command = sandbox::shell(&format!("{SSH}\n{script}"));
-        command.arg(self.url.to_string()).envs(self.host_key.iter().map(|key| ("HOST_KEY", key)));
+        command.arg(self.url.to_string());
         command.envs([
             ("GIT_CONFIG_NOSYSTEM", "1"),
             ("GIT_ATTR_NOSYSTEM", "1"),
@@ -275,8 +278,12 @@ impl Remote {
     }
 
     async fn run(&self, command: tokio::process::Command, folder: Option<&Path>) -> Result<String, GitError> {
-        let key = self.credentials.key.as_ref().map_or("", |key| key.reveal());
-        let output = sandbox::run(command, folder, key).await;
+        let mut keys = self.credentials.key.as_ref().map_or("", |key| key.reveal()).to_owned();
+        if let Some(host_key) = &self.host_key {
+            keys += &format!("\npinned {host_key}\n");
+        }
+
+        let output = sandbox::run(command, folder, &keys).await;
         let output = output.map_err(|error| GitError::Other(format!("Git has failed: {error}")))?;
         match output.status.code() {
             Some(0) => Ok(String::from_utf8_lossy(&output.stdout).into_owned()),

@@ -1,7 +1,7 @@
 //! Runs a program that talks to a stranger's server.
 //!
-//! It gets no variable of this process, and runs as `nobody`, in a group of its own, if this process is root. Landlock hides all files but the
-//! system's programs and its own folder, where the kernel has Landlock. Its whole process group ends with the call.
+//! It gets no variable of this process, and runs as `nobody`, in a group of its own, if this process is root. Landlock hides all
+//! files but the system's programs and its own folder, where the kernel has Landlock. Its whole process group ends with the call.
 
 use landlock::{
     ABI, Access as _, AccessFs, Ruleset, RulesetAttr as _, RulesetCreatedAttr as _, path_beneath_rules,

@@ -63,14 +63,14 @@ impl State {
     }
 
     /// The id under which a host isolates a build, and keeps its cache. Its steps and its secrets can leave anything there, so
-    /// builds share a cache only if the same credential has started them, and the same people have set their values.
+    /// builds share a cache only if the same credential has started them, and the same other people have set their values.
     pub fn sandbox_of(&self, run: &Run) -> EnvId {
         let Some(build) = run.of.build.filter(|_| self.supports(Feature::V1_1)) else {
             return build::sandbox_of(run.of.env, 0);
         };
 
-        let authors: BTreeSet<Actor> =
-            run.value_authors.iter().map(|author| self.holder_of(*author)).collect();
+        let others = run.value_authors.iter().filter(|author| **author != build.by);
+        let authors: BTreeSet<Actor> = others.map(|author| self.holder_of(*author)).collect();
         let key = postcard::to_allocvec(&(build.by, authors)).expect("actors are plain data");
         let hash = Sha256::digest(key);
         build::sandbox_of(run.of.env, u128::from_be_bytes(hash[..16].try_into().expect("it has 32 bytes")))

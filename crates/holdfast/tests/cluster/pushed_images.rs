@@ -32,6 +32,12 @@ fn fm_k2_pushed_image_outlives_the_server_that_took_it() {
 
     let leader = cluster.wait_leader(&ALL);
     let [taker, absent] = others(leader)[..] else { unreachable!("three members") };
+    // A server that has only just joined takes no push until the leader has confirmed how current its data is.
+    wait_until("the data of a follower to have an age", || {
+        let answer = cluster.get(taker, "/v1/nodes?consistency=stale").expect("an answer");
+        answer.header("holdfast-age").is_some_and(|age| age != "unknown")
+    });
+
     cluster.kill(absent);
     copy(&cluster, taker, "dest", &layout.reference("1"), &remote("blog")).exits(1);
     copy(&cluster, taker, "dest", &layout.reference("1"), &remote("shop")).success();
