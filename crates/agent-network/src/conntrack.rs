@@ -3,7 +3,7 @@
 //! The kernel chooses an instance once for each connection to a service address. UDP has no end, so a client that keeps
 //! its socket would send to a stopped instance for ever ([`sweep`]).
 //!
-//! While the firewall's rules are gone, the kernel may pick up a connection in mid-stream. It takes whoever sends first for
+//! While the firewall's rules are gone, the kernel may pick up a connection in mid-stream. It takes the first sender for
 //! the client, so a connection to the host can look like one from the host ([`forget_picked_up`]).
 
 use holdfast_guest::shared::netlink::{attribute, find, request};

@@ -167,7 +167,7 @@ pub(crate) fn end_outgrown(
     let mut events = Vec::new();
     if !person.hash.is_empty() && is_outgrown(&person.password_origin) {
         events.push(Event::UserPasswordChanged { person: id, hash: String::new() });
-        // Whoever had the password may have set up the factor too.
+        // A thief of the password may have set up the factor too.
         if person.second_factor.is_some() {
             events.push(Event::SecondFactor(SecondFactorEvent::Reset { person: id }));
         }

@@ -9,7 +9,7 @@ use tokio::net::UnixStream;
 /// Connects to a socket at which root listens, or the edge's own user, who could take over the edge anyway.
 ///
 /// # Errors
-/// Nobody listens, or another user does. Nothing was sent then.
+/// No process listens, or one of another user does. Nothing was sent then.
 pub(crate) async fn connect(socket: &str) -> io::Result<UnixStream> {
     let agent = UnixStream::connect(socket).await?;
 

@@ -47,8 +47,10 @@ const SSH_FOR_LISTED: &str = r#"
     for listed in $REQUESTS; do
         [ "$request" != "$listed" ] || eval "exec $PINNED_SSH \"\$@\""
     done
-    echo "the connection does not list this repository, so it gets no deploy key." >&2
+    echo "$UNLISTED" >&2
     exit 1"#;
+/// What that script prints for another repository. Git passes on only its text, and not its exit code.
+const UNLISTED: &str = "the connection does not list this repository, so it gets no deploy key.";
 /// Checks out the commit `$2` of the repository `$1`, whose ids have the format `$3`. Prints its author, its subject,
 /// and a hash of the files that the other arguments match.
 const FETCH: &str = r#"
@@ -199,6 +201,7 @@ impl Remote {
             .args([&checkout.commit, format])
             .args(&checkout.source.paths)
             .env("SSH_FOR_LISTED", SSH_FOR_LISTED)
+            .env("UNLISTED", UNLISTED)
             .env("PULL_LFS", PULL_LFS)
             .env("WEB_ORIGIN", &origin)
             .env("LISTED", listed.as_deref().unwrap_or_default().join("\n"))
@@ -298,8 +301,7 @@ impl Remote {
     fn explain(&self, errors: &str) -> GitError {
         let is_of_part = errors.contains("submodule") || errors.contains("batch response");
         let says = |texts: &[&str]| !is_of_part && texts.iter().any(|text| errors.contains(text));
-        let lacks_credentials =
-            errors.contains("could not read Username") || errors.contains("gets no deploy key");
+        let lacks_credentials = errors.contains("could not read Username") || errors.contains(UNLISTED);
         if is_of_part && lacks_credentials {
             return unlisted_submodule(errors);
         }

@@ -148,7 +148,7 @@ fn with_images(
     };
     replace(&mut manifest.image.reference);
     manifest.workloads_mut().filter_map(|(_, workload)| workload.image.as_mut()).for_each(replace);
-    // Such a reference means a folder or an image on the machine of whoever wrote it, and never one of the server.
+    // Such a reference means a folder or an image on its author's machine, and never one of the server.
     let is_on_disk =
         |image: &str| ["oci:", "local:", "build:"].iter().any(|prefix| image.starts_with(prefix));
     if let Some((_, image)) = manifest.images().find(|(_, image)| is_on_disk(image)) {

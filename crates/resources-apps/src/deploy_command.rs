@@ -35,8 +35,10 @@ pub(crate) fn check(manifest: &Manifest) -> Result<()> {
 
     for (name, workload) in manifest.workloads() {
         if let Some(file) = workload.files.iter().find(|file| *file.content == *HIDDEN_FILE) {
-            let detail =
-                format!("the content of the file {} was hidden from whoever copied this manifest", file.path);
+            let detail = format!(
+                "the content of the file {} was hidden from the user who copied this manifest",
+                file.path
+            );
             let problem =
                 Problem::new(Code::InvalidManifest, detail).with_hint("put the file's real content there");
             return Err(problem.with_path(format!("{}.files", manifest.workload_path(name))).into());

@@ -4,7 +4,7 @@
 //! instance reads them too, and so may a connection to a port that it opens only on its own `localhost`. Its volumes are no
 //! different: it may run a file that was copied or restored into one, and may have written there what it has read.
 //!
-//! Invariant `no_indirect_access`: whoever may not read one of those runs no code and reads no data there. Each operation
+//! Invariant `no_indirect_access`: a caller who may not read one of those runs no code and reads no data there. Each operation
 //! declares its [`Exposure`], and that decides which function of this file checks it. Handlers do not.
 
 use crate::{
@@ -138,7 +138,7 @@ pub fn check_inputs(state: &State, caller: &Caller, env: EnvId) -> Result<()> {
 }
 
 /// Whether an operation with [`Exposure::Files`] may show the files that a release mounts. Access to its images does not
-/// count, because whoever may deploy could give the same files to another image.
+/// count, because a caller who may deploy could give the same files to another image.
 pub fn may_read_files(state: &State, caller: &Caller, release: &Release) -> bool {
     let may_exec =
         state.env_scope(release.env).is_some_and(|scope| caller.may(state, Permission::Exec, &scope));

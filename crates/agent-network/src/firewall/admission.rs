@@ -7,7 +7,7 @@
 //! A connection without the label is from a gap, or from a version that set no labels. Each of its packets is judged as
 //! its first one would be now. Answers pass the mirror image of the rules, in which source and destination are exchanged.
 //!
-//! The kernel also picks up TCP connections in mid-stream, and takes whoever sends first for the client. Such a
+//! The kernel also picks up TCP connections in mid-stream, and takes the first sender for the client. Such a
 //! connection goes on only if either end could have opened it. The reasons are in docs/decisions/0035-firewall.md.
 
 use crate::{

@@ -284,7 +284,7 @@ async fn fm_h3_connections_from_a_gap_end_when_the_rules_return() {
     let mut client_first = Vec::from(open_forbidden(&network, own));
     let reversed = open_forbidden(&network, own);
 
-    // Another firewall makes the kernel track connections again. It takes whoever sends first for the client.
+    // Another firewall makes the kernel track connections again. It takes the first sender for the client.
     must("nft", "add table inet other ; add chain inet other c ; add rule inet other c ct state new");
     for (way, connection) in &reversed {
         assert!(arrives(&connection.server, &connection.client, ARRIVAL_TIMEOUT), "{way}");

@@ -75,7 +75,7 @@ impl Reservation {
         self.ticket.is_some()
     }
 
-    /// Is cancelled when the job must end to make way for one that somebody waits for.
+    /// Is cancelled when the job must end to make way for a foreground job.
     pub(crate) fn preempted(&self) -> CancellationToken {
         self.ticket.as_ref().map(|ticket| ticket.preempted.clone()).unwrap_or_default()
     }

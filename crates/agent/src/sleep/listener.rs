@@ -71,7 +71,7 @@ async fn retrying<F: Future<Output = io::Result<()>>>(listen: impl Fn() -> F) {
 async fn local(sleepers: &Arc<Sleepers>, network: u64) -> io::Result<()> {
     let listener = UnixListener::bind(wake_socket(network))?;
 
-    // An edge may run as any user, so nobody is refused. Other users must not take the holds of an edge that is root.
+    // An edge may run as any user, so no user is refused. Other users must not take the holds of an edge that is root.
     let mut holds_of_root = JoinSet::new();
     let mut holds_of_others = JoinSet::new();
     loop {

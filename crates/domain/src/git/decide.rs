@@ -44,7 +44,7 @@ pub(crate) fn decide(state: &State, command: &GitCommand, context: &Context) -> 
             let connection = state.git.get(env).ok_or_else(absent)?;
             let (events, summary) = Connected { state, env: *env, connection, context }.step(step)?;
 
-            // The token for previews has no role on the connected environment, and nobody reads its answers.
+            // The token for previews has no role on the connected environment, and no client reads its answers.
             if state.is_push_token(context.actor) {
                 return Ok(done(events, summary));
             }

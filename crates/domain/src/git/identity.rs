@@ -1,7 +1,7 @@
 //! Whom the pushes of a connection act as, and for how long.
 //!
 //! A connection has a token for its branch, which is a developer of its environment, and one for its pull requests, which has
-//! the role for previews. Nobody knows their secrets. In all else they are ordinary tokens of a service.
+//! the role for previews. They have no secrets. In all else they are ordinary tokens of a service.
 
 use super::{Connection, GitChange, GitEvent};
 use crate::{

@@ -65,8 +65,9 @@ impl State {
     /// The id under which a host isolates a build, and keeps its cache. Its steps and its secrets can leave anything there, so
     /// builds share a cache only if the same credential has started them, and the same other people have set their values.
     pub fn sandbox_of(&self, run: &Run) -> EnvId {
-        let Some(build) = run.of.build.filter(|_| self.supports(Feature::V1_1)) else {
-            return build::sandbox_of(run.of.env, 0);
+        let build = match run.of.build {
+            Some(build) if self.supports(Feature::V1_1) => build,
+            _ => return build::sandbox_of(run.of.env, 0),
         };
 
         let others = run.value_authors.iter().filter(|author| **author != build.by);

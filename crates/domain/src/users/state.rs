@@ -31,7 +31,7 @@ pub struct Person {
     pub second_factor: Option<super::second_factor::SecondFactor>,
     /// The identity with which it can log in through a provider.
     pub link: Option<Link>,
-    /// The last event that replaced or removed its password or identity, or reset its second factor. Whoever had those may have
+    /// The last event that replaced or removed its password or identity, or reset its second factor. A thief of those may have
     /// acted as the user before.
     pub logins_revoked: EventId,
     /// The event that last changed it.

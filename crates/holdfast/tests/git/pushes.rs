@@ -52,18 +52,25 @@ fn refuses_bad_webhooks(fixture: &Fixture) {
     assert!(before > 0 && git_events() == before);
 }
 
-#[test]
-fn pushes_deploy_wait_or_say_why_not() {
-    let fixture = Fixture::new();
-    let Fixture { shop, gitea, platform, .. } = &fixture;
+/// Gives the app the pages `/theme/style`, from the private repository `theme`, and `/large`, from Git LFS.
+fn add_submodule_and_large_file(fixture: &Fixture) {
+    let Fixture { shop, gitea, .. } = fixture;
     let theme = gitea.create("theme");
     theme.write("style", "from a submodule");
     theme.push("style");
     shop.git(&format!("clone --quiet {} web/www/theme", theme.dir.display()));
     shop.write(".gitmodules", "[submodule \"theme\"]\npath = web/www/theme\nurl = ../theme.git\n");
+
     shop.git("lfs install --local");
     shop.git("lfs track large");
     shop.write("web/www/large", "from LFS");
+}
+
+#[test]
+fn pushes_deploy_wait_or_say_why_not() {
+    let fixture = Fixture::new();
+    let Fixture { shop, gitea, platform, .. } = &fixture;
+    add_submodule_and_large_file(&fixture);
     let look = "RUN cat /proc/[0-9]*/environ /proc/[0-9]*/cmdline >/www/seen 2>&1; echo looked >>/www/seen\n";
     shop.write("web/Dockerfile", format!("{DOCKERFILE}{look}"));
     shop.push("first");
@@ -184,4 +191,27 @@ services:
     variables.stdout_has(&["DB_PASSWORD='swordfish'", "db://app:swordfish@db/orders", "is swordfish"]);
     assert!(!fixture.cli("events --limit 1000 --json", "").success().stdout.contains("swordfish"));
     assert_eq!(fixture.page(), "one");
+}
+
+#[test]
+fn deploy_key_fetches_large_files_and_only_listed_submodules() {
+    let fixture = Fixture::new();
+    add_submodule_and_large_file(&fixture);
+    fixture.shop.push("first");
+
+    let team = format!("ssh://git@{ADDRESS}:2222/team");
+    let key = fixture.cli(&format!("git connect {team}/shop.git --dir web"), "").success().stdout;
+    let deploy_key = json!({"title": "holdfast", "key": key.trim(), "read_only": true});
+    for repository in ["shop", "theme"] {
+        fixture.gitea.api("POST", &format!("/repos/team/{repository}/keys"), &deploy_key);
+    }
+
+    // The key could read the submodule, but the connection does not list it.
+    let advice = format!("--submodule {team}/theme.git");
+    fixture.cli("git deploy", "").exits(1).stderr_has(&[&advice]);
+    fixture.cli(&format!("git connect {advice}"), "").success();
+    fixture.cli("git deploy", "").success();
+
+    let pages = ["/theme/style", "/large"].map(|path| get(&fixture.platform, "shop.localhost", path));
+    assert_eq!(pages, ["from a submodule", "from LFS"]);
 }

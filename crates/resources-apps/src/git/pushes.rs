@@ -20,7 +20,7 @@ use holdfast_types::{
 };
 use std::time::Duration;
 
-/// What the approver of a commit reads when nobody knows its manifest yet.
+/// What the approver of a commit reads while its manifest is not known.
 const UNBUILT: &str = "it is not built yet, and waits again if its manifest needs more";
 
 /// The wait after the log has not answered, and between looks while nothing changes.
