@@ -169,6 +169,9 @@ fn join_with_lost_response_is_unknown_and_retry_completes() {
     let mut cluster =
         Cluster::of(ClusterOptions { members: 2, spare: 1, flags: &["--failover", "operator"] });
     let secret = cluster.join_token(0);
+    // A member that has only just started knows no leader to forward the join to.
+    cluster.caught_up(&[1, 0]);
+
     // The leader dies after recording the join but before responding to the member that forwarded it.
     cluster.arm(0, Failpoint::MemberAdmitted, 1);
     let lost = cluster.try_join(2, NAMES[2], 1, &secret);
