@@ -292,9 +292,11 @@ impl<'a> Inventory<'a> {
         let index = release
             .filter(|release| !release.manifest.volumes.is_empty())
             .and_then(|_| self.state.replica_of(id));
+        // Until a deploy has succeeded, only the next one can give an instance another cap.
+        let needs_other_cap = self.state.has_outdated_cap(instance) && !matches!(self.mode, Mode::Idle);
         let leaving = ((self.is_leaving(instance) || self.misplaced.contains(&id))
             && !self.state.has_volumes(id))
-            || self.state.has_outdated_cap(instance);
+            || needs_other_cap;
         let useless = self.is_useless(instance);
         let target = match self.mode {
             Mode::Idle => None,

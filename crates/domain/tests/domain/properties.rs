@@ -321,6 +321,21 @@ proptest! {
     }
 }
 
+/// Regression: the status promised a replacement that no deploy was there to make.
+#[test]
+fn new_cap_replaces_nothing_after_a_failed_first_deploy() {
+    let acts = [
+        Act::Apply { app: 1, tag: 0, web: 1, worker: Some(1), mib: 96, shape: 0 },
+        Act::Run { passes: 3 },
+        Act::Cap { app: 1, worker: false, mib: 64 },
+        Act::Apply { app: 1, tag: 4, web: 1, worker: None, mib: 32, shape: 0 },
+        Act::Disable { node: 0 },
+    ];
+    let mut sim = sim(&acts);
+    calm(&mut sim);
+    check_rest(&sim);
+}
+
 /// Regression: a restarted server scaled down and stopped the only instance that edges knew.
 #[test]
 fn silent_edge_does_not_make_ready_instance_surplus() {
