@@ -162,6 +162,10 @@ impl FullAt {
     fn latest(self) -> Timestamp {
         self.count.max(self.bytes)
     }
+
+    fn minus(self, duration: DurationMs) -> Self {
+        Self { count: self.count.minus(duration), bytes: self.bytes.minus(duration) }
+    }
 }
 
 /// The allowances that are not full.
@@ -183,12 +187,11 @@ impl Allowances {
         now: Timestamp,
     ) -> DurationMs {
         let allowance = holder.allowance(kind);
-        let refill = |used: u64, all: u64| DurationMs::from_ms((used * REFILL.as_ms()).div_ceil(all));
         let key = (org, holder.clone(), kind);
         let before = self.used.get(&key).copied().unwrap_or_default();
         let after = FullAt {
-            count: before.count.max(now).plus(refill(amount.count, allowance.count)),
-            bytes: before.bytes.max(now).plus(refill(amount.bytes, allowance.bytes)),
+            count: before.count.max(now).plus(refill_time(amount.count, allowance.count)),
+            bytes: before.bytes.max(now).plus(refill_time(amount.bytes, allowance.bytes)),
         };
         self.used.insert(key, after);
         after.latest().since(now.plus(REFILL))
@@ -205,10 +208,14 @@ impl Allowances {
 
     /// Moves all times back with the log's time, so that a correction neither refills nor blocks an allowance.
     fn set_back(&mut self, by: DurationMs) {
-        let moved = |full: &FullAt| FullAt { count: full.count.minus(by), bytes: full.bytes.minus(by) };
-        self.used = self.used.iter().map(|(key, full)| (key.clone(), moved(full))).collect();
+        self.used = self.used.iter().map(|(key, full)| (key.clone(), full.minus(by))).collect();
         self.swept = self.swept.minus(by);
     }
+}
+
+/// The time in which an allowance of `total` gets back what was `used`.
+fn refill_time(used: u64, total: u64) -> DurationMs {
+    DurationMs::from_ms((used * REFILL.as_ms()).div_ceil(total))
 }
 
 /// Rejects events that are too large, or that exceed an allowance.
@@ -220,16 +227,26 @@ pub(crate) fn check(state: &State, events: &[Event], context: &Context) -> Resul
     if !is_tenant(context.actor) {
         return Ok(());
     }
-    let creates = |event: &&Event| {
-        matches!(event, Event::AppCreated { .. } | Event::EnvironmentCreated { .. } | Event::ExpirySet { .. })
-    };
-    let created: Vec<Event> = events.iter().filter(creates).cloned().collect();
-    let with_new_env = (!created.is_empty()).then(|| applied(state, &created, context));
-    let state = with_new_env.as_ref().unwrap_or(state);
+
+    // The holders of a new app or environment are found only in a state that has it.
+    let creations: Vec<Event> = events.iter().filter(|event| creates_holder(event)).cloned().collect();
+    let state = if creations.is_empty() { state } else { &applied(state, &creations, context) };
+
     let mut allowances = state.allowances.clone();
-    let exceeded =
-        events.iter().flat_map(|event| charge(&mut allowances, state, event, context.actor, context.now));
-    exceeded.max_by_key(|exhausted| exhausted.wait).map_or(Ok(()), |exhausted| Err(exhausted.into()))
+    let mut exceeded = Vec::new();
+    for event in events {
+        exceeded.extend(charge(&mut allowances, state, event, context.actor, context.now));
+    }
+
+    match exceeded.into_iter().max_by_key(|exhausted| exhausted.wait) {
+        Some(exhausted) => Err(exhausted.into()),
+        None => Ok(()),
+    }
+}
+
+/// Whether an event makes an app, an environment or a preview, which later events may be charged to.
+const fn creates_holder(event: &Event) -> bool {
+    matches!(event, Event::AppCreated { .. } | Event::EnvironmentCreated { .. } | Event::ExpirySet { .. })
 }
 
 /// Rejects a release that is too large. The size of a version of secrets is bounded where it is decided.
@@ -329,8 +346,11 @@ fn holders(state: &State, payer: Payer<'_>, actor: Actor) -> Option<(OrgId, Vec<
             } else {
                 Holder::Env { app: app.name.clone(), env: env.name.clone() }
             };
-            let of_app = (env.name.as_str() != PRODUCTION).then(|| Holder::App(app.name.clone()));
-            (app.org, [own, Holder::Org].into_iter().chain(of_app).collect())
+            let mut holders = vec![own, Holder::Org];
+            if env.name.as_str() != PRODUCTION {
+                holders.push(Holder::App(app.name.clone()));
+            }
+            (app.org, holders)
         }
         Payer::Namespace(id) => {
             let (org, path) = state.config.org_and_path(id)?;

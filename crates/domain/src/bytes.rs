@@ -20,7 +20,11 @@ pub(crate) fn deserialize<'de, D: Deserializer<'de>>(from: D) -> Result<Vec<u8>,
 }
 
 pub(crate) fn from_hex<E: de::Error>(digits: &str) -> Result<Vec<u8>, E> {
-    let pair = |nth| u8::from_str_radix(digits.get(nth..nth + 2)?, 16).ok();
-    let bytes: Option<Vec<u8>> = (0..digits.len()).step_by(2).map(pair).collect();
+    let bytes: Option<Vec<u8>> = (0..digits.len()).step_by(2).map(|index| hex_byte(digits, index)).collect();
     bytes.ok_or_else(|| E::custom("expected hexadecimal digits"))
+}
+
+fn hex_byte(digits: &str, index: usize) -> Option<u8> {
+    let pair = digits.get(index..index + 2)?;
+    u8::from_str_radix(pair, 16).ok()
 }

@@ -17,7 +17,7 @@ use crate::{
     state::State,
 };
 use holdfast_types::{
-    Digest, DurationMs, EnvId, HostPattern, OrgId, PathPrefix, Timestamp,
+    Digest, DurationMs, EnvId, HostPattern, OrgId, PathPrefix, RouteId, Timestamp,
     certificate::{Facts, Ledger, Renewal},
     env_fault::{ClosureCause, RouteClosure},
     limits,
@@ -168,9 +168,10 @@ pub(crate) fn decide(
         CertificateCommand::Renew { org, host } => renew(state, context.actor, *org, host),
         CertificateCommand::Delete { org, fingerprint, confirmed } => {
             let mut all = state.certificates.all();
-            if !all.any(|((of, _), stored)| of == org && stored.facts().fingerprint == *fingerprint) {
+            if !all.any(|((owner, _), stored)| owner == org && stored.facts().fingerprint == *fingerprint) {
                 return Err(missing(format!("certificate {fingerprint}")));
             }
+
             let mut decision = confirm("certs delete", fingerprint.as_str(), confirmed)?;
             let deleted = CertificateEvent::Deleted { org: *org, fingerprint: fingerprint.clone() };
             decision.events.push(Event::Certificate(deleted));
@@ -202,48 +203,74 @@ fn check_deployer(state: &State, actor: Actor, org: OrgId, host: &HostPattern) -
 /// Fails if an upload would be served in place of the certificate of another user or token. One from ACME is theirs who
 /// added a route for it.
 fn check_uploader(state: &State, actor: Actor, org: OrgId, facts: &Facts) -> Result<(), NameRefusal> {
-    let by = state.holder_of(actor);
-    let uploaded = state.certificates.uploaded.iter().filter(|((of, _), found)| *of == org && found.by != by);
-    let is_routed_by_actor = |host: &HostPattern| {
-        let mut routes = state.host_names.owner(host).into_iter().flat_map(|env| state.routes_of(env));
-        routes.any(|(_, route)| route.by == by && route.matches.host().as_ref() == Some(host))
-    };
-    let issued = state.served().filter(|(of, host, found)| {
-        let is_valid = !found.is_uploaded && found.age != Age::Expired;
-        *of == org && is_valid && facts.covers(host) && !is_routed_by_actor(host)
-    });
-    let mut theirs = uploaded.map(|((_, name), _)| name).chain(issued.map(|(_, host, _)| host));
-    match theirs.find_map(|other| facts.names.iter().find(|name| name.overlaps(other))) {
-        Some(host) => Err(NameRefusal::NotUploader { host: host.clone() }),
-        None => Ok(()),
+    let uploader = state.holder_of(actor);
+
+    let mut names_of_others = Vec::new();
+    for ((owner, name), stored) in &state.certificates.uploaded {
+        if *owner == org && stored.by != uploader {
+            names_of_others.push(name);
+        }
     }
+    for (owner, host, stored) in state.served() {
+        let is_valid_from_acme = !stored.is_uploaded && stored.age != Age::Expired;
+        if owner == org && is_valid_from_acme && facts.covers(host) && !is_routed_by(state, uploader, host) {
+            names_of_others.push(host);
+        }
+    }
+
+    for other in names_of_others {
+        if let Some(host) = facts.names.iter().find(|name| name.overlaps(other)) {
+            return Err(NameRefusal::NotUploader { host: host.clone() });
+        }
+    }
+    Ok(())
+}
+
+/// Whether a user or a token has added a route for a host to the environment that owns the host.
+fn is_routed_by(state: &State, holder: Actor, host: &HostPattern) -> bool {
+    let Some(env) = state.host_names.owner(host) else { return false };
+    state.routes_of(env).any(|(_, route)| route.by == holder && route.matches.host().as_ref() == Some(host))
 }
 
 /// Fails if an upload adds names beyond the share of its user or token.
 fn check_share(state: &State, actor: Actor, org: OrgId, names: &[HostPattern]) -> Result<(), Rejection> {
-    let by = state.holder_of(actor);
-    let own = state.certificates.uploaded.iter().filter(|((of, _), found)| *of == org && found.by == by);
-    let own: BTreeSet<&HostPattern> = own.map(|((_, name), _)| name).collect();
-    let added = names.iter().filter(|name| !own.contains(*name)).count();
+    let uploader = state.holder_of(actor);
+    let own_names: BTreeSet<&HostPattern> = state
+        .certificates
+        .uploaded
+        .iter()
+        .filter(|((owner, _), stored)| *owner == org && stored.by == uploader)
+        .map(|((_, name), _)| name)
+        .collect();
+
+    let added = names.iter().filter(|name| !own_names.contains(*name)).count();
     if added == 0 {
         return Ok(());
     }
-    at_most("names in the uploaded certificates of one developer", own.len() + added, UPLOADED_NAMES_SHARE)
+    at_most(
+        "names in the uploaded certificates of one developer",
+        own_names.len() + added,
+        UPLOADED_NAMES_SHARE,
+    )
 }
 
 /// Fails if an upload has a name that another org routes, or that is kept for its generated names. An operator of the
 /// cluster may give any org the wildcard of the domain.
 fn check_other_orgs(state: &State, actor: Actor, org: OrgId, names: &[HostPattern]) -> Result<(), Rejection> {
     let is_operator = is_privileged(state, actor);
-    let is_unclaimed =
-        |name: &&HostPattern| state.reserved_label(name).is_some() && state.host_names.owner(name).is_none();
-    if let Some(name) = names.iter().find(is_unclaimed).filter(|_| !is_operator) {
-        return Err(NameRefusal::NotOperator { host: name.clone() }.into());
+    if !is_operator {
+        for name in names {
+            if state.reserved_label(name).is_some() && state.host_names.owner(name).is_none() {
+                return Err(NameRefusal::NotOperator { host: name.clone() }.into());
+            }
+        }
     }
-    let shared = generated::wildcard(&state.domain()).filter(|_| is_operator);
-    let of_others = state.routes.values().filter(|route| state.org_of(route.env) != Some(org));
-    for theirs in of_others.filter_map(|route| route.matches.host()) {
-        if let Some(name) = names.iter().find(|name| name.overlaps(&theirs) && shared.as_ref() != Some(*name))
+
+    let allowed_wildcard = if is_operator { generated::wildcard(&state.domain()) } else { None };
+    let foreign_routes = state.routes.values().filter(|route| state.org_of(route.env) != Some(org));
+    for host in foreign_routes.filter_map(|route| route.matches.host()) {
+        if let Some(name) =
+            names.iter().find(|name| name.overlaps(&host) && allowed_wildcard.as_ref() != Some(*name))
         {
             let cannot = "be in a certificate of this org: upload one without that name";
             return Err(conflict(name.as_str(), "routed by another org", cannot));
@@ -260,9 +287,12 @@ fn upload(
 ) -> Result<Decision, Rejection> {
     state.has_org(org)?;
     let Facts { names, not_after, .. } = &certificate.facts;
-    let kept = state.certificates.uploaded.keys().filter(|(of, _)| *of == org).map(|(_, name)| name);
-    let count = kept.chain(names).collect::<BTreeSet<_>>().len();
+
+    let stored_names =
+        state.certificates.uploaded.keys().filter(|(owner, _)| *owner == org).map(|(_, name)| name);
+    let count = stored_names.chain(names).collect::<BTreeSet<_>>().len();
     at_most("names in the uploaded certificates of an org", count, UPLOADED_NAMES)?;
+
     check_other_orgs(state, actor, org, names)?;
     if !may_change_all(state, actor, org) {
         names.iter().try_for_each(|name| check_deployer(state, actor, org, name))?;
@@ -271,12 +301,13 @@ fn upload(
             check_share(state, actor, org, names)?;
         }
     }
-    let names = match names.as_slice() {
+
+    let name_list = match names.as_slice() {
         [first, _, _, _, ..] => format!("{first} and {} more names", names.len() - 1),
         few => few.iter().map(HostPattern::as_str).collect::<Vec<_>>().join(", "),
     };
     let event = CertificateEvent::Uploaded { org, certificate: certificate.clone() };
-    let summary = format!("uploaded a certificate for {names}, valid until {not_after}");
+    let summary = format!("uploaded a certificate for {name_list}, valid until {not_after}");
     Ok(done(vec![Event::Certificate(event)], summary))
 }
 
@@ -314,7 +345,9 @@ fn record(state: &State, event: &CertificateEvent) -> Decision {
         CertificateEvent::ConsoleNamed { host } => stored.console != *host,
         other => matches!(other, AccountStored { .. } | LimitsUsed { .. }),
     };
-    done(is_new.then(|| Event::Certificate(event.clone())).into_iter().collect(), event.kind())
+
+    let events = if is_new { vec![Event::Certificate(event.clone())] } else { Vec::new() };
+    done(events, event.kind())
 }
 
 /// Whether [`CertificateCommand::Tidy`] has work: a certificate has aged, a challenge is too old, or something is stored
@@ -325,21 +358,8 @@ pub fn needs_cleanup(state: &State, now: Timestamp) -> bool {
 
 fn cleanup_events(state: &State, now: Timestamp) -> Vec<CertificateEvent> {
     let stored = &state.certificates;
-    let mut events = Vec::new();
-    let aged = stored.all().filter(|(_, found)| found.age != Age::of(found.facts(), now));
-    let aged: BTreeMap<_, _> =
-        aged.map(|((org, _), found)| ((*org, &found.facts().fingerprint), found.facts())).collect();
-    if !aged.is_empty() {
-        let served = state.in_use().map(|(org, host, found)| ((org, &found.facts().fingerprint), host));
-        let served: BTreeMap<_, _> = served.collect();
-        events.extend(aged.into_iter().map(|(key, facts)| CertificateEvent::Aged {
-            org: key.0,
-            fingerprint: facts.fingerprint.clone(),
-            not_after: facts.not_after,
-            age: Age::of(facts, now),
-            serves: served.get(&key).map(|host| (*host).clone()),
-        }));
-    }
+    let mut events = aging_events(state, now);
+
     for ((org, host), (_, since)) in &stored.challenges {
         if now.since(*since) >= CHALLENGE_TTL || !state.needs_acme(*org, host) {
             events.push(CertificateEvent::Challenged {
@@ -349,15 +369,47 @@ fn cleanup_events(state: &State, now: Timestamp) -> Vec<CertificateEvent> {
             });
         }
     }
+
     for (org, host) in stored.orders.keys().filter(|(org, host)| !state.needs_acme(*org, host)) {
         events.push(CertificateEvent::OrderStored { org: *org, host: host.clone(), sealed: None });
     }
+
     // A valid certificate outlives its route: a new one for each deploy would use up the CA's limits.
     for key @ (org, host) in stored.renewals.keys() {
-        let is_kept = stored.issued.get(key).is_some_and(|found| found.age != Age::Expired);
-        if !is_kept && !state.needs_acme(*org, host) {
+        let is_valid = stored.issued.get(key).is_some_and(|issued| issued.age != Age::Expired);
+        if !is_valid && !state.needs_acme(*org, host) {
             events.push(CertificateEvent::Dropped { org: *org, host: host.clone() });
         }
+    }
+    events
+}
+
+/// One event for each certificate whose stored age is out of date.
+fn aging_events(state: &State, now: Timestamp) -> Vec<CertificateEvent> {
+    // A certificate is stored once for each of its names.
+    let mut aged = BTreeMap::new();
+    for ((org, _), stored) in state.certificates.all() {
+        let facts = stored.facts();
+        if stored.age != Age::of(facts, now) {
+            aged.insert((*org, &facts.fingerprint), facts);
+        }
+    }
+    if aged.is_empty() {
+        return Vec::new();
+    }
+
+    let served_hosts: BTreeMap<_, _> =
+        state.in_use().map(|(org, host, stored)| ((org, &stored.facts().fingerprint), host)).collect();
+
+    let mut events = Vec::new();
+    for ((org, fingerprint), facts) in aged {
+        events.push(CertificateEvent::Aged {
+            org,
+            fingerprint: fingerprint.clone(),
+            not_after: facts.not_after,
+            age: Age::of(facts, now),
+            serves: served_hosts.get(&(org, fingerprint)).copied().cloned(),
+        });
     }
     events
 }
@@ -377,6 +429,15 @@ pub struct Stored {
 }
 
 impl Stored {
+    fn issued(certificate: Arc<Certificate>) -> Self {
+        Self { certificate, age: Age::Valid, is_uploaded: false, by: Actor::System, env: None }
+    }
+
+    /// The uploader is noted afterwards.
+    fn uploaded(certificate: Arc<Certificate>) -> Self {
+        Self { is_uploaded: true, ..Self::issued(certificate) }
+    }
+
     pub fn facts(&self) -> &Facts {
         &self.certificate.facts
     }
@@ -423,36 +484,39 @@ impl Certificates {
 
     /// The challenges in the plan of edges.
     pub(crate) fn offered(&self) -> Vec<Challenge> {
-        let challenge = |((_, host), (text, _)): (&(OrgId, HostPattern), &(String, Timestamp))| {
-            Some(Challenge { host: host.exact()?, key_authorization: text.clone() })
-        };
-        self.challenges.iter().filter_map(challenge).collect()
+        let mut challenges = Vec::new();
+        for ((_, pattern), (key_authorization, _)) in &self.challenges {
+            if let Some(host) = pattern.exact() {
+                challenges.push(Challenge { host, key_authorization: key_authorization.clone() });
+            }
+        }
+        challenges
     }
 
     /// The places of a certificate of an org.
     fn names_of(map: &ByName<Stored>, org: OrgId, fingerprint: &Digest) -> Vec<(OrgId, HostPattern)> {
-        let its =
-            map.iter().filter(|((of, _), found)| *of == org && found.facts().fingerprint == *fingerprint);
-        its.map(|(key, _)| key.clone()).collect()
+        map.iter()
+            .filter(|((owner, _), stored)| *owner == org && stored.facts().fingerprint == *fingerprint)
+            .map(|(key, _)| key.clone())
+            .collect()
     }
 
-    fn apply(&mut self, event: &CertificateEvent, at: Timestamp) {
-        let stored = |certificate: &Arc<Certificate>, is_uploaded| Stored {
-            certificate: certificate.clone(),
-            age: Age::Valid,
-            is_uploaded,
-            by: Actor::System,
-            env: None,
-        };
+    fn apply(&mut self, event: &CertificateEvent, now: Timestamp) {
         match event.clone() {
             CertificateEvent::Uploaded { org, certificate } => {
-                let covered =
-                    self.uploaded.keys().filter(|(of, name)| *of == org && certificate.facts.covers(name));
-                for key in covered.cloned().collect::<Vec<_>>() {
+                let replaced: Vec<_> = self
+                    .uploaded
+                    .keys()
+                    .filter(|(owner, name)| *owner == org && certificate.facts.covers(name))
+                    .cloned()
+                    .collect();
+                for key in replaced {
                     self.uploaded.remove(&key);
                 }
-                let names = certificate.facts.names.iter();
-                self.uploaded.extend(names.map(|name| ((org, name.clone()), stored(&certificate, true))));
+
+                for name in &certificate.facts.names {
+                    self.uploaded.insert((org, name.clone()), Stored::uploaded(certificate.clone()));
+                }
             }
             CertificateEvent::Deleted { org, fingerprint } => {
                 for key in Self::names_of(&self.uploaded, org, &fingerprint) {
@@ -469,20 +533,23 @@ impl Certificates {
             CertificateEvent::Issued { org, host, certificate, renewal } => {
                 self.orders.remove(&(org, host.clone()));
                 self.renewals.insert((org, host.clone()), renewal);
-                self.issued.insert((org, host), stored(&certificate, false));
+                self.issued.insert((org, host), Stored::issued(certificate));
             }
             CertificateEvent::Scheduled { org, host, renewal } => {
-                set(&mut self.renewals, (org, host), Some(renewal))
+                self.renewals.insert((org, host), renewal);
             }
-            CertificateEvent::OrderStored { org, host, sealed } => set(&mut self.orders, (org, host), sealed),
+            CertificateEvent::OrderStored { org, host, sealed } => {
+                set_or_remove(&mut self.orders, (org, host), sealed)
+            }
             CertificateEvent::Challenged { org, host, key_authorization } => {
-                set(&mut self.challenges, (org, host), key_authorization.map(|text| (text, at)));
+                let challenge = key_authorization.map(|text| (text, now));
+                set_or_remove(&mut self.challenges, (org, host), challenge);
             }
             CertificateEvent::Aged { org, fingerprint, age, .. } => {
                 for map in [&mut self.uploaded, &mut self.issued] {
                     for key in Self::names_of(map, org, &fingerprint) {
-                        if let Some(found) = map.get_mut(&key) {
-                            found.age = age;
+                        if let Some(stored) = map.get_mut(&key) {
+                            stored.age = age;
                         }
                     }
                 }
@@ -492,15 +559,15 @@ impl Certificates {
                 self.renewals.remove(&(org, host));
             }
             CertificateEvent::AccountStored { directory, sealed } => {
-                set(&mut self.accounts, directory, sealed)
+                set_or_remove(&mut self.accounts, directory, sealed)
             }
-            CertificateEvent::LimitsUsed { spent } => Arc::make_mut(&mut self.ledger).merge(&spent, at),
+            CertificateEvent::LimitsUsed { spent } => Arc::make_mut(&mut self.ledger).merge(&spent, now),
             CertificateEvent::ConsoleNamed { host } => self.console = host,
         }
     }
 }
 
-fn set<K: Clone + Ord, V: Clone>(map: &mut OrdMap<K, V>, key: K, value: Option<V>) {
+fn set_or_remove<K: Clone + Ord, V: Clone>(map: &mut OrdMap<K, V>, key: K, value: Option<V>) {
     match value {
         Some(value) => map.insert(key, value),
         None => map.remove(&key),
@@ -547,30 +614,38 @@ impl State {
 
     /// The environment of the first HTTP route for exactly this host.
     pub fn env_of_http_host(&self, host: &HostPattern) -> Option<holdfast_types::EnvId> {
+        let (_, id) = self.http_route_keys(host).next()?;
+        self.routes.get(id).map(|route| route.env)
+    }
+
+    /// The keys and ids of the HTTP routes for exactly this host.
+    fn http_route_keys(&self, host: &HostPattern) -> impl Iterator<Item = (&RouteMatch, &RouteId)> {
         let first = RouteMatch::Http { host: host.clone(), path: PathPrefix::default() };
-        let (key, id) = self.route_keys.range(first..).next()?;
-        let is_its = matches!(key, RouteMatch::Http { host: found, .. } if found == host);
-        Some(self.routes.get(id).filter(|_| is_its)?.env)
+        self.route_keys.range(first..).take_while(
+            move |(key, _)| matches!(key, RouteMatch::Http { host: key_host, .. } if key_host == host),
+        )
     }
 
     /// Whether an operator of the cluster has given out a host name: as the console's, by the domain of generated names,
     /// or by adding a route for it. Any other name may be one that a tenant has merely written down.
     pub fn is_approved_host(&self, host: &HostPattern) -> bool {
-        let first = RouteMatch::Http { host: host.clone(), path: PathPrefix::default() };
-        let is_its = |key: &RouteMatch| matches!(key, RouteMatch::Http { host: found, .. } if found == host);
-        let ids = self.route_keys.range(first..).take_while(|(key, _)| is_its(key));
+        let mut routes = self.http_route_keys(host).filter_map(|(_, id)| self.routes.get(id));
         self.certificates.console.as_ref() == Some(host)
             || self.reserved_label(host).is_some()
-            || ids.filter_map(|(_, id)| self.routes.get(id)).any(|route| self.operates_cluster(route.by))
+            || routes.any(|route| self.operates_cluster(route.by))
     }
 
     /// Whether an org routes a host that is not local, and has uploaded no certificate for it that is still valid.
     pub fn needs_acme(&self, org: OrgId, host: &HostPattern) -> bool {
-        let is_own = |found: &Stored| found.is_uploaded && found.age != Age::Expired;
         // Only the console has no plain HTTP.
-        (!host.is_local() || org == NO_ORG)
-            && self.org_of_host(host) == Some(org)
-            && !self.certificates.chosen(org, host).is_some_and(is_own)
+        let uses_plain_http = host.is_local() && org != NO_ORG;
+        if uses_plain_http || self.org_of_host(host) != Some(org) {
+            return false;
+        }
+
+        let chosen = self.certificates.chosen(org, host);
+        let has_valid_upload = chosen.is_some_and(|stored| stored.is_uploaded && stored.age != Age::Expired);
+        !has_valid_upload
     }
 
     /// Notes who uploaded a certificate.
@@ -578,10 +653,10 @@ impl State {
         let by = self.holder_of(actor);
         let is_org_wide = actor == Actor::System || self.may_deploy_org(actor, org);
         for name in &facts.names {
-            let env = self.host_names.owner(name).filter(|_| !is_org_wide);
-            if let Some(found) = self.certificates.uploaded.get_mut(&(org, name.clone())) {
-                found.by = by;
-                found.env = env;
+            let env = if is_org_wide { None } else { self.host_names.owner(name) };
+            if let Some(stored) = self.certificates.uploaded.get_mut(&(org, name.clone())) {
+                stored.by = by;
+                stored.env = env;
             }
         }
     }
@@ -604,14 +679,18 @@ impl State {
         use CertificateEvent::{Aged, Challenged, ConsoleNamed, Deleted, Dropped, Issued, Uploaded};
         match event.subject() {
             Subject::Org(org) => {
-                drop(self.orgs.entry(org).and_modify(|org| org.sequence = envelope.sequence))
+                if let Some(org) = self.orgs.get_mut(&org) {
+                    org.sequence = envelope.sequence;
+                }
             }
             _ => self.cluster_sequence = envelope.sequence,
         }
+
         self.certificates.apply(event, envelope.at);
         if let Uploaded { org, certificate } = event {
             self.note_uploader(envelope.actor, *org, &certificate.facts);
         }
+
         if let Uploaded { .. }
         | Deleted { .. }
         | Issued { .. }

@@ -41,10 +41,9 @@ pub struct Confirmed {
 impl Confirmed {
     /// Checks its bounds again: a server checks them too, but the log does not depend on that.
     pub(crate) fn check(&self) -> Result<(), Rejection> {
-        let characters = |text: &String| text.chars().count();
-        at_most("characters of a reason", characters(&self.reason), limits::REASON_CHARS)?;
+        at_most("characters of a reason", self.reason.chars().count(), limits::REASON_CHARS)?;
         at_most("acknowledgements of one action", self.acknowledged.len(), limits::ACKNOWLEDGEMENTS)?;
-        let longest = self.acknowledged.iter().map(characters).max().unwrap_or(0);
+        let longest = self.acknowledged.iter().map(|text| text.chars().count()).max().unwrap_or(0);
         at_most("characters of an acknowledgement", longest, limits::ACKNOWLEDGEMENT_CHARS)
     }
 }
@@ -69,12 +68,11 @@ impl Content {
     /// Rejects the act if something has changed since `shown`, and says what.
     pub(crate) fn unchanged_since(&self, shown: &Self) -> Result<(), Rejection> {
         let names = shown.0.keys().chain(self.0.keys().filter(|name| !shown.0.contains_key(*name)));
-        let word = |content: &Self, name| content.0.get(name).cloned().unwrap_or_else(|| "nothing".into());
         let mut what = String::new();
         for name in names.filter(|name| shown.0.get(*name) != self.0.get(*name)) {
             let between = if what.is_empty() { "" } else { "; " };
-            let was = word(shown, name);
-            let is = word(self, name);
+            let was = shown.0.get(name).map_or("nothing", String::as_str);
+            let is = self.0.get(name).map_or("nothing", String::as_str);
             write!(what, "{between}{name} was {was} and is {is}").expect("writing to a string cannot fail");
         }
         if what.is_empty() { Ok(()) } else { Err(Rejection::Moved { what }) }

@@ -163,24 +163,30 @@ pub(crate) fn end_outgrown(
     context: &Context,
 ) -> Result<Vec<Event>, Rejection> {
     let new_roles = gained(&person.granted.roles, after);
-    let is_outgrown = |origin: &Origin| !origin.allows(state, &new_roles, context.now);
+
     let mut events = Vec::new();
-    if !person.hash.is_empty() && is_outgrown(&person.password_origin) {
+    if !person.hash.is_empty() && !person.password_origin.allows(state, &new_roles, context.now) {
         events.push(Event::UserPasswordChanged { person: id, hash: String::new() });
         // A thief of the password may have set up the factor too.
         if person.second_factor.is_some() {
             events.push(Event::SecondFactor(SecondFactorEvent::Reset { person: id }));
         }
     }
-    if person.link.as_ref().is_some_and(|link| is_outgrown(&link.origin)) {
+    if let Some(link) = &person.link
+        && !link.origin.allows(state, &new_roles, context.now)
+    {
         events.push(Event::UserUnlinked { person: id });
     }
     let holder = Some(Holder::Person(id));
     for (token, record) in &state.tokens {
-        if record.holder == holder && record.lives(context.now) && is_outgrown(&record.origin) {
+        if record.holder == holder
+            && record.lives(context.now)
+            && !record.origin.allows(state, &new_roles, context.now)
+        {
             events.push(Event::TokenRevoked { token: *token });
         }
     }
+
     if !events.is_empty() && !can_manage(state, context, after) {
         let is = "logging in with a password, link or token that this grant would end, and you could not set a new one \
                   (ask an admin or owner who could grant all of the user's roles)";
@@ -225,8 +231,10 @@ pub fn ended_by_grant(state: &State, events: &[&Event]) -> Vec<String> {
         _ => None,
     });
     let Some(Person { name, .. }) = user else { return Vec::new() };
+
     let why = "was set by someone who could not grant the new role, or was made with such a login";
     let mut warnings = Vec::new();
+    let mut revoked_tokens = Vec::new();
     let mut has_new_password = false;
     for event in events {
         match event {
@@ -242,20 +250,21 @@ pub fn ended_by_grant(state: &State, events: &[&Event]) -> Vec<String> {
                 "The link of {name} to a login provider and its sessions have ended, because the link {why}. Ask \
                  {name} to log in at the provider: the refusal shows the command that links the right identity."
             )),
-            _ => {}
+Event::TokenRevoked { token } => {
+if let Some(token) = state.tokens.get(token) {
+revoked_tokens.push(token.name.as_str());
+}
+}
+_ => {}
         }
     }
-    let revoked = events.iter().filter_map(|event| match event {
-        Event::TokenRevoked { token } => Some(state.tokens.get(token)?.name.as_str()),
-        _ => None,
-    });
-    let revoked: Vec<&str> = revoked.collect();
+
     // A new password revokes all tokens, whoever made them.
-    if !revoked.is_empty() && !has_new_password {
+    if !revoked_tokens.is_empty() && !has_new_password {
         warnings.push(format!(
             "These tokens of {name} were revoked, because someone who could not grant the new role may have made \
              them: {}. {name} gets a new token with: holdfast login {name} --replace",
-            revoked.join(", ")
+            revoked_tokens.join(", ")
         ));
     }
     warnings

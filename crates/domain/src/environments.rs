@@ -16,8 +16,10 @@ pub(crate) struct Target {
 }
 
 pub(crate) fn find_env(state: &State, id: EnvId) -> Result<&Arc<Environment>, Rejection> {
-    let found = state.envs.get(&id).filter(|_| !state.is_deleted(id));
-    found.ok_or_else(|| missing(format!("environment {id}")))
+    match state.envs.get(&id) {
+        Some(env) if !state.is_deleted(id) => Ok(env),
+        _ => Err(missing(format!("environment {id}"))),
+    }
 }
 
 /// A new environment gets the id `new_env`.
@@ -29,15 +31,22 @@ pub(crate) fn resolve_target(
     context: &Context,
 ) -> Result<Target, Rejection> {
     state.has_org(org)?;
+
     let mut events = Vec::new();
-    let app_id = state.app_names.get(&(org, app.clone())).copied().unwrap_or_else(|| {
-        let id = AppId::from_parts(context.now, context.random_bits(0));
-        events.push(Event::AppCreated { app: id, org, name: app.clone() });
-        id
-    });
-    let env_id = state.env_names.get(&(app_id, env.clone())).copied().unwrap_or_else(|| {
-        events.push(Event::EnvironmentCreated { env: new_env, app: app_id, name: env.clone() });
-        new_env
-    });
+    let app_id = match state.app_names.get(&(org, app.clone())) {
+        Some(id) => *id,
+        None => {
+            let id = AppId::from_parts(context.now, context.random_bits(0));
+            events.push(Event::AppCreated { app: id, org, name: app.clone() });
+            id
+        }
+    };
+    let env_id = match state.env_names.get(&(app_id, env.clone())) {
+        Some(id) => *id,
+        None => {
+            events.push(Event::EnvironmentCreated { env: new_env, app: app_id, name: env.clone() });
+            new_env
+        }
+    };
     Ok(Target { app: app_id, env: env_id, events })
 }

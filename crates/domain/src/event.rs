@@ -123,11 +123,18 @@ impl Role {
 
     /// Whether this role has every permission of another role of users.
     pub fn covers(self, other: Self) -> bool {
-        let rank = |role| Self::PEOPLE.iter().position(|each| *each == role);
-        match other {
-            Self::Auditor => matches!(self, Self::Owner | Self::Admin | Self::Auditor),
-            _ => rank(self).zip(rank(other)).is_some_and(|(own, other)| own <= other),
+        if other == Self::Auditor {
+            return matches!(self, Self::Owner | Self::Admin | Self::Auditor);
         }
+        match (self.rank(), other.rank()) {
+            (Some(own_rank), Some(other_rank)) => own_rank <= other_rank,
+            _ => false,
+        }
+    }
+
+    /// The position of a role in [`Self::PEOPLE`].
+    fn rank(self) -> Option<usize> {
+        Self::PEOPLE.iter().position(|role| *role == self)
     }
 }
 

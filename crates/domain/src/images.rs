@@ -13,11 +13,11 @@
 use crate::{
     decide::{Context, Decision, Rejection, applied, at_most, conflict, done, missing},
     event::{Actor, Envelope, Event, Subject},
-    state::{Release, State, WRITERS},
+    state::{Release, State, Volume, WRITERS},
 };
 use holdfast_types::{
-    ByteSize, Digest, DurationMs, EnvId, Name, NodeId, OrgId, RoleScope, Timestamp, manifest::DeployPolicy,
-    plan::PinnedImage, registry::Repository,
+    ByteSize, Digest, DurationMs, EnvId, Name, NodeId, OrgId, ReleaseId, RoleScope, Timestamp,
+    manifest::DeployPolicy, plan::PinnedImage, registry::Repository,
 };
 use imbl::OrdMap;
 use serde::{Deserialize, Serialize};
@@ -179,6 +179,18 @@ impl AppImages {
         }
     }
 
+    /// Removes the oldest tag of the scopes that have the most.
+    fn evict_tag(&mut self) {
+        let mut tags: Vec<(&String, &Tag)> = self.tags.iter().collect();
+        tags.sort_by_key(|&(name, tag)| (&tag.scopes, tag.at, name));
+
+        let groups = tags.chunk_by(|(_, a), (_, b)| a.scopes == b.scopes);
+        if let Some([(oldest, _), ..]) = groups.max_by_key(|group| group.len()) {
+            let name = String::clone(oldest);
+            self.tags.remove(&name);
+        }
+    }
+
     /// The index that the reference of an image names, if it has that image.
     fn index_of(&self, image: &PinnedImage) -> Option<&Digest> {
         let named = self.find(Repository::of(&image.reference)?.1)?;
@@ -195,67 +207,90 @@ pub(crate) fn decide(
     let (ImageCommand::Push(repository, _)
     | ImageCommand::Prune(repository)
     | ImageCommand::Remove(repository, _)) = command;
-    let org =
-        *state.org_names.get(&repository.org).ok_or_else(|| missing(format!("org {}", repository.org)))?;
+    let Some(&org) = state.org_names.get(&repository.org) else {
+        return Err(missing(format!("org {}", repository.org)));
+    };
     let app = repository.app.clone();
-    let known = state.images.get(repository).cloned().unwrap_or_default();
-    let event = match command {
+    let stored = state.images.get(repository).cloned().unwrap_or_default();
+
+    let mut events = Vec::new();
+    match command {
         ImageCommand::Push(_, push) => {
-            if !known.images.contains_key(&push.digest) {
-                let of_org = state
-                    .images
-                    .iter()
-                    .filter(|(of, _)| of.org == repository.org)
-                    .map(|(_, it)| it.images.len());
-                let part = if push.is_for_preview {
-                    2
-                } else {
-                    state.image_share(context.actor, repository) as usize
-                };
-                at_most("images of an app", known.images.len() + 1, IMAGES / part)?;
-                at_most("images of an org", of_org.sum::<usize>() + 1, IMAGES_OF_ORG / part)?;
+            if !stored.images.contains_key(&push.digest) {
+                check_image_count(state, repository, push, context.actor)?;
             }
+
             let pullable = if push.is_for_preview {
                 state.images_of_previews(repository)
             } else {
                 state.pullable_images(context.actor, repository)
             };
-            let is_usable = |child: &Digest| known.images.contains_key(child) && pullable.contains(child);
-            if let Some(child) = push.children.iter().find(|child| !is_usable(child)) {
-                return Err(missing(format!("manifest {child}")));
+            for child in &push.children {
+                if !stored.images.contains_key(child) || !pullable.contains(child) {
+                    return Err(missing(format!("manifest {child}")));
+                }
             }
-            let opens_image = !pullable.contains(&push.digest);
-            let writes = is_news(&known, push, context.now)? || opens_image;
-            writes.then(|| ImageEvent::Pushed { org, app, push: push.clone() })
+
+            let is_new = check_push(&stored, push, context.now)?;
+            let becomes_pullable = !pullable.contains(&push.digest);
+            if is_new || becomes_pullable {
+                events.push(Event::Image(ImageEvent::Pushed { org, app, push: push.clone() }));
+            }
         }
         ImageCommand::Remove(_, name) => {
             let digest =
-                known.find(name).ok_or_else(|| missing(format!("image {name:.200} of {repository}")))?;
-            let mut digests = known.images[digest].children.clone();
+                stored.find(name).ok_or_else(|| missing(format!("image {name:.200} of {repository}")))?;
+            let mut digests = stored.images[digest].children.clone();
             digests.push(digest.clone());
-            let running = state.needed_images(repository, |_| 0);
-            if let Some(env) = digests.iter().find_map(|digest| running.get(digest)?.first()) {
+
+            // Images that are only kept for rollbacks may be removed.
+            let in_use = state.needed_images(repository, |_| 0);
+            if let Some(env) = digests.iter().find_map(|digest| in_use.get(digest)?.first()) {
                 return Err(conflict(format!("image {name}"), format!("in use by {env}"), "be removed"));
             }
-            Some(ImageEvent::Removed { org, app, digests })
+            events.push(Event::Image(ImageEvent::Removed { org, app, digests }));
         }
         ImageCommand::Prune(_) => {
             let digests = state.expired_images(repository, context.now);
-            (!digests.is_empty()).then_some(ImageEvent::Removed { org, app, digests })
+            if !digests.is_empty() {
+                events.push(Event::Image(ImageEvent::Removed { org, app, digests }));
+            }
         }
-    };
-    Ok(done(event.map(Event::Image).into_iter().collect(), format!("images of {repository}")))
+    }
+    Ok(done(events, format!("images of {repository}")))
 }
 
-/// Checks a push. One that repeats a recent one writes nothing.
-fn is_news(known: &AppImages, push: &Push, now: Timestamp) -> Result<bool, Rejection> {
-    let image = known.images.get(&push.digest);
+/// Rejects one more image if the app or its org has all that the pusher may add.
+fn check_image_count(
+    state: &State,
+    repository: &Repository,
+    push: &Push,
+    actor: Actor,
+) -> Result<(), Rejection> {
+    let divisor = if push.is_for_preview { 2 } else { state.image_share(actor, repository) as usize };
+
+    let app_count = state.images.get(repository).map_or(0, |stored| stored.images.len());
+    at_most("images of an app", app_count + 1, IMAGES / divisor)?;
+
+    let org_count: usize = state
+        .images
+        .iter()
+        .filter(|(other, _)| other.org == repository.org)
+        .map(|(_, stored)| stored.images.len())
+        .sum();
+    at_most("images of an org", org_count + 1, IMAGES_OF_ORG / divisor)
+}
+
+/// Checks a push, and returns whether it is new. One that repeats a recent one writes nothing.
+fn check_push(stored: &AppImages, push: &Push, now: Timestamp) -> Result<bool, Rejection> {
+    let image = stored.images.get(&push.digest);
     let is_recent = image.is_some_and(|image| now.since(image.at).as_ms() < PUSH_GRACE.as_ms() / 2);
     let Some((name, scopes)) = &push.tag else { return Ok(!is_recent) };
-    let Some(tag) = known.tags.get(name) else { return Ok(true) };
+    let Some(tag) = stored.tags.get(name) else { return Ok(true) };
+
     // A preview must not block the name that production pushes next, such as that of the same commit.
-    let mut protected = tag.scopes.iter().filter(|its| !matches!(its, RoleScope::Previews(..)));
-    let is_covered = protected.all(|its| scopes.iter().any(|own| own.contains(its)));
+    let mut protected = tag.scopes.iter().filter(|scope| !matches!(scope, RoleScope::Previews(..)));
+    let is_covered = protected.all(|scope| scopes.iter().any(|own| own.contains(scope)));
     // Nor must staging. Production could neither deploy such a tag nor replace it.
     let is_outranked = scopes.iter().any(covers_production) && !tag.scopes.iter().any(covers_production);
     if !is_covered && !is_outranked {
@@ -275,40 +310,43 @@ fn covers_production(scope: &RoleScope) -> bool {
 
 /// Rejects a deploy of pushed images that its environment may not run, or that are gone.
 pub(crate) fn check_deploy(before: &State, events: &[Event], context: &Context) -> Result<(), Rejection> {
-    let started = |event: &Event| match event {
+    let started = events.iter().find_map(|event| match event {
         Event::DeployStarted { env, release, .. } => Some((*env, *release)),
         _ => None,
-    };
-    let Some((env, release)) = events.iter().find_map(started) else { return Ok(()) };
+    });
+    let Some((env, release)) = started else { return Ok(()) };
+
     let after = applied(before, events, context);
-    let scope = after.env_scope(env);
-    let Some(scope @ (RoleScope::Env(org, app, _) | RoleScope::Preview(org, app, _))) = &scope else {
+    let Some(release) = after.releases.get(&release) else { return Ok(()) };
+    let Some(env_scope) = after.env_scope(env) else { return Ok(()) };
+    let (RoleScope::Env(org, app, _) | RoleScope::Preview(org, app, _)) = &env_scope else {
         return Ok(());
     };
     let own = Repository { org: org.clone(), app: app.clone() };
-    let earlier = || {
-        before
-            .envs
-            .get(&env)
-            .into_iter()
-            .flat_map(|env| &env.releases)
-            .filter_map(|id| before.releases.get(id))
-    };
-    for pinned in after.releases.get(&release).into_iter().flat_map(pinned_of) {
-        let Some((of, name)) = Repository::of(&pinned.reference) else { continue };
-        if of != own {
-            return Err(ImageRefusal::OfOtherApp { of, own }.into());
+
+    for pinned in pinned_of(release) {
+        let Some((repository, name)) = Repository::of(&pinned.reference) else { continue };
+        if repository != own {
+            return Err(ImageRefusal::OfOtherApp { of: repository, own }.into());
         }
+
         let reference = own.reference(&pinned.digest);
-        let Some(known) = before.images.get(&own).filter(|known| known.images.contains_key(&pinned.digest))
+        let Some(stored) =
+            before.images.get(&own).filter(|stored| stored.images.contains_key(&pinned.digest))
         else {
             return Err(ImageRefusal::Removed { reference }.into());
         };
-        let foreign = known.tags.get(name).filter(|tag| !tag.scopes.iter().any(|its| its.contains(scope)));
-        if let Some(tag) = foreign.filter(|_| !earlier().flat_map(pinned_of).any(|it| it == pinned)) {
-            let scopes = tag.scopes_text();
-            let tag = name.to_owned();
-            return Err(ImageRefusal::TagOutOfScope { tag, scopes, reference }.into());
+
+        // An image that an earlier release of the environment has stays allowed, even if its tag is out of scope.
+        let Some(tag) = stored.tags.get(name) else { continue };
+        let is_in_scope = tag.scopes.iter().any(|scope| scope.contains(&env_scope));
+        if !is_in_scope && !before.images_of_env(env).any(|earlier| earlier == pinned) {
+            return Err(ImageRefusal::TagOutOfScope {
+                tag: name.to_owned(),
+                scopes: tag.scopes_text(),
+                reference,
+            }
+            .into());
         }
     }
     Ok(())
@@ -364,15 +402,18 @@ impl State {
     /// The pushed images of an app that a role on only previews may pull.
     pub fn images_of_previews(&self, repository: &Repository) -> Pullable {
         let mut digests = BTreeSet::new();
-        let Some(known) = self.images.get(repository) else { return Pullable::Only(digests) };
-        digests.extend(
-            known.images.iter().filter(|(_, it)| it.is_of_previews).map(|(digest, _)| digest.clone()),
-        );
+        let Some(stored) = self.images.get(repository) else { return Pullable::Only(digests) };
+        for (digest, image) in &stored.images {
+            if image.is_of_previews {
+                digests.insert(digest.clone());
+            }
+        }
+
         for env in self.envs_of_repository(repository).filter(|env| self.is_preview(*env)) {
             for image in self.images_of_env(env) {
                 if Repository::of(&image.reference).is_some() {
                     digests.insert(image.digest.clone());
-                    digests.extend(known.index_of(image).cloned());
+                    digests.extend(stored.index_of(image).cloned());
                 }
             }
         }
@@ -416,95 +457,136 @@ impl State {
         repository: &Repository,
         keep: impl Fn(EnvId) -> usize,
     ) -> BTreeMap<&Digest, BTreeSet<&Name>> {
+        let stored = self.images.get(repository);
+
         let mut needed = BTreeMap::<_, BTreeSet<_>>::new();
         for id in self.envs_of_repository(repository) {
-            let env = &self.envs[&id];
-            let keep = keep(id);
-            // Failed deploys do not displace the releases that have worked.
-            let mut kept = Vec::new();
-            let promoted = self.kept_env(id).map_or(&env.promoted, |deleted| &deleted.promoted);
-            for release in promoted.iter().rev() {
-                if kept.len() < keep && !kept.contains(release) {
-                    kept.push(*release);
+            let env_name = &self.envs[&id].name;
+
+            let mut images: Vec<&PinnedImage> = Vec::new();
+            for release in self.needed_releases(id, keep(id)) {
+                if let Some(release) = self.releases.get(&release) {
+                    images.extend(pinned_of(release));
                 }
             }
-            let deploys = [env.serving, env.rolling, env.latest].into_iter().flatten();
-            kept.extend(deploys.filter_map(|deploy| Some(self.deploys.get(&deploy)?.release)));
-            kept.extend(self.instances_of(id).map(|(_, instance)| instance.release));
-            kept.extend(env.volume_releases.values());
-            kept.extend(self.kept_env(id).and_then(|deleted| deleted.release));
-            let volumes =
-                self.volumes.of_env(id).filter(|(_, it)| !it.is_gone() || !it.report.backups.is_empty());
-            let databases = volumes.filter_map(|(_, it)| Some(&it.database.as_ref()?.image));
-            for image in
-                kept.iter().filter_map(|id| self.releases.get(id)).flat_map(pinned_of).chain(databases)
-            {
+            for (_, volume) in self.volumes.of_env(id) {
+                let has_data = !volume.is_gone() || !volume.report.backups.is_empty();
+                if has_data && let Some(database) = &volume.database {
+                    images.push(&database.image);
+                }
+            }
+
+            for image in images {
+                needed.entry(&image.digest).or_default().insert(env_name);
                 // Without its index, the manifest of the release could not be applied again.
-                let index = self.images.get(repository).and_then(|known| known.index_of(image));
-                for digest in index.into_iter().chain([&image.digest]) {
-                    needed.entry(digest).or_default().insert(&env.name);
+                if let Some(index) = stored.and_then(|stored| stored.index_of(image)) {
+                    needed.entry(index).or_default().insert(env_name);
                 }
             }
         }
         needed
     }
 
-    /// The images of an app that no release needs, that have none of its newest tags, and that were not pushed lately.
-    pub fn expired_images(&self, repository: &Repository, now: Timestamp) -> Vec<Digest> {
-        let Some(known) = self.images.get(repository) else { return Vec::new() };
-        let keep = self.envs_of_repository(repository).map(|env| self.images_kept(env)).max();
-        let mut tags: Vec<&Tag> = known.tags.values().collect();
-        tags.retain(|tag| keep.is_some() || now.since(tag.at) < TAGS_WITHOUT_APP);
-        tags.sort_by_key(|tag| (&tag.scopes, std::cmp::Reverse(tag.at)));
-        // Counted for each scope, so that previews do not displace the tags of production.
-        let keep = keep.unwrap_or(DeployPolicy::default().keep_images as usize);
-        let newest =
-            tags.chunk_by(|one, other| one.scopes == other.scopes).flat_map(|all| all.iter().take(keep));
-        let recent = known.images.iter().filter(|(_, image)| now.since(image.at) < PUSH_GRACE);
-        let mut open: Vec<&Digest> = self.released_images(repository).into_keys().collect();
-        open.extend(newest.map(|tag| &tag.digest).chain(recent.map(|(digest, _)| digest)));
-        let mut kept = BTreeSet::new();
-        while let Some(digest) = open.pop() {
-            if kept.insert(digest) {
-                open.extend(known.images.get(digest).into_iter().flat_map(|image| &image.children));
+    /// The releases that an environment uses, and the last `keep` that served. Some may be listed twice.
+    fn needed_releases(&self, id: EnvId, keep: usize) -> Vec<ReleaseId> {
+        let env = &self.envs[&id];
+        let deleted = self.kept_env(id);
+
+        // Failed deploys do not displace the releases that have worked.
+        let mut releases = Vec::new();
+        let promoted = deleted.map_or(&env.promoted, |deleted| &deleted.promoted);
+        for release in promoted.iter().rev() {
+            if releases.len() < keep && !releases.contains(release) {
+                releases.push(*release);
             }
         }
-        known.images.keys().filter(|digest| !kept.contains(digest)).cloned().collect()
+
+        for deploy in [env.serving, env.rolling, env.latest] {
+            if let Some(deploy) = deploy.and_then(|id| self.deploys.get(&id)) {
+                releases.push(deploy.release);
+            }
+        }
+        releases.extend(self.instances_of(id).map(|(_, instance)| instance.release));
+        releases.extend(env.volume_releases.values());
+        releases.extend(deleted.and_then(|deleted| deleted.release));
+        releases
+    }
+
+    /// The images of an app that no release needs, that have none of its newest tags, and that were not pushed lately.
+    pub fn expired_images(&self, repository: &Repository, now: Timestamp) -> Vec<Digest> {
+        let Some(stored) = self.images.get(repository) else { return Vec::new() };
+        let keep_of_envs = self.envs_of_repository(repository).map(|env| self.images_kept(env)).max();
+        let has_envs = keep_of_envs.is_some();
+        let keep = keep_of_envs.unwrap_or(DeployPolicy::default().keep_images as usize);
+
+        let mut pending: Vec<&Digest> = self.released_images(repository).into_keys().collect();
+
+        // Counted for each scope, so that previews do not displace the tags of production.
+        let mut tags: Vec<&Tag> = stored.tags.values().collect();
+        tags.retain(|tag| has_envs || now.since(tag.at) < TAGS_WITHOUT_APP);
+        tags.sort_by_key(|tag| (&tag.scopes, std::cmp::Reverse(tag.at)));
+        for scope_tags in tags.chunk_by(|a, b| a.scopes == b.scopes) {
+            pending.extend(scope_tags.iter().take(keep).map(|tag| &tag.digest));
+        }
+
+        for (digest, image) in &stored.images {
+            if now.since(image.at) < PUSH_GRACE {
+                pending.push(digest);
+            }
+        }
+
+        // An index that stays needs its manifests.
+        let mut needed = BTreeSet::new();
+        while let Some(digest) = pending.pop() {
+            if needed.insert(digest)
+                && let Some(image) = stored.images.get(digest)
+            {
+                pending.extend(&image.children);
+            }
+        }
+        stored.images.keys().filter(|digest| !needed.contains(digest)).cloned().collect()
     }
 
     /// The images of an app that a node may pull: of its instances, and of its volumes, whose backups are verified in them.
     pub fn images_of_node(&self, node: NodeId, repository: &Repository) -> BTreeSet<&Digest> {
-        let running = self.instances_on(node).filter_map(|(_, instance)| {
-            let release = self.releases.get(&instance.release)?;
-            let image = std::iter::once(release.image_of(&instance.process));
-            Some(image.chain(release.images.layers_of(&instance.process)))
+        let mut images: Vec<&PinnedImage> = Vec::new();
+        for (_, instance) in self.instances_on(node) {
+            if let Some(release) = self.releases.get(&instance.release) {
+                images.push(release.image_of(&instance.process));
+                images.extend(release.images.layers_of(&instance.process));
+            }
+        }
+        for (_, volume) in self.volumes.on_node(node) {
+            images.extend(self.verifying_image(volume));
+            if let Some(database) = &volume.database {
+                images.push(&database.image);
+            }
+        }
+
+        images.retain(|image| {
+            Repository::of(&image.reference).is_some_and(|(source, _)| source == *repository)
         });
-        let verifying = self.volumes.on_node(node).filter_map(|(_, volume)| {
-            let release =
-                self.releases.get(self.envs.get(&volume.env)?.volume_releases.get(&volume.name)?)?;
-            let declared = release.declared_volume(&volume.name)?;
-            Some(release.image_of(declared.users().next()?.0))
-        });
-        let is_pushed =
-            |image: &&PinnedImage| Repository::of(&image.reference).is_some_and(|(of, _)| of == *repository);
-        let databases = self.volumes.on_node(node).filter_map(|(_, it)| Some(&it.database.as_ref()?.image));
-        running
-            .flatten()
-            .chain(verifying)
-            .chain(databases)
-            .filter(is_pushed)
-            .map(|image| &image.digest)
-            .collect()
+        images.into_iter().map(|image| &image.digest).collect()
+    }
+
+    /// The image in which the backups of a volume are verified: that of its first user.
+    fn verifying_image(&self, volume: &Volume) -> Option<&PinnedImage> {
+        let release_id = self.envs.get(&volume.env)?.volume_releases.get(&volume.name)?;
+        let release = self.releases.get(release_id)?;
+        let (user, _) = release.declared_volume(&volume.name)?.users().next()?;
+        Some(release.image_of(user))
     }
 
     /// Also deleted ones whose instances still stop, or that are kept for an undelete.
     fn envs_of_repository<'a>(&'a self, repository: &Repository) -> impl Iterator<Item = EnvId> + use<'a> {
-        let owner = self.org_names.get(&repository.org).map(|org| (*org, repository.app.clone()));
-        let is_own = move |app| {
-            let app = self.apps.get(app);
-            app.zip(owner.as_ref()).is_some_and(|(app, (org, name))| app.org == *org && app.name == *name)
-        };
-        self.envs.iter().filter(move |(_, env)| is_own(&env.app)).map(|(id, _)| *id)
+        let org = self.org_names.get(&repository.org).copied();
+        let name = repository.app.clone();
+        self.envs
+            .iter()
+            .filter(move |(_, env)| {
+                self.apps.get(&env.app).is_some_and(|app| Some(app.org) == org && app.name == name)
+            })
+            .map(|(id, _)| *id)
     }
 
     /// Of how many releases that served an environment keeps the pushed images. The environment must exist.
@@ -516,45 +598,43 @@ impl State {
 
     pub(crate) fn apply_image(&mut self, envelope: &Envelope, event: &ImageEvent) {
         let Some(repository) = event.repository(self) else { return };
-        let mut known = self.images.remove(&repository).unwrap_or_default();
-        let by = envelope.actor;
-        let at = envelope.at;
-        let org = match event.clone() {
-            ImageEvent::Pushed {
-                org, push: Push { digest, size, children, tag, is_for_preview }, ..
-            } => {
-                known
-                    .tags
-                    .extend(tag.map(|(name, scopes)| (name, Tag { digest: digest.clone(), scopes, at })));
-                let is_of_previews = is_for_preview
-                    || self.deploys_only_previews(by, &repository.scope())
-                    || known.images.get(&digest).is_some_and(|image| image.is_of_previews);
-                known.images.insert(digest, Image { size, by, at, children, is_of_previews });
-                if known.tags.len() > TAGS {
-                    let mut tags: Vec<_> =
-                        known.tags.iter().map(|(name, it)| (&it.scopes, it.at, name)).collect();
-                    tags.sort();
-                    let most = tags.chunk_by(|one, other| one.0 == other.0).max_by_key(|all| all.len());
-                    let oldest = most.map(|all| all[0].2.clone());
-                    known.tags.remove(&oldest.unwrap_or_default());
+        let mut stored = self.images.remove(&repository).unwrap_or_default();
+
+        match event {
+            ImageEvent::Pushed { push, .. } => {
+                let Push { digest, size, children, tag, is_for_preview } = push.clone();
+                if let Some((name, scopes)) = tag {
+                    stored.tags.insert(name, Tag { digest: digest.clone(), scopes, at: envelope.at });
                 }
-                org
+
+                let is_of_previews = is_for_preview
+                    || self.deploys_only_previews(envelope.actor, &repository.scope())
+                    || stored.images.get(&digest).is_some_and(|image| image.is_of_previews);
+                let image = Image { size, by: envelope.actor, at: envelope.at, children, is_of_previews };
+                stored.images.insert(digest, image);
+
+                if stored.tags.len() > TAGS {
+                    stored.evict_tag();
+                }
             }
-            ImageEvent::Removed { org, digests, .. } => {
-                digests.iter().for_each(|digest| drop(known.images.remove(digest)));
-                known.tags = known
+            ImageEvent::Removed { digests, .. } => {
+                for digest in digests {
+                    stored.images.remove(digest);
+                }
+                stored.tags = stored
                     .tags
                     .into_iter()
-                    .filter(|(_, tag)| known.images.contains_key(&tag.digest))
+                    .filter(|(_, tag)| stored.images.contains_key(&tag.digest))
                     .collect();
-                org
             }
-        };
-        if let Some(org) = self.orgs.get_mut(&org) {
+        }
+
+        let (ImageEvent::Pushed { org, .. } | ImageEvent::Removed { org, .. }) = event;
+        if let Some(org) = self.orgs.get_mut(org) {
             org.sequence = envelope.sequence;
         }
-        if !known.images.is_empty() {
-            self.images.insert(repository, known);
+        if !stored.images.is_empty() {
+            self.images.insert(repository, stored);
         }
     }
 }

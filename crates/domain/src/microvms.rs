@@ -67,21 +67,37 @@ pub(crate) fn decide(
     let MicrovmCommand { org, env, required } = command.clone();
     state.has_org(org)?;
     check_operator(state, context.actor, "change where microVMs are required")?;
+
     let summary = summary(state, command);
-    if state.microvms.get(&(org, env.clone())).map(|it| it.microvm) == required {
+    let current = state.microvms.get(&(org, env.clone())).map(|requirement| requirement.microvm);
+    if current == required {
         return Ok(done(Vec::new(), summary));
     }
-    for (id, found) in envs_in(state, org, env.as_ref()).into_iter().filter(|_| required.is_some()) {
-        // Where nothing serves, a run gets the release that was tried last.
-        let releases = [found.serving.or(found.latest), found.rolling].map(|deploy| state.release_of(deploy));
-        let mut volumes = releases.into_iter().flatten().flat_map(|release| &release.manifest.volumes);
-        if let Some(shared) = volumes.find(|volume| volume.is_shared()) {
-            let env = state.env_label(id);
-            let volume = shared.name.clone();
-            return Err(MicrovmRefusal::SharedVolume { env, volume }.into());
-        }
+
+    if required.is_some() {
+        check_no_shared_volumes(state, org, env.as_ref())?;
     }
     Ok(done(vec![Event::MicrovmsSet { org, env, required }], summary))
+}
+
+fn check_no_shared_volumes(
+    state: &State,
+    org: OrgId,
+    scope: Option<&EnvLabel>,
+) -> Result<(), MicrovmRefusal> {
+    for (id, env) in envs_in(state, org, scope) {
+        // Where nothing serves, a run gets the release that was tried last.
+        for deploy in [env.serving.or(env.latest), env.rolling] {
+            let Some(release) = state.release_of(deploy) else { continue };
+            if let Some(shared) = release.manifest.volumes.iter().find(|volume| volume.is_shared()) {
+                return Err(MicrovmRefusal::SharedVolume {
+                    env: state.env_label(id),
+                    volume: shared.name.clone(),
+                });
+            }
+        }
+    }
+    Ok(())
 }
 
 /// What holds for the scope after a command. It shows a misspelled name, for which the requirement would protect nothing.
@@ -93,8 +109,15 @@ fn summary(state: &State, MicrovmCommand { org, env, required }: &MicrovmCommand
         }
         Some(label) => label.to_string(),
     };
-    let of_org = state.microvms.get(&(*org, None)).filter(|_| env.is_some());
-    match required.iter().chain(of_org.map(|it| &it.microvm)).map(|it| it.allow_emulation).min() {
+
+    // An environment is also under the requirement of its org, and the stricter one holds.
+    let mut microvms = Vec::from_iter(*required);
+    if env.is_some()
+        && let Some(of_org) = state.microvms.get(&(*org, None))
+    {
+        microvms.push(of_org.microvm);
+    }
+    match microvms.iter().map(|microvm| microvm.allow_emulation).min() {
         Some(true) => format!("{scope} must use microVMs, which may be emulated"),
         Some(false) => format!("{scope} must use microVMs with KVM"),
         None => format!("{scope} has no requirement of microVMs"),
@@ -112,6 +135,7 @@ pub(crate) fn check_deploy(
     let app = state.app_names.get(&(org, manifest.app.clone()));
     let id = app.and_then(|app| state.env_names.get(&(*app, env.clone()))).copied();
     let counts = state.replicas(id.and_then(|id| state.envs.get(&id)).map(Arc::as_ref), manifest);
+
     for (index, declared) in manifest.volumes.iter().enumerate() {
         if required.is_some() && declared.is_shared() {
             let problem = "an operator requires microVMs here, and a microVM cannot share a volume; give each process a \
@@ -121,9 +145,13 @@ pub(crate) fn check_deploy(
                 problem: problem.to_owned(),
             });
         }
-        let replicas = 0..declared.count(&counts);
-        for (_, volume) in replicas.filter_map(|replica| state.volumes.named(id?, &declared.name, replica)) {
-            declared.users().try_for_each(|(user, _)| check_mount(state, manifest, user, volume))?;
+
+        let Some(id) = id else { continue };
+        for replica in 0..declared.count(&counts) {
+            let Some((_, volume)) = state.volumes.named(id, &declared.name, replica) else { continue };
+            for (user, _) in declared.users() {
+                check_mount(state, manifest, user, volume)?;
+            }
         }
     }
     Ok(())
@@ -136,10 +164,14 @@ pub(crate) fn check_mount(
     user: &Name,
     volume: &Volume,
 ) -> Result<(), ValidationError> {
-    let microvm = || manifest.workload(user)?.microvm(state.required_microvm(volume.env));
-    if !volume.needs_trust() || microvm().is_some() {
+    if !volume.needs_trust() {
         return Ok(());
     }
+    let required = state.required_microvm(volume.env);
+    if manifest.workload(user).is_some_and(|workload| workload.microvm(required).is_some()) {
+        return Ok(());
+    }
+
     let name = volume.short_name();
     let problem = format!(
         "volume {name} has been written by a microVM, so the host does not mount it for a container; use runtime = \
@@ -153,7 +185,7 @@ pub(crate) fn check_planned(state: &State, events: &[Event], context: &Context) 
     let Some(planned) = context.cause else { return Ok(()) };
     for event in events {
         if let Event::InstanceAllocated { env, .. } = event
-            && state.requirements_of(*env).any(|it| it.since > planned)
+            && state.requirements_of(*env).any(|requirement| requirement.since > planned)
         {
             return Err(conflict("the placement", "older than a requirement of microVMs", "be used"));
         }
@@ -163,13 +195,14 @@ pub(crate) fn check_planned(state: &State, events: &[Event], context: &Context) 
 
 /// One environment of an org with the previews of its pull requests, or all, also deleted ones whose instances still stop.
 fn envs_in<'a>(state: &'a State, org: OrgId, scope: Option<&EnvLabel>) -> Vec<(EnvId, &'a Environment)> {
-    let is_in = |env: &Environment| {
-        let app = state.apps.get(&env.app).filter(|app| app.org == org);
-        app.is_some_and(|app| {
-            scope.is_none_or(|it| it.app == app.name && names_of(env).any(|name| *name == it.env))
-        })
-    };
-    state.envs.iter().map(|(id, env)| (*id, env.as_ref())).filter(|(_, env)| is_in(env)).collect()
+    let mut envs = Vec::new();
+    for (id, env) in &state.envs {
+        let Some(app) = state.apps.get(&env.app).filter(|app| app.org == org) else { continue };
+        if scope.is_none_or(|label| label.app == app.name && names_of(env).any(|name| *name == label.env)) {
+            envs.push((*id, env.as_ref()));
+        }
+    }
+    envs
 }
 
 /// The names whose requirements hold for an environment.
@@ -182,17 +215,23 @@ pub fn placed_before(state: &State, org: OrgId, scope: Option<&EnvLabel>) -> Opt
     if state.microvms.is_empty() {
         return None;
     }
+
+    let kinds = [(None, "in containers"), (Some(MicroVm { allow_emulation: true }), "that may be emulated")];
     let mut texts = Vec::new();
     for (id, _) in envs_in(state, org, scope) {
         let Some(required) = state.required_microvm(id) else { continue };
-        let count = |microvm: Option<MicroVm>| {
-            let own = state.instances_of(id).filter(|(_, it)| it.holds_memory() && it.microvm == microvm);
-            if microvm == Some(required) { 0 } else { own.count() }
-        };
-        let kinds =
-            [(None, "in containers"), (Some(MicroVm { allow_emulation: true }), "that may be emulated")];
-        let counts = kinds.into_iter().map(|(microvm, kind)| (count(microvm), kind)).filter(|it| it.0 > 0);
-        texts.extend(counts.map(|(count, kind)| format!("{} has {count} {kind}", state.env_label(id))));
+        for (microvm, kind) in kinds {
+            if microvm == Some(required) {
+                continue;
+            }
+            let count = state
+                .instances_of(id)
+                .filter(|(_, instance)| instance.holds_memory() && instance.microvm == microvm)
+                .count();
+            if count > 0 {
+                texts.push(format!("{} has {count} {kind}", state.env_label(id)));
+            }
+        }
     }
     listed(texts.into_iter())
 }
@@ -222,7 +261,7 @@ pub fn warnings(state: &State, org: OrgId, scope: Option<&EnvLabel>) -> Vec<Stri
 
 /// The stricter one of an org's and an environment's.
 fn strictest(requirements: impl Iterator<Item = Requirement>) -> Option<MicroVm> {
-    requirements.map(|it| it.microvm).min_by_key(|it| it.allow_emulation)
+    requirements.map(|requirement| requirement.microvm).min_by_key(|microvm| microvm.allow_emulation)
 }
 
 impl State {
@@ -268,8 +307,9 @@ impl State {
         (org, scope): (OrgId, Option<EnvLabel>),
         required: Option<MicroVm>,
     ) {
-        let Some(found) = self.orgs.get_mut(&org) else { return };
-        found.sequence = envelope.sequence;
+        let Some(record) = self.orgs.get_mut(&org) else { return };
+        record.sequence = envelope.sequence;
+
         let envs: Vec<EnvId> = envs_in(self, org, scope.as_ref()).into_iter().map(|(id, _)| id).collect();
         match required {
             Some(microvm) => self.microvms.insert((org, scope), Requirement { microvm, since: envelope.id }),

@@ -7,7 +7,7 @@ use crate::{
     volumes::mounts::{mounts, planned},
 };
 use holdfast_types::{
-    Digest, EnvId, Generation, Name, NamespacePath, NodeId, OrgId, ReleaseId, limits,
+    Digest, EnvId, Generation, InstanceId, Name, NamespacePath, NodeId, OrgId, ReleaseId, limits,
     manifest::{EnvLabel, Process},
     plan::{
         Backend, Desired, EdgePlan, EdgeRoute, InstancePlan, InstanceSpec, NodePlan, PinnedImage, RouteMatch,
@@ -27,56 +27,68 @@ const IMAGES_KEPT: usize = 4;
 /// The plan of a node; `None` for an unknown node. `identity` is that of this log.
 pub fn node_plan(state: &State, identity: &str, id: NodeId) -> Option<NodePlan> {
     let generation = state.plan_generation(id)?;
+
     let mut instances = BTreeMap::new();
     for (instance_id, instance) in state.instances_on(id) {
-        let Some(env) = state.envs.get(&instance.env) else { continue };
-        let Some(app) = state.apps.get(&env.app) else { continue };
-        let Some(org) = state.orgs.get(&app.org) else { continue };
-        let gone =
+        let Some(spec) = instance_spec(state, instance_id, instance) else { continue };
+        let must_stop =
             instance.released || matches!(instance.state, InstanceState::Failed | InstanceState::Stopped);
-        let names = EnvNames { org: org.name.clone(), app: app.name.clone(), env: env.name.clone() };
-        let mut spec = if let Some(build) = state.build(instance_id) {
-            // The agent knows the builder's image.
-            let image = PinnedImage {
-                reference: "holdfast-builder".to_owned(),
-                digest: Digest::from_sha256([0; 32]),
-            };
-            let spec = of_process(names, instance, &build.workload(), image);
-            let Some(run) = state.runs.get(instance_id) else { continue };
-            InstanceSpec { env_id: state.sandbox_of(run), ..spec }
-        } else {
-            let Some(release) = state.releases.get(&instance.release) else { continue };
-            let Some(process) = release.manifest.workload(&instance.process) else { continue };
-            let delivery = state.delivery(release, &instance.process, instance.secrets);
-            let volumes = mounts(state, instance_id, &release.manifest);
-            specification(names, instance, release, process, volumes, &delivery)
-        };
-        state.specify_database(instance_id, &mut spec);
-        state.runs.get(instance_id).into_iter().for_each(|run| run.specify(&mut spec));
-        let desired = if gone { Desired::Stopped } else { Desired::Running };
+        let desired = if must_stop { Desired::Stopped } else { Desired::Running };
         instances.insert(instance_id, InstancePlan { desired, spec });
     }
+
     let PlanVersion { cluster, epoch, generation, .. } = name(state, identity, generation);
+
+    // Remote instances and service names add their own grants to those within the node.
     let mut allowed = allowed(state, id);
     let remote = crate::network::remote_instances::remote(state, id, &mut allowed);
     let services = crate::network::service_names::services(state, id, &mut allowed);
-    let kept_images = kept_images(state, id);
-    let adoption = state.adoption();
-    let volumes = planned(state, id);
+
     Some(NodePlan {
         node: id,
         cluster,
         epoch,
         generation,
-        adoption,
+        adoption: state.adoption(),
         instances,
         allowed,
-        kept_images,
+        kept_images: kept_images(state, id),
         remote,
         services,
-        volumes,
+        volumes: planned(state, id),
         sleep: crate::sleep::planned(state, id),
     })
+}
+
+/// What an instance runs; `None` if the state lacks its environment, or its release or build.
+fn instance_spec(state: &State, id: InstanceId, instance: &Instance) -> Option<InstanceSpec> {
+    let env = state.envs.get(&instance.env)?;
+    let app = state.apps.get(&env.app)?;
+    let org = state.orgs.get(&app.org)?;
+    let names = EnvNames { org: org.name.clone(), app: app.name.clone(), env: env.name.clone() };
+
+    let mut spec = if let Some(build) = state.build(id) {
+        let run = state.runs.get(id)?;
+        // The agent knows the builder's image.
+        let image =
+            PinnedImage { reference: "holdfast-builder".to_owned(), digest: Digest::from_sha256([0; 32]) };
+        InstanceSpec {
+            env_id: state.sandbox_of(run),
+            ..process_spec(names, instance, &build.workload(), image)
+        }
+    } else {
+        let release = state.releases.get(&instance.release)?;
+        let process = release.manifest.workload(&instance.process)?;
+        let delivery = state.delivery(release, &instance.process, instance.secrets);
+        let volumes = mounts(state, id, &release.manifest);
+        specification(names, instance, release, process, volumes, &delivery)
+    };
+
+    state.specify_database(id, &mut spec);
+    if let Some(run) = state.runs.get(id) {
+        run.specify(&mut spec);
+    }
+    Some(spec)
 }
 
 /// The images of releases that were promoted last in each environment that has instances on a node.
@@ -97,19 +109,28 @@ fn kept_images(state: &State, node: NodeId) -> BTreeSet<Digest> {
 
 /// Which environments on this node may connect to another there, by that other.
 fn allowed(state: &State, node: NodeId) -> BTreeMap<EnvId, BTreeSet<EnvId>> {
-    let label = |id: EnvId| {
-        let env = state.envs.get(&id)?;
-        let app = state.apps.get(&env.app)?;
-        Some((app.org, EnvLabel { app: app.name.clone(), env: env.name.clone() }))
-    };
     let envs: BTreeSet<EnvId> = state.instances_on(node).map(|(_, instance)| instance.env).collect();
-    let here: BTreeMap<_, EnvId> = envs.iter().filter_map(|id| Some((label(*id)?, *id))).collect();
-    let of = |env: EnvId| {
-        let org = state.org_of(env)?;
-        let from = state.allows(env).into_iter().filter_map(|from| here.get(&(org, from.clone())).copied());
-        Some((env, from.collect::<BTreeSet<_>>())).filter(|(_, from)| !from.is_empty())
-    };
-    envs.iter().filter_map(|env| of(*env)).collect()
+
+    let mut envs_by_label = BTreeMap::new();
+    for id in &envs {
+        if let Some(env) = state.envs.get(id)
+            && let Some(app) = state.apps.get(&env.app)
+        {
+            let label = EnvLabel { app: app.name.clone(), env: env.name.clone() };
+            envs_by_label.insert((app.org, label), *id);
+        }
+    }
+
+    let mut allowed = BTreeMap::<EnvId, BTreeSet<EnvId>>::new();
+    for target in envs {
+        let Some(org) = state.org_of(target) else { continue };
+        for label in state.allows(target) {
+            if let Some(client) = envs_by_label.get(&(org, label.clone())) {
+                allowed.entry(target).or_default().insert(*client);
+            }
+        }
+    }
+    allowed
 }
 
 /// The names of an environment, its app and its org.
@@ -133,13 +154,17 @@ fn specification(
     // A node replaces references and escapes itself if the instance has named secrets.
     let has_names = secret_names.is_some_and(|names| !names.is_empty());
     let process = if has_names { Cow::Borrowed(process) } else { process.for_node() };
+
     let mut variables = process.env.clone();
-    variables
-        .extend(delivery.variables.iter().map(|name| (name.to_string(), format!("${{secrets.{name}}}"))));
+    for name in &delivery.variables {
+        variables.insert(name.to_string(), format!("${{secrets.{name}}}"));
+    }
+
+    let gets_no_secrets = secret_names.is_some_and(|names| names.is_empty());
     let has_no_probe = process.probe().is_none() && process.ports.is_empty();
     InstanceSpec {
         variables,
-        secrets: instance.secrets.filter(|_| secret_names.is_none_or(|names| !names.is_empty())),
+        secrets: if gets_no_secrets { None } else { instance.secrets },
         secret_names: secret_names.cloned().unwrap_or_default(),
         config: release.manifest.config.namespaces.clone(),
         release: Some(release.number),
@@ -147,13 +172,16 @@ fn specification(
         routed: routed(&release.manifest, &instance.process),
         volumes,
         restricted_pull: release.is_restricted(&instance.process),
-        ..of_process(names, instance, &process, release.image_of(&instance.process).clone())
+        ..process_spec(names, instance, &process, release.image_of(&instance.process).clone())
     }
 }
 
 /// The part of a specification that needs no release.
-fn of_process(names: EnvNames, instance: &Instance, process: &Process, image: PinnedImage) -> InstanceSpec {
+fn process_spec(names: EnvNames, instance: &Instance, process: &Process, image: PinnedImage) -> InstanceSpec {
     let EnvNames { org, app, env } = names;
+    let hostname = process.hostname.as_ref().or(instance.host_name.as_ref());
+    let has_default_pids_limit = process.pids_limit == limits::INSTANCE_PIDS;
+
     InstanceSpec {
         org,
         app,
@@ -181,11 +209,11 @@ fn of_process(names: EnvNames, instance: &Instance, process: &Process, image: Pi
         shm: process.shm,
         user: process.user.clone(),
         working_dir: process.working_dir.clone(),
-        hostname: process.hostname.clone().or_else(|| instance.host_name.clone()),
+        hostname: hostname.cloned(),
         tmpfs: process.tmpfs.clone(),
         extra_hosts: process.extra_hosts.clone(),
         open_files: process.open_files,
-        pids_limit: Some(process.pids_limit).filter(|limit| *limit != limits::INSTANCE_PIDS),
+        pids_limit: if has_default_pids_limit { None } else { Some(process.pids_limit) },
         restart: process.restart,
         max_restarts: process.max_restarts,
         stable: None,
@@ -231,11 +259,11 @@ pub fn edge_plan_of(state: &State, identity: &str, id: NodeId) -> EdgePlan {
 /// get it with its first backend. A route that has served stays without backends: its requests are not another app's.
 /// A redirect needs no backend, and allowed ranges and passwords wait for none.
 fn would_shadow(state: &State, route: &Route) -> bool {
-    let (RouteMatch::Http { .. }, Some(process), false) =
-        (&route.matches, &route.process, route.rules.is_restricted())
-    else {
+    let Some(process) = &route.process else { return false };
+    if !matches!(route.matches, RouteMatch::Http { .. }) || route.rules.is_restricted() {
         return false;
-    };
+    }
+
     let serving = state.envs.get(&route.env).and_then(|env| state.release_of(env.serving));
     serving.is_none_or(|release| declared(release, process, route).is_none())
         && state.route_keys.keys().any(|other| *other != route.matches && other.covers(&route.matches))
@@ -245,64 +273,72 @@ fn would_shadow(state: &State, route: &Route) -> bool {
 pub fn edge_plan(state: &State, identity: &str) -> EdgePlan {
     let mut routes = BTreeMap::new();
     for (id, route) in &state.routes {
-        // Instances are many and releases few: each is asked once.
-        let mut known = BTreeMap::new();
-        let backends: Vec<Backend> = state
-            .instances_of(route.env)
-            .filter(|(_, instance)| {
-                instance.state == InstanceState::Ready && route.leads_to(&instance.process)
-            })
-            .filter_map(|(instance_id, instance)| {
-                let backend_protocol = *known.entry(instance.release).or_insert_with(|| {
-                    backend_protocol(state.releases.get(&instance.release)?, &instance.process, route)
-                });
-                let backend_protocol = backend_protocol?;
-                let address = SocketAddr::from((instance.address, backend_protocol.port));
-                let proxy_protocol = (backend_protocol.proxy_protocol != route.proxy_protocol)
-                    .then_some(backend_protocol.proxy_protocol);
-                Some(Backend {
-                    instance: instance_id,
-                    env: instance.env,
-                    address,
-                    proxy_protocol,
-                    version: backend_protocol.version,
-                })
-            })
-            .collect();
+        let backends = ready_backends(state, route);
         if backends.is_empty() && would_shadow(state, route) {
             continue;
         }
+
         let own_instances = match route.rules.allow_from {
             Some(_) => state.instances_of(route.env).map(|(id, instance)| (id, instance.address)).collect(),
             None => BTreeMap::new(),
         };
-        let env = state.envs.get(&route.env);
-        let is_stopped =
-            env.zip(route.process.as_ref()).is_some_and(|(env, name)| env.stopped.contains(name));
-        let woken = state
+        let is_stopped = match (state.envs.get(&route.env), &route.process) {
+            (Some(env), Some(process)) => env.stopped.contains(process),
+            _ => false,
+        };
+        let wakes = state
             .instances_of(route.env)
-            .filter(|(_, it)| it.is_woken_by_edges() && route.leads_to(&it.process));
-        let wakes = woken.filter_map(|(_, instance)| Some(state.nodes.get(&instance.node)?.prefix)).collect();
-        let matches = route.matches.clone();
-        routes.insert(
-            *id,
-            EdgeRoute {
-                env: route.env,
-                matches,
-                proxy_protocol: route.proxy_protocol,
-                backends,
-                http: route.http,
-                rules: route.rules.clone(),
-                own_instances,
-                password: None,
-                is_stopped,
-                wakes,
-            },
-        );
+            .filter(|(_, instance)| instance.is_woken_by_edges() && route.leads_to(&instance.process))
+            .filter_map(|(_, instance)| state.nodes.get(&instance.node))
+            .map(|node| node.prefix)
+            .collect();
+
+        let edge_route = EdgeRoute {
+            env: route.env,
+            matches: route.matches.clone(),
+            proxy_protocol: route.proxy_protocol,
+            backends,
+            http: route.http,
+            rules: route.rules.clone(),
+            own_instances,
+            password: None,
+            is_stopped,
+            wakes,
+        };
+        routes.insert(*id, edge_route);
     }
+
     let PlanVersion { cluster, epoch, generation, .. } = name(state, identity, state.edge_generation);
-    let served = state.served().map(|(_, host, found)| (host.clone(), found.facts().fingerprint.clone()));
-    let certificates = served.collect();
+    let certificates =
+        state.served().map(|(_, host, stored)| (host.clone(), stored.facts().fingerprint.clone())).collect();
     let challenges = state.certificates.offered();
     EdgePlan { cluster, epoch, generation, adoption: state.adoption(), routes, certificates, challenges }
+}
+
+/// The ready instances that serve a route.
+fn ready_backends(state: &State, route: &Route) -> Vec<Backend> {
+    // Instances are many and releases few: each is asked once.
+    let mut protocols = BTreeMap::new();
+
+    let mut backends = Vec::new();
+    for (id, instance) in state.instances_of(route.env) {
+        if instance.state != InstanceState::Ready || !route.leads_to(&instance.process) {
+            continue;
+        }
+        let protocol = protocols.entry(instance.release).or_insert_with(|| {
+            let release = state.releases.get(&instance.release)?;
+            backend_protocol(release, &instance.process, route)
+        });
+        let Some(protocol) = *protocol else { continue };
+
+        let differs_from_route = protocol.proxy_protocol != route.proxy_protocol;
+        backends.push(Backend {
+            instance: id,
+            env: instance.env,
+            address: SocketAddr::from((instance.address, protocol.port)),
+            proxy_protocol: differs_from_route.then_some(protocol.proxy_protocol),
+            version: protocol.version,
+        });
+    }
+    backends
 }

@@ -15,7 +15,7 @@ use crate::{
 };
 use holdfast_types::{
     DurationMs, EnvId, EventId, Name, NamespaceId, NamespacePath, OrgId, PersonId, RoleScope, Timestamp,
-    TokenId, git::Privilege,
+    git::Privilege,
 };
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeSet;
@@ -48,21 +48,21 @@ impl Granted {
 
     /// Replaces the roles, and returns the highest.
     pub(crate) fn set(&mut self, roles: Roles, event: EventId) -> Option<Role> {
-        let is_kept =
-            |(scope, old): (&RoleScope, &Role)| roles.get(scope).is_some_and(|new| new.covers(*old));
-        if !self.roles.iter().all(is_kept) {
-            self.reduced = event;
-        }
         // The default roles were never in force if the next event replaces them.
-        if event != self.created.next() {
-            let matters = |(scope, role): &(&RoleScope, &Role)| {
-                **scope != RoleScope::Cluster || Role::OPERATORS.contains(role)
-            };
-            let lost = self.roles.iter().filter(matters).filter(|held| !is_kept(*held));
-            let former =
-                lost.map(|(scope, _)| scope.org().cloned().map_or(RoleScope::Cluster, RoleScope::Org));
-            self.former.extend(former);
+        let were_in_force = event != self.created.next();
+
+        for (scope, old) in &self.roles {
+            if roles.get(scope).is_some_and(|new| new.covers(*old)) {
+                continue;
+            }
+            self.reduced = event;
+
+            let was_usable = *scope != RoleScope::Cluster || Role::OPERATORS.contains(old);
+            if were_in_force && was_usable {
+                self.former.insert(scope.org().cloned().map_or(RoleScope::Cluster, RoleScope::Org));
+            }
         }
+
         self.roles = roles;
         Role::PEOPLE.into_iter().find(|role| self.roles.values().any(|held| held == role))
     }
@@ -109,11 +109,15 @@ fn create_org(state: &State, name: &Name, context: &Context) -> Result<Decision,
         return Err(Rejection::NameTaken { what: "org", name: name.clone() });
     }
     at_most("orgs", state.orgs.len() + 1, ORGS_MAX)?;
+
     let org = OrgId::from_parts(context.now, context.random_bits(0));
     let mut events = vec![Event::OrgCreated { org, name: name.clone() }];
+
     let holder = state.holder_of(context.actor);
     let role = state.roles_on(context.actor, &RoleScope::Cluster).next();
-    if let Some((granted, role)) = state.granted(holder).zip(role) {
+    if let Some(granted) = state.granted(holder)
+        && let Some(role) = role
+    {
         let mut roles = granted.roles.clone();
         roles.insert(RoleScope::Org(name.clone()), role);
         events.push(Event::RolesSet { holder, roles });
@@ -129,7 +133,7 @@ fn grant(
     context: &Context,
 ) -> Result<Decision, Rejection> {
     at_most("scopes in one request", on.len(), ROLES_MAX)?;
-    let (who, before) = match holder {
+    let (holder_text, before) = match holder {
         Actor::Person(id) => {
             let person = find_user(state, id)?;
             check_user_unchanged(person, context)?;
@@ -144,29 +148,36 @@ fn grant(
         }
         _ => return Err(missing(format!("valid token {holder} with roles of its own"))),
     };
+
     let mut roles = before.clone();
     for scope in on {
-        match role {
-            Some(role) => roles.insert(scope.clone(), role),
-            None => Some(roles.remove(scope).ok_or_else(|| missing(format!("a role of {who} on {scope}")))?),
-        };
+        if let Some(role) = role {
+            roles.insert(scope.clone(), role);
+        } else if roles.remove(scope).is_none() {
+            return Err(missing(format!("a role of {holder_text} on {scope}")));
+        }
     }
     check_roles(state, &roles)?;
     keeps_owners(state, holder, &roles, context.now)?;
+
     let mut events = Vec::new();
     if roles != *before {
         events.push(Event::RolesSet { holder, roles: roles.clone() });
     }
     match holder {
-        Actor::Person(id) => events.extend(end_outgrown(state, id, find_user(state, id)?, &roles, context)?),
+        Actor::Person(id) => {
+            let person = find_user(state, id)?;
+            events.extend(end_outgrown(state, id, person, &roles, context)?);
+        }
         Actor::Token(id) => check_token_grant(state, id, &roles, context.now)?,
         Actor::System | Actor::Node(_) => {}
     }
+
     let scopes = on.iter().map(ToString::to_string).collect::<Vec<_>>().join(", ");
-    let summary = format!(
-        "{who} has {} on {scopes}",
-        role.map_or("no role".to_owned(), |role| format!("the role {role}"))
-    );
+    let summary = match role {
+        Some(role) => format!("{holder_text} has the role {role} on {scopes}"),
+        None => format!("{holder_text} has no role on {scopes}"),
+    };
     Ok(done(events, summary))
 }
 
@@ -180,29 +191,57 @@ fn check_roles(state: &State, roles: &Roles) -> Result<(), Rejection> {
         let why = "must be previews:ORG/APP for all previews, or env:ORG/APP/ENV for one name";
         return Err(Rejection::Invalid { what: format!("the scope {scope}"), why });
     }
-    roles.iter().try_for_each(|(scope, role)| match scope.org() {
-        Some(org) if !state.org_names.contains_key(org) => Err(missing(format!("org {org}"))),
-        _ => check_role(*role),
-    })
+
+    for (scope, role) in roles {
+        if let Some(org) = scope.org()
+            && !state.org_names.contains_key(org)
+        {
+            return Err(missing(format!("org {org}")));
+        }
+        check_role(*role)?;
+    }
+    Ok(())
 }
 
 /// Keeps an admin of a part of an org from using up the org's users and tokens. A token counts for at least a day, since
 /// the state never forgets one.
 fn check_share(state: &State, roles: &Roles, context: &Context) -> Result<(), Rejection> {
-    let own: Vec<&RoleScope> = state.roles_of(context.actor).map(|(scope, _)| scope).collect();
-    let governs = |scope| state.has_role(context.actor, &[Role::Owner, Role::Admin], Some(scope));
-    let is_wide = |scope: &RoleScope| scope.org().is_some_and(|org| governs(RoleScope::Org(org.clone())));
-    if context.actor == Actor::System || governs(RoleScope::Cluster) || roles.keys().all(is_wide) {
+    let actor = context.actor;
+    if actor == Actor::System || governs(state, actor, RoleScope::Cluster) {
         return Ok(());
     }
-    let is_recent = |id: &TokenId| context.now.since(id.time()) < TOKEN_COUNTS_FOR;
-    let tokens = state.tokens.iter().filter(|(id, token)| token.lives(context.now) || is_recent(id));
-    let people = state.people.values().filter(|person| person.is_present()).map(|person| &person.granted);
-    let is_within =
-        |scope: &RoleScope| *scope != RoleScope::Cluster && own.iter().any(|own| own.contains(scope));
-    let held = people.chain(tokens.map(|(_, token)| &token.granted));
-    let count = held.filter(|granted| granted.roles.keys().any(is_within)).count();
+    let governs_all_orgs = roles
+        .keys()
+        .all(|scope| scope.org().is_some_and(|org| governs(state, actor, RoleScope::Org(org.clone()))));
+    if governs_all_orgs {
+        return Ok(());
+    }
+
+    let mut holders: Vec<&Granted> =
+        state.people.values().filter(|person| person.is_present()).map(|person| &person.granted).collect();
+    for (id, token) in &state.tokens {
+        let is_recent = context.now.since(id.time()) < TOKEN_COUNTS_FOR;
+        if token.lives(context.now) || is_recent {
+            holders.push(&token.granted);
+        }
+    }
+
+    let own_scopes: Vec<&RoleScope> = state.roles_of(actor).map(|(scope, _)| scope).collect();
+    let count = holders.iter().filter(|granted| has_role_within(granted, &own_scopes)).count();
     at_most("users and recent tokens in your scopes", count + 1, HOLDERS_IN_PART_MAX)
+}
+
+/// Whether an actor is an owner or an admin of a scope.
+fn governs(state: &State, actor: Actor, scope: RoleScope) -> bool {
+    state.has_role(actor, &[Role::Owner, Role::Admin], Some(scope))
+}
+
+/// Whether a user or a token has a role inside one of these scopes. A role on the cluster does not count.
+fn has_role_within(granted: &Granted, scopes: &[&RoleScope]) -> bool {
+    granted
+        .roles
+        .keys()
+        .any(|held| *held != RoleScope::Cluster && scopes.iter().any(|scope| scope.contains(held)))
 }
 
 /// Rejects leaving a user or a token with these roles, if an org or the cluster would lose its last owner.
@@ -212,26 +251,34 @@ pub(crate) fn keeps_owners(
     after: &Roles,
     now: Timestamp,
 ) -> Result<(), Rejection> {
-    let owns = |roles: &Roles, scope: &RoleScope| roles.get(scope) == Some(&Role::Owner);
-    let owners = |scope: &RoleScope| {
-        let people = state.people.values().filter(|person| person.is_present()).map(|person| &person.granted);
-        let tokens = state.tokens.values().filter(|token| token.lives(now)).map(|token| &token.granted);
-        people.chain(tokens).filter(|granted| owns(&granted.roles, scope)).count()
-    };
-    let before = state.granted(holder).into_iter().flat_map(|granted| &granted.roles);
-    let mut lost = before.filter(|(scope, role)| {
-        **role == Role::Owner
-            && matches!(scope, RoleScope::Cluster | RoleScope::Org(_))
-            && !owns(after, scope)
-    });
-    if lost.any(|(scope, _)| owners(scope) < 2) { Err(Rejection::LastOwner) } else { Ok(()) }
+    let Some(before) = state.granted(holder) else { return Ok(()) };
+    for (scope, role) in &before.roles {
+        let needs_owner = matches!(scope, RoleScope::Cluster | RoleScope::Org(_));
+        let loses_ownership = *role == Role::Owner && after.get(scope) != Some(&Role::Owner);
+        if needs_owner && loses_ownership && count_owners(state, scope, now) < 2 {
+            return Err(Rejection::LastOwner);
+        }
+    }
+    Ok(())
+}
+
+fn count_owners(state: &State, scope: &RoleScope, now: Timestamp) -> usize {
+    let people = state.people.values().filter(|person| person.is_present()).map(|person| &person.granted);
+    let tokens = state.tokens.values().filter(|token| token.lives(now)).map(|token| &token.granted);
+    people.chain(tokens).filter(|granted| granted.roles.get(scope) == Some(&Role::Owner)).count()
 }
 
 impl State {
     /// What a new user or token of an org holds, unless it is given other roles.
     pub fn default_roles(&self, org: OrgId, role: Role) -> Roles {
-        let cluster = (self.first_org == Some(org)).then_some(RoleScope::Cluster);
-        self.org_scope(org).into_iter().chain(cluster).map(|scope| (scope, role)).collect()
+        let mut roles = Roles::new();
+        if let Some(scope) = self.org_scope(org) {
+            roles.insert(scope, role);
+        }
+        if self.first_org == Some(org) {
+            roles.insert(RoleScope::Cluster, role);
+        }
+        roles
     }
 
     /// The user of a token that has one; otherwise the actor itself.
@@ -336,6 +383,6 @@ pub(crate) fn check_role(role: Role) -> Result<(), Rejection> {
 }
 
 pub(crate) fn find_user(state: &State, id: PersonId) -> Result<&Person, Rejection> {
-    let found = state.people.get(&id).filter(|person| person.is_present());
-    found.ok_or_else(|| missing(format!("user {id}")))
+    let person = state.people.get(&id).filter(|person| person.is_present());
+    person.ok_or_else(|| missing(format!("user {id}")))
 }

@@ -8,10 +8,10 @@ use crate::{
     event::{Actor, Event, Subject},
     previews::PreviewRefusal,
     routes::owners::GrantEvent,
-    state::{State, WRITERS},
+    state::{Release, State, WRITERS},
 };
 use holdfast_types::{
-    EnvId, OrgId, RoleScope, Timestamp,
+    AppId, EnvId, OrgId, RoleScope, Timestamp,
     git::Privilege,
     manifest::EnvLabel,
     plan::RouteMatch,
@@ -36,6 +36,7 @@ pub(crate) fn check(before: &State, decision: &Decision, context: &Context) -> R
     if !before.roles_of(actor).any(|(scope, _)| matches!(scope, RoleScope::Previews(..))) {
         return Ok(());
     }
+
     // What an operator does to nodes and keys affects every environment, but it deploys nothing.
     let deploys = events
         .iter()
@@ -43,20 +44,26 @@ pub(crate) fn check(before: &State, decision: &Decision, context: &Context) -> R
     if before.operates_cluster(actor) && !deploys {
         return Ok(());
     }
+
     let after = applied(before, events, context);
-    let all = affected([before, &after], decision, actor);
-    let may = |scope: Option<RoleScope>| before.has_role(actor, &WRITERS, scope);
-    let is_by_previews = all.iter().any(|env| may(before.previews_scope(env.org, &env.label.app)));
-    let is_by_name =
-        all.iter().any(|env| may(before.named_env_scope(env.org, &env.label.app, &env.label.env)));
+    let envs = affected([before, &after], decision, actor);
+    let is_by_previews = envs
+        .iter()
+        .any(|env| before.has_role(actor, &WRITERS, before.previews_scope(env.org, &env.label.app)));
+    let is_by_name = envs.iter().any(|env| {
+        let scope = before.named_env_scope(env.org, &env.label.app, &env.label.env);
+        before.has_role(actor, &WRITERS, scope)
+    });
     if !is_by_previews || is_by_name {
         return Ok(());
     }
+
     // Only the withdrawal of a grant reaches a second environment: it removes routes there.
-    if all.len() > 1 || events.iter().any(|event| matches!(event, Event::Grant(GrantEvent::Given(_)))) {
+    if envs.len() > 1 || events.iter().any(|event| matches!(event, Event::Grant(GrantEvent::Given(_)))) {
         return Err(PreviewRefusal::Grant);
     }
-    for env in &all {
+
+    for env in &envs {
         if !env.is_preview {
             return Err(PreviewRefusal::NotPreview(env.label.clone()));
         }
@@ -86,37 +93,57 @@ pub(crate) fn check_fork(
 ) -> Result<(), PreviewRefusal> {
     let after = applied(before, &decision.events, context);
     let Some(env) = decision.done.env.and_then(|env| describe(&after, env)) else { return Ok(()) };
-    let release = after.release_of(after.envs[&env.id].target());
-    let needs_login =
-        |reference: &str| login_name(reference).is_some_and(|it| before.logins.get(env.org, &it).is_some());
+
+    if check_name(before, &env, context.now).is_err() {
+        return Err(PreviewRefusal::Fork("a name that a role or another environment's allow_from refers to"));
+    }
+    if check_routes(&after, env.id, &decision.events, |_| false).is_err() {
+        return Err(PreviewRefusal::Fork("a host name or a port of its own"));
+    }
+    if !after.allows(env.id).is_empty() {
+        return Err(PreviewRefusal::Fork("network.allow_from"));
+    }
+
+    let record = &after.envs[&env.id];
+    let release = after.release_of(record.target());
+    if release.is_some_and(|release| !release.manifest.config.namespaces.is_empty()) {
+        return Err(PreviewRefusal::Fork("config.namespaces"));
+    }
+
+    let has_copied_volume = after.volumes.of_env(env.id).any(|(_, volume)| volume.origin != Origin::Empty);
+    if has_copied_volume || release.is_some_and(|release| copies_database(release)) {
+        return Err(PreviewRefusal::Fork("data of another environment"));
+    }
+
+    let Some(release) = release else { return Ok(()) };
+    let images: Vec<&String> = release.images.all().map(|image| &image.pinned.reference).collect();
+    if images.iter().any(|image| before.is_granted(context.actor, &Privilege::of_image(image))) {
+        return Err(PreviewRefusal::Fork("an image that a person has granted to other pull requests"));
+    }
     // What the app itself runs from a registry, such as its database, is no secret to those who read its repository.
-    let is_of_app = |reference: &str| {
-        let siblings = before.envs.values().filter(|it| it.app == after.envs[&env.id].app);
-        let mut serving = siblings.filter_map(|it| before.release_of(it.serving));
-        serving.any(|it| it.images.all().any(|image| image.pinned.reference == reference))
-    };
-    let images: Vec<&String> =
-        release.iter().flat_map(|it| it.images.all()).map(|image| &image.pinned.reference).collect();
-    let what = if check_name(before, &env, context.now).is_err() {
-        "a name that a role or another environment's allow_from refers to"
-    } else if check_routes(&after, env.id, &decision.events, |_| false).is_err() {
-        "a host name or a port of its own"
-    } else if !after.allows(env.id).is_empty() {
-        "network.allow_from"
-    } else if release.is_some_and(|it| !it.manifest.config.namespaces.is_empty()) {
-        "config.namespaces"
-    } else if release.is_some_and(|it| it.manifest.databases().any(|(_, it)| it.copy_from.is_some()))
-        || after.volumes.of_env(env.id).any(|(_, it)| it.origin != Origin::Empty)
+    if images
+        .iter()
+        .any(|image| needs_login(before, env.org, image) && !is_served_by_app(before, record.app, image))
     {
-        "data of another environment"
-    } else if images.iter().any(|image| before.is_granted(context.actor, &Privilege::of_image(image))) {
-        "an image that a person has granted to other pull requests"
-    } else if images.iter().any(|image| needs_login(image) && !is_of_app(image)) {
-        "a new image from a registry at which the org is logged in"
-    } else {
-        return Ok(());
-    };
-    Err(PreviewRefusal::Fork(what))
+        return Err(PreviewRefusal::Fork("a new image from a registry at which the org is logged in"));
+    }
+    Ok(())
+}
+
+fn copies_database(release: &Release) -> bool {
+    release.manifest.databases().any(|(_, database)| database.copy_from.is_some())
+}
+
+/// Whether an image is from a registry at which an org is logged in.
+fn needs_login(state: &State, org: OrgId, reference: &str) -> bool {
+    login_name(reference).is_some_and(|registry| state.logins.get(org, &registry).is_some())
+}
+
+/// Whether an environment of an app serves a release with this image.
+fn is_served_by_app(state: &State, app: AppId, reference: &str) -> bool {
+    let mut serving =
+        state.envs.values().filter(|env| env.app == app).filter_map(|env| state.release_of(env.serving));
+    serving.any(|release| release.images.all().any(|image| image.pinned.reference == reference))
 }
 
 /// The environments of a decision. What it creates is only in the later state, what it removes only in the earlier one.
@@ -157,11 +184,14 @@ fn describe(state: &State, id: EnvId) -> Option<Affected> {
 /// Rejects a new preview under a name that is meant for another environment.
 fn check_name(before: &State, env: &Affected, now: Timestamp) -> Result<(), PreviewRefusal> {
     let label = &env.label;
-    let admits =
-        |other: &EnvId| before.org_of(*other) == Some(env.org) && before.allows(*other).contains(label);
-    if before.envs.keys().any(admits) {
+    let is_admitted = before
+        .envs
+        .keys()
+        .any(|other| before.org_of(*other) == Some(env.org) && before.allows(*other).contains(label));
+    if is_admitted {
         return Err(PreviewRefusal::Admitted(label.clone()));
     }
+
     // The environment's deployer would put secrets and data into an environment that this role reads, and that expires.
     let named = before.named_env_scope(env.org, &label.app, &label.env);
     if named.is_some_and(|scope| has_deployer(before, &scope, now)) {
@@ -172,8 +202,8 @@ fn check_name(before: &State, env: &Affected, now: Timestamp) -> Result<(), Prev
 
 /// Whether a user or a token may deploy by a role on exactly this scope.
 fn has_deployer(state: &State, scope: &RoleScope, now: Timestamp) -> bool {
-    let tokens = state.tokens.values().filter(|it| it.lives(now)).map(|it| &it.granted);
-    let users = state.people.values().filter(|it| it.is_present()).map(|it| &it.granted);
+    let tokens = state.tokens.values().filter(|token| token.lives(now)).map(|token| &token.granted);
+    let users = state.people.values().filter(|user| user.is_present()).map(|user| &user.granted);
     tokens.chain(users).any(|granted| granted.roles.get(scope).is_some_and(|role| WRITERS.contains(role)))
 }
 

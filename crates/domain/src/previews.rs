@@ -133,6 +133,7 @@ fn apply_with_expiry(
     if !(LIFETIME_MIN..=LIFETIME_MAX).contains(&lifetime) {
         return Err(PreviewRefusal::Lifetime(lifetime).into());
     }
+
     match state.env_of(org, &label) {
         Some(env) if state.is_preview(env) => {}
         Some(_) => return Err(PreviewRefusal::Permanent(label).into()),
@@ -142,11 +143,14 @@ fn apply_with_expiry(
             check_secrets(apply)?;
         }
     }
+
     let mut decision = dispatch(state, apply, context)?;
     let env = decision.done.env.ok_or_else(|| missing(format!("environment {label}")))?;
+
     // Right after its creation, so that its releases and routes get the scope of a preview.
-    let created = decision.events.iter().position(|event| matches!(event, Event::EnvironmentCreated { .. }));
-    decision.events.insert(created.map_or(0, |index| index + 1), Event::ExpirySet { env, left: lifetime });
+    let creation = decision.events.iter().position(|event| matches!(event, Event::EnvironmentCreated { .. }));
+    let index = creation.map_or(0, |index| index + 1);
+    decision.events.insert(index, Event::ExpirySet { env, left: lifetime });
     decision.done.summary = format!("{}; the preview expires in {lifetime}", decision.done.summary);
     Ok(decision)
 }
@@ -167,8 +171,12 @@ fn check_secrets(apply: &Command) -> Result<(), Rejection> {
 
 fn check_count(state: &State, org: OrgId, name: &Name) -> Result<(), Rejection> {
     let app = state.app_names.get(&(org, name.clone()));
-    let is_own = |id: &&EnvId| !state.is_deleted(**id) && state.envs.get(*id).map(|env| &env.app) == app;
-    let count = state.previews.keys().filter(is_own).count();
+    let count = state
+        .previews
+        .keys()
+        .filter(|id| !state.is_deleted(**id))
+        .filter(|id| state.envs.get(*id).map(|env| &env.app) == app)
+        .count();
     at_most(
         format!("previews of {name} (delete one with holdfast envs delete ENV --app {name})"),
         count + 1,
@@ -184,10 +192,11 @@ fn age(
     passed: DurationMs,
     context: &Context,
 ) -> Result<Decision, Rejection> {
-    let preview = state.previews.get(&env).filter(|it| it.event == since && !state.is_deleted(env));
-    let Some(preview) = preview.filter(|_| context.actor == Actor::System) else {
+    let Some(preview) = state.previews.get(&env) else { return Ok(Decision::default()) };
+    if context.actor != Actor::System || preview.event != since || state.is_deleted(env) {
         return Ok(Decision::default());
-    };
+    }
+
     let Some(left) = preview.left_after(passed, context.now) else {
         return Ok(done(deletion(state, env, None)?, format!("preview {} expired", state.env_label(env))));
     };
@@ -213,8 +222,11 @@ impl State {
     /// The scope of an environment as that of a preview, if its name is a preview's or is free.
     pub fn as_preview(&self, scope: &RoleScope) -> Option<RoleScope> {
         let RoleScope::Env(org, app, env) = scope else { return None };
-        let found = self.env_of(*self.org_names.get(org)?, &EnvLabel { app: app.clone(), env: env.clone() });
-        found.is_none_or(|id| self.is_preview(id)).then(|| scope.clone().into_preview())
+        let org = *self.org_names.get(org)?;
+        match self.env_of(org, &EnvLabel { app: app.clone(), env: env.clone() }) {
+            Some(id) if !self.is_preview(id) => None,
+            _ => Some(scope.clone().into_preview()),
+        }
     }
 
     pub(crate) fn apply_expiry(&mut self, envelope: &Envelope, id: EnvId, left: DurationMs) {

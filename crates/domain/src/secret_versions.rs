@@ -63,6 +63,66 @@ impl Default for VersionDetails {
     }
 }
 
+impl VersionDetails {
+    /// The origin of a new value that replaces `earlier`.
+    fn origin_after(&self, earlier: Option<&SecretValue>) -> Origin {
+        match self {
+            Self::User { .. } | Self::Copied { .. } => {
+                let last_applied = earlier.and_then(SecretValue::last_applied);
+                Origin::User { replaced: last_applied.cloned().map(Box::new) }
+            }
+            Self::Apply { .. } | Self::Rollback { .. } => Origin::Apply,
+        }
+    }
+
+    /// How a new value that replaces `earlier` becomes a variable, if it does.
+    fn variable_after(&self, name: &SecretKey, earlier: Option<&SecretValue>) -> Option<Variable> {
+        if let Self::User { variables } | Self::Copied { variables, .. } = self
+            && let Some(variable) = variables.get(name)
+        {
+            return Some(variable.clone());
+        }
+
+        // A new value is secret unless its user says otherwise.
+        let variable = earlier?.variable.clone()?;
+        Some(Variable { is_plain: false, ..variable })
+    }
+
+    /// Applies the authors, confirmations and restored values that it names to the values of a new version.
+    fn complete(&self, values: &mut BTreeMap<SecretKey, SecretValue>, bundle: &Bundle, actor: Actor) {
+        match self {
+            Self::User { .. } => {}
+            Self::Copied { authors, .. } => {
+                for (name, value) in values {
+                    if let Some(author) = authors.get(name) {
+                        value.by = *author;
+                    }
+                }
+            }
+            Self::Apply { confirmed, reused } => {
+                for (name, value) in values {
+                    if reused.contains(name) {
+                        value.by = bundle.rolled_back(name).map_or(actor, |earlier| earlier.by);
+                    }
+                    if confirmed.contains(name) {
+                        let applied = SecretValue { origin: Origin::Apply, ..value.clone() };
+                        value.origin = Origin::User { replaced: Some(Box::new(applied)) };
+                    }
+                }
+            }
+            Self::Rollback { restored } => {
+                for (name, number) in restored {
+                    if let Some(version) = bundle.versions.get(number)
+                        && let Some(value) = version.values.get(name)
+                    {
+                        values.insert(name.clone(), value.clone());
+                    }
+                }
+            }
+        }
+    }
+}
+
 impl SecretEvent {
     /// The stable name that users and scripts see.
     pub const fn kind(&self) -> &'static str {
@@ -194,9 +254,13 @@ impl Bundle {
 
     /// The last value of a secret that a rollback removed, as opposed to one that was unset.
     pub fn rolled_back(&self, name: &SecretKey) -> Option<&SecretValue> {
-        let (last, value) =
-            self.versions.iter().rev().find_map(|(number, it)| Some((number, it.values.get(name)?)))?;
-        self.versions.get(&(last + 1))?.back_to.map(|_| value)
+        let (number, value) = self
+            .versions
+            .iter()
+            .rev()
+            .find_map(|(number, version)| Some((number, version.values.get(name)?)))?;
+        let next_version = self.versions.get(&(number + 1))?;
+        if next_version.back_to.is_some() { Some(value) } else { None }
     }
 }
 
@@ -235,10 +299,24 @@ impl Release {
         self.manifest.databases().any(|(database, _)| login_secrets(database).contains(name))
     }
 
+    /// Whether a value is in the file with all secrets. A variable for other processes stays out of that file, unless the
+    /// manifest asks for it.
+    fn lists_among_all_secrets(&self, name: &SecretKey, value: &SecretValue) -> bool {
+        let Some(variable) = &value.variable else { return true };
+        let Recipients::App(own_image) = &variable.recipients else { return false };
+
+        let was_set_before_first_deploy = own_image.workloads.is_empty();
+        self.workloads().places(name)
+            || (was_set_before_first_deploy && self.manifest.secrets.required.contains(name))
+    }
+
     /// The secrets that a process or task gets; `None` means all, in a release without references.
     pub fn secrets_of(&self, process: &Name) -> Option<&BTreeSet<SecretKey>> {
         static NONE: BTreeSet<SecretKey> = BTreeSet::new();
-        (!self.secret_names.is_empty()).then(|| self.secret_names.get(process).unwrap_or(&NONE))
+        if self.secret_names.is_empty() {
+            return None;
+        }
+        Some(self.secret_names.get(process).unwrap_or(&NONE))
     }
 }
 
@@ -262,70 +340,78 @@ struct NewVersion<'a> {
 }
 
 impl State {
-    /// What a process or task of a release gets of a version of its environment's secrets.
+    /// Works out which secrets of a version a process or task gets, and which of them become variables.
     pub fn delivery(&self, release: &Release, process: &Name, version: Option<u32>) -> Delivery {
-        let named = release.secrets_of(process).cloned();
-        let found = version.and_then(|number| self.secrets.bundles.get(&release.env)?.versions.get(&number));
-        let passwords = release.manifest.route_passwords();
-        let is_special =
-            |(name, value): (&SecretKey, &SecretValue)| value.variable.is_some() || passwords.contains(name);
-        let Some(found) = found.filter(|it| it.values.iter().any(is_special)) else {
-            return Delivery { names: named, variables: BTreeSet::new() };
+        let referenced = release.secrets_of(process).cloned();
+        let Some(version) = self.bundle_version(release.env, version) else {
+            return Delivery { names: referenced, variables: BTreeSet::new() };
         };
+
+        // Without variables and route passwords, the references in the manifest decide alone.
+        let passwords = release.manifest.route_passwords();
+        let has_variables = version.values.values().any(|value| value.variable.is_some());
+        let has_passwords = version.values.keys().any(|name| passwords.contains(name));
+        if !has_variables && !has_passwords {
+            return Delivery { names: referenced, variables: BTreeSet::new() };
+        }
+
         let workloads = release.workloads();
-        let gets_all = named.is_none();
-        let mut names = named.unwrap_or_default();
+        let gets_all_secrets = referenced.is_none();
+        let mut names = referenced.unwrap_or_default();
         let mut variables = BTreeSet::new();
-        // An instance gets the password of a route only by a reference.
-        for (name, value) in found.values.iter().filter(|(name, _)| !passwords.contains(*name)) {
-            let is_given = value.variable.as_ref().is_some_and(|it| workloads.gives(name, it, process));
-            // A variable for other processes stays out of the file with all secrets, unless the manifest asks for it.
-            let is_for_all = match value.variable.as_ref().map(|variable| &variable.recipients) {
-                None => true,
-                // A value that was set before the first deploy had no processes to be kept for.
-                Some(Recipients::App(own)) => {
-                    workloads.places(name)
-                        || (own.workloads.is_empty() && release.manifest.secrets.required.contains(name))
-                }
-                Some(Recipients::Only(_)) => false,
-                Some(Recipients::Builds) => {
-                    names.remove(name);
-                    continue;
-                }
-            };
-            if is_given {
-                variables.insert(name.clone());
+        for (name, value) in &version.values {
+            // An instance gets the password of a route only by a reference.
+            if passwords.contains(name) {
+                continue;
             }
-            if is_given || (gets_all && is_for_all) {
+            if value.is_for_builds() {
+                names.remove(name);
+                continue;
+            }
+
+            if value.variable.as_ref().is_some_and(|variable| workloads.gives(name, variable, process)) {
+                variables.insert(name.clone());
+                names.insert(name.clone());
+            } else if gets_all_secrets && release.lists_among_all_secrets(name, value) {
                 names.insert(name.clone());
             }
         }
         Delivery { names: Some(names), variables }
     }
 
+    fn bundle_version(&self, env: EnvId, number: Option<u32>) -> Option<&Arc<BundleVersion>> {
+        self.secrets.bundles.get(&env)?.versions.get(&number?)
+    }
+
     /// The names that a deploy still waits for: what its release requires and its environment has not.
     /// Empty for one that waits for none.
     pub fn missing_secrets(&self, deploy: &Deploy) -> BTreeSet<SecretKey> {
-        let release = self.releases.get(&deploy.release).filter(|_| self.awaits_secrets(deploy));
-        let Some(release) = release else { return BTreeSet::new() };
+        if !self.awaits_secrets(deploy) {
+            return BTreeSet::new();
+        }
+        let Some(release) = self.releases.get(&deploy.release) else { return BTreeSet::new() };
         let needed = release.manifest.needed_secrets().into_iter();
         needed.filter(|name| !self.has_secret(Some(deploy.env), name)).collect()
     }
 
     /// Whether nothing is placed for a deploy yet because secrets are missing that it requires.
     pub fn awaits_secrets(&self, deploy: &Deploy) -> bool {
-        let requires = || {
-            let release = self.releases.get(&deploy.release);
-            release.is_some_and(|release| !release.manifest.needed_secrets().is_empty())
-        };
-        deploy.state == DeployState::Started && deploy.secrets.is_none() && requires()
+        if deploy.state != DeployState::Started || deploy.secrets.is_some() {
+            return false;
+        }
+        let release = self.releases.get(&deploy.release);
+        release.is_some_and(|release| !release.manifest.needed_secrets().is_empty())
     }
 
     /// The deploy that instances are placed for: the one under way, unless it still waits for secrets; then
     /// what serves is kept running.
     pub fn placed_for(&self, env: &Environment) -> Option<DeployId> {
-        let waits = |id: &DeployId| self.deploys.get(id).is_some_and(|deploy| self.awaits_secrets(deploy));
-        env.rolling.filter(|id| !waits(id)).or(env.serving)
+        if self.deploy_awaiting_secrets(env).is_some() { env.serving } else { env.target() }
+    }
+
+    /// The deploy under way in an environment, if it still waits for secrets.
+    pub(crate) fn deploy_awaiting_secrets(&self, env: &Environment) -> Option<DeployId> {
+        env.rolling.filter(|id| self.deploys.get(id).is_some_and(|deploy| self.awaits_secrets(deploy)))
     }
 
     /// Whether an instance has the secrets that its process gets in this release, with this version.
@@ -335,31 +421,41 @@ impl State {
         release: ReleaseId,
         version: Option<u32>,
     ) -> bool {
-        let given = |release: ReleaseId, version: Option<u32>| {
-            let delivery =
-                self.releases.get(&release).map(|it| self.delivery(it, &instance.process, version));
-            let (names, variables) = delivery.map(|it| (it.names, it.variables)).unwrap_or_default();
-            match (version, names) {
-                (Some(version), None) => InstanceSecrets::All(version),
-                (Some(version), Some(names)) if !names.is_empty() => {
-                    let found =
-                        self.secrets.bundles.get(&instance.env).and_then(|it| it.versions.get(&version));
-                    let since = |name: &SecretKey| found.and_then(|it| Some(it.values.get(name)?.since));
-                    // A running database is told of a new login, and needs no restart for it.
-                    let database = self
-                        .releases
-                        .get(&release)
-                        .filter(|it| it.database_server(&instance.process).is_some());
-                    let counted =
-                        names.iter().filter(|name| !database.is_some_and(|it| it.is_database_login(name)));
-                    let values = counted.map(|name| (name.clone(), since(name))).collect();
-                    InstanceSecrets::Named(values, variables)
-                }
-                _ => InstanceSecrets::Nothing,
-            }
-        };
-        (instance.release, instance.secrets) == (release, version)
-            || given(instance.release, instance.secrets) == given(release, version)
+        if instance.release == release && instance.secrets == version {
+            return true;
+        }
+        self.instance_secrets(instance, instance.release, instance.secrets)
+            == self.instance_secrets(instance, release, version)
+    }
+
+    /// The secrets that an instance would have in this release, with this version.
+    fn instance_secrets(
+        &self,
+        instance: &Instance,
+        release: ReleaseId,
+        version: Option<u32>,
+    ) -> InstanceSecrets {
+        let Some(number) = version else { return InstanceSecrets::Nothing };
+        let Some(release) = self.releases.get(&release) else { return InstanceSecrets::All(number) };
+
+        let Delivery { names, variables } = self.delivery(release, &instance.process, version);
+        let Some(mut names) = names else { return InstanceSecrets::All(number) };
+        if names.is_empty() {
+            return InstanceSecrets::Nothing;
+        }
+
+        // A running database is told of a new login, and needs no restart for it.
+        if release.database_server(&instance.process).is_some() {
+            names.retain(|name| !release.is_database_login(name));
+        }
+
+        let stored = self.bundle_version(instance.env, version);
+        let mut values = Vec::new();
+        for name in names {
+            let since = stored.and_then(|stored| stored.values.get(&name)).map(|value| value.since);
+            values.push((name, since));
+        }
+        InstanceSecrets::Named(values, variables)
     }
 
     /// The version of an instance for users: the newest, unless that would give it other secrets.
@@ -375,17 +471,22 @@ impl State {
     /// The version that served before, if the last deploy of an environment has succeeded and changed nothing but secrets
     /// or variables. None if that change was itself a rollback of them.
     pub fn secrets_before_last_change(&self, env: EnvId) -> Option<u32> {
-        let found = self.envs.get(&env).filter(|found| !found.is_unsettled())?;
-        let deploy = self.deploys.get(&found.serving?).filter(|it| it.kind == DeployKind::Secrets)?;
+        let record = self.envs.get(&env)?;
+        let deploy = self.deploys.get(&record.serving?)?;
+        if record.is_unsettled() || deploy.kind != DeployKind::Secrets {
+            return None;
+        }
+
         let bundle = self.secrets.bundles.get(&env)?;
-        let before = *bundle.served.get(&deploy.release)?;
-        (bundle.current()?.back_to.is_none() && Some(before) != deploy.secrets).then_some(before)
+        let previous = *bundle.served.get(&deploy.release)?;
+        let was_rollback = bundle.current()?.back_to.is_some();
+        if was_rollback || deploy.secrets == Some(previous) { None } else { Some(previous) }
     }
 
     /// Whether a route of an environment takes its password from this secret.
     pub fn is_route_password(&self, env: EnvId, name: &SecretKey) -> bool {
         self.routes_of(env)
-            .any(|(_, route)| route.rules.basic_auth.as_ref().is_some_and(|it| it.secret == *name))
+            .any(|(_, route)| route.rules.basic_auth.as_ref().is_some_and(|auth| auth.secret == *name))
     }
 
     /// Whether a database of an environment has this secret as its user or its password. No rollback changes such a
@@ -426,13 +527,13 @@ impl State {
                 self.secrets.own = Some(key.clone());
             }
             SecretEvent::KeyMade { env: Some(env), key } => {
-                let made = Bundle {
+                let bundle = Bundle {
                     key: key.clone(),
                     versions: BTreeMap::new(),
                     served: BTreeMap::new(),
                     sequence: 0,
                 };
-                self.secrets.bundles.insert(*env, Arc::new(made));
+                self.secrets.bundles.insert(*env, Arc::new(bundle));
             }
             SecretEvent::KeyWrapped { env: Some(env), key } => {
                 if let Some(bundle) = self.secrets.bundles.get_mut(env) {
@@ -442,6 +543,7 @@ impl State {
             SecretEvent::VersionMade { env, version, set, unset, back_to, details } => {
                 let new = NewVersion { number: *version, set, unset, back_to: *back_to, details };
                 self.make_version(envelope, *env, new);
+
                 // Edges follow the password of a route at once, whatever becomes of the rollout.
                 if self.routes_of(*env).any(|(_, route)| route.rules.basic_auth.is_some()) {
                     self.edge_generation = self.generation_of(envelope.id);
@@ -452,10 +554,11 @@ impl State {
                 if let Some(deploy) = self.deploys.get_mut(deploy) {
                     Arc::make_mut(deploy).secrets = Some(*version);
                 }
-                self.with_env(*env, envelope, |_| {});
+                self.touch_env(*env, envelope);
             }
             SecretEvent::Revealed { .. } => {}
         }
+
         if let Some(bundle) = event.env().and_then(|env| self.secrets.bundles.get_mut(&env)) {
             Arc::make_mut(bundle).sequence = envelope.sequence;
         }
@@ -463,77 +566,63 @@ impl State {
 
     /// Remembers the version of the release that serves, before another deploy can take its place.
     fn record_served(&mut self, env: EnvId) {
-        let Some(found) = self.envs.get(&env) else { return };
-        let Some(serving) = found.serving.and_then(|id| self.deploys.get(&id)) else { return };
+        let Some(record) = self.envs.get(&env) else { return };
+        let Some(serving) = record.serving.and_then(|id| self.deploys.get(&id)) else { return };
         let Some(bundle) = self.secrets.bundles.get_mut(&env) else { return };
         let served = &mut Arc::make_mut(bundle).served;
-        served.retain(|release, _| found.promoted.contains(release));
+        served.retain(|release, _| record.promoted.contains(release));
         served.insert(serving.release, serving.secrets.unwrap_or(0));
     }
 
+    /// Adds a version to the bundle of an environment, and forgets the old versions that nothing uses.
     fn make_version(&mut self, envelope: &Envelope, env: EnvId, new: NewVersion<'_>) {
         let NewVersion { number, set, unset, back_to, details } = new;
-        let used: BTreeSet<u32> = self.secrets_in_use(env);
-        let current = back_to.and_then(|_| self.secrets.bundles.get(&env)?.current());
-        let mut logins = current.map(|current| current.values.clone()).unwrap_or_default();
-        logins.retain(|name, _| self.is_database_login(env, name));
-        let Some(bundle) = self.secrets.bundles.get_mut(&env) else { return };
-        let bundle = Arc::make_mut(bundle);
-        let before = match back_to {
-            Some(earlier) => bundle.versions.get(&earlier),
-            None => bundle.current(),
+        let Some(bundle) = self.secrets.bundles.get(&env) else { return };
+
+        let mut values = match back_to {
+            Some(earlier) => self.restored_values(env, bundle, earlier),
+            None => bundle.current().map(|current| current.values.clone()).unwrap_or_default(),
         };
-        let mut values = before.map(|version| version.values.clone()).unwrap_or_default();
-        if let Some(current) = bundle.current().filter(|_| back_to.is_some()) {
-            mark_as_set_by_user(&mut values, current);
-        }
-        values.extend(logins);
         values.retain(|name, _| !unset.contains(name) || set.contains_key(name));
-        let by = envelope.actor;
-        let at = envelope.at;
+
         for (name, sealed) in set {
             let earlier = values.get(name);
-            // A new value is secret unless its user says otherwise.
-            let kept =
-                earlier.and_then(|it| it.variable.clone()).map(|it| Variable { is_plain: false, ..it });
-            let (origin, variable) = match details {
-                VersionDetails::User { variables } | VersionDetails::Copied { variables, .. } => {
-                    let replaced = earlier.and_then(SecretValue::last_applied).cloned().map(Box::new);
-                    (Origin::User { replaced }, variables.get(name).cloned().or(kept))
-                }
-                VersionDetails::Apply { .. } | VersionDetails::Rollback { .. } => (Origin::Apply, kept),
+            let value = SecretValue {
+                since: number,
+                sealed: sealed.clone(),
+                by: envelope.actor,
+                at: envelope.at,
+                origin: details.origin_after(earlier),
+                variable: details.variable_after(name, earlier),
             };
-            let value = SecretValue { since: number, sealed: sealed.clone(), by, at, origin, variable };
             values.insert(name.clone(), value);
         }
-        match details {
-            VersionDetails::User { .. } => {}
-            VersionDetails::Copied { authors, .. } => {
-                for (name, value) in &mut values {
-                    value.by = authors.get(name).copied().unwrap_or(value.by);
-                }
-            }
-            VersionDetails::Apply { confirmed, reused } => {
-                for (name, value) in values.iter_mut().filter(|(name, _)| reused.contains(*name)) {
-                    value.by = bundle.rolled_back(name).map_or(by, |earlier| earlier.by);
-                }
-                for (_, value) in values.iter_mut().filter(|(name, _)| confirmed.contains(*name)) {
-                    let applied = SecretValue { origin: Origin::Apply, ..value.clone() };
-                    value.origin = Origin::User { replaced: Some(Box::new(applied)) };
-                }
-            }
-            VersionDetails::Rollback { restored } => {
-                for (name, from) in restored {
-                    let value = bundle.versions.get(from).and_then(|version| version.values.get(name));
-                    values.extend(value.map(|value| (name.clone(), value.clone())));
-                }
+        details.complete(&mut values, bundle, envelope.actor);
+
+        let in_use = self.secrets_in_use(env);
+        let newest_expired = number.saturating_sub(SECRET_VERSIONS);
+        let version =
+            BundleVersion { values, by: envelope.actor, at: envelope.at, event: envelope.id, back_to };
+
+        let bundle = Arc::make_mut(&mut self.secrets.bundles[&env]);
+        bundle.versions.insert(number, Arc::new(version));
+        bundle.versions.retain(|number, _| *number > newest_expired || in_use.contains(number));
+        self.touch_env(env, envelope);
+    }
+
+    /// The values of an earlier version, as a rollback restores them. The logins of databases keep their current values.
+    fn restored_values(&self, env: EnvId, bundle: &Bundle, earlier: u32) -> BTreeMap<SecretKey, SecretValue> {
+        let mut values =
+            bundle.versions.get(&earlier).map(|version| version.values.clone()).unwrap_or_default();
+        let Some(current) = bundle.current() else { return values };
+
+        mark_as_set_by_user(&mut values, current);
+        for (name, value) in &current.values {
+            if self.is_database_login(env, name) {
+                values.insert(name.clone(), value.clone());
             }
         }
-        let version = BundleVersion { values, by, at, event: envelope.id, back_to };
-        bundle.versions.insert(number, Arc::new(version));
-        let oldest = number.saturating_sub(SECRET_VERSIONS);
-        bundle.versions.retain(|number, _| *number > oldest || used.contains(number));
-        self.with_env(env, envelope, |_| {});
+        values
     }
 
     /// The versions that deploys and instances of an environment have, and those with which its kept releases served.
@@ -552,7 +641,7 @@ impl State {
 fn mark_as_set_by_user(restored: &mut BTreeMap<SecretKey, SecretValue>, current: &BundleVersion) {
     for (name, value) in restored {
         let Some(applied) = current.values.get(name).and_then(SecretValue::last_applied) else { continue };
-        if value.last_applied().map(|it| it.since) != Some(applied.since) {
+        if value.last_applied().map(|own| own.since) != Some(applied.since) {
             value.origin = Origin::User { replaced: Some(Box::new(applied.clone())) };
         }
     }

@@ -90,7 +90,11 @@ impl Pool {
         memory: ByteSize,
         source: MemorySource,
     ) -> ByteSize {
-        let Some(org) = state.org_of(env).filter(|_| source != MemorySource::Node) else { return memory };
+        if source == MemorySource::Node {
+            return memory;
+        }
+        let Some(org) = state.org_of(env) else { return memory };
+
         let before = self.reserved();
         self.add(state, org, env, memory, source);
         ByteSize::from_bytes(self.reserved().bytes() - before.bytes())
@@ -113,14 +117,15 @@ impl Pool {
     /// The part of each org: what is reserved for it, and an equal share of the node's `free` memory. What one org cannot
     /// use goes to the others.
     fn parts(&self, free: ByteSize) -> BTreeMap<OrgId, ByteSize> {
-        let usable =
-            |envs: &BTreeMap<EnvId, Need>| envs.values().map(|it| it.bytes).sum::<u64>() - reserved_for(envs);
+        // The orgs that can use least come first, so that the others share what those leave.
         let mut orgs: Vec<_> = self.0.iter().collect();
-        orgs.sort_by_cached_key(|(_, envs)| usable(envs));
+        orgs.sort_by_cached_key(|(_, envs)| usable_beyond_reserve(envs));
+
         let mut free = free.bytes();
         let mut parts = BTreeMap::new();
         for (index, (org, envs)) in orgs.iter().enumerate() {
-            let share = usable(envs).min(free / (orgs.len() - index) as u64);
+            let orgs_left = (orgs.len() - index) as u64;
+            let share = usable_beyond_reserve(envs).min(free / orgs_left);
             free -= share;
             parts.insert(**org, ByteSize::from_bytes(reserved_for(envs) + share));
         }
@@ -132,11 +137,28 @@ impl Pool {
 /// can stop any other environment when the pool becomes smaller. The runs of previews come on top of any environment that
 /// is no preview, so that they cannot keep production from waking.
 fn reserved_for(envs: &BTreeMap<EnvId, Need>) -> u64 {
-    let bytes = |counts: fn(&&Need) -> bool| envs.values().filter(counts).map(|need| need.bytes);
-    let largest = bytes(|_| true).max().unwrap_or(0);
-    let largest_permanent = bytes(|it| !it.is_preview).max().unwrap_or(0);
-    let preview_runs: u64 = bytes(|it| it.has_run && it.is_preview).sum();
-    largest.max(bytes(|it| it.has_run).sum()).max(largest_permanent + preview_runs)
+    let mut largest = 0;
+    let mut largest_permanent = 0;
+    let mut all_runs = 0;
+    let mut preview_runs = 0;
+    for need in envs.values() {
+        largest = largest.max(need.bytes);
+        if !need.is_preview {
+            largest_permanent = largest_permanent.max(need.bytes);
+        }
+        if need.has_run {
+            all_runs += need.bytes;
+        }
+        if need.has_run && need.is_preview {
+            preview_runs += need.bytes;
+        }
+    }
+    largest.max(all_runs).max(largest_permanent + preview_runs)
+}
+
+/// The bytes that an org needs beyond its reserve to have all its environments awake at once.
+fn usable_beyond_reserve(envs: &BTreeMap<EnvId, Need>) -> u64 {
+    envs.values().map(|need| need.bytes).sum::<u64>() - reserved_for(envs)
 }
 
 impl Instance {
@@ -162,20 +184,24 @@ impl Instance {
 impl Observed {
     /// Whether an instance is asleep, by the last lease of its node.
     pub fn sleep_state(&self, instance: &Instance) -> Option<SleepState> {
-        let agent = self.agent(instance.node).filter(|_| instance.may_sleep())?;
-        agent.asleep.get(&instance.env).copied()
+        if !instance.may_sleep() {
+            return None;
+        }
+        self.agent(instance.node)?.asleep.get(&instance.env).copied()
     }
 
     /// Whether the instances of an environment that may sleep are asleep.
     pub fn is_asleep(&self, state: &State, env: EnvId) -> bool {
-        state.replicas_of(env).any(|(_, it)| it.is_live() && self.sleep_state(it).is_some())
+        state.replicas_of(env).any(|(_, instance)| instance.is_live() && self.sleep_state(instance).is_some())
     }
 }
 
 impl State {
     pub(crate) fn pool(&self, node: NodeId) -> Pool {
         let mut pool = Pool::default();
-        for (id, instance) in self.instances_on(node).filter(|(_, it)| it.may_sleep() && it.holds_memory()) {
+        for (id, instance) in
+            self.instances_on(node).filter(|(_, instance)| instance.may_sleep() && instance.holds_memory())
+        {
             if let Some(org) = self.org_of(instance.env) {
                 pool.add(self, org, instance.env, self.memory_of(id), instance.memory_source());
             }
@@ -186,12 +212,16 @@ impl State {
     /// Why an environment cannot have so many `more` instances that sleep on a node, in words that follow the node's name.
     pub(crate) fn sleepers_obstacle(&self, node: NodeId, env: EnvId, more: usize) -> Option<String> {
         let org = self.org_of(env);
-        let own =
-            self.instances_on(node).filter(|(_, it)| it.may_sleep() && self.org_of(it.env) == org).count();
-        let is_there = self.instances_of(env).any(|(_, it)| it.node == node);
-        let limit = if is_there { SLEEPERS_MAX } else { SLEEPERS_MAX - SLEEPERS_FOR_DEPLOYS };
-        (own + more > limit)
-            .then(|| format!("takes at most {limit} instances of your org's apps with sleep_after"))
+        let sleepers = self
+            .instances_on(node)
+            .filter(|(_, instance)| instance.may_sleep() && self.org_of(instance.env) == org)
+            .count();
+        let is_on_node = self.instances_of(env).any(|(_, instance)| instance.node == node);
+        let limit = if is_on_node { SLEEPERS_MAX } else { SLEEPERS_MAX - SLEEPERS_FOR_DEPLOYS };
+        if sleepers + more <= limit {
+            return None;
+        }
+        Some(format!("takes at most {limit} instances of your org's apps with sleep_after"))
     }
 
     /// How much of a node's free memory it takes to give an environment more `memory` there.
@@ -232,7 +262,7 @@ impl State {
     pub(crate) fn touch_sleepers(&mut self, envelope: &Envelope, env: EnvId) {
         let range = (env, InstanceId::from_u128(0))..=(env, InstanceId::from_u128(u128::MAX));
         let sleepers = self.env_sleepers.range(range).filter_map(|(_, id)| self.instances.get(id));
-        for node in sleepers.map(|it| it.node).collect::<BTreeSet<_>>() {
+        for node in sleepers.map(|instance| instance.node).collect::<BTreeSet<_>>() {
             self.touch_node(envelope, node);
         }
     }
@@ -244,79 +274,103 @@ impl State {
             return None;
         }
         let counts = self.scale_of(self.envs.get(&env)?);
-        let is_mounted = |name: &Name, replica: u32| {
-            manifest.volumes.iter().any(|it| it.name == *name && replica < it.count(&counts).max(1))
-        };
-        let volumes =
-            self.volumes.of_env(env).filter(|(_, it)| it.is_current() && is_mounted(&it.name, it.replica));
-        let nodes: BTreeSet<NodeId> = volumes.map(|(_, volume)| volume.node).collect();
-        if let Some(node) = nodes.first() {
-            return (nodes.len() == 1).then_some(Home::Fixed(*node));
+
+        let mut volume_nodes = BTreeSet::new();
+        for (_, volume) in self.volumes.of_env(env).filter(|(_, volume)| volume.is_current()) {
+            let is_mounted = manifest.volumes.iter().any(|declared| {
+                declared.name == volume.name && volume.replica < declared.count(&counts).max(1)
+            });
+            if is_mounted {
+                volume_nodes.insert(volume.node);
+            }
         }
+        if let Some(node) = volume_nodes.first() {
+            return if volume_nodes.len() == 1 { Some(Home::Fixed(*node)) } else { None };
+        }
+
+        // Replicas are ordered by id, so the last one is the newest.
         let rules = manifest.common_placement();
-        let is_open = |id: NodeId| {
-            self.nodes.get(&id).is_some_and(|it| it.takes_instances() && rules.allows(&it.labels))
-        };
-        let (_, newest) = self.replicas_of(env).filter(|(_, it)| it.is_live() && is_open(it.node)).last()?;
-        Some(Home::Current(newest.node))
+        let mut home = None;
+        for (_, replica) in self.replicas_of(env).filter(|(_, replica)| replica.is_live()) {
+            if self
+                .nodes
+                .get(&replica.node)
+                .is_some_and(|node| node.takes_instances() && rules.allows(&node.labels))
+            {
+                home = Some(Home::Current(replica.node));
+            }
+        }
+        home
     }
 
     /// Whether the live instances of an environment are on several hosts. It does not sleep then, because an agent wakes only
     /// what is on its own host.
     pub(crate) fn is_split(&self, env: EnvId) -> bool {
-        let nodes = self.instances_of(env).filter(|(_, it)| it.is_live()).map(|(_, it)| it.node);
+        let nodes = self
+            .instances_of(env)
+            .filter(|(_, instance)| instance.is_live())
+            .map(|(_, instance)| instance.node);
         nodes.collect::<BTreeSet<_>>().len() > 1
     }
 
     /// How long an environment may be idle before it sleeps; none while it must stay awake.
     fn sleep_after(&self, id: EnvId) -> Option<DurationMs> {
         let env = self.envs.get(&id)?;
-        // Requests for an instance of a release that does not sleep wake nothing, although it may need the others.
-        // A deploy that has placed nothing may wait long for room, and must not take the pool meanwhile.
-        let keeps_awake = |it: &Instance| {
-            it.is_live()
-                && (it.is_run || it.when_idle == WhenIdle::NothingSleeps || env.rolling == Some(it.deploy))
-        };
-        if self.is_split(id) || self.instances_of(id).any(|(_, it)| keeps_awake(it)) {
+        if self.is_split(id) {
             return None;
         }
-        let of_instances = self.instances_of(id).filter_map(|(_, it)| self.releases.get(&it.release));
-        self.release_of(env.serving)
-            .into_iter()
-            .chain(of_instances)
+
+        for (_, instance) in self.instances_of(id).filter(|(_, instance)| instance.is_live()) {
+            // Requests for an instance of a release that does not sleep wake nothing, although it may need the others.
+            let never_sleeps = instance.when_idle == WhenIdle::NothingSleeps;
+            // A deploy that has placed nothing may wait long for room, and must not take the pool meanwhile.
+            let is_being_deployed = env.rolling == Some(instance.deploy);
+            if instance.is_run || never_sleeps || is_being_deployed {
+                return None;
+            }
+        }
+
+        if let Some(duration) = self.release_of(env.serving).and_then(|release| release.manifest.sleep_after)
+        {
+            return Some(duration);
+        }
+        self.instances_of(id)
+            .filter_map(|(_, instance)| self.releases.get(&instance.release))
             .find_map(|release| release.manifest.sleep_after)
     }
 
     /// A deploy keeps instances whose `depends_on` alone has changed, so the newest release gives the order.
     fn wake_order(&self, instance: &Instance) -> WakeOrder {
-        let target =
+        let newest =
             self.envs.get(&instance.env).and_then(|env| self.release_of(env.target().or(env.latest)));
-        target
-            .filter(|_| !instance.is_run)
-            .map(|it| it.manifest.wake_order(&instance.process))
-            .unwrap_or_default()
+        match newest {
+            Some(release) if !instance.is_run => release.manifest.wake_order(&instance.process),
+            _ => WakeOrder::default(),
+        }
     }
 }
 
 /// The part of a node's plan about its pool.
 pub(crate) fn planned(state: &State, node: NodeId) -> SleepPlan {
     let mut plan = SleepPlan::default();
-    let Some(found) = state.nodes.get(&node).filter(|found| found.pool.bytes() > 0) else { return plan };
+    let Some(record) = state.nodes.get(&node).filter(|record| record.pool.bytes() > 0) else { return plan };
+
     let pool = state.pool(node);
-    for (org, part) in pool.parts(found.free()) {
+    for (org, part) in pool.parts(record.free()) {
         let name = &state.orgs[&org].name;
         plan.parts.insert(name.clone(), part);
+
         for (env, need) in &pool.0[&org] {
-            let own = state
-                .instances_of(*env)
-                .filter(|(_, it)| it.node == node && it.may_sleep() && it.holds_memory());
+            let sleepers = state.instances_of(*env).filter(|(_, instance)| {
+                instance.node == node && instance.may_sleep() && instance.holds_memory()
+            });
             let planned = SleepingEnv {
                 org: name.clone(),
                 after: state.sleep_after(*env),
                 memory: ByteSize::from_bytes(need.bytes),
                 has_run: need.has_run,
                 is_preview: need.is_preview,
-                instances: own.map(|(id, instance)| (id, state.wake_order(instance))).collect(),
+                instances: sleepers.map(|(id, instance)| (id, state.wake_order(instance))).collect(),
             };
             plan.envs.insert(*env, planned);
         }

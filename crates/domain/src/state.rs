@@ -157,10 +157,13 @@ impl State {
         self.head = envelope.id;
         self.at = self.at.max(envelope.at);
         self.plan_history.note_epoch(envelope);
+
+        // These steps look at the state from before the event.
         self.charge_allowances(envelope);
         self.alert(envelope);
         self.apply_scheduler(envelope);
         self.note_recent_change(envelope);
+
         match &envelope.event {
             Event::Node(event) => self.apply_node_access(envelope, event),
             Event::Config(event) => self.apply_config(envelope, event),
@@ -177,6 +180,8 @@ impl State {
             Event::SecondFactor(event) => self.apply_second_factor(envelope, event),
             event => self.apply_to(event.subject(), envelope),
         }
+
+        // An event about one resource may have consequences for others.
         self.follow_runs(envelope);
         self.follow_git(envelope);
         self.follow_renames(envelope);
@@ -313,8 +318,7 @@ impl State {
 
     /// Whether an environment runs nothing, routes nothing, is about to do neither, and has no secrets or volumes.
     pub fn is_idle(&self, id: EnvId) -> bool {
-        let rests = |env: &Arc<Environment>| env.serving.is_none() && env.rolling.is_none();
-        self.envs.get(&id).is_none_or(rests)
+        self.envs.get(&id).is_none_or(|env| env.serving.is_none() && env.rolling.is_none())
             && self.routes_of(id).next().is_none()
             && !self.secrets.bundles.contains_key(&id)
             && self.guarded_volumes(id).is_empty()
@@ -332,11 +336,13 @@ impl State {
 
     /// Names an environment as `app/env`.
     pub fn env_label(&self, id: EnvId) -> String {
-        let label = || {
-            let env = self.envs.get(&id)?;
-            Some(format!("{}/{}", self.apps.get(&env.app)?.name, env.name))
-        };
-        label().unwrap_or_else(|| id.to_string())
+        if let Some(env) = self.envs.get(&id)
+            && let Some(app) = self.apps.get(&env.app)
+        {
+            format!("{}/{}", app.name, env.name)
+        } else {
+            id.to_string()
+        }
     }
 
     /// Whether a route leads to this process, so that its instances matter to edges.

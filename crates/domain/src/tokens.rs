@@ -98,12 +98,15 @@ fn issue(
     match holder {
         Holder::Person(id) => {
             let person = find_user(state, *id)?;
-            let of_person = Some(Holder::Person(*id));
-            let own = |token: &&Token| token.holder == of_person && token.lives(context.now);
             if person.org != org {
                 return Err(missing(format!("user {id}")));
             }
-            let count = state.tokens.values().filter(own).count() + 1;
+            let count = state
+                .tokens
+                .values()
+                .filter(|token| token.holder.as_ref() == Some(holder) && token.lives(context.now))
+                .count()
+                + 1;
             at_most(format!("tokens of user {}", person.name), count, TOKENS_PER_USER_MAX)?;
         }
         Holder::Service(scopes) => {
@@ -111,6 +114,7 @@ fn issue(
             at_most("scopes of one token", scopes.len(), SCOPES)?;
         }
     }
+
     let token = TokenId::from_parts(context.now, context.random_bits(0));
     let NewToken { name, hash, expires } = new.clone();
     let summary = format!("created token {token} ({name})");
@@ -153,9 +157,11 @@ fn revoke(state: &State, id: TokenId, context: &Context) -> Result<Decision, Rej
 /// Whether a join token of this role can still be used. Its creator must still have the role that creating it needs.
 pub(crate) fn usable(state: &State, join: TokenId, role: Role, now: Timestamp) -> Result<(), Rejection> {
     let needed = if role == Role::MemberJoin { Role::Owner } else { Role::Operator };
-    let token = state.tokens.get(&join).filter(|token| token.role == role && !token.dead);
-    let token = token.filter(|token| token.origin.has_cluster_role(state, needed, now));
-    match token.ok_or(Rejection::TokenDead)?.expires {
+    let Some(token) = state.tokens.get(&join) else { return Err(Rejection::TokenDead) };
+    if token.role != role || token.dead || !token.origin.has_cluster_role(state, needed, now) {
+        return Err(Rejection::TokenDead);
+    }
+    match token.expires {
         Some(end) if now >= end => Err(Rejection::JoinExpired { end, now }),
         _ => Ok(()),
     }
@@ -221,12 +227,14 @@ impl State {
         if now.since(self.token_sweep.at) < TOKEN_SWEEP_INTERVAL {
             return;
         }
+
         let mut needed: BTreeSet<Actor> = self.releases.values().map(|release| release.author).collect();
         needed.extend(self.git_grantors());
         let ended = self.tokens.iter().filter(|(_, token)| !token.lives(now));
         let mut old: Vec<TokenId> = ended.map(|(id, _)| *id).collect();
         old.truncate(old.len().saturating_sub(ENDED_TOKENS_KEPT));
         old.retain(|id| !needed.contains(&Actor::Token(*id)));
+
         let before = std::mem::replace(&mut self.token_sweep, TokenSweep { at: now, ended: OrdSet::new() });
         for id in old {
             if before.ended.contains(&id) {
@@ -246,58 +254,62 @@ impl State {
     }
 
     pub(crate) fn apply_token(&mut self, envelope: &Envelope, id: TokenId) {
-        let (org, name, role, node, hash, expires, holder) = match envelope.event.clone() {
-            Event::TokenCreated { org, name, role, node, holder, hash, expires, .. } => {
-                (org, name, role, node, hash, expires, holder)
-            }
+        match &envelope.event {
+            Event::TokenCreated { .. } => self.add_token(envelope, id),
             Event::RolesSet { roles, .. } => {
-                if let Some(token) = self.tokens.get_mut(&id) {
-                    token.role = token.granted.set(roles, envelope.id).unwrap_or(token.role);
-                    token.sequence = envelope.sequence;
+                let Some(token) = self.tokens.get_mut(&id) else { return };
+                if let Some(highest_role) = token.granted.set(roles.clone(), envelope.id) {
+                    token.role = highest_role;
                 }
-                return;
+                token.sequence = envelope.sequence;
             }
             _ => {
                 self.kill_token(id);
-                if let Some(found) = self.tokens.get_mut(&id) {
-                    found.sequence = envelope.sequence;
-                    // Only the login that sets up a factor revokes tokens as a user and without a request.
-                    let is_enrolment =
-                        matches!(envelope.actor, Actor::Person(_)) && envelope.request.is_none();
-                    found.is_logged_out = envelope.actor == Actor::Token(id) || is_enrolment;
-                }
-                return;
+                let Some(token) = self.tokens.get_mut(&id) else { return };
+                token.sequence = envelope.sequence;
+
+                // Only the login that sets up a factor revokes tokens as a user and without a request.
+                let is_enrolment = matches!(envelope.actor, Actor::Person(_)) && envelope.request.is_none();
+                token.is_logged_out = envelope.actor == Actor::Token(id) || is_enrolment;
             }
+        }
+    }
+
+    fn add_token(&mut self, envelope: &Envelope, id: TokenId) {
+        let Event::TokenCreated { org, name, role, node, holder, hash, expires, .. } = envelope.event.clone()
+        else {
+            return;
         };
-        let created = envelope.at;
-        let sequence = envelope.sequence;
-        let own_org = org.filter(|_| !matches!(holder, Some(Holder::Person(_))));
-        let roles = own_org.map(|org| self.default_roles(org, role)).unwrap_or_default();
-        let granted = Granted::new(roles, envelope.id);
         let user = match &holder {
             Some(Holder::Person(person)) => Some(*person),
             _ => None,
         };
-        let origin = self.origin_of(envelope.actor, user);
-        let made = Token {
+
+        // The token of a user has no roles of its own: it acts with those of the user.
+        let roles = match org {
+            Some(org) if user.is_none() => self.default_roles(org, role),
+            _ => Roles::new(),
+        };
+        let token = Token {
             org,
             name,
             role,
-            granted,
+            granted: Granted::new(roles, envelope.id),
             node,
             hash,
-            created,
+            created: envelope.at,
             expires,
             holder,
-            origin,
+            origin: self.origin_of(envelope.actor, user),
             is_of_login: user.is_some_and(|person| envelope.actor == Actor::Person(person)),
             dead: false,
             is_logged_out: false,
             connection: None,
-            sequence,
+            sequence: envelope.sequence,
         };
+
         self.sweep_tokens();
-        self.tokens.insert(id, made);
+        self.tokens.insert(id, token);
         self.token_hashes.insert(hash, id);
     }
 

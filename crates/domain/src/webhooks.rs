@@ -247,18 +247,63 @@ pub struct Webhook {
     pub channel: Option<Channel>,
 }
 
+/// Whether a name is `parent` itself, or continues it after a separator.
+fn is_within(name: &str, parent: &str, separator: char) -> bool {
+    name.strip_prefix(parent).is_some_and(|rest| rest.is_empty() || rest.starts_with(separator))
+}
+
 impl Webhook {
+    /// A webhook for all namespaces that has had no events yet.
+    fn new(org: OrgId, name: Name, url: Arc<str>, kinds: Vec<Arc<str>>, envelope: &Envelope) -> Self {
+        Self {
+            org,
+            name,
+            url,
+            kinds,
+            below: None,
+            key: 1,
+            waiting: OrdSet::new(),
+            given_up: OrdMap::new(),
+            in_a_row: 0,
+            forgotten: 0,
+            delivered: 0,
+            last: None,
+            suspended: None,
+            changed: envelope.id,
+            sequence: envelope.sequence,
+            channel: None,
+        }
+    }
+
     /// Whether it subscribes to this event of its org.
     fn wants(&self, path: &NamespacePath, kind: &str) -> bool {
-        let is_one = |wanted: &Arc<str>| match kind.strip_prefix(&**wanted) {
-            Some(rest) => rest.is_empty() || rest.starts_with('.'),
-            None => false,
-        };
-        let is_below = |below: &NamespacePath| match path.as_str().strip_prefix(below.as_str()) {
-            Some(rest) => rest.is_empty() || rest.starts_with('/'),
-            None => false,
-        };
-        (self.kinds.is_empty() || self.kinds.iter().any(is_one)) && self.below.as_ref().is_none_or(is_below)
+        let wants_kind =
+            self.kinds.is_empty() || self.kinds.iter().any(|wanted| is_within(kind, wanted, '.'));
+        wants_kind && self.below.as_ref().is_none_or(|below| is_within(path.as_str(), below.as_str(), '/'))
+    }
+
+    /// Applies an event that neither creates nor deletes the webhook.
+    fn apply(&mut self, event: &WebhookEvent, envelope: &Envelope) {
+        self.changed = envelope.id;
+        self.sequence = envelope.sequence;
+
+        match event {
+            WebhookEvent::KeyChanged { key, .. } => self.key = *key,
+            WebhookEvent::Tested { .. } => self.wait(envelope.id),
+            WebhookEvent::Served { delivered, given_up, .. } => self.serve(delivered, given_up, envelope.at),
+            WebhookEvent::Suspended { why, .. } => self.suspended = Some(why.clone()),
+            WebhookEvent::Retried { by, .. } => {
+                for event in self.again(*by) {
+                    self.given_up.remove(&event);
+                    self.wait(event);
+                }
+                self.suspended = None;
+                self.in_a_row = 0;
+            }
+            WebhookEvent::Created { .. }
+            | WebhookEvent::ChannelCreated { .. }
+            | WebhookEvent::Deleted { .. } => {}
+        }
     }
 
     fn wait(&mut self, event: EventId) {
@@ -298,8 +343,9 @@ impl Webhook {
             self.given_up.insert(dead_letter.event, dead_letter.clone());
             self.in_a_row += 1;
             if self.given_up.len() > WEBHOOK_DEAD_LETTERS_MAX {
-                let oldest = self.given_up.get_min().map(|(event, _)| *event);
-                oldest.map(|event| self.given_up.remove(&event));
+                if let Some(&(oldest, _)) = self.given_up.get_min() {
+                    self.given_up.remove(&oldest);
+                }
                 self.forgotten += 1;
             }
         }
@@ -326,8 +372,9 @@ impl Webhooks {
         of_org.filter_map(|(_, id)| Some((*id, self.all.get(id)?)))
     }
 
-    fn names_of(&mut self, channels: bool) -> &mut OrdMap<(OrgId, Name), WebhookId> {
-        if channels { &mut self.channels } else { &mut self.names }
+    /// The index of names that a webhook belongs in. Notification channels have their own.
+    fn name_index(&mut self, webhook: &Webhook) -> &mut OrdMap<(OrgId, Name), WebhookId> {
+        if webhook.channel.is_some() { &mut self.channels } else { &mut self.names }
     }
 
     /// Queues an event of a namespace for each webhook that wants it. Every write calls this, so it looks at
@@ -345,70 +392,42 @@ impl Webhooks {
     }
 
     pub(crate) fn apply(&mut self, event: &WebhookEvent, envelope: &Envelope) {
-        let created = match event {
-            WebhookEvent::Created { webhook, org, name, url, kinds, below, .. } => {
-                Some((webhook, org, name, url, kinds, below.clone(), None))
-            }
-            WebhookEvent::ChannelCreated { webhook, org, name, url, alerts, channel, .. } => {
-                Some((webhook, org, name, url, alerts, None, Some(channel.clone())))
-            }
-            _ => None,
-        };
-        if let Some((webhook, org, name, url, kinds, below, channel)) = created {
-            let is_channel = channel.is_some();
-            let made = Webhook {
-                org: *org,
-                name: name.clone(),
-                url: url.clone(),
-                kinds: kinds.clone(),
-                below,
-                key: 1,
-                waiting: OrdSet::new(),
-                given_up: OrdMap::new(),
-                in_a_row: 0,
-                forgotten: 0,
-                delivered: 0,
-                last: None,
-                suspended: None,
-                changed: envelope.id,
-                sequence: envelope.sequence,
-                channel,
-            };
-            self.all.insert(*webhook, Arc::new(made));
-            self.names_of(is_channel).insert((*org, name.clone()), *webhook);
-            self.owners.insert(*webhook, *org);
-            return;
-        }
-        let Some(found) = self.all.get_mut(&event.webhook()).map(Arc::make_mut) else { return };
-        found.changed = envelope.id;
-        found.sequence = envelope.sequence;
+        let id = event.webhook();
         match event {
-            WebhookEvent::KeyChanged { key, .. } => found.key = *key,
-            WebhookEvent::Tested { .. } => found.wait(envelope.id),
-            WebhookEvent::Served { delivered, given_up, .. } => found.serve(delivered, given_up, envelope.at),
-            WebhookEvent::Suspended { why, .. } => found.suspended = Some(why.clone()),
-            WebhookEvent::Retried { by, .. } => {
-                for event in found.again(*by) {
-                    found.given_up.remove(&event);
-                    found.wait(event);
+            WebhookEvent::Created { org, name, url, kinds, below, .. } => {
+                let mut webhook = Webhook::new(*org, name.clone(), url.clone(), kinds.clone(), envelope);
+                webhook.below = below.clone();
+                self.insert(id, webhook);
+            }
+            WebhookEvent::ChannelCreated { org, name, url, alerts, channel, .. } => {
+                let mut webhook = Webhook::new(*org, name.clone(), url.clone(), alerts.clone(), envelope);
+                webhook.channel = Some(channel.clone());
+                self.insert(id, webhook);
+            }
+            WebhookEvent::Deleted { .. } => {
+                if let Some(webhook) = self.all.remove(&id) {
+                    self.name_index(&webhook).remove(&(webhook.org, webhook.name.clone()));
                 }
-                found.suspended = None;
-                found.in_a_row = 0;
             }
-            WebhookEvent::Deleted { webhook, .. } => {
-                let name = (found.org, found.name.clone());
-                let is_channel = found.channel.is_some();
-                self.names_of(is_channel).remove(&name);
-                self.all.remove(webhook);
+            _ => {
+                if let Some(webhook) = self.all.get_mut(&id) {
+                    Arc::make_mut(webhook).apply(event, envelope);
+                }
             }
-            WebhookEvent::Created { .. } | WebhookEvent::ChannelCreated { .. } => {}
         }
+    }
+
+    fn insert(&mut self, id: WebhookId, webhook: Webhook) {
+        self.name_index(&webhook).insert((webhook.org, webhook.name.clone()), id);
+        self.owners.insert(id, webhook.org);
+        self.all.insert(id, Arc::new(webhook));
     }
 }
 
 impl State {
     /// Queues an event for the notification channels that report its kind. Called before the event is applied.
     pub(crate) fn alert(&mut self, envelope: &Envelope) {
+        // An alert without an org goes to the channels of all orgs.
         let (alert, org) = match &envelope.event {
             Event::DeployFailed {
                 deploy,
@@ -418,7 +437,8 @@ impl State {
             Event::Certificate(CertificateEvent::Aged { org, age, serves: Some(_), .. })
                 if *age != Age::Valid =>
             {
-                ("certificate.expiring", (*org != NO_ORG).then_some(*org))
+                let is_of_console = *org == NO_ORG;
+                ("certificate.expiring", if is_of_console { None } else { Some(*org) })
             }
             Event::Volume(VolumeEvent::AlertRaised { volume, alert, .. }) => {
                 (alert.name(), self.volumes.get(*volume).map(|volume| volume.org))
@@ -439,13 +459,15 @@ impl State {
             Event::BackupStepRecorded { note: BackupNote::Failed { .. } } => ("backup.failed", None),
             _ => return,
         };
-        let wants = |webhook: &Webhook| {
-            webhook.channel.is_some()
-                && org.is_none_or(|org| org == webhook.org)
-                && webhook.kinds.iter().any(|kind| &**kind == alert)
-        };
-        let channels = self.webhooks.all.iter().filter(|(_, webhook)| wants(webhook));
-        for id in channels.map(|(id, _)| *id).collect::<Vec<_>>() {
+
+        let mut recipients = Vec::new();
+        for (id, webhook) in self.webhooks.all.iter().filter(|(_, webhook)| webhook.channel.is_some()) {
+            let is_in_org = org.is_none_or(|org| org == webhook.org);
+            if is_in_org && webhook.kinds.iter().any(|kind| kind.as_ref() == alert) {
+                recipients.push(*id);
+            }
+        }
+        for id in recipients {
             if let Some(webhook) = self.webhooks.all.get_mut(&id) {
                 Arc::make_mut(webhook).wait(envelope.id);
             }
@@ -464,46 +486,46 @@ pub(crate) fn decide(
         WebhookCommand::Create { org, name, url, kinds, below } => {
             create(state, NewWebhook { org: *org, name, url }, kinds, below.as_ref(), context)
         }
-        WebhookCommand::ChangeKey { webhook } => {
-            let found = find_webhook(state, *webhook)?;
-            let changed = WebhookEvent::KeyChanged { webhook: *webhook, by, key: found.key + 1 };
-            Ok(one_event(changed, format!("{} is signed with a new key", found.name)))
+        WebhookCommand::ChangeKey { webhook: id } => {
+            let webhook = find_webhook(state, *id)?;
+            let event = WebhookEvent::KeyChanged { webhook: *id, by, key: webhook.key + 1 };
+            Ok(one_event(event, format!("{} is signed with a new key", webhook.name)))
         }
-        WebhookCommand::Test { webhook } => {
-            let found = find_webhook(state, *webhook)?;
-            let summary = match &found.suspended {
-                Some(_) => format!("{} is suspended: the test is sent at the next retry", found.name),
-                None => format!("sending a test to {}", found.name),
+        WebhookCommand::Test { webhook: id } => {
+            let webhook = find_webhook(state, *id)?;
+            let summary = match &webhook.suspended {
+                Some(_) => format!("{} is suspended: the test is sent at the next retry", webhook.name),
+                None => format!("sending a test to {}", webhook.name),
             };
-            Ok(one_event(WebhookEvent::Tested { webhook: *webhook, by }, summary))
+            Ok(one_event(WebhookEvent::Tested { webhook: *id, by }, summary))
         }
-        WebhookCommand::Retry { webhook } => {
-            let found = find_webhook(state, *webhook)?;
-            if found.suspended.is_none() && found.given_up.is_empty() {
+        WebhookCommand::Retry { webhook: id } => {
+            let webhook = find_webhook(state, *id)?;
+            if webhook.suspended.is_none() && webhook.given_up.is_empty() {
                 return Ok(done(Vec::new(), "nothing to retry"));
             }
-            let summary = format!("resending {} events to {}", found.again(by).len(), found.name);
-            Ok(one_event(WebhookEvent::Retried { webhook: *webhook, by }, summary))
+
+            let summary = format!("resending {} events to {}", webhook.again(by).len(), webhook.name);
+            Ok(one_event(WebhookEvent::Retried { webhook: *id, by }, summary))
         }
-        WebhookCommand::Delete { webhook } => {
-            let found = find_webhook(state, *webhook)?;
-            Ok(one_event(
-                WebhookEvent::Deleted { webhook: *webhook, by },
-                format!("deleted webhook {}", found.name),
-            ))
+        WebhookCommand::Delete { webhook: id } => {
+            let webhook = find_webhook(state, *id)?;
+            let summary = format!("deleted webhook {}", webhook.name);
+            Ok(one_event(WebhookEvent::Deleted { webhook: *id, by }, summary))
         }
         WebhookCommand::CreateChannel { org, name, url, alerts, channel } => {
             create_channel(state, NewWebhook { org: *org, name, url }, alerts, channel, context)
         }
-        WebhookCommand::DeleteChannel { webhook, confirmed } => {
-            let found = find_webhook(state, *webhook)?;
-            let mut decision = confirm("channels delete", found.name.as_str(), confirmed)?;
-            decision.events.push(Event::Webhook(WebhookEvent::Deleted { webhook: *webhook, by }));
-            decision.done.summary = format!("deleted channel {}", found.name);
+        WebhookCommand::DeleteChannel { webhook: id, confirmed } => {
+            let channel = find_webhook(state, *id)?;
+            let mut decision = confirm("channels delete", channel.name.as_str(), confirmed)?;
+            decision.events.push(Event::Webhook(WebhookEvent::Deleted { webhook: *id, by }));
+            decision.done.summary = format!("deleted channel {}", channel.name);
             Ok(decision)
         }
-        WebhookCommand::Serve { webhook, delivered, given_up } => {
-            serve(find_webhook(state, *webhook)?, *webhook, delivered, given_up, context)
+        WebhookCommand::Serve { webhook: id, delivered, given_up } => {
+            let webhook = find_webhook(state, *id)?;
+            record_deliveries(webhook, *id, delivered, given_up, context)
         }
     }
 }
@@ -535,17 +557,14 @@ fn create(
     let is_taken = state.webhooks.names.contains_key(&(org, name.clone()));
     check_new(state, new, "webhook", is_taken)?;
     at_most("event kinds of a webhook", kinds.len(), WEBHOOK_KINDS)?;
-    let is_in = |kind: &str, wanted: &str| {
-        kind == wanted || kind.split_once('.').is_some_and(|(family, _)| family == wanted)
-    };
-    let is_known = |wanted: &Arc<str>| ConfigEvent::KINDS.iter().any(|kind| is_in(kind, wanted));
-    if let Some(unknown) = kinds.iter().find(|wanted| !is_known(wanted)) {
+    if let Some(unknown) = kinds.iter().find(|kind| !is_kind_or_family(kind)) {
         let what = format!("the event kind {unknown:?}");
         return Err(Rejection::Invalid {
             what,
             why: "is not a configuration event kind, such as change.published or change",
         });
     }
+
     let webhook = WebhookId::from_parts(context.now, context.random_bits(0));
     let by = author_of(state, context.actor);
     let name = name.clone();
@@ -554,6 +573,13 @@ fn create(
     let below = below.cloned();
     let summary = format!("created webhook {name}");
     Ok(one_event(WebhookEvent::Created { webhook, org, by, name, url, kinds, below }, summary))
+}
+
+/// Whether a text names a kind of configuration events, such as `change.published`, or a family, such as `change`.
+fn is_kind_or_family(text: &str) -> bool {
+    ConfigEvent::KINDS
+        .iter()
+        .any(|kind| *kind == text || kind.split_once('.').is_some_and(|(family, _)| family == text))
 }
 
 /// Checks a new webhook or channel. They share the limits, not the names.
@@ -568,7 +594,7 @@ fn check_new(
     if is_taken {
         return Err(Rejection::NameTaken { what, name: name.clone() });
     }
-    let count = state.webhooks.all.values().filter(|found| found.org == org).count();
+    let count = state.webhooks.all.values().filter(|webhook| webhook.org == org).count();
     at_most("webhooks and channels of an org", count + 1, WEBHOOKS)?;
     at_most("bytes of a webhook's URL", url.len(), WEBHOOK_URL_BYTES)
 }
@@ -593,6 +619,7 @@ fn create_channel(
                    volume.node_lost, task.failed, task.missed, task.unknown, memory.cap_reached, memory.cap_restored";
         return Err(Rejection::Invalid { what: "the channel's event list".to_owned(), why });
     }
+
     let webhook = WebhookId::from_parts(context.now, context.random_bits(0));
     let by = author_of(state, context.actor);
     let name = name.clone();
@@ -604,32 +631,37 @@ fn create_channel(
 }
 
 /// Records deliveries once, and only of pending events. A webhook that keeps failing is suspended in the same batch.
-fn serve(
-    found: &Webhook,
-    webhook: WebhookId,
+fn record_deliveries(
+    webhook: &Webhook,
+    id: WebhookId,
     delivered: &[EventId],
     given_up: &[GivenUp],
     context: &Context,
 ) -> Result<Decision, Rejection> {
     at_most("events in one delivery batch", delivered.len() + given_up.len(), limits::WEBHOOK_BATCH)?;
     let delivered: Vec<EventId> =
-        delivered.iter().filter(|event| found.waiting.contains(*event)).copied().collect();
+        delivered.iter().filter(|event| webhook.waiting.contains(*event)).copied().collect();
     let given_up: Vec<GivenUp> =
-        given_up.iter().filter(|dead_letter| found.waiting.contains(&dead_letter.event)).cloned().collect();
-    if context.actor != Actor::System || delivered.is_empty() && given_up.is_empty() {
+        given_up.iter().filter(|dead_letter| webhook.waiting.contains(&dead_letter.event)).cloned().collect();
+    let total = delivered.len() + given_up.len();
+    if context.actor != Actor::System || total == 0 {
         return Ok(Decision::default());
     }
-    let longest = given_up.iter().map(|dead_letter| dead_letter.why.chars().count()).max().unwrap_or(0);
-    at_most("characters of a delivery error", longest, limits::WEBHOOK_ERROR_CHARS)?;
-    let before = if delivered.is_empty() { found.in_a_row } else { 0 };
-    let in_a_row = before + given_up.len() as u32;
-    let last = given_up.last().map(|dead_letter| dead_letter.why.clone());
-    let summary =
-        format!("{} of {} events reached {}", delivered.len(), delivered.len() + given_up.len(), found.name);
-    let mut events = vec![Event::Webhook(WebhookEvent::Served { webhook, delivered, given_up })];
-    if let Some(why) = last.filter(|_| in_a_row >= WEBHOOK_SUSPEND_AFTER && found.suspended.is_none()) {
+
+    let longest_error = given_up.iter().map(|dead_letter| dead_letter.why.chars().count()).max().unwrap_or(0);
+    at_most("characters of a delivery error", longest_error, limits::WEBHOOK_ERROR_CHARS)?;
+
+    // A delivery ends the earlier series of failures.
+    let earlier_failures = if delivered.is_empty() { webhook.in_a_row } else { 0 };
+    let in_a_row = earlier_failures + given_up.len() as u32;
+    let must_suspend = in_a_row >= WEBHOOK_SUSPEND_AFTER && webhook.suspended.is_none();
+    let last_error = given_up.last().map(|dead_letter| dead_letter.why.clone());
+
+    let summary = format!("{} of {} events reached {}", delivered.len(), total, webhook.name);
+    let mut events = vec![Event::Webhook(WebhookEvent::Served { webhook: id, delivered, given_up })];
+    if must_suspend && let Some(why) = last_error {
         let why = format!("{in_a_row} events in a row were not delivered, the last one because {why}").into();
-        events.push(Event::Webhook(WebhookEvent::Suspended { webhook, why }));
+        events.push(Event::Webhook(WebhookEvent::Suspended { webhook: id, why }));
     }
     Ok(done(events, summary))
 }

@@ -53,29 +53,46 @@ pub fn expired_backups<'a>(
     policy: Option<&BackupPolicy>,
     manual: &BTreeSet<String>,
 ) -> Vec<&'a Backup> {
-    let newest_first = || all.iter().rev().copied();
-    let mut kept: Vec<&Backup> = newest_first().filter(|it| it.proof.is_some()).take(1).collect();
-    if let Some(policy) = policy {
-        // A proof without the app's command does not replace one with it.
-        let has_command = !policy.verify.is_empty();
-        kept.extend(
-            newest_first().find(|it| has_command && it.proof.is_some_and(|proof| proof.with_command)),
-        );
-        kept.extend(newest_first().filter(|it| manual.contains(&it.id)).take(policy.keep_manual() as usize));
-        let scheduled = || newest_first().filter(|it| !manual.contains(&it.id));
-        let [keep, by_time @ ..] = policy.counts();
-        kept.extend(scheduled().take(keep.max(1) as usize));
-        for (count, period) in by_time.into_iter().zip(PERIODS) {
-            let mut seen = BTreeSet::new();
-            kept.extend(
-                scheduled().filter(|it| seen.insert(period(it.at.in_utc().date()))).take(count as usize),
-            );
-        }
-    } else {
-        kept.extend(newest_first().take(limits::VOLUME_BACKUPS as usize));
+    let newest_first: Vec<&Backup> = all.iter().rev().copied().collect();
+
+    let mut kept: Vec<&Backup> = Vec::new();
+    kept.extend(newest_first.iter().copied().find(|backup| backup.proof.is_some()));
+    match policy {
+        Some(policy) => kept.extend(kept_by_policy(&newest_first, policy, manual)),
+        None => kept.extend(newest_first.iter().copied().take(limits::VOLUME_BACKUPS as usize)),
     }
-    let kept: BTreeSet<&str> = kept.into_iter().map(|it| it.id.as_str()).collect();
-    all.iter().copied().filter(|it| !kept.contains(it.id.as_str())).collect()
+
+    let kept_ids: BTreeSet<&str> = kept.into_iter().map(|backup| backup.id.as_str()).collect();
+    all.iter().copied().filter(|backup| !kept_ids.contains(backup.id.as_str())).collect()
+}
+
+/// The backups that the rules of a policy keep. A backup that several rules keep is listed several times.
+fn kept_by_policy<'a>(
+    newest_first: &[&'a Backup],
+    policy: &BackupPolicy,
+    manual_ids: &BTreeSet<String>,
+) -> Vec<&'a Backup> {
+    let (manual, scheduled): (Vec<&Backup>, Vec<&Backup>) =
+        newest_first.iter().copied().partition(|backup| manual_ids.contains(&backup.id));
+    let [keep_newest, keep_by_period @ ..] = policy.counts();
+
+    let mut kept = Vec::new();
+    // A proof without the app's command does not replace one with it.
+    if !policy.verify.is_empty() {
+        kept.extend(
+            newest_first.iter().copied().find(|backup| backup.proof.is_some_and(|proof| proof.with_command)),
+        );
+    }
+    kept.extend(manual.into_iter().take(policy.keep_manual() as usize));
+    kept.extend(scheduled.iter().copied().take(keep_newest.max(1) as usize));
+
+    for (count, period_of) in keep_by_period.into_iter().zip(PERIODS) {
+        let mut periods = BTreeSet::new();
+        let newest_of_each_period =
+            scheduled.iter().copied().filter(|backup| periods.insert(period_of(backup.at.in_utc().date())));
+        kept.extend(newest_of_each_period.take(count as usize));
+    }
+    kept
 }
 
 #[cfg(test)]

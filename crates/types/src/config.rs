@@ -44,8 +44,7 @@ fn key(text: &str) -> Result<(), TextError> {
         if part.bytes().all(|byte| byte == b'.') {
             return Err(TextError { part: number, why: "must not have a segment of only dots" });
         }
-        let fits = |byte: u8| byte.is_ascii_alphanumeric() || b"._-".contains(&byte);
-        if !part.bytes().all(fits) {
+        if !part.bytes().all(|byte| byte.is_ascii_alphanumeric() || b"._-".contains(&byte)) {
             return Err(TextError {
                 part: number,
                 why: "expected letters, digits, dots, underscores, hyphens and slashes",
@@ -146,34 +145,35 @@ pub const LONG_NUMBER: &str =
 
 /// The positions of integers in JSON that do not fit into 64 bits. JSON readers would round them.
 pub fn long_numbers(json: &[u8]) -> Vec<Range<usize>> {
-    let is_long = |span: &Range<usize>| {
-        let number = &json[span.clone()];
-        let digits = number.strip_prefix(b"-").unwrap_or(number);
-        let text = std::str::from_utf8(number).unwrap_or_default();
-        digits.len() > 18
-            && digits.iter().all(u8::is_ascii_digit)
-            && text.parse::<u64>().is_err()
-            && text.parse::<i64>().is_err()
-    };
-    json_numbers(json).filter(is_long).collect()
+    json_numbers(json).filter(|span| is_long_integer(&json[span.clone()])).collect()
+}
+
+fn is_long_integer(number: &[u8]) -> bool {
+    let digits = number.strip_prefix(b"-").unwrap_or(number);
+    let text = std::str::from_utf8(number).unwrap_or_default();
+    digits.len() > 18
+        && digits.iter().all(u8::is_ascii_digit)
+        && text.parse::<u64>().is_err()
+        && text.parse::<i64>().is_err()
 }
 
 /// The positions of numbers in JSON, in order.
 pub fn json_numbers(json: &[u8]) -> impl Iterator<Item = Range<usize>> {
-    let mut at = 0;
+    let mut position = 0;
     std::iter::from_fn(move || {
-        while let Some(byte) = json.get(at) {
-            let from = at;
-            let rest = &json[at..];
-            let of_number = |byte: &&u8| byte.is_ascii_digit() || b"-+.eE".contains(byte);
-            let is_number = matches!(byte, b'-' | b'0'..=b'9');
-            at += match byte {
-                b'"' => quoted(rest),
-                _ if is_number => rest.iter().take_while(of_number).count(),
-                _ => 1,
-            };
-            if is_number {
-                return Some(from..at);
+        while let Some(byte) = json.get(position) {
+            let start = position;
+            let rest = &json[start..];
+            match byte {
+                b'-' | b'0'..=b'9' => {
+                    position += rest
+                        .iter()
+                        .take_while(|byte| byte.is_ascii_digit() || b"-+.eE".contains(byte))
+                        .count();
+                    return Some(start..position);
+                }
+                b'"' => position += quoted(rest),
+                _ => position += 1,
             }
         }
         None

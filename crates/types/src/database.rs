@@ -67,8 +67,12 @@ impl Lsn {
 
     /// The start of the file with this name; `None` if that is not the name of a segment.
     pub fn of_file(name: &str) -> Option<Self> {
-        let part = |at: usize| u64::from_str_radix(name.get(at..at + 8)?, 16).ok();
-        (name.len() == 24).then_some(Self((part(8)? << 32) | (part(16)? * SEGMENT_BYTES)))
+        if name.len() != 24 {
+            return None;
+        }
+        let high = u64::from_str_radix(name.get(8..16)?, 16).ok()?;
+        let segment = u64::from_str_radix(name.get(16..24)?, 16).ok()?;
+        Some(Self((high << 32) | (segment * SEGMENT_BYTES)))
     }
 }
 

@@ -68,8 +68,7 @@ pub struct Commit {
 impl Commit {
     /// A commit whose texts are shortened, and have no control characters.
     pub fn new(id: &str, author: &str, message: &str) -> Self {
-        let clean = |text: &str| text.chars().filter(|it| !it.is_control()).take(TEXT_CHARS_MAX).collect();
-        Self { id: id.to_owned(), author: clean(author), message: clean(message) }
+        Self { id: id.to_owned(), author: short_line(author), message: short_line(message) }
     }
 
     /// Whether a text is a full SHA-1 or SHA-256 id.
@@ -81,6 +80,10 @@ impl Commit {
     pub fn short(&self) -> &str {
         self.id.get(..8).unwrap_or(&self.id)
     }
+}
+
+fn short_line(text: &str) -> String {
+    text.chars().filter(|letter| !letter.is_control()).take(TEXT_CHARS_MAX).collect()
 }
 
 impl std::fmt::Display for Commit {

@@ -29,8 +29,9 @@ checked_text!(
 /// # Errors
 /// There is no `=`, or one side is not valid.
 pub fn parse_label(text: &str) -> Result<(Name, LabelValue), ParseError> {
-    let wrong = || ParseError::new("label", text, "expected NAME=VALUE, as in disk=ssd");
-    let (name, value) = text.split_once('=').ok_or_else(wrong)?;
+    let Some((name, value)) = text.split_once('=') else {
+        return Err(ParseError::new("label", text, "expected NAME=VALUE, as in disk=ssd"));
+    };
     Ok((name.parse()?, value.parse()?))
 }
 

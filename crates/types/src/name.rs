@@ -106,11 +106,10 @@ macro_rules! checked_text {
 pub(crate) use checked_text;
 
 fn label(text: &str) -> Result<(), &'static str> {
-    let inner = |byte: u8| byte.is_ascii_lowercase() || byte.is_ascii_digit() || byte == b'-';
     if text.is_empty() || text.len() > 63 {
         return Err("expected 1 to 63 characters");
     }
-    if !text.bytes().all(inner) {
+    if !text.bytes().all(|byte| byte.is_ascii_lowercase() || byte.is_ascii_digit() || byte == b'-') {
         return Err("expected lower-case letters, digits and hyphens only");
     }
     if text.starts_with('-') || text.ends_with('-') {
@@ -157,9 +156,10 @@ checked_text!(
 );
 
 fn digest(text: &str) -> Result<(), &'static str> {
-    let is_digit = |byte: u8| byte.is_ascii_digit() || (b'a'..=b'f').contains(&byte);
     match text.strip_prefix("sha256:") {
-        Some(hex) if hex.len() == 64 && hex.bytes().all(is_digit) => Ok(()),
+        Some(hex) if hex.len() == 64 && hex.bytes().all(|byte| matches!(byte, b'0'..=b'9' | b'a'..=b'f')) => {
+            Ok(())
+        }
         _ => Err("expected sha256: and 64 lower-case hexadecimal digits"),
     }
 }
@@ -170,8 +170,8 @@ checked_text!(
 );
 
 fn secret_key(text: &str) -> Result<(), &'static str> {
-    let ok = |byte: u8| byte.is_ascii_alphanumeric() || byte == b'_';
-    if text.is_empty() || text.len() > 128 || !text.bytes().all(ok) || text.as_bytes()[0].is_ascii_digit() {
+    let has_valid_characters = text.bytes().all(|byte| byte.is_ascii_alphanumeric() || byte == b'_');
+    if text.is_empty() || text.len() > 128 || !has_valid_characters || text.as_bytes()[0].is_ascii_digit() {
         return Err("expected letters, digits and underscores, not beginning with a digit");
     }
     Ok(())

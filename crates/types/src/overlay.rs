@@ -20,12 +20,11 @@ impl TryFrom<String> for PublicKey {
     type Error = &'static str;
 
     fn try_from(text: String) -> Result<Self, Self::Error> {
-        let is_digit = |byte: &u8| byte.is_ascii_alphanumeric() || b"+/".contains(byte);
         match text.as_bytes() {
             // The last digit has two unused bits. `wg` refuses a whole configuration if they are set in one key.
             [digits @ .., last, b'=']
                 if digits.len() == 42
-                    && digits.iter().all(is_digit)
+                    && digits.iter().all(|digit| digit.is_ascii_alphanumeric() || b"+/".contains(digit))
                     && b"AEIMQUYcgkosw048".contains(last) =>
             {
                 Ok(Self(text))

@@ -232,8 +232,11 @@ pub struct RoutedPort {
 /// The registry that an image reference names, as it is written there: `registry.example:5000`. None where no host
 /// is written, and for an OCI layout.
 pub fn registry_of(reference: &str) -> Option<String> {
+    if reference.starts_with("oci:") {
+        return None;
+    }
     let (host, _) = split_registry(reference);
-    host.filter(|_| !reference.starts_with("oci:")).map(str::to_ascii_lowercase)
+    host.map(str::to_ascii_lowercase)
 }
 
 /// Everything an edge routes. All edges of a cluster hold the same.

@@ -67,15 +67,22 @@ fn parse_v1(bytes: &[u8]) -> Result<Header, NoHeader> {
     };
     let line = String::from_utf8_lossy(&bytes[..end]);
     let words: Vec<&str> = line.split(' ').collect();
-    let address = |ip: &str, port: &str| Some(SocketAddr::new(ip.parse().ok()?, port.parse().ok()?));
+
     let addresses = match words[..] {
         [_, "UNKNOWN", ..] => None,
         [_, "TCP4" | "TCP6", from, to, from_port, to_port] => {
-            Some(address(from, from_port).zip(address(to, to_port)).ok_or(NoHeader::Invalid)?)
+            Some((parse_address(from, from_port)?, parse_address(to, to_port)?))
         }
         _ => return Err(NoHeader::Invalid),
     };
     Ok(Header { length: end + 2, addresses, has_tls: false })
+}
+
+fn parse_address(ip: &str, port: &str) -> Result<SocketAddr, NoHeader> {
+    match (ip.parse(), port.parse()) {
+        (Ok(ip), Ok(port)) => Ok(SocketAddr::new(ip, port)),
+        _ => Err(NoHeader::Invalid),
+    }
 }
 
 /// `bytes`: what follows the signature.

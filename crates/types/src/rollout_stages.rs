@@ -44,79 +44,84 @@ impl Stages {
     }
 }
 
-fn stage(text: &str, before: u8) -> Result<RolloutStage, &'static str> {
-    let (who, bake) = match text.split_once(':') {
-        Some((who, bake)) => {
-            (who, Some(bake.parse::<DurationMs>().map_err(|_| "expected a time after ':', as in 10%:5m")?))
+/// Parses one stage, such as `client-1,10%:5m`. A stage without a percentage keeps that of the stage before it.
+fn parse_stage(text: &str, previous_percent: u8) -> Result<RolloutStage, &'static str> {
+    let (audience, bake) = match text.split_once(':') {
+        Some((audience, duration)) => {
+            let bake: DurationMs = duration.parse().map_err(|_| "expected a time after ':', as in 10%:5m")?;
+            (audience, Some(bake))
         }
         None => (text, None),
     };
     if bake.is_some_and(|bake| bake > CONFIG_BAKE_TIME_MAX) {
         return Err("expected stages of at most 30 days");
     }
+
     let mut clients = BTreeSet::new();
-    let mut percent = None;
-    for one in who.split(',').map(str::trim) {
-        match one.strip_suffix('%') {
-            Some(digits) => {
-                let share = digits.parse::<u8>().ok().filter(|share| (1..=100).contains(share));
-                let share = share.ok_or("expected a percentage from 1% to 100%")?;
-                if percent.replace(share).is_some() {
-                    return Err("expected one percentage in a stage");
-                }
-            }
-            None => {
-                clients.insert(
-                    one.parse::<ClientId>()
-                        .map_err(|_| "expected client ids and percentages, joined by commas")?,
-                );
-            }
+    let mut given_percent = None;
+    for item in audience.split(',').map(str::trim) {
+        let Some(digits) = item.strip_suffix('%') else {
+            let client: ClientId =
+                item.parse().map_err(|_| "expected client ids and percentages, joined by commas")?;
+            clients.insert(client);
+            continue;
+        };
+
+        let Ok(percent @ 1..=100) = digits.parse::<u8>() else {
+            return Err("expected a percentage from 1% to 100%");
+        };
+        if given_percent.is_some() {
+            return Err("expected one percentage in a stage");
         }
+        given_percent = Some(percent);
     }
-    match percent {
-        Some(percent) if percent < before => Err("percentages must not decrease from stage to stage"),
-        percent => Ok(RolloutStage { clients, percent: percent.unwrap_or(before), bake }),
+
+    let percent = given_percent.unwrap_or(previous_percent);
+    if percent < previous_percent {
+        return Err("percentages must not decrease from stage to stage");
     }
+    Ok(RolloutStage { clients, percent, bake })
+}
+
+fn parse_stages(text: &str) -> Result<Stages, &'static str> {
+    if text.trim().is_empty() {
+        return Ok(Stages::default());
+    }
+
+    let mut stages: Vec<RolloutStage> = Vec::new();
+    for stage_text in text.split(';').map(str::trim) {
+        if stages.len() == CONFIG_STAGES {
+            return Err("expected at most 16 stages");
+        }
+        let previous_percent = stages.last().map_or(0, |stage| stage.percent);
+        stages.push(parse_stage(stage_text, previous_percent)?);
+    }
+
+    let named_clients: usize = stages.iter().map(|stage| stage.clients.len()).sum();
+    if named_clients > CONFIG_NAMED_CLIENTS {
+        return Err("expected at most 256 clients by name");
+    }
+    Ok(Stages(stages.into()))
 }
 
 impl FromStr for Stages {
     type Err = ParseError;
     fn from_str(text: &str) -> Result<Self, ParseError> {
-        let wrong = |why| ParseError::new("list of stages", text, why);
-        if text.trim().is_empty() {
-            return Ok(Self::default());
-        }
-        let mut stages = Vec::new();
-        let mut named = 0;
-        for one in text.split(';').map(str::trim) {
-            if stages.len() == CONFIG_STAGES {
-                return Err(wrong("expected at most 16 stages"));
-            }
-            let before = stages.last().map_or(0, |stage: &RolloutStage| stage.percent);
-            let stage = stage(one, before).map_err(wrong)?;
-            named += stage.clients.len();
-            stages.push(stage);
-        }
-        if named > CONFIG_NAMED_CLIENTS {
-            Err(wrong("expected at most 256 clients by name"))
-        } else {
-            Ok(Self(stages.into()))
-        }
+        parse_stages(text).map_err(|why| ParseError::new("list of stages", text, why))
     }
 }
 
 impl fmt::Display for Stages {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let mut before = 0;
+        let mut previous_percent = 0;
         for (nth, stage) in self.0.iter().enumerate() {
-            let share = (stage.percent > before).then(|| format!("{}%", stage.percent));
-            before = stage.percent;
-            let named = stage.clients.iter().map(ToString::to_string);
-            let mut who: Vec<String> = named.chain(share).collect();
-            if who.is_empty() {
-                who.push(format!("{}%", stage.percent));
+            let mut audience: Vec<String> = stage.clients.iter().map(ToString::to_string).collect();
+            if stage.percent > previous_percent || audience.is_empty() {
+                audience.push(format!("{}%", stage.percent));
             }
-            write!(f, "{}{}", if nth > 0 { ";" } else { "" }, who.join(","))?;
+            previous_percent = stage.percent;
+
+            write!(f, "{}{}", if nth > 0 { ";" } else { "" }, audience.join(","))?;
             if let Some(bake) = stage.bake {
                 write!(f, ":{bake}")?;
             }

@@ -67,17 +67,27 @@ checked_text!(
 
 fn path_prefix(text: &str) -> Result<(), &'static str> {
     let Some(segments) = text.strip_prefix('/') else { return Err("must begin with /") };
-    let is_unreserved = |byte: u8| byte.is_ascii_alphanumeric() || b"-._~".contains(&byte);
-    match segments.split('/') {
-        _ if segments.is_empty() => Ok(()),
-        _ if text.len() > 256 => Err("expected at most 256 characters"),
-        _ if text.ends_with('/') => Err("remove the trailing /: a prefix matches whole segments"),
-        mut segments => segments.try_for_each(|segment| match segment {
-            "" | "." | ".." => Err("a segment cannot be empty, . or .."),
-            _ if segment.bytes().all(is_unreserved) => Ok(()),
-            _ => Err("expected letters, digits and - . _ ~ between slashes; it is a prefix, not a pattern"),
-        }),
+    if segments.is_empty() {
+        return Ok(());
     }
+    if text.len() > 256 {
+        return Err("expected at most 256 characters");
+    }
+    if text.ends_with('/') {
+        return Err("remove the trailing /: a prefix matches whole segments");
+    }
+
+    for segment in segments.split('/') {
+        if matches!(segment, "" | "." | "..") {
+            return Err("a segment cannot be empty, . or ..");
+        }
+        if !segment.bytes().all(|byte| byte.is_ascii_alphanumeric() || b"-._~".contains(&byte)) {
+            return Err(
+                "expected letters, digits and - . _ ~ between slashes; it is a prefix, not a pattern",
+            );
+        }
+    }
+    Ok(())
 }
 
 impl PathPrefix {

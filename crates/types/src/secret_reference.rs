@@ -108,21 +108,22 @@ enum Filter {
 
 impl Filter {
     fn apply(self, value: &str) -> String {
-        // The unreserved characters of RFC 3986, 2.3, are safe in every part of a URL.
-        let encode = |byte: u8| match byte {
-            b'-' | b'.' | b'_' | b'~' | b'0'..=b'9' | b'A'..=b'Z' | b'a'..=b'z' => {
-                char::from(byte).to_string()
-            }
-            _ => format!("%{byte:02X}"),
-        };
         match self {
             Self::None => value.to_owned(),
-            Self::Url => value.bytes().map(encode).collect(),
+            Self::Url => value.bytes().map(percent_encode).collect(),
             Self::Json => {
                 let quoted = serde_json::Value::from(value).to_string();
                 quoted[1..quoted.len() - 1].to_owned()
             }
         }
+    }
+}
+
+/// Keeps only the unreserved characters of RFC 3986, 2.3, which are safe in every part of a URL.
+fn percent_encode(byte: u8) -> String {
+    match byte {
+        b'-' | b'.' | b'_' | b'~' | b'0'..=b'9' | b'A'..=b'Z' | b'a'..=b'z' => char::from(byte).to_string(),
+        _ => format!("%{byte:02X}"),
     }
 }
 
@@ -141,16 +142,21 @@ fn pieces(text: &str) -> Vec<Piece<'_>> {
     let mut pieces = Vec::new();
     let mut rest = text;
     while let Some((before, after)) = rest.split_once(OPEN) {
+        // Each pair of dollar signs stands for one. An odd one that is left begins a reference.
         let dollars = trailing_dollars(before);
         pieces.push(Piece::Text(&before[..before.len() - dollars.div_ceil(2)]));
         rest = after;
-        match (dollars % 2 == 1).then(|| reference(after)) {
-            Some(Ok((piece, after))) => {
+        if dollars.is_multiple_of(2) {
+            pieces.push(Piece::Text(OPEN));
+            continue;
+        }
+
+        match reference(after) {
+            Ok((piece, after_reference)) => {
                 pieces.push(piece);
-                rest = after;
+                rest = after_reference;
             }
-            Some(Err(problem)) => pieces.extend([Piece::Malformed(problem), Piece::Text(OPEN)]),
-            None => pieces.push(Piece::Text(OPEN)),
+            Err(problem) => pieces.extend([Piece::Malformed(problem), Piece::Text(OPEN)]),
         }
     }
     pieces.push(Piece::Text(rest));
@@ -159,9 +165,11 @@ fn pieces(text: &str) -> Vec<Piece<'_>> {
 
 /// Reads what follows `${secrets.`, and returns the rest.
 fn reference(text: &str) -> Result<(Piece<'_>, &str), String> {
-    let is_word = |char: char| char.is_ascii_alphanumeric() || matches!(char, '_' | '|');
-    let (inside, rest) = text.split_at(text.find(|char| !is_word(char)).unwrap_or(text.len()));
+    let rest =
+        text.trim_start_matches(|char: char| char.is_ascii_alphanumeric() || matches!(char, '_' | '|'));
+    let inside = &text[..text.len() - rest.len()];
     let rest = rest.strip_prefix('}').ok_or("expected ${secrets.NAME} or ${secrets.NAME|url}")?;
+
     let (name, filter) = match inside.split_once('|') {
         None => (inside, Filter::None),
         Some((name, "url")) => (name, Filter::Url),

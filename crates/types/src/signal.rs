@@ -39,24 +39,9 @@ impl StopSignal {
 impl FromStr for StopSignal {
     type Err = ParseError;
     fn from_str(text: &str) -> Result<Self, ParseError> {
-        let wanted = text.trim().to_ascii_uppercase();
-        let name = wanted.strip_prefix("SIG").unwrap_or(&wanted);
-        let named = NAMES.iter().find(|(known, _)| *known == name).map(|(_, number)| *number);
-        let offset = |rest: &str, sign: char| -> Option<u8> {
-            if rest.is_empty() { Some(0) } else { rest.strip_prefix(sign)?.parse().ok() }
-        };
-        let realtime = || {
-            let number = match (name.strip_prefix("RTMIN"), name.strip_prefix("RTMAX")) {
-                (Some(rest), _) => REALTIME.start().checked_add(offset(rest, '+')?),
-                (_, Some(rest)) => REALTIME.end().checked_sub(offset(rest, '-')?),
-                _ => None,
-            };
-            number.filter(|number| REALTIME.contains(number))
-        };
-        let number = || {
-            name.parse::<u8>().ok().filter(|number| (1..=31).contains(number) || REALTIME.contains(number))
-        };
-        named.or_else(realtime).or_else(number).map(Self).ok_or_else(|| {
+        let uppercase = text.trim().to_ascii_uppercase();
+        let name = uppercase.strip_prefix("SIG").unwrap_or(&uppercase);
+        signal_number(name).map(Self).ok_or_else(|| {
             ParseError::new(
                 "signal",
                 text,
@@ -65,6 +50,26 @@ impl FromStr for StopSignal {
             )
         })
     }
+}
+
+/// The number of a signal that is written without `SIG`: `INT`, `RTMIN+3` or `2`.
+fn signal_number(name: &str) -> Option<u8> {
+    if let Some((_, number)) = NAMES.iter().find(|(known, _)| *known == name) {
+        return Some(*number);
+    }
+
+    let realtime_number = if let Some(rest) = name.strip_prefix("RTMIN") {
+        REALTIME.start().checked_add(parse_offset(rest, '+')?)
+    } else if let Some(rest) = name.strip_prefix("RTMAX") {
+        REALTIME.end().checked_sub(parse_offset(rest, '-')?)
+    } else {
+        return name.parse().ok().filter(|number| (1..=31).contains(number) || REALTIME.contains(number));
+    };
+    realtime_number.filter(|number| REALTIME.contains(number))
+}
+
+fn parse_offset(text: &str, sign: char) -> Option<u8> {
+    if text.is_empty() { Some(0) } else { text.strip_prefix(sign)?.parse().ok() }
 }
 
 impl fmt::Display for StopSignal {

@@ -29,32 +29,43 @@ impl ByteSize {
 impl FromStr for ByteSize {
     type Err = ParseError;
     fn from_str(text: &str) -> Result<Self, ParseError> {
-        let error = |why| ParseError::new("size", text, why);
-        let digits = text.trim_end_matches(|c: char| c.is_ascii_alphabetic());
-        let unit = &text[digits.len()..];
-        let digits = digits.trim_end();
-        if unit.is_empty() {
-            return Err(error("expected a unit: B, Ki, Mi, Gi or Ti, as in \"256Mi\""));
-        }
-        let is_unit = |known: &str| {
-            let endings: &[&str] = if known == "B" { &[""] } else { &["", "i", "b", "ib"] };
-            endings.iter().any(|ending| unit.eq_ignore_ascii_case(&format!("{}{ending}", &known[..1])))
-        };
-        let (_, shift) = UNITS
-            .into_iter()
-            .find(|(known, _)| is_unit(known))
-            .ok_or_else(|| error("unknown unit; the units are B, Ki, Mi, Gi and Ti, as in \"256Mi\""))?;
-        let (whole, fraction) = digits.split_once('.').filter(|_| shift > 0).unwrap_or((digits, "0"));
-        let is_fraction = fraction.len() <= 9 && fraction.bytes().all(|byte| byte.is_ascii_digit());
-        let (Ok(whole), Ok(numerator), true) = (whole.parse::<u64>(), fraction.parse::<u64>(), is_fraction)
-        else {
-            return Err(error("expected a number before the unit, as in \"256Mi\" or \"1.5Gi\""));
-        };
-        // A fraction is rounded up to the next smaller unit, so that it prints as a round number.
-        let rest = (numerator << 10).div_ceil(10_u64.pow(fraction.len() as u32)) << shift.saturating_sub(10);
-        let bytes = whole.checked_mul(1 << shift).and_then(|bytes| bytes.checked_add(rest));
-        bytes.map(Self).ok_or_else(|| error("is too large"))
+        parse_bytes(text).map(Self).map_err(|why| ParseError::new("size", text, why))
     }
+}
+
+fn parse_bytes(text: &str) -> Result<u64, &'static str> {
+    let number = text.trim_end_matches(|c: char| c.is_ascii_alphabetic());
+    let unit = &text[number.len()..];
+    if unit.is_empty() {
+        return Err("expected a unit: B, Ki, Mi, Gi or Ti, as in \"256Mi\"");
+    }
+    let Some((_, shift)) = UNITS.into_iter().find(|(known, _)| is_spelling_of(unit, known)) else {
+        return Err("unknown unit; the units are B, Ki, Mi, Gi and Ti, as in \"256Mi\"");
+    };
+
+    // A number of single bytes cannot have a fraction.
+    let number = number.trim_end();
+    let (whole, fraction) = match number.split_once('.') {
+        Some(parts) if shift > 0 => parts,
+        _ => (number, "0"),
+    };
+    let is_fraction_valid = fraction.len() <= 9 && fraction.bytes().all(|byte| byte.is_ascii_digit());
+    let (whole, numerator) = match (whole.parse::<u64>(), fraction.parse::<u64>()) {
+        (Ok(whole), Ok(numerator)) if is_fraction_valid => (whole, numerator),
+        _ => return Err("expected a number before the unit, as in \"256Mi\" or \"1.5Gi\""),
+    };
+
+    // A fraction is rounded up to the next smaller unit, so that it prints as a round number.
+    let denominator = 10_u64.pow(fraction.len() as u32);
+    let smaller_units = (numerator << 10).div_ceil(denominator);
+    let fraction_bytes = smaller_units << shift.saturating_sub(10);
+    whole.checked_mul(1 << shift).and_then(|bytes| bytes.checked_add(fraction_bytes)).ok_or("is too large")
+}
+
+/// Whether a text means a unit. `Mi` may also be written as `M`, `MB` or `MiB`, in any case.
+fn is_spelling_of(text: &str, unit: &str) -> bool {
+    let endings: &[&str] = if unit == "B" { &[""] } else { &["", "i", "b", "ib"] };
+    endings.iter().any(|ending| text.eq_ignore_ascii_case(&format!("{}{ending}", &unit[..1])))
 }
 
 impl fmt::Display for ByteSize {

@@ -82,17 +82,19 @@ impl From<DurationMs> for std::time::Duration {
 impl FromStr for DurationMs {
     type Err = ParseError;
     fn from_str(text: &str) -> Result<Self, ParseError> {
-        let error = |why| ParseError::new("duration", text, why);
-        let digits = text.bytes().take_while(u8::is_ascii_digit).count();
-        let (count, unit) = text.split_at(digits);
-        let (_, factor) = UNITS
-            .iter()
-            .find(|(name, _)| *name == unit)
-            .ok_or_else(|| error("expected a whole number and a unit: ms, s, m, h or d, as in \"5s\""))?;
-        let count: u64 =
-            count.parse().map_err(|_| error("expected a whole number before the unit, as in \"5s\""))?;
-        count.checked_mul(*factor).map(Self).ok_or_else(|| error("is too large"))
+        parse_ms(text).map(Self).map_err(|why| ParseError::new("duration", text, why))
     }
+}
+
+fn parse_ms(text: &str) -> Result<u64, &'static str> {
+    let digits = text.bytes().take_while(u8::is_ascii_digit).count();
+    let (count, unit) = text.split_at(digits);
+    let Some((_, factor)) = UNITS.iter().find(|(name, _)| *name == unit) else {
+        return Err("expected a whole number and a unit: ms, s, m, h or d, as in \"5s\"");
+    };
+
+    let count: u64 = count.parse().map_err(|_| "expected a whole number before the unit, as in \"5s\"")?;
+    count.checked_mul(*factor).ok_or("is too large")
 }
 
 impl fmt::Display for DurationMs {
@@ -137,11 +139,10 @@ pub fn with_dates(why: &str) -> String {
     for (words, bounded, so) in kinds {
         let Some((before, rest)) = why.split_once(words) else { continue };
         let mut numbers =
-            rest.split(|letter: char| !letter.is_ascii_digit()).filter_map(|text| text.parse().ok());
-        if let (Some(clock), Some(bound)) = (numbers.next(), numbers.next()) {
-            let date = |seconds: u64| Timestamp::from_ms(seconds.saturating_mul(1000));
-            let clock = date(clock);
-            let bound = date(bound);
+            rest.split(|letter: char| !letter.is_ascii_digit()).filter_map(|text| text.parse::<u64>().ok());
+        if let (Some(clock_seconds), Some(bound_seconds)) = (numbers.next(), numbers.next()) {
+            let clock = Timestamp::from_ms(clock_seconds.saturating_mul(1000));
+            let bound = Timestamp::from_ms(bound_seconds.saturating_mul(1000));
             return format!(
                 "{before}the certificate {bounded} {bound}, and this machine's clock says {clock}: {so}"
             );

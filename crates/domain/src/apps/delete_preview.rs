@@ -25,20 +25,25 @@ impl Content {
         content
     }
 
-    fn add_env(&mut self, state: &State, before: &str, id: EnvId, env: &Environment) {
-        let mut add = |name: &str, value: String| self.add(format!("{before}{name}"), value);
-        add("newest deploy", env.latest.map_or("none".into(), |deploy| deploy_text(state, deploy)));
-        add("serves", env.serving.map_or("nothing".into(), |deploy| deploy_text(state, deploy)));
+    fn add_env(&mut self, state: &State, prefix: &str, id: EnvId, env: &Environment) {
+        let newest = env.latest.map_or("none".into(), |deploy| deploy_text(state, deploy));
+        let serving = env.serving.map_or("nothing".into(), |deploy| deploy_text(state, deploy));
+        self.add(format!("{prefix}newest deploy"), newest);
+        self.add(format!("{prefix}serves"), serving);
+
         if let Some(bundle) = state.secrets.bundles.get(&id) {
             let count = bundle.current().map_or(0, |version| version.values.len());
-            add("secrets", format!("{count}, in version {}", bundle.newest()));
+            self.add(format!("{prefix}secrets"), format!("{count}, in version {}", bundle.newest()));
         }
+
         let routes: Vec<String> = state.routes_of(id).map(|(_, route)| route.matches.to_string()).collect();
-        add("routes", if routes.is_empty() { "none".into() } else { routes.join(", ") });
+        let route_list = if routes.is_empty() { "none".into() } else { routes.join(", ") };
+        self.add(format!("{prefix}routes"), route_list);
+
         for (process, replicas) in state.wanted(env) {
-            add(&format!("instances of {process}"), replicas.to_string());
+            self.add(format!("{prefix}instances of {process}"), replicas.to_string());
         }
-        self.add_volumes(state, before, id);
+        self.add_volumes(state, prefix, id);
     }
 }
 

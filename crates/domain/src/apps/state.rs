@@ -46,6 +46,7 @@ impl State {
         if self.env_names.get(&key) == Some(&id) {
             self.env_names.remove(&key);
         }
+
         let mut deploys = Vec::new();
         self.with_env(id, envelope, |env| {
             deploys.extend([env.latest.take(), env.serving.take(), env.rolling.take()]);
@@ -53,7 +54,10 @@ impl State {
             env.promoted.clear();
             env.sequence = envelope.sequence;
         });
-        deploys.into_iter().flatten().for_each(|deploy| drop(self.deploys.remove(&deploy)));
+        for deploy in deploys.into_iter().flatten() {
+            self.deploys.remove(&deploy);
+        }
+
         if self.kept_env(id).is_none() {
             self.secrets.bundles.remove(&id);
         }
@@ -74,19 +78,23 @@ impl State {
 
     /// Forgets an environment that was deleted, is not kept, and of which nothing runs.
     pub(crate) fn forget_env(&mut self, id: EnvId) {
-        let has_build = || self.runs.of(id).any(|(run, _)| self.instances.contains_key(&run));
-        if !self.is_deleted(id) || self.instances_of(id).next().is_some() || has_build() {
+        if !self.is_deleted(id) || self.instances_of(id).next().is_some() {
             return;
         }
-        if self.kept_env(id).is_some() {
+        let has_build = self.runs.of(id).any(|(run, _)| self.instances.contains_key(&run));
+        if has_build || self.kept_env(id).is_some() {
             return;
         }
+
         self.retire_service_addresses(id);
         let Some(env) = self.envs.remove(&id) else { return };
-        env.releases.iter().for_each(|release| drop(self.releases.remove(release)));
+        for release in &env.releases {
+            self.releases.remove(release);
+        }
         self.previews.remove(&id);
         self.forget_marks(id);
         self.runs.forget_env(id);
+
         if let Some(org) = self.apps.get(&env.app).map(|app| app.org) {
             for node in &env.past_hosts {
                 self.merge_deleted_exposures(*node, org);

@@ -76,14 +76,17 @@ impl PlanHistory {
 
     /// Notes an adoption and gives its generation.
     fn adopt(&mut self, event: EventId, taken: &[AdoptedLog]) -> Generation {
-        let highest = taken.iter().map(|each| each.generation.next()).max().unwrap_or_default();
+        let highest = taken.iter().map(|log| log.generation.next()).max().unwrap_or_default();
         let since = self.generation_of(event).max(highest);
         self.adoptions.insert(event, since);
-        for each in taken {
-            let before = self.taken.iter().position(|old| old.cluster == each.cluster);
-            let before = before.map(|at| self.taken.remove(at));
-            let upto = before.map_or(each.generation, |old| old.generation.max(each.generation));
-            self.taken.push_back(AdoptedLog { generation: upto, ..each.clone() });
+
+        for log in taken {
+            let mut generation = log.generation;
+            if let Some(index) = self.taken.iter().position(|old| old.cluster == log.cluster) {
+                let old = self.taken.remove(index);
+                generation = generation.max(old.generation);
+            }
+            self.taken.push_back(AdoptedLog { generation, ..log.clone() });
         }
         while self.taken.len() > ADOPTED_LOGS {
             self.taken.pop_front();
@@ -141,29 +144,34 @@ impl State {
 
     /// Whether a plan that the log of this identity never made was taken over by it.
     pub fn has_adopted(&self, identity: &str, held: &PlanVersion) -> bool {
-        let of = if held.cluster.is_empty() { identity } else { &held.cluster };
-        let found = self.plan_history.taken.iter().find(|each| each.cluster == of);
-        found.is_some_and(|each| held.generation <= each.generation)
+        let cluster = if held.cluster.is_empty() { identity } else { &held.cluster };
+        let adopted = self.plan_history.taken.iter().find(|log| log.cluster == cluster);
+        adopted.is_some_and(|log| held.generation <= log.generation)
     }
 
     /// Which log a plan comes from; `identity` is that of this log.
     pub fn plan_origin(&self, identity: &str, held: &PlanVersion) -> PlanOrigin {
         let is_own = held.cluster.is_empty() || held.cluster == identity;
-        if is_own {
-            let event = self.event_of(held.generation).filter(|event| *event <= self.head);
-            let same = |event: &EventId| held.epoch == Epoch::ZERO || self.epoch_of(*event) == held.epoch;
-            if held.generation == Generation::ZERO || event.filter(same).is_some() {
-                return PlanOrigin::Own;
-            }
+        if is_own && self.has_made_plan(held) {
+            PlanOrigin::Own
+        } else if self.has_adopted(identity, held) {
+            PlanOrigin::Adopted
+        } else if !is_own {
+            PlanOrigin::Foreign(ForeignReason::OtherLog)
+        } else if held.generation > self.generation_of(self.head) {
+            PlanOrigin::Foreign(ForeignReason::Ahead)
+        } else {
+            PlanOrigin::Foreign(ForeignReason::Branch)
         }
-        if self.has_adopted(identity, held) {
-            return PlanOrigin::Adopted;
+    }
+
+    /// Whether the event of a plan is in this log, and was written in the epoch that the plan names.
+    fn has_made_plan(&self, plan: &PlanVersion) -> bool {
+        if plan.generation == Generation::ZERO {
+            return true;
         }
-        PlanOrigin::Foreign(match is_own {
-            false => ForeignReason::OtherLog,
-            true if held.generation > self.generation_of(self.head) => ForeignReason::Ahead,
-            true => ForeignReason::Branch,
-        })
+        let Some(event) = self.event_of(plan.generation) else { return false };
+        event <= self.head && (plan.epoch == Epoch::ZERO || self.epoch_of(event) == plan.epoch)
     }
 
     /// Applies an adoption: all plans get a generation above those that nodes have, and agents report their
@@ -171,6 +179,7 @@ impl State {
     pub(crate) fn apply_adopted(&mut self, envelope: &Envelope, taken: &[AdoptedLog], absent: &[InstanceId]) {
         let since = self.plan_history.adopt(envelope.id, taken);
         self.cluster_sequence = envelope.sequence;
+
         let nodes: Vec<_> = self.nodes.keys().copied().collect();
         for id in nodes {
             if let Some(node) = self.nodes.get_mut(&id) {
@@ -178,6 +187,7 @@ impl State {
             }
         }
         self.edge_generation = since;
+
         let absent: BTreeSet<InstanceId> = absent.iter().copied().collect();
         let instances: Vec<InstanceId> = self.instances.keys().copied().collect();
         for id in instances {
@@ -207,19 +217,17 @@ pub(super) fn adopt(
     confirmed.check()?;
     at_most("logs to adopt", taken.len(), ADOPTED_LOGS)?;
     at_most("instances that do not run", absent.len(), ADOPT_ABSENT_INSTANCES_MAX)?;
-    let held = |each: &AdoptedLog| PlanVersion {
-        cluster: each.cluster.clone(),
-        ..PlanVersion::from(each.generation)
-    };
-    let is_log = |held: &PlanVersion| held.is_valid() && !held.cluster.is_empty();
+
+    let plans: Vec<PlanVersion> = taken.iter().map(furthest_plan).collect();
     let own = PlanVersion { cluster: cluster.to_owned(), ..PlanVersion::default() };
-    if !is_log(&own) || !taken.iter().all(|each| is_log(&held(each))) {
+    if !names_a_log(&own) || !plans.iter().all(names_a_log) {
         let what = "the name of a plan".to_owned();
         return Err(Rejection::Invalid { what, why: "must have a log identity and a valid generation" });
     }
-    if taken.iter().all(|each| state.has_adopted(cluster, &held(each))) {
+    if plans.iter().all(|plan| state.has_adopted(cluster, plan)) {
         return Ok(done(Vec::new(), "already adopted"));
     }
+
     let adopted = Event::ClusterAdopted {
         cluster: cluster.to_owned(),
         taken: taken.to_vec(),
@@ -227,4 +235,12 @@ pub(super) fn adopt(
         confirmed: confirmed.clone(),
     };
     Ok(done(vec![adopted], "adopted the plans of the nodes"))
+}
+
+fn furthest_plan(log: &AdoptedLog) -> PlanVersion {
+    PlanVersion { cluster: log.cluster.clone(), ..PlanVersion::from(log.generation) }
+}
+
+fn names_a_log(plan: &PlanVersion) -> bool {
+    plan.is_valid() && !plan.cluster.is_empty()
 }

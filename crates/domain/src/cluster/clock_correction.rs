@@ -9,7 +9,7 @@ use crate::{
     decide::{Context, Decision, Rejection, conflict, done},
     event::{Actor, Envelope, Event},
     requests::Verdict,
-    state::{Decided, Deploy, Environment, Instance, Rollout, State, Token},
+    state::{Decided, Deploy, Environment, Instance, Rollout, State},
 };
 use holdfast_types::{RequestId, Timestamp, limits};
 use imbl::OrdMap;
@@ -51,15 +51,21 @@ impl State {
     ) {
         self.cluster_sequence = envelope.sequence;
         self.at = to;
-        let principal = Actor::System;
-        let verdict = Verdict::Voided;
-        let event = envelope.id;
+
         for request in spent {
-            let decided = Decided { principal, body: [0; 32], verdict: verdict.clone(), event, at: to };
+            let decided = Decided {
+                principal: Actor::System,
+                body: [0; 32],
+                verdict: Verdict::Voided,
+                event: envelope.id,
+                at: to,
+            };
             self.requests.insert(*request, decided);
         }
         self.requests.set_horizon_back(horizon);
-        each(
+
+        // A deploy keeps the time that it has until its deadline.
+        correct_late(
             &mut self.deploys,
             |deploy: &Deploy| deploy.started > to,
             |deploy| {
@@ -67,9 +73,10 @@ impl State {
                 deploy.started = to;
             },
         );
-        each(&mut self.envs, |env: &Environment| env.last_failed > to, |env| env.last_failed = to);
+        correct_late(&mut self.envs, |env: &Environment| env.last_failed > to, |env| env.last_failed = to);
+
         // An instance has been in its current state since the corrected time at the latest.
-        each(
+        correct_late(
             &mut self.instances,
             |instance: &Instance| instance.since > to,
             |instance| {
@@ -78,12 +85,13 @@ impl State {
                 instance.fell = instance.fell.min(Some(to));
             },
         );
+
         self.correct_tokens(to);
         self.correct_previews(to);
         for id in self.config.staged.clone() {
-            let found = self.config.namespaces.get_mut(&id).map(Arc::make_mut);
-            if let Some(rollout) = found.and_then(|found| found.rollout.as_mut()).map(Arc::make_mut) {
-                correct_rollout(rollout, to);
+            let Some(namespace) = self.config.namespaces.get_mut(&id) else { continue };
+            if let Some(rollout) = &mut Arc::make_mut(namespace).rollout {
+                correct_rollout(Arc::make_mut(rollout), to);
             }
         }
         self.backups.correct(to);
@@ -91,9 +99,12 @@ impl State {
 
     /// A token keeps its lifetime, counted from now.
     fn correct_tokens(&mut self, to: Timestamp) {
-        let is_late = |token: &Token| token.created > to && token.expires.is_some() && !token.dead;
-        let late: Vec<_> =
-            self.tokens.iter().filter(|(_, token)| is_late(token)).map(|(id, _)| *id).collect();
+        let late: Vec<_> = self
+            .tokens
+            .iter()
+            .filter(|(_, token)| token.created > to && token.expires.is_some() && !token.dead)
+            .map(|(id, _)| *id)
+            .collect();
         for id in late {
             if let Some(token) = self.tokens.get_mut(&id) {
                 token.expires = token.expires.map(|end| to.plus(end.since(token.created)));
@@ -105,18 +116,21 @@ impl State {
 
 fn correct_rollout(rollout: &mut Rollout, to: Timestamp) {
     rollout.since = rollout.since.min(to);
-    rollout.entered.iter_mut().for_each(|at| *at = to.min(*at));
+    for time in &mut rollout.entered {
+        *time = to.min(*time);
+    }
 }
 
-fn each<K: Ord + Copy, V: Clone>(
+/// Corrects the late records of a map. The others stay shared with earlier states.
+fn correct_late<K: Ord + Copy, V: Clone>(
     all: &mut OrdMap<K, Arc<V>>,
     is_late: impl Fn(&V) -> bool,
     correct: impl Fn(&mut V),
 ) {
-    let late: Vec<K> = all.iter().filter(|(_, one)| is_late(one)).map(|(id, _)| *id).collect();
+    let late: Vec<K> = all.iter().filter(|(_, record)| is_late(record)).map(|(id, _)| *id).collect();
     for id in late {
-        if let Some(one) = all.get_mut(&id) {
-            correct(Arc::make_mut(one));
+        if let Some(record) = all.get_mut(&id) {
+            correct(Arc::make_mut(record));
         }
     }
 }

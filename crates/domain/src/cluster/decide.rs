@@ -97,22 +97,23 @@ fn admitted(node: NodeId, new: &NewMember, join: Option<TokenId>) -> Event {
 fn check_member(state: &State, new: &NewMember) -> Result<(), Rejection> {
     let NewMember { name, peer, api, .. } = new;
     peer_address(peer)?;
-    let is_url = |text: &str| text.starts_with("http://") || text.starts_with("https://");
-    if !api.is_empty() && (!is_url(api) || !is_plain(api)) {
+    let is_url = api.starts_with("http://") || api.starts_with("https://");
+    if !api.is_empty() && (!is_url || !is_plain(api)) {
         return Err(Rejection::Invalid {
             what: format!("the address {:?} of its API", truncated(api)),
             why: "must be empty, or a URL with http:// or https:// of at most 300 characters",
         });
     }
-    let present = || state.members.iter().filter(|(_, member)| member.is_present());
-    if present().any(|(_, member)| member.name == *name) {
+
+    let members: Vec<&MemberState> = state.members.values().filter(|member| member.is_present()).collect();
+    if members.iter().any(|member| member.name == *name) {
         return Err(Rejection::NameTaken { what: "member", name: name.clone() });
     }
-    if let Some((_, other)) = present().find(|(_, member)| member.peer == *peer) {
+    if let Some(other) = members.iter().find(|member| member.peer == *peer) {
         let is = format!("used by member {}", other.name);
         return Err(conflict(format!("the address {peer}"), is, "be reused"));
     }
-    at_most("members of a cluster", present().count() + 1, limits::MEMBERS)
+    at_most("members of a cluster", members.len() + 1, limits::MEMBERS)
 }
 
 /// `host:port`, with IPv6 addresses in brackets.
@@ -153,12 +154,14 @@ fn remove(
         return Ok(done(Vec::new(), format!("member {} is already removed", member.name)).with_node(node));
     }
     confirmed.check()?;
-    let voters = |member: &&MemberState| member.is_present() && member.votes;
+
+    let voters = state.members.values().filter(|member| member.is_present() && member.votes).count();
     // Offline, the last of a cluster that this log was recovered from: its voter is another now.
     let is_lost = confirmed.kind == Confirmation::Offline && context.actor == Actor::System;
-    if member.votes && !is_lost && state.members.values().filter(voters).count() < 2 {
+    if member.votes && !is_lost && voters < 2 {
         return Err(conflict(format!("member {}", member.name), "the only voter", "be removed"));
     }
+
     let removed = Event::MemberRemoved { node, confirmed: confirmed.clone() };
     Ok(done(vec![removed], format!("removed member {}", member.name)).with_node(node))
 }

@@ -51,12 +51,19 @@ impl Decision {
     fn with_project(mut self, state: &State, project: &ProjectId, context: &Context) -> Self {
         let Some(env) = self.done.env else { return self };
         let record = state.envs.get(&env);
-        let known = record.and_then(|env| env.project.as_ref()).filter(|known| known.is_same(project));
+        let stored = record.and_then(|env| env.project.as_ref());
 
-        // A folder that has got a remote is known by that from now on.
         let mut project = project.clone();
-        project.repository = project.repository.or_else(|| known?.repository.clone());
-        let is_new = known.is_none_or(|known| known.repository != project.repository);
+        let mut is_new = true;
+        if let Some(stored) = stored
+            && stored.is_same(&project)
+        {
+            // A folder that has got a remote is known by that from now on.
+            if project.repository.is_none() {
+                project.repository = stored.repository.clone();
+            }
+            is_new = stored.repository != project.repository;
+        }
 
         let author = state.author(context.actor, context.request.map(|(id, _)| id), env);
         let catches_up =
@@ -109,23 +116,29 @@ pub fn handle(state: &State, command: &Command, context: &Context) -> Handled {
         if let Err(rejection) = check_actor(state, command, context) {
             return Handled::Rejected(rejection);
         }
-        let outcome = decide(state, command, context);
-        let events = outcome.as_ref().map(|decision| decision.events.clone()).unwrap_or_default();
-        return Handled::Decided { events, outcome: outcome.map(|decision| decision.done) };
-    };
-    if let Some(decided) = state.requests.get(request) {
-        let same = decided.body == body && decided.principal == context.actor;
-        return match (&decided.verdict, same) {
-            (Verdict::Voided, _) => Handled::Rejected(Rejection::Voided(request)),
-            (_, true) => Handled::Repeated(decided),
-            (_, false) => Handled::Rejected(Rejection::RequestReused(request)),
+        return match decide(state, command, context) {
+            Ok(Decision { events, done }) => Handled::Decided { events, outcome: Ok(done) },
+            Err(rejection) => Handled::Decided { events: Vec::new(), outcome: Err(rejection) },
         };
+    };
+
+    if let Some(decided) = state.requests.get(request) {
+        if matches!(decided.verdict, Verdict::Voided) {
+            return Handled::Rejected(Rejection::Voided(request));
+        }
+        if decided.body != body || decided.principal != context.actor {
+            return Handled::Rejected(Rejection::RequestReused(request));
+        }
+        return Handled::Repeated(decided);
     }
-    let may_run =
-        check_actor(state, command, context).and_then(|()| requests::acceptable(state, request, context));
-    if let Err(rejection) = may_run {
+
+    if let Err(rejection) = check_actor(state, command, context) {
         return Handled::Rejected(rejection);
     }
+    if let Err(rejection) = requests::acceptable(state, request, context) {
+        return Handled::Rejected(rejection);
+    }
+
     let (mut events, outcome) = match decide(state, command, context) {
         Ok(Decision { events, done }) => (events, Ok(done)),
         // The same request may come again.
@@ -134,6 +147,7 @@ pub fn handle(state: &State, command: &Command, context: &Context) -> Handled {
         Err(exhausted @ Rejection::Exhausted(_)) => return Handled::Rejected(exhausted),
         Err(rejection) => (Vec::new(), Err(rejection)),
     };
+
     let verdict = match &outcome {
         Ok(done) => Verdict::Executed(done.clone()),
         Err(rejection) => Verdict::Refused {
@@ -154,27 +168,31 @@ pub fn handle(state: &State, command: &Command, context: &Context) -> Handled {
 /// Whether the caller's token or user is still valid and unchanged since it was authorized. Join tokens are
 /// checked where they are used.
 fn check_actor(state: &State, command: &Command, context: &Context) -> Result<(), Rejection> {
-    let ended = match context.actor {
+    let has_ended = match context.actor {
         Actor::Token(id) => state.tokens.get(&id).is_some_and(|token| !token.lives(context.now)),
         Actor::Person(id) => !state.people.get(&id).is_some_and(Person::is_present),
         Actor::Node(id) => state.is_revoked(id),
         Actor::System => false,
     };
-    if ended
-        && !matches!(
-            command,
-            Command::Node(NodeCommand::Enrol { .. }) | Command::Cluster(ClusterCommand::AdmitMember { .. })
-        )
-    {
+    let is_join = matches!(
+        command,
+        Command::Node(NodeCommand::Enrol { .. }) | Command::Cluster(ClusterCommand::AdmitMember { .. })
+    );
+    if has_ended && !is_join {
         return Err(Rejection::TokenDead);
     }
+
     if let Actor::Token(id) = context.actor
         && let Some(token) = state.tokens.get(&id)
         && context.judged.is_some_and(|judged| token.granted.reduced > judged)
     {
         return Err(Rejection::AuthorityMoved(token.name.clone()));
     }
-    user_of(state, context.actor).map_or(Ok(()), |person| check_user_unchanged(person, context))
+
+    match user_of(state, context.actor) {
+        Some(person) => check_user_unchanged(person, context),
+        None => Ok(()),
+    }
 }
 
 /// The user behind an actor: a session, or a token of the user.
@@ -202,12 +220,14 @@ pub fn decide(state: &State, command: &Command, context: &Context) -> Result<Dec
     if !raises_format(command) {
         state.require_features_of(&decision.events)?;
     }
+
     // One command fits into a batch of the log.
     at_most("events that one command may cause", decision.events.len(), limits::COMMAND_EVENTS)?;
     // A recovery brings back what was admitted before.
     if matches!(command, Command::Volume(crate::volumes::VolumeCommand::Recover { .. })) {
         return Ok(decision);
     }
+
     crate::preview_roles::check(state, &decision, context)?;
     crate::microvms::check_planned(state, &decision.events, context)?;
     crate::images::check_deploy(state, &decision.events, context)?;
@@ -287,7 +307,7 @@ pub(crate) fn at_most<N: TryInto<u64>>(what: impl Into<String>, count: N, limit:
 impl State {
     /// Rejects an org that does not exist.
     pub(crate) fn has_org(&self, id: OrgId) -> Result<(), Rejection> {
-        self.orgs.contains_key(&id).then_some(()).ok_or_else(|| missing(format!("org {id}")))
+        if self.orgs.contains_key(&id) { Ok(()) } else { Err(missing(format!("org {id}"))) }
     }
 }
 
@@ -295,22 +315,18 @@ impl State {
 pub(crate) fn applied(state: &State, events: &[Event], context: &Context) -> State {
     let mut after = state.clone();
     for event in events.iter().cloned() {
-        let id = after.head.next();
-        let sequence = after.next_sequence(event.subject());
-        let epoch = Epoch::ZERO;
-        let at = context.now;
-        let actor = context.actor;
-        after.apply(&Envelope {
-            id,
-            epoch,
-            at,
-            actor,
+        let envelope = Envelope {
+            id: after.head.next(),
+            epoch: Epoch::ZERO,
+            at: context.now,
+            actor: context.actor,
             request: None,
             cause: None,
-            sequence,
+            sequence: after.next_sequence(event.subject()),
             scope: None,
             event,
-        });
+        };
+        after.apply(&envelope);
     }
     after
 }
@@ -318,6 +334,8 @@ pub(crate) fn applied(state: &State, events: &[Event], context: &Context) -> Sta
 /// Rejects events that exceed a quota, by the instances that they create or by what they declare.
 pub(crate) fn check_quotas(state: &State, events: &[Event], context: &Context) -> Result<(), Rejection> {
     crate::quotas::admit(state, events, context)?;
-    let env = events.iter().find_map(|event| event.class().claim?.env(state));
-    env.map_or(Ok(()), |env| crate::quotas::check(state, env, events, context))
+    match events.iter().find_map(|event| event.class().claim?.env(state)) {
+        Some(env) => crate::quotas::check(state, env, events, context),
+        None => Ok(()),
+    }
 }

@@ -22,27 +22,32 @@ impl State {
         detail: &str,
     ) {
         let Some(instance) = self.instances.get(&id).cloned() else { return };
-        let lost = instance.reason.as_ref().is_some_and(|(reason, _)| *reason == Reason::HealthLost);
+        let had_lost_health = matches!(instance.reason, Some((Reason::HealthLost, _)));
         // The instance was already counted when it stopped responding.
-        let counted = instance.state == InstanceState::Booting && lost && reason == Reason::HealthLost;
+        let is_counted =
+            instance.state == InstanceState::Booting && had_lost_health && reason == Reason::HealthLost;
+
         if let Some(deploy) = self.deploys.get_mut(&instance.deploy) {
             let deploy = Arc::make_mut(deploy);
-            let watched = deploy.ended.is_some_and(|end| envelope.at < end.plus(DEPLOY_CRASH_REPORT_WINDOW));
-            let count = match deploy.state {
-                DeployState::Succeeded if watched => Some(&mut deploy.crashes),
+            let is_watched =
+                deploy.ended.is_some_and(|end| envelope.at < end.plus(DEPLOY_CRASH_REPORT_WINDOW));
+            let counter = match deploy.state {
+                DeployState::Succeeded if is_watched => Some(&mut deploy.crashes),
                 DeployState::Succeeded | DeployState::Failed => None,
                 _ => Some(&mut deploy.failures),
             };
-            if let Some(count) = count.filter(|_| !counted) {
-                *count = count.saturating_add(1);
+            if !is_counted && let Some(counter) = counter {
+                *counter = counter.saturating_add(1);
                 let process = instance.process.clone();
                 deploy.last_failure =
                     Some(Failure { instance: id, process, reason, detail: detail.to_owned() });
             }
         }
+
         let target = self.envs.get(&instance.env).and_then(|env| env.target());
         let serving = self.serving_meanwhile(instance.env, &instance.process).map(|(deploy, _)| deploy);
-        if !instance.was_ready && instance.is_live() && [target, serving].contains(&Some(instance.deploy)) {
+        let is_wanted = target == Some(instance.deploy) || serving == Some(instance.deploy);
+        if !instance.was_ready && instance.is_live() && is_wanted {
             self.with_env(instance.env, envelope, |env| {
                 env.failed_in_a_row = env.failed_in_a_row.saturating_add(1);
                 env.last_failed = envelope.at;

@@ -69,69 +69,107 @@ fn apply(state: &State, request: ApplyRequest<'_>, context: &Context) -> Result<
     requirements::config(state, org, manifest, context.actor)?;
     requirements::store(state, org, manifest)?;
     microvms::check_deploy(state, org, env_name, manifest)?;
+
     let names = (&manifest.app, env_name);
     let new_env = EnvId::from_parts(context.now, context.random_bits(1));
     let Target { app, env, mut events } = resolve_target(state, org, names, new_env, context)?;
     requirements::secrets(state, env, env_name, manifest)?;
     requirements::variable_authors(state, org, env, manifest)?;
-    let existing = state.envs.get(&env);
-    let counts = state.replicas(existing.map(Arc::as_ref), manifest);
-    let counts = existing.map(|found| found.stopped.clone()).unwrap_or_default().limit(counts);
+
+    let existing = state.envs.get(&env).map(Arc::as_ref);
+    let mut counts = state.replicas(existing, manifest);
+    if let Some(existing) = existing {
+        counts = existing.stopped.limit(counts);
+    }
     // Only an environment that exists has its requirement of microVMs, and so their overhead.
     spare_host::check(&applied(state, &events, context), env, Demand { manifest, counts })?;
-    let content = draft.content_hash();
-    let is_same = |id: &ReleaseId| state.releases.get(id).is_some_and(|known| known.content == content);
-    let same = existing.and_then(|found| found.releases.iter().rev().copied().find(is_same));
-    let release = same.unwrap_or_else(|| ReleaseId::from_parts(context.now, context.random_bits(2)));
-    let number = match same.and_then(|id| state.releases.get(&id)) {
-        Some(known) => known.number,
-        None => existing.map_or(0, |found| state.last_release_number(found)) + 1,
-    };
-    if same.is_none() {
-        let manifest = Box::new(draft.declared.clone());
-        let images = draft.images.clone();
-        events.push(Event::ReleaseCreated { release, env, number, manifest, images, content });
-        events.push(Event::ReleaseAvailable { release });
-    }
+
+    let (release, number) = find_or_create_release(state, env, draft, &mut events, context);
+
     let routes = RouteRequest { org, env, env_name, manifest, ports, kind: DeployKind::Apply };
     events.extend(new_routes(state, routes, context)?);
     Tenant { org, app, env }.check(state, &events, ports.range, context.actor)?;
-    let confirmed = ports.confirmed_by(&events);
-    let scaled = scaled(state, existing, manifest);
-    let made =
-        |deploy| Done { app: Some(app), env: Some(env), release: Some(release), deploy, ..Done::default() };
-    // What serves is not all that is wanted after something newer has failed: of that, instances may
-    // be left that serve as well, and only a deploy replaces them.
-    let settled = existing.is_some_and(|found| found.rolling.is_some() || !found.is_unsettled());
-    let target = existing.and_then(|found| state.deploys.get(&found.target()?));
-    if settled && target.is_some_and(|target| target.release == release) {
-        let summary = if events.is_empty() {
-            format!("release {number} is already deployed{scaled}")
-        } else {
-            format!("release {number} is already deployed; updated its routes and scale{confirmed}{scaled}")
-        };
-        return Ok(Decision {
-            events,
-            done: Done { summary, ..made(existing.and_then(|found| found.target())) },
-        });
-    }
-    if let Some(found) = existing {
-        requirements::room(state, env, found, draft.spec(), DeployKind::Apply, None)?;
+
+    let ports_note = ports.confirmed_by(&events);
+    let scale_note = manual_scale_note(state, existing, manifest);
+    let mut done = Done { app: Some(app), env: Some(env), release: Some(release), ..Done::default() };
+
+    if let Some(existing) = existing {
+        if is_deployed(state, existing, release) {
+            done.deploy = existing.target();
+            done.summary = if events.is_empty() {
+                format!("release {number} is already deployed{scale_note}")
+            } else {
+                format!(
+                    "release {number} is already deployed; updated its routes and scale{ports_note}{scale_note}"
+                )
+            };
+            return Ok(Decision { events, done });
+        }
+        requirements::room(state, env, existing, draft.spec(), DeployKind::Apply, None)?;
     }
     deploy_tasks::check(state, env, (release, manifest), DeployKind::Apply)?;
     stops::check_tasks(state, env, release, manifest)?;
+
     let deploy = start(state, env, release, manifest, DeployKind::Apply, &mut events, context);
     events.extend(schedule(state, env, manifest, deploy));
-    let summary = format!("deploying release {number} of {}{confirmed}{scaled}", manifest.app);
-    Ok(Decision { events, done: Done { summary, ..made(Some(deploy)) } })
+
+    done.deploy = Some(deploy);
+    done.summary = format!("deploying release {number} of {}{ports_note}{scale_note}", manifest.app);
+    Ok(Decision { events, done })
+}
+
+/// The id and the number of the release with the content of a draft. If there is none, adds the events that create it.
+fn find_or_create_release(
+    state: &State,
+    env: EnvId,
+    draft: &Draft,
+    events: &mut Vec<Event>,
+    context: &Context,
+) -> (ReleaseId, u32) {
+    let content = draft.content_hash();
+
+    let mut last_number = 0;
+    if let Some(existing) = state.envs.get(&env) {
+        for id in existing.releases.iter().rev() {
+            if let Some(release) = state.releases.get(id)
+                && release.content == content
+            {
+                return (*id, release.number);
+            }
+        }
+        last_number = state.last_release_number(existing);
+    }
+
+    let release = ReleaseId::from_parts(context.now, context.random_bits(2));
+    let number = last_number + 1;
+    let manifest = Box::new(draft.declared.clone());
+    let images = draft.images.clone();
+    events.push(Event::ReleaseCreated { release, env, number, manifest, images, content });
+    events.push(Event::ReleaseAvailable { release });
+    (release, number)
+}
+
+/// Whether an environment runs a release or is deploying it, so that it needs no new deploy.
+fn is_deployed(state: &State, env: &Environment, release: ReleaseId) -> bool {
+    // A newer deploy that has failed may have left instances that serve as well, and only a deploy replaces them.
+    if env.rolling.is_none() && env.is_unsettled() {
+        return false;
+    }
+
+    let target = env.target().and_then(|id| state.deploys.get(&id));
+    target.is_some_and(|deploy| deploy.release == release)
 }
 
 /// Says which processes have another number of instances than their manifest declares, because they were scaled since
 /// it first did.
-fn scaled(state: &State, env: Option<&Arc<Environment>>, manifest: &Manifest) -> String {
-    let wanted = state.replicas(env.map(Arc::as_ref), manifest);
-    let differs = wanted.iter().filter(|(name, count)| manifest.processes[*name].replicas != **count);
-    differs.map(|(name, count)| format!("; {name} stays scaled to {count}")).collect()
+fn manual_scale_note(state: &State, env: Option<&Environment>, manifest: &Manifest) -> String {
+    let counts = state.replicas(env, manifest);
+    counts
+        .iter()
+        .filter(|(name, count)| manifest.processes[*name].replicas != **count)
+        .map(|(name, count)| format!("; {name} stays scaled to {count}"))
+        .collect()
 }
 
 /// Starts a deploy, ending the one under way.
@@ -145,10 +183,11 @@ pub(crate) fn start(
     context: &Context,
 ) -> DeployId {
     let deploy = DeployId::from_parts(context.now, context.random_bits(3));
-    if let Some(in_progress) = state.envs.get(&env).and_then(|found| found.rolling) {
+    if let Some(in_progress) = state.envs.get(&env).and_then(|env| env.rolling) {
         let failure = DeployFailure::Superseded { by: deploy };
         events.push(Event::DeployFailed { deploy: in_progress, failure });
     }
+
     let deadline = context.now.plus(manifest.deploy.deadline);
     events.push(Event::DeployStarted {
         deploy,
@@ -167,33 +206,35 @@ pub(crate) fn check_process(manifest: Option<&Manifest>, process: &Name) -> Resu
     if manifest.is_some_and(|manifest| manifest.processes.contains_key(process)) {
         return Ok(());
     }
-    let known: Vec<&str> =
+
+    let names: Vec<&str> =
         manifest.iter().flat_map(|manifest| manifest.processes.keys()).map(Name::as_str).collect();
-    let known = if known.is_empty() { "none".to_owned() } else { known.join(", ") };
+    let known = if names.is_empty() { "none".to_owned() } else { names.join(", ") };
     Err(Rejection::NoSuchProcess { process: process.clone(), known })
 }
 
 /// Another number of instances of one process.
 fn scale(state: &State, id: EnvId, process: &Name, replicas: u32) -> Result<Decision, Rejection> {
     let env = find_env(state, id)?;
-    let target = env.target().and_then(|deploy| state.deploys.get(&deploy));
-    let manifest =
-        target.and_then(|deploy| state.releases.get(&deploy.release)).map(|release| &release.manifest);
-    check_process(manifest.map(Box::as_ref), process)?;
+    let manifest = state.release_of(env.target()).map(|release| release.manifest.as_ref());
+
+    check_process(manifest, process)?;
     at_most(format!("replicas of {process}"), replicas, limits::REPLICAS)?;
     if replicas > 1 && State::declares_unique(state.release_of(env.target()), process) {
         return Err(conflict(format!("process {process}"), "unique", "have more than one instance"));
     }
-    if replicas > 1 && manifest.is_some_and(|it| it.processes[process].database.is_some()) {
+    if replicas > 1 && manifest.is_some_and(|manifest| manifest.processes[process].database.is_some()) {
         return Err(conflict(format!("process {process}"), "a database", "have more than one instance"));
     }
+
     let mut before = 0;
     if let Some(manifest) = manifest {
         let mut counts = state.replicas(Some(env), manifest);
         before = counts.insert(process.clone(), replicas).unwrap_or_default();
         spare_host::check(state, id, Demand { manifest, counts: env.stopped.limit(counts) })?;
     }
-    let is_same_scale = env.scale.get(process).is_none_or(|has| *has == replicas);
+
+    let is_same_scale = env.scale.get(process).is_none_or(|count| *count == replicas);
     let is_unchanged = is_same_scale && state.scale_of(env).get(process) == Some(&replicas);
     let decision = if is_unchanged {
         done(Vec::new(), format!("{process} is already at {replicas}"))
@@ -216,7 +257,10 @@ fn scale_together(
     let env = find_env(state, id)?;
     let before = state.scale_of(env);
     let mut order: Vec<(&Name, &u32)> = counts.iter().collect();
-    order.sort_by_key(|(process, replicas)| before.get(*process).is_some_and(|had| *replicas > had));
+    order.sort_by_key(|(process, replicas)| {
+        before.get(*process).is_some_and(|old_count| *replicas > old_count)
+    });
+
     let mut events = Vec::new();
     let mut summaries = Vec::new();
     for (process, replicas) in order {
@@ -265,18 +309,24 @@ fn restart_process(
     if manifest.is_some_and(|manifest| manifest.processes.len() == 1) {
         return restart(state, id, ports, context);
     }
+
     if env.stopped.contains(process) {
         let start = state.start_command(id, &[process]);
         return Err(
             RunRefusal::Stopped { what: process.to_string(), cannot: "restart".to_owned(), start }.into()
         );
     }
+
     // It would supersede that deploy, which might then never replace the instances of the other processes.
-    let Some(serving) = env.serving.filter(|_| env.rolling.is_none()).and_then(|it| state.deploys.get(&it))
-    else {
+    let serving = match env.serving {
+        Some(deploy) if env.rolling.is_none() => state.deploys.get(&deploy),
+        _ => None,
+    };
+    let Some(serving) = serving else {
         let what = format!("environment {}", state.env_label(id));
         return Err(conflict(what, "in a deploy", "restart one process until that has ended"));
     };
+
     let request =
         Redeploy { id, env, release: serving.release, kind: DeployKind::Restart, only: Some(process) };
     redeploy(state, request, ports, context)
@@ -292,9 +342,6 @@ fn rollback(
     context: &Context,
 ) -> Result<Decision, Rejection> {
     let env = find_env(state, id)?;
-    let find = |deploy: Option<DeployId>| deploy.and_then(|deploy| state.deploys.get(&deploy));
-    let serving = find(env.serving).map(|deploy| deploy.release);
-    let rolling = find(env.rolling);
     let Some(release) = to.or_else(|| state.rollback_target(env)) else {
         let what = format!("environment {}", state.env_label(id));
         return Err(conflict(what, "without an earlier release that worked", "roll back"));
@@ -302,18 +349,21 @@ fn rollback(
     if !env.releases.contains(&release) {
         return Err(missing(format!("release {release} of {}", state.env_label(id))));
     }
-    let as_wanted = match rolling {
+
+    let serving = env.serving.and_then(|deploy| state.deploys.get(&deploy)).map(|deploy| deploy.release);
+    let rolling = env.rolling.and_then(|deploy| state.deploys.get(&deploy));
+    let no_change_summary = match rolling {
         Some(rolling) if rolling.release == release => Some("already being deployed"),
         None if serving == Some(release) && !env.is_unsettled() => Some("already serving"),
         _ => None,
     };
-    if let Some(summary) = as_wanted {
-        let mut decision = done(Vec::new(), summary);
-        let app = Some(env.app);
-        let deploy = env.rolling;
-        decision.done = Done { app, env: Some(id), release: Some(release), deploy, ..decision.done };
+    if let Some(summary) = no_change_summary {
+        let mut decision = done(Vec::new(), summary).with_env(env.app, id);
+        decision.done.release = Some(release);
+        decision.done.deploy = env.rolling;
         return Ok(decision);
     }
+
     redeploy(state, Redeploy { id, env, release, kind: DeployKind::Rollback, only: None }, ports, context)
 }
 
@@ -334,34 +384,42 @@ fn redeploy(
     context: &Context,
 ) -> Result<Decision, Rejection> {
     let Redeploy { id, env, release, kind, only } = request;
-    let known = state.releases.get(&release).ok_or_else(|| missing(format!("release {release}")))?;
+    let record = state.releases.get(&release).ok_or_else(|| missing(format!("release {release}")))?;
+    let manifest = &record.manifest;
+
     if let Some(app) = state.apps.get(&env.app) {
         // A restart binds nothing that is not bound now.
         let author = if kind == DeployKind::Rollback { context.actor } else { Actor::System };
-        requirements::config(state, app.org, &known.manifest, author)?;
+        requirements::config(state, app.org, manifest, author)?;
     }
     let org = state.org_of(id).ok_or_else(|| missing(format!("environment {id}")))?;
     if kind == DeployKind::Rollback {
-        requirements::variable_authors(state, org, id, &known.manifest)?;
+        requirements::variable_authors(state, org, id, manifest)?;
         state.check_rollback_has_its_data(release)?;
     }
-    microvms::check_deploy(state, org, &env.name, &known.manifest)?;
-    let routes = RouteRequest { org, env: id, env_name: &env.name, manifest: &known.manifest, ports, kind };
+    microvms::check_deploy(state, org, &env.name, manifest)?;
+
+    let routes = RouteRequest { org, env: id, env_name: &env.name, manifest, ports, kind };
     let mut events = new_routes(state, routes, context)?;
     Tenant { org, app: env.app, env: id }.check(state, &events, ports.range, context.actor)?;
-    requirements::room(state, id, env, known.spec(), kind, only)?;
-    deploy_tasks::check(state, id, (release, &known.manifest), kind)?;
-    let deploy = start(state, id, release, &known.manifest, kind, &mut events, context);
+    requirements::room(state, id, env, record.spec(), kind, only)?;
+    deploy_tasks::check(state, id, (release, manifest), kind)?;
+
+    let deploy = start(state, id, release, manifest, kind, &mut events, context);
+    // `start` begins a deploy of all processes, which a restart may narrow to one.
     if let Some(Event::DeployStarted { only: restarted, .. }) = events.last_mut() {
         *restarted = only.cloned();
     }
-    events.extend(schedule(state, id, &known.manifest, deploy));
-    let word = match kind {
+    events.extend(schedule(state, id, manifest, deploy));
+
+    let verb = match kind {
         DeployKind::Rollback => "rolling back to",
         DeployKind::Restart | DeployKind::Apply | DeployKind::Secrets => "restarting",
     };
-    let part = only.map(|process| format!("{process} of ")).unwrap_or_default();
-    let summary = format!("{word} {part}release {}", known.number);
+    let summary = match only {
+        Some(process) => format!("{verb} {process} of release {}", record.number),
+        None => format!("{verb} release {}", record.number),
+    };
     let done = Done {
         summary,
         app: Some(env.app),
@@ -373,7 +431,8 @@ fn redeploy(
     Ok(Decision { events, done })
 }
 
-fn step<'a>(
+/// The deploy, if it may go to a state; `None` if it is there already.
+fn check_step<'a>(
     state: &'a State,
     id: DeployId,
     to: DeployState,
@@ -392,13 +451,15 @@ fn step<'a>(
 
 /// Records that the first instances of a deploy are being placed.
 fn start_rolling(state: &State, id: DeployId) -> Result<Decision, Rejection> {
-    let step = step(state, id, DeployState::Rolling, "start rolling")?;
-    Ok(step.map_or_else(Decision::default, |_| done(vec![Event::DeployRolling { deploy: id }], "rolling")))
+    if check_step(state, id, DeployState::Rolling, "start rolling")?.is_none() {
+        return Ok(Decision::default());
+    }
+    Ok(done(vec![Event::DeployRolling { deploy: id }], "rolling"))
 }
 
 /// All its instances serve: routes take their new form, the old instances have been told to drain.
 fn cut_over(state: &State, id: DeployId) -> Result<Decision, Rejection> {
-    let Some(deploy) = step(state, id, DeployState::Cutover, "cut over")? else {
+    let Some(deploy) = check_step(state, id, DeployState::Cutover, "cut over")? else {
         return Ok(Decision::default());
     };
     let mut events = vec![Event::DeployCutOver { deploy: id }];
@@ -410,13 +471,17 @@ fn cut_over(state: &State, id: DeployId) -> Result<Decision, Rejection> {
 
 /// Every edge has let go of what was there before.
 fn succeed(state: &State, id: DeployId) -> Result<Decision, Rejection> {
-    let Some(deploy) = step(state, id, DeployState::Succeeded, "succeed")? else {
+    let Some(deploy) = check_step(state, id, DeployState::Succeeded, "succeed")? else {
         return Ok(Decision::default());
     };
-    let before =
-        state.envs.get(&deploy.env).and_then(|env| env.serving).and_then(|old| state.deploys.get(&old));
+
+    let serving = state.envs.get(&deploy.env).and_then(|env| env.serving);
+    let previous = serving.and_then(|id| state.deploys.get(&id));
+
     let mut events = vec![Event::DeploySucceeded { deploy: id }];
-    if let Some(old) = before.filter(|old| old.release != deploy.release) {
+    if let Some(old) = previous
+        && old.release != deploy.release
+    {
         events.push(match deploy.kind {
             DeployKind::Rollback => Event::ReleaseRolledBack { release: old.release },
             DeployKind::Apply | DeployKind::Restart | DeployKind::Secrets => {
@@ -433,8 +498,10 @@ fn succeed(state: &State, id: DeployId) -> Result<Decision, Rejection> {
 /// The deploy is given up. What serves keeps serving; nothing is rolled back by itself but the routes that only the
 /// failed release declares: they would lead to the one before.
 fn fail(state: &State, id: DeployId, failure: &DeployFailure) -> Result<Decision, Rejection> {
-    let step = step(state, id, DeployState::Failed, "fail")?;
-    let Some(deploy) = step else { return Ok(Decision::default()) };
+    let Some(deploy) = check_step(state, id, DeployState::Failed, "fail")? else {
+        return Ok(Decision::default());
+    };
+
     let mut events = vec![Event::DeployFailed { deploy: id, failure: failure.clone() }];
     let serving = state.envs.get(&deploy.env).and_then(|env| state.release_of(env.serving));
     if let Some(serving) = serving {

@@ -5,7 +5,7 @@ use crate::{
     deploys::releases::has_same_spec,
     event::{DeployKind, Envelope, Event},
     secret_versions::SecretEvent,
-    state::{Deploy, DeployState, Environment, Instance, Release, State},
+    state::{Deploy, DeployState, Environment, Instance, Release, ReleaseState, State},
 };
 use holdfast_types::{
     DeployId, EnvId, Name, NodeId, ReleaseId,
@@ -26,8 +26,14 @@ impl State {
         if !env.is_unsettled() {
             return self.release_before(env);
         }
-        let [rolling, serving] = [env.rolling, env.serving].map(|id| self.deploys.get(&id?));
-        rolling.filter(|deploy| deploy.kind == DeployKind::Rollback).or(serving).map(|deploy| deploy.release)
+
+        if let Some(rolling) = env.rolling.and_then(|id| self.deploys.get(&id))
+            && rolling.kind == DeployKind::Rollback
+        {
+            return Some(rolling.release);
+        }
+        let serving = self.deploys.get(&env.serving?)?;
+        Some(serving.release)
     }
 
     /// In which order instances are replaced: as the newest release says that serves, is under way or was tried last.
@@ -41,29 +47,34 @@ impl State {
     /// or all of one process.
     pub fn is_as_of(&self, instance: &Instance, id: DeployId) -> bool {
         let Some(deploy) = self.deploys.get(&id) else { return false };
-        let is_meant = deploy.only.as_ref().is_none_or(|only| *only == instance.process);
-        let restarts = deploy.kind == DeployKind::Restart && deploy.state.is_active() && is_meant;
-        let alike = || {
-            let releases = [instance.release, deploy.release].map(|release| self.releases.get(&release));
-            let [Some(one), Some(other)] = releases else { return false };
-            has_same_spec(self, one.spec(), other.spec(), &instance.process)
-                && one.means_same_volumes(other, &instance.process)
-        };
-        instance.deploy == id
-            || (!restarts
-                && self.has_secrets_of(instance, deploy.release, deploy.secrets)
-                && (instance.release == deploy.release || alike()))
+        if instance.deploy == id {
+            return true;
+        }
+
+        let covers_process = deploy.only.as_ref().is_none_or(|only| *only == instance.process);
+        let is_restarted = deploy.kind == DeployKind::Restart && deploy.state.is_active() && covers_process;
+        if is_restarted || !self.has_secrets_of(instance, deploy.release, deploy.secrets) {
+            return false;
+        }
+        if instance.release == deploy.release {
+            return true;
+        }
+
+        let Some(old) = self.releases.get(&instance.release) else { return false };
+        let Some(new) = self.releases.get(&deploy.release) else { return false };
+        has_same_spec(self, old.spec(), new.spec(), &instance.process)
+            && old.means_same_volumes(new, &instance.process)
     }
 
     /// The previous serving release that was not rolled back.
     pub fn release_before(&self, env: &Environment) -> Option<ReleaseId> {
         let serving = env.serving.and_then(|id| self.deploys.get(&id)).map(|deploy| deploy.release);
-        let worked = |id: &ReleaseId| {
-            self.releases
-                .get(id)
-                .is_some_and(|release| release.state != crate::state::ReleaseState::RolledBack)
-        };
-        env.promoted.iter().rev().copied().find(|release| Some(*release) != serving && worked(release))
+        env.promoted
+            .iter()
+            .rev()
+            .copied()
+            .filter(|id| Some(*id) != serving)
+            .find(|id| self.releases.get(id).is_some_and(|release| release.state != ReleaseState::RolledBack))
     }
 
     /// The numbers that a deploy begins with.
@@ -78,8 +89,8 @@ impl State {
     /// Which environments may connect to this one: those that the release which serves allows, and those that the one
     /// which is being deployed allows.
     pub fn allows(&self, env: EnvId) -> BTreeSet<&EnvLabel> {
-        let deploys = self.envs.get(&env).map(|env| [env.serving, env.rolling]);
-        let releases = deploys.into_iter().flatten().filter_map(|deploy| self.release_of(deploy));
+        let Some(env) = self.envs.get(&env) else { return BTreeSet::new() };
+        let releases = [env.serving, env.rolling].into_iter().filter_map(|deploy| self.release_of(deploy));
         releases.flat_map(|release| &release.manifest.network.allow_from).collect()
     }
 
@@ -91,26 +102,31 @@ impl State {
             }
             _ => None,
         };
-        let allowed = |state: &Self| -> Option<BTreeSet<EnvLabel>> {
-            Some(state.allows(env?).into_iter().cloned().collect())
+        let Some(env) = env else {
+            self.step_environment(envelope);
+            self.note_volumes_of_deploy(envelope);
+            return;
         };
-        let before = allowed(self);
-        let names = env.map(|env| self.service_names(env));
+
+        let old_allowed: BTreeSet<EnvLabel> = self.allows(env).into_iter().cloned().collect();
+        let old_names = self.service_names(env);
+
         self.step_environment(envelope);
-        if let Some(env) = env {
-            self.touch_sleepers(envelope, env);
-        }
-        if let Some(env) = env.filter(|env| Some(self.service_names(*env)) != names) {
+        self.touch_sleepers(envelope, env);
+        if self.service_names(env) != old_names {
             self.assign_service_addresses(env);
             self.touch_services(envelope, &self.callers(env));
         }
         self.note_volumes_of_deploy(envelope);
+
         // Nodes get new plans even if no instance changes.
-        let after = allowed(self);
-        if let Some(env) = env.filter(|_| after != before) {
-            self.change_grants(envelope, env, &before.unwrap_or_default(), &after.unwrap_or_default());
-            let nodes: BTreeSet<NodeId> = self.instances_of(env).map(|(_, found)| found.node).collect();
-            nodes.into_iter().for_each(|node| self.touch_node(envelope, node));
+        let new_allowed: BTreeSet<EnvLabel> = self.allows(env).into_iter().cloned().collect();
+        if new_allowed != old_allowed {
+            self.change_grants(envelope, env, &old_allowed, &new_allowed);
+            let nodes: BTreeSet<NodeId> = self.instances_of(env).map(|(_, instance)| instance.node).collect();
+            for node in nodes {
+                self.touch_node(envelope, node);
+            }
         }
     }
 
@@ -139,7 +155,7 @@ impl State {
     fn step_environment(&mut self, envelope: &Envelope) {
         match &envelope.event {
             Event::DeployStarted { deploy, env, release, kind, deadline, attempts, only } => {
-                let made = Deploy {
+                let record = Deploy {
                     env: *env,
                     release: *release,
                     kind: *kind,
@@ -157,30 +173,23 @@ impl State {
                     scale: self.first_scale(*env, *release),
                     sequence: envelope.sequence,
                 };
-                self.deploys.insert(*deploy, Arc::new(made));
+                self.deploys.insert(*deploy, Arc::new(record));
+
                 let is_push = envelope.request.is_none() && self.has_push_of_maker(*env);
                 if self.operates_cluster(envelope.actor) && !is_push {
                     self.name_registries(*release);
                 }
-                let mut forgotten = None;
-                self.with_env(*env, envelope, |env| {
-                    forgotten = env
-                        .latest
-                        .filter(|latest| env.serving != Some(*latest) && env.rolling != Some(*latest));
-                    env.rolling = Some(*deploy);
-                    env.latest = Some(*deploy);
-                    // Earlier failures do not count against the new deploy.
-                    env.failed_in_a_row = 0;
-                });
-                forgotten.map(|old| self.deploys.remove(&old));
+
+                self.begin_rolling(envelope, *env, *deploy);
             }
             Event::DeployRolling { deploy } => {
                 self.step_deploy(envelope, *deploy, DeployState::Rolling);
             }
             Event::DeployCutOver { deploy } => {
-                let env = self.step_deploy(envelope, *deploy, DeployState::Cutover);
-                let scale = self.deploys.get(deploy).map(|deploy| deploy.scale.clone());
-                if let Some((env, scale)) = env.zip(scale) {
+                if let Some(env) = self.step_deploy(envelope, *deploy, DeployState::Cutover)
+                    && let Some(record) = self.deploys.get(deploy)
+                {
+                    let scale = record.scale.clone();
                     self.with_env(env, envelope, |env| env.scale = scale);
                 }
             }
@@ -206,6 +215,24 @@ impl State {
         }
     }
 
+    /// A deploy has started: it is the one under way, and the latest one before it is forgotten if that has failed.
+    fn begin_rolling(&mut self, envelope: &Envelope, env: EnvId, deploy: DeployId) {
+        let mut failed_deploy = None;
+        self.with_env(env, envelope, |env| {
+            if env.latest != env.serving && env.latest != env.rolling {
+                failed_deploy = env.latest;
+            }
+            env.rolling = Some(deploy);
+            env.latest = Some(deploy);
+            // Earlier failures do not count against the new deploy.
+            env.failed_in_a_row = 0;
+        });
+
+        if let Some(id) = failed_deploy {
+            self.deploys.remove(&id);
+        }
+    }
+
     /// A deploy has succeeded: it is what its environment serves, and the one before is forgotten.
     fn serve(&mut self, envelope: &Envelope, env: EnvId, deploy: DeployId) {
         let mut replaced = None;
@@ -217,38 +244,43 @@ impl State {
                 env.forget_undeclared(&release.manifest);
                 forgets_stop = env.stopped != before;
                 let processes = &release.manifest.processes;
-                env.caps.retain(|name, cap| processes.get(name).is_some_and(|it| cap.applies_to(it)));
+                env.caps
+                    .retain(|name, cap| processes.get(name).is_some_and(|process| cap.applies_to(process)));
             }
             replaced = env.serving.replace(deploy).filter(|old| *old != deploy);
             env.rolling = None;
             env.failed_in_a_row = 0;
         });
+
         if forgets_stop {
             self.touch_stopped_routes(envelope, env);
         }
-        replaced.map(|old| self.deploys.remove(&old));
+        if let Some(old) = replaced {
+            self.deploys.remove(&old);
+        }
     }
 
     fn step_deploy(&mut self, envelope: &Envelope, id: DeployId, to: DeployState) -> Option<EnvId> {
         let deploy = Arc::make_mut(self.deploys.get_mut(&id)?);
         deploy.go(to);
         deploy.sequence = envelope.sequence;
-        deploy.ended = (!to.is_active()).then_some(envelope.at);
+        deploy.ended = if to.is_active() { None } else { Some(envelope.at) };
         let env = deploy.env;
         self.with_env(env, envelope, |_| {});
         Some(env)
     }
 
     fn note_failure(&mut self, id: DeployId, failure: &DeployFailure) {
-        if let Some(deploy) = self.deploys.get_mut(&id) {
-            Arc::make_mut(deploy).failure = Some(failure.clone());
-            let release = self.releases.get_mut(&deploy.release);
-            let is_own = !matches!(failure, DeployFailure::Superseded { .. } | DeployFailure::Deleted);
-            if let Some(release) =
-                release.filter(|it| is_own && it.state != crate::state::ReleaseState::Promoted)
-            {
-                Arc::make_mut(release).failure = Some(failure.clone());
-            }
+        let Some(deploy) = self.deploys.get_mut(&id) else { return };
+        Arc::make_mut(deploy).failure = Some(failure.clone());
+
+        let is_fault_of_release =
+            !matches!(failure, DeployFailure::Superseded { .. } | DeployFailure::Deleted);
+        if is_fault_of_release
+            && let Some(release) = self.releases.get_mut(&deploy.release)
+            && release.state != ReleaseState::Promoted
+        {
+            Arc::make_mut(release).failure = Some(failure.clone());
         }
     }
 }

@@ -91,12 +91,13 @@ impl RecentChanges {
     /// new token of a pipeline, it is the last apply from the same folder. Another clone does not count, because it may
     /// have other commits.
     pub fn last_applied(&self, author: Author, project: Option<&ProjectId>) -> Option<EventId> {
-        let newest_first = || self.applies.iter().rev();
-        let found = newest_first()
-            .find(|apply| apply.author == author && apply.is_from(project))
-            .or_else(|| newest_first().find(|apply| apply.author == author))
-            .or_else(|| newest_first().find(|apply| apply.is_from(project)));
-        found.map(|apply| apply.event)
+        let last_apply = self
+            .applies
+            .iter()
+            .rfind(|apply| apply.author == author && apply.is_from(project))
+            .or_else(|| self.applies.iter().rfind(|apply| apply.author == author))
+            .or_else(|| self.applies.iter().rfind(|apply| apply.is_from(project)));
+        last_apply.map(|apply| apply.event)
     }
 
     /// The changes of others since [`Self::last_applied`], newest first.
@@ -139,17 +140,17 @@ impl State {
         let Some(env) = self.envs.get(&env) else { return Vec::new() };
         let Some(current) = self.release_of(env.target()) else { return Vec::new() };
 
-        let mut found: Vec<Reopening<'_>> = Vec::new();
+        let mut reopenings: Vec<Reopening<'_>> = Vec::new();
         for closed_by in env.recent_changes.unseen(author, project) {
             for route in &closed_by.closed_routes {
-                if found.iter().all(|known| known.route != route)
+                if reopenings.iter().all(|reopening| reopening.route != route)
                     && let Some(opening) = openings::opening(route, &current.manifest.routes, routes)
                 {
-                    found.push(Reopening { route, opening, closed_by });
+                    reopenings.push(Reopening { route, opening, closed_by });
                 }
             }
         }
-        found
+        reopenings
     }
 
     /// Notes who changes an environment. Called before the event is applied.
@@ -182,7 +183,8 @@ impl State {
     fn note_release_change(&mut self, envelope: &Envelope, env: EnvId, deploy: DeployId, after: ReleaseId) {
         let Some(record) = self.envs.get(&env) else { return };
         let latest = record.latest.and_then(|id| self.deploys.get(&id));
-        let superseded = latest.filter(|it| it.failure == Some(DeployFailure::Superseded { by: deploy }));
+        let superseded =
+            latest.filter(|latest| latest.failure == Some(DeployFailure::Superseded { by: deploy }));
         let serving = record.serving.and_then(|id| self.deploys.get(&id));
 
         // The first release of an environment changes nothing that an earlier apply had.

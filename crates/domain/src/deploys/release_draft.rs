@@ -55,9 +55,12 @@ impl State {
     ) -> Result<Draft, Rejection> {
         let names = Names::of(self, org, &manifest.app, env);
         let mut declared = self.with_ceilings(org, env, manifest);
-        let routes = declared.routes.iter_mut();
-        let mut warnings: Vec<String> = routes.filter_map(|route| fill_mode(manifest, route)).collect();
+        let mut warnings = Vec::new();
+        for route in &mut declared.routes {
+            warnings.extend(fill_mode(manifest, route));
+        }
         declared.check()?;
+
         warnings.extend(names.fill(&mut declared, images, ports)?);
         let images = Pins::new(&declared, |name, _| Arc::new(ResolvedImage::clone(images.get(name))));
         Ok(Draft { manifest: declared.with_image_defaults(&images)?, declared, images, warnings })
@@ -71,22 +74,28 @@ fn fill_mode(manifest: &Manifest, route: &mut Route) -> Option<String> {
         || route.redirect_to.is_some()
         || route.basic_auth.is_some();
     let could_be_tls = route.mode.is_none() && !has_http_keys && !speaks_http(manifest, route);
-    let key = Route { mode: Some(RouteMode::Tls), ..route.clone() }.key();
+    let tls_key = Route { mode: Some(RouteMode::Tls), ..route.clone() }.key();
     route.mode = Some(route.mode());
-    let key = key.filter(|_| could_be_tls && route.mode() == RouteMode::Http)?;
-    seems_to_speak_tls(manifest, route).then(|| {
-        format!(
-            "the route {key} is http by default, but its port seems to speak TLS: write mode = \"tls\" to pass TLS \
-             through, or mode = \"http\" if the port speaks plain HTTP"
-        )
-    })
+
+    if !could_be_tls || route.mode() != RouteMode::Http || !seems_to_speak_tls(manifest, route) {
+        return None;
+    }
+    let key = tls_key?;
+    Some(format!(
+        "the route {key} is http by default, but its port seems to speak TLS: write mode = \"tls\" to pass TLS \
+         through, or mode = \"http\" if the port speaks plain HTTP"
+    ))
 }
 
 /// Whether the name, the number or the check of a route's port suggests TLS.
 fn seems_to_speak_tls(manifest: &Manifest, route: &Route) -> bool {
     let Some(process) = manifest.process_of(route) else { return false };
-    let only = process.ports.first().filter(|_| process.ports.len() == 1).map(|port| &port.name);
-    let Some(port) = route.port.as_ref().or(only) else { return false };
+    let port = match (&route.port, &process.ports[..]) {
+        (Some(name), _) => name,
+        (None, [only_port]) => &only_port.name,
+        (None, _) => return false,
+    };
+
     let check = process.health.as_ref().filter(|health| health.port.as_ref() == Some(port));
     matches!(port.as_str(), "https" | "tls")
         || matches!(process.port_number(port), Some(443 | 8443))

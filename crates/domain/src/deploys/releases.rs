@@ -131,9 +131,11 @@ impl Release {
     /// How long an instance of a process must have been ready before a deploy relies on it. One without ports or a
     /// check has already run that long when it becomes ready.
     pub fn settling(&self, process: &Name) -> DurationMs {
-        let has_no_probe =
-            |process: &manifest::Process| process.probe().is_none() && process.ports.is_empty();
-        let has_settled = self.manifest.processes.get(process).is_some_and(has_no_probe);
+        let has_settled = self
+            .manifest
+            .processes
+            .get(process)
+            .is_some_and(|process| process.probe().is_none() && process.ports.is_empty());
         if has_settled { DurationMs::from_ms(0) } else { self.manifest.deploy.settling() }
     }
 
@@ -173,11 +175,19 @@ impl State {
         else {
             return;
         };
+
         let (manifest, declared) = match declared.with_image_defaults(&images) {
             Ok(completed) if completed != *declared => (Box::new(completed), Some(declared)),
             _ => (declared, None),
         };
-        let mut made = Release {
+        let is_push = envelope.request.is_none() && self.has_push_of_maker(env);
+        let restricted = if is_push {
+            images.all().map(|image| image.pinned.clone()).collect()
+        } else {
+            self.restricted_images(envelope.actor, env, &images)
+        };
+
+        let mut release = Release {
             env,
             number,
             commit: None,
@@ -185,11 +195,7 @@ impl State {
             volume_names: VolumeNames::default(),
             manifest,
             declared,
-            restricted: if envelope.request.is_none() && self.has_push_of_maker(env) {
-                images.all().map(|image| image.pinned.clone()).collect()
-            } else {
-                self.restricted_images(envelope.actor, env, &images)
-            },
+            restricted,
             images,
             content,
             state: ReleaseState::Created,
@@ -198,10 +204,10 @@ impl State {
             created: envelope.at,
             sequence: envelope.sequence,
         };
-        let ids = self.envs.get(&env).into_iter().flat_map(|env| &env.releases);
-        let earlier = ids.filter_map(|id| self.releases.get(id));
-        made.share_files(earlier.flat_map(|release| release.file_texts()).collect());
-        self.releases.insert(id, Arc::new(made));
+        let earlier_files = self.kept_releases_of(env).flat_map(|earlier| earlier.file_texts()).collect();
+        release.share_files(earlier_files);
+
+        self.releases.insert(id, Arc::new(release));
         self.with_env(env, envelope, |env| env.releases.push(id));
         self.forget_old_releases(env);
     }
@@ -209,31 +215,40 @@ impl State {
     /// The images of a new release that are restricted. An operator who keeps a developer's image, to attach a volume
     /// for example, does not vouch for it.
     pub fn restricted_images(&self, author: Actor, env: EnvId, images: &Pins) -> Vec<PinnedImage> {
-        let earlier = || {
-            let ids = self.envs.get(&env).into_iter().flat_map(|env| &env.releases);
-            ids.filter_map(|id| self.releases.get(id))
-        };
-        let is_restricted = |image: &&PinnedImage| {
-            let lender = self.lender(author, &Privilege::of_image(&image.reference));
-            let is_operator = author == Actor::System || self.operates_cluster(lender);
-            // Any developer of the app may have pushed it.
-            let is_pushed = Repository::of(&image.reference).is_some();
-            let was_restricted =
-                || self.envs.get(&env).is_some_and(|env| env.forgotten_images.was_restricted(image));
-            !is_operator
-                || is_pushed
-                || was_restricted()
-                || earlier().any(|known| known.restricted.contains(image))
-        };
-        images.all().map(|image| &image.pinned).filter(is_restricted).cloned().collect()
+        images
+            .all()
+            .map(|image| &image.pinned)
+            .filter(|image| self.is_image_restricted(author, env, image))
+            .cloned()
+            .collect()
+    }
+
+    fn is_image_restricted(&self, author: Actor, env: EnvId, image: &PinnedImage) -> bool {
+        let lender = self.lender(author, &Privilege::of_image(&image.reference));
+        let is_operator = author == Actor::System || self.operates_cluster(lender);
+        // Any developer of the app may have pushed it.
+        let is_pushed = Repository::of(&image.reference).is_some();
+        if !is_operator || is_pushed {
+            return true;
+        }
+
+        let was_restricted =
+            self.envs.get(&env).is_some_and(|env| env.forgotten_images.was_restricted(image));
+        was_restricted || self.kept_releases_of(env).any(|release| release.restricted.contains(image))
+    }
+
+    /// The releases that an environment keeps, oldest first.
+    fn kept_releases_of(&self, env: EnvId) -> impl Iterator<Item = &Arc<Release>> {
+        let ids = self.envs.get(&env).into_iter().flat_map(|env| &env.releases);
+        ids.filter_map(|id| self.releases.get(id))
     }
 
     /// Allows the registries of a release to be inside a private network, for all users of its org.
     pub(crate) fn name_registries(&mut self, release: ReleaseId) {
         let Some(release) = self.releases.get(&release) else { return };
-        let org = self.org_of(release.env);
-        for named in release.images.all().filter_map(|image| org.zip(registry_of(&image.pinned.reference))) {
-            self.registries.insert(named);
+        let Some(org) = self.org_of(release.env) else { return };
+        for registry in release.images.all().filter_map(|image| registry_of(&image.pinned.reference)) {
+            self.registries.insert((org, registry));
         }
     }
 }
@@ -242,36 +257,46 @@ impl State {
 /// specification is equal. Numbers of instances, placement, order, aliases, policies of deploys and other processes
 /// do not matter.
 pub(crate) fn has_same_spec(state: &State, old: ReleaseSpec<'_>, new: ReleaseSpec<'_>, name: &Name) -> bool {
-    let one = old.manifest;
-    let other = new.manifest;
-    let [Some(was), Some(is)] = [one, other].map(|manifest| manifest.processes.get(name)) else {
-        return false;
-    };
+    let Some(old_process) = old.manifest.processes.get(name) else { return false };
+    let Some(new_process) = new.manifest.processes.get(name) else { return false };
+
     // A restart of a database ends all its connections, and edges find its port without one.
     let ignores_routes = state.supports(Feature::V1_1)
-        && is.database.is_some()
-        && has_only_plain_routes(one, name)
-        && has_only_plain_routes(other, name);
+        && new_process.database.is_some()
+        && has_only_plain_routes(old.manifest, name)
+        && has_only_plain_routes(new.manifest, name);
+
     old.images.of(name) == new.images.of(name)
-        && one.config == other.config
-        && (ignores_routes || routed(one, name) == routed(other, name))
-        && mounted(one, name) == mounted(other, name)
-        && one.when_idle(name) == other.when_idle(name)
-        && Process {
-            keep_awake: is.keep_awake,
-            replicas: is.replicas,
-            placement: is.placement.clone(),
-            depends_on: is.depends_on.clone(),
-            needs_only_started: is.needs_only_started.clone(),
-            aliases: is.aliases.clone(),
-            image: is.image.clone(),
-            database: was.database.clone().zip(is.database.as_ref()).map(|(was, is)| manifest::Database {
-                copy_from: is.copy_from.clone(),
-                copy_to_previews: is.copy_to_previews,
-                ..was
-            }),
-            ..was.clone()
-        } == *is
+        && old.manifest.config == new.manifest.config
+        && (ignores_routes || routed(old.manifest, name) == routed(new.manifest, name))
+        && mounted(old.manifest, name) == mounted(new.manifest, name)
+        && old.manifest.when_idle(name) == new.manifest.when_idle(name)
+        && is_same_process(old_process, new_process)
+}
+
+/// Whether two processes are equal, apart from the settings that a running instance does not depend on.
+fn is_same_process(old: &Process, new: &Process) -> bool {
+    let database = match (&old.database, &new.database) {
+        (Some(old_database), Some(new_database)) => Some(manifest::Database {
+            copy_from: new_database.copy_from.clone(),
+            copy_to_previews: new_database.copy_to_previews,
+            ..old_database.clone()
+        }),
+        _ => None,
+    };
+
+    let old_with_new_settings = Process {
+        keep_awake: new.keep_awake,
+        replicas: new.replicas,
+        placement: new.placement.clone(),
+        depends_on: new.depends_on.clone(),
+        needs_only_started: new.needs_only_started.clone(),
+        aliases: new.aliases.clone(),
+        image: new.image.clone(),
+        database,
+        ..old.clone()
+    };
+    old_with_new_settings == *new
 }
 
 /// Whether the routes to a process only pass bytes over TCP. Edges speak to an instance as its own release has declared.

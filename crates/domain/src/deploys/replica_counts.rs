@@ -3,13 +3,37 @@
 use crate::{
     deploys::DeployFailure,
     placement::spare_host::Demand,
-    state::{Deploy, DeployState, Environment, Release, State},
+    state::{DeployState, Environment, Release, State},
 };
-use holdfast_types::{DeployId, EnvId, Name, manifest::Manifest};
+use holdfast_types::{
+    EnvId, Name,
+    manifest::{Manifest, Process},
+};
 use std::collections::BTreeMap;
 
+/// A deploy whose manual scaling the next one may take over.
+struct EarlierDeploy<'a> {
+    manifest: &'a Manifest,
+    scale: &'a BTreeMap<Name, u32>,
+}
+
+impl EarlierDeploy<'_> {
+    fn declared_replicas(&self, name: &Name) -> Option<u32> {
+        self.manifest.processes.get(name).map(|process| process.replicas)
+    }
+}
+
+/// The number of instances of each process of a manifest, at a scale.
+fn scaled_counts(manifest: &Manifest, scale: &BTreeMap<Name, u32>) -> BTreeMap<Name, u32> {
+    manifest
+        .processes
+        .iter()
+        .map(|(name, process)| (name.clone(), capped(process, scale.get(name))))
+        .collect()
+}
+
 /// The number of instances of a process. Scaling from before it became unique does not count.
-fn capped(process: &holdfast_types::manifest::Process, scaled: Option<&u32>) -> u32 {
+fn capped(process: &Process, scaled: Option<&u32>) -> u32 {
     let count = scaled.copied().unwrap_or(process.replicas);
     if process.unique { count.min(1) } else { count }
 }
@@ -18,25 +42,37 @@ impl State {
     /// The instance counts for deploying a manifest. A changed number in the manifest applies; otherwise manual scaling
     /// is kept.
     pub fn replicas(&self, env: Option<&Environment>, manifest: &Manifest) -> BTreeMap<Name, u32> {
-        let known = |deploy: Option<DeployId>| {
-            let manifest = &self.release_of(deploy)?.manifest;
-            Some((manifest, deploy.and_then(|id| self.deploys.get(&id))?))
-        };
-        let serving = env.and_then(|env| Some((known(env.serving)?.0, &env.scale)));
-        // What is under way ends with the deploy that takes its place, in the events before it.
-        let replaced = |deploy: &Deploy| {
-            deploy.state.is_active() || matches!(deploy.failure, Some(DeployFailure::Superseded { .. }))
-        };
-        let rolling = env.and_then(|env| known(env.latest)).filter(|(_, deploy)| replaced(deploy));
-        let rolling = rolling.map(|(manifest, deploy)| (manifest, &deploy.scale));
-        let one = |(name, process): (&Name, &holdfast_types::manifest::Process)| {
-            let same = [serving, rolling].into_iter().flatten().find(|(before, _)| {
-                before.processes.get(name).is_some_and(|before| before.replicas == process.replicas)
-            });
-            let kept = same.and_then(|(_, scale)| scale.get(name));
-            (name.clone(), capped(process, kept))
-        };
-        manifest.processes.iter().map(one).collect()
+        let earlier_deploys = env.map(|env| self.earlier_deploys(env)).unwrap_or_default();
+
+        let mut counts = BTreeMap::new();
+        for (name, process) in &manifest.processes {
+            // Manual scaling stays until the manifest changes the number of replicas.
+            let manual_count = earlier_deploys
+                .iter()
+                .find(|deploy| deploy.declared_replicas(name) == Some(process.replicas))
+                .and_then(|deploy| deploy.scale.get(name));
+            counts.insert(name.clone(), capped(process, manual_count));
+        }
+        counts
+    }
+
+    /// The deploy that serves, and then the unfinished one.
+    fn earlier_deploys<'a>(&'a self, env: &'a Environment) -> Vec<EarlierDeploy<'a>> {
+        let mut deploys = Vec::new();
+        if let Some(release) = self.release_of(env.serving) {
+            deploys.push(EarlierDeploy { manifest: &release.manifest, scale: &env.scale });
+        }
+
+        if let Some(latest) = env.latest.and_then(|id| self.deploys.get(&id))
+            && let Some(release) = self.releases.get(&latest.release)
+        {
+            // What is under way ends with the deploy that takes its place, in the events before it.
+            let is_superseded = matches!(latest.failure, Some(DeployFailure::Superseded { .. }));
+            if latest.state.is_active() || is_superseded {
+                deploys.push(EarlierDeploy { manifest: &release.manifest, scale: &latest.scale });
+            }
+        }
+        deploys
     }
 
     /// How many instances an environment is to have now, of each process that it is to run. A stopped process has 0.
@@ -47,13 +83,14 @@ impl State {
     /// How many instances each process of an environment has whenever it is not stopped.
     pub fn scale_of(&self, env: &Environment) -> BTreeMap<Name, u32> {
         let target = self.placed_for(env);
-        let own = target.filter(|id| Some(*id) == env.rolling).and_then(|id| self.deploys.get(&id));
-        let scale = own.map_or(&env.scale, |deploy| &deploy.scale);
-        let processes = self.release_of(target).map(|release| &release.manifest.processes);
-        let number = |(name, process): (&Name, &holdfast_types::manifest::Process)| {
-            (name.clone(), capped(process, scale.get(name)))
+        let Some(release) = self.release_of(target) else { return BTreeMap::new() };
+
+        // A deploy under way has its own numbers.
+        let scale = match env.rolling.and_then(|id| self.deploys.get(&id)) {
+            Some(rolling) if target == env.rolling => &rolling.scale,
+            _ => &env.scale,
         };
-        processes.into_iter().flatten().map(number).collect()
+        scaled_counts(&release.manifest, scale)
     }
 
     /// What an environment may come to run: the deploy under way, and what serves until that has cut over.
@@ -65,15 +102,17 @@ impl State {
     pub(crate) fn demands_by_release(&self, env: EnvId) -> Vec<(&Release, Demand<'_>)> {
         let Some(env) = self.envs.get(&env) else { return Vec::new() };
         let rolling = env.rolling.and_then(|id| self.deploys.get(&id));
-        let serving = env.serving.filter(|_| rolling.is_none_or(|it| it.state != DeployState::Cutover));
+        let has_cut_over = rolling.is_some_and(|deploy| deploy.state == DeployState::Cutover);
+
         let mut demands = Vec::new();
-        for (deploy, scale) in
-            [(serving, &env.scale), (env.rolling, rolling.map_or(&env.scale, |it| &it.scale))]
+        if !has_cut_over && let Some(release) = self.release_of(env.serving) {
+            let counts = env.stopped.limit(scaled_counts(&release.manifest, &env.scale));
+            demands.push((release.as_ref(), Demand { manifest: &release.manifest, counts }));
+        }
+        if let Some(deploy) = rolling
+            && let Some(release) = self.releases.get(&deploy.release)
         {
-            let Some(release) = self.release_of(deploy) else { continue };
-            let processes = release.manifest.processes.iter();
-            let counts = processes.map(|(name, process)| (name.clone(), capped(process, scale.get(name))));
-            let counts = env.stopped.limit(counts.collect());
+            let counts = env.stopped.limit(scaled_counts(&release.manifest, &deploy.scale));
             demands.push((release.as_ref(), Demand { manifest: &release.manifest, counts }));
         }
         demands

@@ -10,8 +10,8 @@ use crate::{
     state::{Environment, Instance, Node, State},
 };
 use holdfast_types::{
-    EnvId, Name, NamespacePath, OrgId, SecretKey,
-    manifest::{Manifest, Secrets, Strategy, ValidationError},
+    EnvId, Name, NamespacePath, NodeId, OrgId, SecretKey,
+    manifest::{Manifest, Process, Secrets, Strategy, ValidationError},
     secret_reference,
 };
 use std::collections::BTreeSet;
@@ -31,41 +31,43 @@ pub(crate) fn room(
     if recreates || manifest.deploy.strategy == Strategy::Recreate {
         return Ok(());
     }
-    // What drains is gone soon, and so is what a deploy leaves behind that is replaced itself.
-    let serves = |found: &Instance| env.serving.is_some_and(|serving| state.is_as_of(found, serving));
-    let remains = |found: &Instance| found.is_live() && !found.is_run && (found.env != id || serves(found));
+
     for (name, process) in &manifest.processes {
         let memory = state.replica_memory(id, name, process);
-        let is_allowed = |node: &Node| node.takes_instances() && process.placement.allows(&node.labels);
-        let required =
-            Sharer { env: id, manifest, name }.volumes(state).first().map(|(_, volume)| volume.node);
-        let nodes = || {
-            state.nodes.iter().filter(|(at, node)| required.map_or_else(|| is_allowed(node), |it| it == **at))
-        };
+        let nodes = candidate_nodes(state, Sharer { env: id, manifest, name }, process);
         let stops_first = process.unique || manifest.volumes_of(name).next().is_some();
-        if stops_first || nodes().any(|(_, node)| node.free() >= memory) {
+        if stops_first || nodes.iter().any(|(_, node)| node.free() >= memory) {
             continue;
         }
-        let is_kept = |found: &Instance| {
-            let restarts = kind == DeployKind::Restart && only.is_none_or(|only| only == name);
-            let release = state.releases.get(&found.release).filter(|_| !restarts);
-            release.is_some_and(|own| has_same_spec(state, own.spec(), spec, name))
-        };
-        let is_replaced = |found: &Instance| found.env == id && found.process == *name && !is_kept(found);
-        // Whether a node has room for a new instance and those that stay.
-        let fits = |stays: &dyn Fn(&Instance) -> bool| {
-            nodes().any(|(at, node)| {
-                let mut pool = Pool::default();
-                let mut needed =
-                    pool.take(state, id, memory, MemorySource::of_replica(manifest, name)).bytes();
-                for (_, found) in state.instances_on(*at).filter(|(_, found)| stays(found)) {
-                    needed += pool.take(state, found.env, found.memory, found.memory_source()).bytes();
+
+        let is_restarted = kind == DeployKind::Restart && only.is_none_or(|only| only == name);
+        let source = MemorySource::of_replica(manifest, name);
+        let mut fits_beside = false;
+        let mut fits_instead = false;
+        for (node_id, node) in nodes {
+            // The new instance is counted first, once with the old instances and once without them.
+            let mut pool_beside = Pool::default();
+            let mut pool_instead = Pool::default();
+            let mut bytes_beside = pool_beside.take(state, id, memory, source).bytes();
+            let mut bytes_instead = pool_instead.take(state, id, memory, source).bytes();
+
+            for (_, other) in state.instances_on(node_id).filter(|(_, other)| remains(state, id, env, other))
+            {
+                bytes_beside +=
+                    pool_beside.take(state, other.env, other.memory, other.memory_source()).bytes();
+
+                let is_same_process = other.env == id && other.process == *name;
+                let is_replaced = is_same_process && (is_restarted || !runs_spec(state, other, spec));
+                if !is_replaced {
+                    bytes_instead +=
+                        pool_instead.take(state, other.env, other.memory, other.memory_source()).bytes();
                 }
-                needed <= node.capacity.memory.bytes()
-            })
-        };
-        let fits_beside = fits(&remains);
-        let fits_instead = fits(&|found| remains(found) && !is_replaced(found));
+            }
+
+            fits_beside |= bytes_beside <= node.capacity.memory.bytes();
+            fits_instead |= bytes_instead <= node.capacity.memory.bytes();
+        }
+
         if !fits_beside && fits_instead {
             return Err(Rejection::NoRoomBeside { process: name.clone(), wanted: memory });
         }
@@ -73,10 +75,47 @@ pub(crate) fn room(
     Ok(())
 }
 
+/// The nodes that can get a new instance of a process: the node of its volumes, or else all that it may be placed on.
+fn candidate_nodes<'a>(state: &'a State, sharer: Sharer<'_>, process: &Process) -> Vec<(NodeId, &'a Node)> {
+    let volume_node = sharer.volumes(state).first().map(|(_, volume)| volume.node);
+
+    let mut nodes = Vec::new();
+    for (id, node) in &state.nodes {
+        let is_candidate = match volume_node {
+            Some(volume_node) => volume_node == *id,
+            None => node.takes_instances() && process.placement.allows(&node.labels),
+        };
+        if is_candidate {
+            nodes.push((*id, node.as_ref()));
+        }
+    }
+    nodes
+}
+
+/// Whether an instance holds its memory throughout a new deploy of the environment `id`. What drains is gone soon, and
+/// so is what a deploy leaves behind that is replaced itself.
+fn remains(state: &State, id: EnvId, env: &Environment, instance: &Instance) -> bool {
+    if !instance.is_live() || instance.is_run {
+        return false;
+    }
+    instance.env != id || env.serving.is_some_and(|serving| state.is_as_of(instance, serving))
+}
+
+/// Whether an instance is as good as one that is started from `spec`.
+fn runs_spec(state: &State, instance: &Instance, spec: ReleaseSpec<'_>) -> bool {
+    let Some(release) = state.releases.get(&instance.release) else { return false };
+    has_same_spec(state, release.spec(), spec, &instance.process)
+}
+
 /// Rejects a manifest that asks for backups in an org that has no store for them.
 pub(crate) fn store(state: &State, org: OrgId, manifest: &Manifest) -> Result<(), Rejection> {
-    let index = manifest.volumes.iter().position(|volume| volume.backup.is_some());
-    let Some(index) = index.filter(|_| state.volumes.store_of(org).is_none()) else { return Ok(()) };
+    let Some(index) = manifest.volumes.iter().position(|volume| volume.backup.is_some()) else {
+        return Ok(());
+    };
+    if state.volumes.store_of(org).is_some() {
+        return Ok(());
+    }
+
     let problem =
         "this org has no backup store: set one with holdfast volumes store set URL, or leave backup out";
     Err(ValidationError { path: format!("volumes[{index}].backup"), problem: problem.to_owned() }.into())
@@ -176,10 +215,12 @@ pub(crate) fn variable_authors(
         return Ok(());
     };
     let serving = state.envs.get(&env).and_then(|env| state.release_of(env.serving));
+
     for (index, path) in manifest.config.namespaces.iter().enumerate() {
         if serving.is_some_and(|release| release.manifest.config.namespaces.contains(path)) {
             continue;
         }
+
         let foreign = current.values.iter().filter(|(_, value)| {
             state.author_of(value).is_some_and(|author| !state.may_read_namespace(author, org, path))
         });
@@ -211,11 +252,13 @@ pub(crate) fn kept_with_config(state: &State, org: OrgId, path: &NamespacePath) 
 
 /// An environment whose current or next release uses a namespace of configuration, if there is one.
 pub(crate) fn has_config(state: &State, org: OrgId, path: &NamespacePath) -> Option<String> {
-    state.envs.values().find_map(|env| {
-        let app = state.apps.get(&env.app).filter(|app| app.org == org)?;
-        let deploys = [env.serving, env.rolling].into_iter().flatten();
-        let mut releases = deploys.filter_map(|id| state.releases.get(&state.deploys.get(&id)?.release));
-        let is_named = releases.any(|release| release.manifest.config.namespaces.contains(path));
-        is_named.then(|| format!("{}/{}", app.name, env.name))
-    })
+    for env in state.envs.values() {
+        let Some(app) = state.apps.get(&env.app).filter(|app| app.org == org) else { continue };
+        let mut releases =
+            [env.serving, env.rolling].into_iter().filter_map(|deploy| state.release_of(deploy));
+        if releases.any(|release| release.manifest.config.namespaces.contains(path)) {
+            return Some(format!("{}/{}", app.name, env.name));
+        }
+    }
+    None
 }

@@ -179,7 +179,7 @@ impl State {
         match envelope.event.clone() {
             Event::EnvironmentCreated { app, name, .. } => {
                 self.env_names.insert((app, name.clone()), id);
-                let made = Environment {
+                let env = Environment {
                     app,
                     name,
                     parent: None,
@@ -203,7 +203,7 @@ impl State {
                     changed: envelope.id,
                     sequence: envelope.sequence,
                 };
-                self.envs.insert(id, Arc::new(made));
+                self.envs.insert(id, Arc::new(env));
             }
             Event::ScaleSet { process, replicas, .. } => {
                 let mut rolling = None;
@@ -212,6 +212,8 @@ impl State {
                     env.sequence = envelope.sequence;
                     rolling = env.rolling;
                 });
+
+                // A deploy under way has its own numbers, which the environment takes over at cutover.
                 if let Some(deploy) = rolling.and_then(|id| self.deploys.get_mut(&id)) {
                     Arc::make_mut(deploy).scale.insert(process, replicas);
                 }

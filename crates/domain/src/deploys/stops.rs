@@ -199,6 +199,7 @@ pub(super) fn start(
     let env = find_env(state, id)?;
     let manifest = manifest_of(state, id, env, "start")?;
     check_processes(manifest, processes)?;
+
     let mut after = env.stopped.clone();
     after.start(processes);
     let mut started = processes.clone();
@@ -209,26 +210,30 @@ pub(super) fn start(
             started.clear();
         }
     }
+
     let mut events = Vec::new();
     if after != env.stopped {
         events.push(Event::Stop(StopEvent::Started { env: id, processes: started }));
     }
+
     // A process that was scaled to 0 has no earlier scale, so it gets that of its manifest. The start of an environment
     // leaves such a process alone, unless nothing would run otherwise.
     let scale = state.scale_of(env);
     let has_no_instances = scale.values().all(|count| *count == 0);
     for (name, process) in &manifest.processes {
-        let is_meant = processes.contains(name) || (processes.is_empty() && has_no_instances);
-        if is_meant && scale.get(name) == Some(&0) {
+        let is_selected = processes.contains(name) || (processes.is_empty() && has_no_instances);
+        if is_selected && scale.get(name) == Some(&0) {
             events.push(Event::ScaleSet { env: id, process: name.clone(), replicas: process.replicas });
         }
     }
+
     let subject = subject_text(state, id, processes);
     if events.is_empty() {
         return Ok(done(events, format!("already started: {subject}")).with_env(env.app, id));
     }
-    let later = applied(state, &events, context);
-    if let Some(Demand { counts, .. }) = later.demands(id).pop() {
+
+    let new_state = applied(state, &events, context);
+    if let Some(Demand { counts, .. }) = new_state.demands(id).pop() {
         spare_host::check(state, id, Demand { manifest, counts })?;
     }
     Ok(done(events, format!("started {subject}")).with_env(env.app, id))
@@ -283,8 +288,12 @@ pub(super) fn check_tasks(
     let Some(env) = state.envs.get(&id) else { return Ok(()) };
     for task in state.unmigrated(id, release, manifest) {
         check_not_stopped(state, id, &format!("run the task {task}, which this release needs"))?;
-        let is_stopped = |name: &&Name| manifest.processes.contains_key(*name) && env.stopped.contains(name);
-        if let Some(process) = manifest.dependencies(task).into_iter().find(is_stopped) {
+
+        let stopped_dependency = manifest
+            .dependencies(task)
+            .into_iter()
+            .find(|name| manifest.processes.contains_key(*name) && env.stopped.contains(name));
+        if let Some(process) = stopped_dependency {
             // A process that only the new release declares cannot be started by its name yet.
             let named = if state.scale_of(env).contains_key(process) { vec![process] } else { Vec::new() };
             return Err(RunRefusal::Stopped {

@@ -40,8 +40,9 @@ pub(crate) fn decide(state: &State, command: &GitCommand, context: &Context) -> 
             connect(state, *org, label, settings, submodules, context)
         }
         GitCommand::Step(env, step) => {
-            let absent = || missing(format!("a Git connection of {}", state.env_label(*env)));
-            let connection = state.git.get(env).ok_or_else(absent)?;
+            let Some(connection) = state.git.get(env) else {
+                return Err(missing(format!("a Git connection of {}", state.env_label(*env))));
+            };
             let (events, summary) = Connected { state, env: *env, connection, context }.step(step)?;
 
             // The token for previews has no role on the connected environment, and no client reads its answers.
@@ -65,11 +66,12 @@ fn connect(
     let mut target = resolve_target(state, org, (&label.app, &label.env), new_env, context)?;
     Tenant { org, app: target.app, env: target.env }.check_environments(state, &target.events)?;
     let env = target.env;
+
     if state.is_preview(env) {
         return Err(conflict(label.to_string(), "a preview", "follow a branch"));
     }
-    if !applied(state, &target.events, context).may_deploy_pushes(context.actor, env, settings.widest_kind())
-    {
+    let state_with_env = applied(state, &target.events, context);
+    if !state_with_env.may_deploy_pushes(context.actor, env, settings.widest_kind()) {
         return Err(conflict("your role", "not on the whole app", "create previews"));
     }
     let acts_as_maker = !state.supports(Feature::V1_1);
@@ -80,13 +82,13 @@ fn connect(
     check_count(state, org, env)?;
 
     // Other code gets other tokens, and so neither the grants nor the build cache of the code before it.
-    let mut kept = Identity::Ended;
+    let mut identity = Identity::Ended;
     if let Some(connection) = state.git.get(&env) {
         if connection.settings.has_same_code(settings) {
-            kept = connection.identity;
+            identity = connection.identity;
         }
         let has_other_forge = !connection.settings.has_same_forge(settings);
-        if has_other_forge && let Identity::Tokens { previews, .. } = &mut kept {
+        if has_other_forge && let Identity::Tokens { previews, .. } = &mut identity {
             *previews = None;
         }
 
@@ -101,16 +103,21 @@ fn connect(
             target.events.extend(old.forget_pull_requests()?);
         }
     }
-    target
-        .events
-        .push(Event::Git(GitEvent { env, change: GitChange::Connected(Box::new(settings.clone())) }));
 
-    if state.git.get(&env).map_or(!submodules.is_empty(), |old| old.submodules != *submodules) {
+    let change = GitChange::Connected(Box::new(settings.clone()));
+    target.events.push(Event::Git(GitEvent { env, change }));
+
+    let has_other_submodules = match state.git.get(&env) {
+        Some(old) => old.submodules != *submodules,
+        None => !submodules.is_empty(),
+    };
+    if has_other_submodules {
         let change = GitChange::SubmodulesSet { urls: submodules.clone() };
         target.events.push(Event::Git(GitEvent { env, change }));
     }
+
     if !acts_as_maker {
-        let tokens = identify(&applied(state, &target.events, context), env, kept, context);
+        let tokens = identify(&applied(state, &target.events, context), env, identity, context);
         target.events.extend(tokens);
         let granted = grants::grant_what_serves(&applied(state, &target.events, context), env, context.now);
         target.events.extend(granted);
@@ -137,49 +144,63 @@ struct Connected<'a> {
 type Events = Result<Vec<Event>, Rejection>;
 
 impl Connected<'_> {
+    /// The events of a step, and its summary.
     fn step(&self, step: &GitStep) -> Result<(Vec<Event>, &'static str), Rejection> {
-        let only = |change| vec![self.event(change)];
-        Ok(match step.clone() {
-            GitStep::Disconnect => (
-                self.disconnect()?,
-                "disconnected the repository; the app keeps running, and so do previews until they expire",
-            ),
-            GitStep::Pause => (only(GitChange::Paused), "paused deploys from Git"),
-            GitStep::Resume { log } => {
-                if let Some(why) = self.state.lost_push_rights(self.env, self.context.now) {
-                    return Err(GitRefusal::RightsLost(why).into());
-                }
-                let events = only(GitChange::Resumed { log: log.clone() });
-                let pause =
-                    applied(self.state, &events, self.context).git_pause(self.env, &log, self.context.now);
-                (events, pause.unwrap_or("resumed deploys from Git"))
+        let mut summary = "noted";
+        let events = match step.clone() {
+            GitStep::Disconnect => {
+                summary = "disconnected the repository; the app keeps running, and so do previews until they expire";
+                self.disconnect()?
             }
-            GitStep::Retry { pull, after } => (self.retry(pull, after)?, "queued the last commit"),
-            GitStep::Approve { push } => (self.approve(push)?, "approved the commit"),
-            GitStep::RevokeGrant { grant } => (
-                self.revoke_grant(grant)?,
-                "revoked the grant; what is deployed keeps running, and keeps the routes that it has",
-            ),
-            GitStep::Identify => (self.identify(), "noted"),
-            GitStep::See { since, .. } if since != self.connection.since => (Vec::new(), "noted"),
-            GitStep::See { commit, pull, .. } => (self.see(commit, pull)?, "noted"),
-            GitStep::Close { pull } => (self.close(pull)?, "noted"),
-            GitStep::Build { push } => (self.build(push)?, "noted"),
-            GitStep::Fetched { push, commit, files } => (self.fetched(push, &commit, files)?, "noted"),
+            GitStep::Pause => {
+                summary = "paused deploys from Git";
+                vec![self.event(GitChange::Paused)]
+            }
+            GitStep::Resume { log } => return self.resume(&log),
+            GitStep::Retry { pull, after } => {
+                summary = "queued the last commit";
+                self.retry(pull, after)?
+            }
+            GitStep::Approve { push } => {
+                summary = "approved the commit";
+                self.approve(push)?
+            }
+            GitStep::RevokeGrant { grant } => {
+                summary =
+                    "revoked the grant; what is deployed keeps running, and keeps the routes that it has";
+                self.revoke_grant(grant)?
+            }
+            GitStep::Identify => self.identify(),
+            GitStep::See { since, .. } if since != self.connection.since => Vec::new(),
+            GitStep::See { commit, pull, .. } => self.see(commit, pull)?,
+            GitStep::Close { pull } => self.close(pull)?,
+            GitStep::Build { push } => self.build(push)?,
+            GitStep::Fetched { push, commit, files } => self.fetched(push, &commit, files)?,
             GitStep::Built { push, sealed } => {
                 self.push_in(push, PushState::Building)?;
-                (only(GitChange::Built { push, sealed }), "noted")
+                vec![self.event(GitChange::Built { push, sealed })]
             }
-            GitStep::Hold { push, questions, privileges } => {
-                (self.hold(push, questions, privileges)?, "noted")
-            }
-            GitStep::Requeue { push, why } => (self.requeue(push, &why)?, "noted"),
-            GitStep::Apply { push, apply, notes } => (self.apply(push, *apply, &notes)?, "noted"),
+            GitStep::Hold { push, questions, privileges } => self.hold(push, questions, privileges)?,
+            GitStep::Requeue { push, why } => self.requeue(push, &why)?,
+            GitStep::Apply { push, apply, notes } => self.apply(push, *apply, &notes)?,
             GitStep::End { push, from, state, why } => {
                 self.push_in(push, from)?;
-                (self.end(push, state, &why)?, "noted")
+                self.end(push, state, &why)?
             }
-        })
+        };
+        Ok((events, summary))
+    }
+
+    /// Ends a pause. If the connection stays paused for another reason, that reason is the summary.
+    fn resume(&self, log: &str) -> Result<(Vec<Event>, &'static str), Rejection> {
+        if let Some(why) = self.state.lost_push_rights(self.env, self.context.now) {
+            return Err(GitRefusal::RightsLost(why).into());
+        }
+
+        let events = vec![self.event(GitChange::Resumed { log: log.to_owned() })];
+        let after = applied(self.state, &events, self.context);
+        let summary = after.git_pause(self.env, log, self.context.now).unwrap_or("resumed deploys from Git");
+        Ok((events, summary))
     }
 
     fn event(&self, change: GitChange) -> Event {
@@ -278,26 +299,28 @@ impl Connected<'_> {
 
     /// Ends a push that is pending, and stops its build.
     fn end(&self, number: u64, state: PushState, why: &str) -> Events {
-        let Some(push) = self.connection.pushes.get(&number).filter(|it| it.state.is_pending()) else {
+        let Some(push) = self.connection.pushes.get(&number).filter(|push| push.state.is_pending()) else {
             return Ok(Vec::new());
         };
         let why: String = why.chars().take(WHY_CHARS_MAX).collect();
         let mut events = vec![self.event(GitChange::Ended { push: number, state, why: why.clone() })];
-        if let Some((run, _)) = push.run.filter(|(run, _)| self.state.runs.get(*run).is_some())
-            && push.state == PushState::Building
+
+        if push.state == PushState::Building
+            && let Some((run, _)) = push.run
+            && self.state.runs.get(run).is_some()
         {
-            events.extend(
-                dispatch(self.state, &Command::Run(RunCommand::Stop { run, why }), self.context)?.events,
-            );
+            let stop = dispatch(self.state, &Command::Run(RunCommand::Stop { run, why }), self.context)?;
+            events.extend(stop.events);
         }
         Ok(events)
     }
 
     /// Skips the newest push of a pull request or of the branch, if it is pending.
     fn cancel(&self, pull: Option<u64>, why: &str) -> Events {
-        self.connection
-            .head(pull)
-            .map_or(Ok(Vec::new()), |(number, _)| self.end(number, PushState::Skipped, why))
+        match self.connection.head(pull) {
+            Some((number, _)) => self.end(number, PushState::Skipped, why),
+            None => Ok(Vec::new()),
+        }
     }
 
     /// Stops following all pull requests. Their previews stay until they expire.
@@ -313,29 +336,34 @@ impl Connected<'_> {
     fn see(&self, commit: String, pull: Option<PullRequest>) -> Events {
         let number = pull.map(|pull| pull.number);
         match (self.connection.head(number), pull) {
-            (Some((_, known)), _) if known.commit.id == commit => return Ok(Vec::new()),
+            (Some((_, head)), _) if head.commit.id == commit => return Ok(Vec::new()),
             (None, Some(pull)) => {
-                let open =
-                    self.connection.heads.values().filter_map(|it| self.connection.pushes.get(it)?.pull);
-                let alike = open.filter(|other| other.is_fork == pull.is_fork).count();
-                at_most("open pull requests that get a preview", alike + 1, PULL_REQUESTS_MAX)?;
+                let open_pulls =
+                    self.connection.heads.values().filter_map(|head| self.connection.pushes.get(head)?.pull);
+                let count = open_pulls.filter(|other| other.is_fork == pull.is_fork).count();
+                at_most("open pull requests that get a preview", count + 1, PULL_REQUESTS_MAX)?;
             }
             _ => {}
         }
+
         let mut events = self.cancel(number, "a newer commit was pushed")?;
         events.push(self.event(GitChange::Pushed { commit, pull, is_retry: false }));
         Ok(events)
     }
 
     fn retry(&self, pull: Option<u64>, after: u64) -> Events {
-        let what =
-            pull.map_or("a commit of the branch".to_owned(), |it| format!("an open pull request {it}"));
-        let (number, last) = self.connection.head(pull).ok_or_else(|| missing(what))?;
+        let Some((number, last)) = self.connection.head(pull) else {
+            return Err(match pull {
+                Some(pull) => missing(format!("an open pull request {pull}")),
+                None => missing("a commit of the branch"),
+            });
+        };
         self.may_act_on(last)?;
         if number > after || matches!(last.state, PushState::Queued | PushState::Building | PushState::Built)
         {
             return Ok(Vec::new());
         }
+
         let mut events = self.cancel(pull, "a user started it again")?;
         events.push(self.event(GitChange::Pushed {
             commit: last.commit.id.clone(),
@@ -348,7 +376,9 @@ impl Connected<'_> {
     fn close(&self, pull: u64) -> Events {
         self.check_active()?;
         let mut events = self.cancel(Some(pull), "its pull request was closed")?;
-        if let Some(preview) = self.connection.previews.get(&pull).filter(|it| !self.state.is_deleted(**it)) {
+        if let Some(preview) = self.connection.previews.get(&pull)
+            && !self.state.is_deleted(*preview)
+        {
             events.extend(deletion(self.state, *preview, None)?);
         }
         events.push(self.event(GitChange::Closed { pull }));
@@ -369,7 +399,8 @@ impl Connected<'_> {
         }
 
         // Another environment of that name has the secrets and data of those who made it.
-        if let Some((org, label)) = state.org_of(env).zip(state.push_target(env, push.pull))
+        if let Some(org) = state.org_of(env)
+            && let Some(label) = state.push_target(env, push.pull)
             && let Some(existing) = state.env_of(org, &label)
             && self.connection.previews.get(&pull.number) != Some(&existing)
         {
@@ -387,12 +418,17 @@ impl Connected<'_> {
 
     fn build(&self, number: u64) -> Events {
         let push = self.push_in(number, PushState::Queued)?;
-        let too_long =
-            || Rejection::Invalid { what: "the name of its preview".to_owned(), why: "is too long" };
-        let label = self.state.push_target(self.env, push.pull).ok_or_else(too_long)?;
+        let Some(label) = self.state.push_target(self.env, push.pull) else {
+            return Err(Rejection::Invalid {
+                what: "the name of its preview".to_owned(),
+                why: "is too long",
+            });
+        };
         let org = self.state.org_of(self.env).ok_or_else(|| missing("its org"))?;
+
         let start = RunCommand::Build { org, label, push: Some((self.env, number)) };
         let mut events = self.in_target(push, Command::Run(start))?.events;
+
         let building = events.iter().find_map(|event| match event {
             Event::Run(RunEvent::Created { run, new }) => {
                 Some(GitChange::Building { push: number, run: *run, target: new.env })
@@ -410,6 +446,7 @@ impl Connected<'_> {
         }
         let is_filtered = push.pull.is_none() && !self.connection.settings.source.paths.is_empty();
         let is_unchanged = is_filtered && self.connection.deployed_files.as_ref() == Some(&files);
+
         let commit = Commit::new(&push.commit.id, &reported.author, &reported.message);
         let mut events = vec![self.event(GitChange::Fetched { push: number, commit, files })];
         if is_unchanged {
@@ -440,16 +477,18 @@ impl Connected<'_> {
     fn apply(&self, number: u64, apply: Command, notes: &[String]) -> Events {
         let push = self.push_in(number, PushState::Built)?;
         let Decision { mut events, done } = self.in_target(push, apply)?;
-        let Some(target) = done.env.filter(|env| push.run.is_some_and(|(_, target)| target == *env)) else {
-            return Err(conflict("the environment that it was built for", "gone", "be deployed"));
+        let target = match push.run {
+            Some((_, built_for)) if done.env == Some(built_for) => built_for,
+            _ => return Err(conflict("the environment that it was built for", "gone", "be deployed")),
         };
+
         let after = applied(self.state, &events, self.context);
         let record = &after.envs[&target];
         if let Some(release) = after.release_of(record.target()) {
             self.check_value_authors(push, target, &release.manifest)?;
         }
 
-        let release = record.target().and_then(|deploy| after.deploys.get(&deploy)).map(|it| it.release);
+        let release = record.target().and_then(|id| after.deploys.get(&id)).map(|deploy| deploy.release);
         let notes =
             notes.iter().take(NOTES_MAX).map(|note| note.chars().take(WHY_CHARS_MAX).collect()).collect();
         events.push(self.event(GitChange::Applied { push: number, release, deploy: record.rolling, notes }));

@@ -154,9 +154,13 @@ impl Connection {
         let number = self.pushes.get_max().map_or(1, |(last, _)| last + 1);
         self.heads.insert(push.pull.map(|pull| pull.number), number);
         self.pushes.insert(number, Arc::new(push));
-        let old = self.pushes.keys().copied().take_while(|other| other + PUSHES_KEPT <= number);
-        for gone in old.filter(|other| self.heads.values().all(|head| head != other)).collect::<Vec<_>>() {
-            self.pushes.remove(&gone);
+
+        let old_numbers: Vec<u64> =
+            self.pushes.keys().copied().take_while(|old| old + PUSHES_KEPT <= number).collect();
+        for old in old_numbers {
+            if !self.heads.values().any(|head| *head == old) {
+                self.pushes.remove(&old);
+            }
         }
     }
 
@@ -174,11 +178,13 @@ impl Connection {
     fn apply(&mut self, change: &GitChange, envelope: &Envelope, release: Option<u32>) {
         match change {
             GitChange::Connected(_) | GitChange::Disconnected | GitChange::Identified { .. } => {}
-            GitChange::Requested { push, privileges } => {
-                self.edit(*push, |it| it.requested.clone_from(privileges))
+            GitChange::Requested { push: number, privileges } => {
+                self.edit(*number, |push| push.requested.clone_from(privileges));
             }
             GitChange::Granted { to, privilege } => self.add_grant(envelope, *to, privilege),
-            GitChange::GrantRevoked { grant } => drop(self.grants.remove(grant)),
+            GitChange::GrantRevoked { grant } => {
+                self.grants.remove(grant);
+            }
             GitChange::SubmodulesSet { urls } => self.submodules.clone_from(urls),
             GitChange::Paused => self.is_paused = true,
             GitChange::Resumed { log } => {
@@ -186,51 +192,59 @@ impl Connection {
                 self.settings.log.clone_from(log);
             }
             GitChange::Pushed { commit, pull, is_retry } => {
-                self.deployed_files.take_if(|_| *is_retry && pull.is_none());
+                // A retry of the branch is deployed even if it changes no file.
+                if *is_retry && pull.is_none() {
+                    self.deployed_files = None;
+                }
                 self.add(Push::new(commit, *pull, envelope.at));
             }
-            GitChange::Building { push, run, target } => {
-                let pull = self.pushes.get(push).and_then(|it| it.pull);
-                self.previews.extend(pull.map(|pull| (pull.number, *target)));
-                self.edit(*push, |it| {
-                    it.run = Some((*run, *target));
-                    it.set(PushState::Building, None);
+            GitChange::Building { push: number, run, target } => {
+                if let Some(pull) = self.pushes.get(number).and_then(|push| push.pull) {
+                    self.previews.insert(pull.number, *target);
+                }
+                self.edit(*number, |push| {
+                    push.run = Some((*run, *target));
+                    push.set(PushState::Building, None);
                 });
             }
-            GitChange::Fetched { push, commit, files } => self.edit(*push, |it| {
-                it.commit = commit.clone();
-                it.files = Some(files.clone());
+            GitChange::Fetched { push: number, commit, files } => self.edit(*number, |push| {
+                push.commit = commit.clone();
+                push.files = Some(files.clone());
             }),
-            GitChange::Built { push, sealed } => self.edit(*push, |it| {
-                it.request = Some(sealed.clone());
-                it.set(PushState::Built, None);
+            GitChange::Built { push: number, sealed } => self.edit(*number, |push| {
+                push.request = Some(sealed.clone());
+                push.set(PushState::Built, None);
             }),
-            GitChange::Held { push, questions } => {
-                self.edit(*push, |it| it.set(PushState::Waiting, Some(questions)))
+            GitChange::Held { push: number, questions } => {
+                self.edit(*number, |push| push.set(PushState::Waiting, Some(questions)));
             }
-            GitChange::Approved { push } => self.edit(*push, |it| {
-                it.approved = it.why.take();
-                it.approver = Some(Grantor::of(envelope));
-                it.requested.clear();
-                it.state = if it.request.is_some() { PushState::Built } else { PushState::Queued };
+            GitChange::Approved { push: number } => self.edit(*number, |push| {
+                push.approved = push.why.take();
+                push.approver = Some(Grantor::of(envelope));
+                push.requested.clear();
+                // A push that was built before it had to wait is not built again.
+                push.state = if push.request.is_some() { PushState::Built } else { PushState::Queued };
             }),
-            GitChange::Applied { push, deploy, notes, .. } => {
-                if let Some(of_branch) = self.pushes.get(push).filter(|it| it.pull.is_none()) {
-                    self.deployed_files.clone_from(&of_branch.files);
+            GitChange::Applied { push: number, deploy, notes, .. } => {
+                if let Some(push) = self.pushes.get(number)
+                    && push.pull.is_none()
+                {
+                    self.deployed_files.clone_from(&push.files);
                 }
-                self.edit(*push, |it| {
-                    it.release = release;
-                    it.deploy = *deploy;
-                    it.notes.clone_from(notes);
-                    match deploy {
-                        Some(_) => it.set(PushState::Deploying, None),
-                        None => {
-                            it.set(PushState::Deployed, Some("it changed neither an image nor the manifest"))
-                        }
+                self.edit(*number, |push| {
+                    push.release = release;
+                    push.deploy = *deploy;
+                    push.notes.clone_from(notes);
+                    if deploy.is_some() {
+                        push.set(PushState::Deploying, None);
+                    } else {
+                        push.set(PushState::Deployed, Some("it changed neither an image nor the manifest"));
                     }
                 });
             }
-            GitChange::Ended { push, state, why } => self.edit(*push, |it| it.set(*state, Some(why))),
+            GitChange::Ended { push: number, state, why } => {
+                self.edit(*number, |push| push.set(*state, Some(why)))
+            }
             GitChange::Closed { pull } => {
                 self.heads.remove(&Some(*pull));
                 self.previews.remove(pull);
@@ -273,47 +287,48 @@ impl State {
     /// Why a connection deploys nothing now, with the way on. `log` is the identity of this log.
     pub fn git_pause(&self, env: EnvId, log: &str, now: Timestamp) -> Option<&'static str> {
         let connection = self.git.get(&env)?;
-        Some(if let Some(why) = self.lost_push_rights(env, now) {
-            why
+        if let Some(why) = self.lost_push_rights(env, now) {
+            Some(why)
         } else if connection.settings.log != log {
-            "the cluster was restored from a backup; go on with: holdfast git resume"
+            Some("the cluster was restored from a backup; go on with: holdfast git resume")
         } else if connection.is_paused {
-            "a user has paused it; go on with: holdfast git resume"
+            Some("a user has paused it; go on with: holdfast git resume")
         } else if self.envs.get(&env)?.stopped.is_everything() {
-            "the app is stopped; go on with: holdfast start"
+            Some("the app is stopped; go on with: holdfast start")
         } else {
-            return None;
-        })
+            None
+        }
     }
 
     pub(crate) fn apply_git(&mut self, envelope: &Envelope, GitEvent { env, change }: &GitEvent) {
         self.with_env(*env, envelope, |env| env.sequence = envelope.sequence);
-        let mut number = None;
+
+        let mut release_number = None;
         match change {
             GitChange::Connected(settings) => self.connect(envelope, *env, settings),
-            GitChange::Disconnected => drop(self.git.remove(env)),
+            GitChange::Disconnected => {
+                self.git.remove(env);
+            }
             GitChange::Built { push, .. } => self.note_value_authors(*env, *push),
             GitChange::Identified { branch, previews } => {
-                self.apply_identified(
-                    envelope,
-                    *env,
-                    Identity::Tokens { branch: *branch, previews: *previews },
-                );
+                let identity = Identity::Tokens { branch: *branch, previews: *previews };
+                self.apply_identified(envelope, *env, identity);
             }
             GitChange::Building { target, .. } if target != env && self.supports(Feature::V1_1) => {
                 self.set_parent(envelope, *target, *env);
             }
             GitChange::Applied { push, release: Some(release), .. } => {
                 if let Some(release) = self.releases.get_mut(release).map(Arc::make_mut) {
-                    release.commit =
-                        self.git.get(env).and_then(|it| Some(it.pushes.get(push)?.commit.clone()));
-                    number = Some(release.number);
+                    let push = self.git.get(env).and_then(|connection| connection.pushes.get(push));
+                    release.commit = push.map(|push| push.commit.clone());
+                    release_number = Some(release.number);
                 }
             }
             _ => {}
         }
+
         if let Some(connection) = self.git.get_mut(env) {
-            Arc::make_mut(connection).apply(change, envelope, number);
+            Arc::make_mut(connection).apply(change, envelope, release_number);
         }
     }
 
@@ -341,10 +356,12 @@ impl State {
             previews: BTreeMap::new(),
             deployed_files: None,
         };
+
         if let Some(old) = self.git.get(&env) {
             new = Connection { settings: new.settings, since, maker, ..Connection::clone(old) };
-            let has_failed =
-                old.head(None).is_some_and(|(_, it)| it.state == PushState::Failed && it.deploy.is_none());
+            let has_failed = old
+                .head(None)
+                .is_some_and(|(_, push)| push.state == PushState::Failed && push.deploy.is_none());
             if has_failed || !old.settings.deploys_like(settings) {
                 new.heads.remove(&None);
                 new.deployed_files = None;
@@ -366,9 +383,11 @@ impl State {
                 if envelope.request.is_some() =>
             {
                 let Some(connection) = self.git.get_mut(env).map(Arc::make_mut) else { return };
-                if let Some((number, _)) = connection.head(None).filter(|(_, it)| it.state.is_pending()) {
+                if let Some((number, push)) = connection.head(None)
+                    && push.state.is_pending()
+                {
                     let why = "a user deployed or rolled back meanwhile; deploy it anyway with: holdfast git deploy";
-                    connection.edit(number, |it| it.set(PushState::Skipped, Some(why)));
+                    connection.edit(number, |push| push.set(PushState::Skipped, Some(why)));
                 }
             }
             Event::DeploySucceeded { deploy } => self.end_push(*deploy, PushState::Deployed, None),
@@ -389,10 +408,13 @@ impl State {
             let own = connection.pushes.iter().filter(|(_, push)| push.deploy == Some(deploy));
             ended.extend(own.map(|(number, push)| (*env, *number, push.pull)));
         }
+
         for (env, number, pull) in ended {
             let connection = Arc::make_mut(&mut self.git[&env]);
-            connection.deployed_files.take_if(|_| pull.is_none() && state == PushState::Failed);
-            connection.edit(number, |it| it.set(state, why));
+            if pull.is_none() && state == PushState::Failed {
+                connection.deployed_files = None;
+            }
+            connection.edit(number, |push| push.set(state, why));
         }
     }
 }
@@ -410,14 +432,13 @@ impl Settings {
 
     /// Whether the same people decide what both deploy.
     pub(super) fn has_same_code(&self, other: &Self) -> bool {
-        let [one, other] = [self, other].map(|it| (&it.source.url, &it.source.branch, &it.source.dir));
-        one == other
+        self.source.url == other.source.url
+            && self.source.branch == other.source.branch
+            && self.source.dir == other.source.dir
     }
 
     /// Whether both make the same release of a commit of the same branch.
     pub(super) fn deploys_like(&self, other: &Self) -> bool {
-        let [one, other] =
-            [self, other].map(|it| (&it.source.url, &it.source.branch, &it.source.dir, &it.source.publish));
-        one == other
+        self.has_same_code(other) && self.source.publish == other.source.publish
     }
 }

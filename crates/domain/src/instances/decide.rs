@@ -85,8 +85,9 @@ fn allocate_replica(
     context: &Context,
 ) -> Result<Decision, Rejection> {
     let ReplicaRequest { env, process, replica, deploy, node } = request;
-    let (release, Release { manifest, .. }) =
-        target(state, env, process, deploy).map(|(id, it)| (id, it.as_ref()))?;
+    let (release, record) = target(state, env, process, deploy)?;
+    let manifest = &record.manifest;
+
     let is_wanted = state.wanted(&state.envs[&env]).get(process).is_some_and(|wanted| replica < *wanted);
     if !is_wanted || manifest.volumes_of(process).next().is_none() {
         return Err(conflict(
@@ -95,6 +96,7 @@ fn allocate_replica(
             "be placed",
         ));
     }
+
     let instance = InstanceId::from_parts(context.now, context.random_bits(0));
     let replica_slot = ReplicaSlot { env, manifest, process, replica };
     let mut events =
@@ -142,10 +144,12 @@ pub(crate) fn place(state: &State, placement: Placement<'_>) -> Result<Vec<Event
     let Placement { instance, env, process, release, deploy, node: node_id } = placement;
     let manifest =
         &state.releases.get(&release).ok_or_else(|| missing(format!("release {release}")))?.manifest;
-    let wanted = manifest.workload(process).ok_or_else(|| missing(format!("process {process}")))?;
+    let workload = manifest.workload(process).ok_or_else(|| missing(format!("process {process}")))?;
     let node = state.nodes.get(&node_id).ok_or_else(|| missing(format!("node {node_id}")))?;
+
     let sharer = Sharer { env, manifest, name: process };
     let mut events = sharer.attach(state, instance, node_id)?;
+
     let is_at_home = state.home(env, manifest) == Some(Home::Fixed(node_id))
         && state.is_reachable(node_id)
         && !state.is_disabled(node_id);
@@ -154,24 +158,25 @@ pub(crate) fn place(state: &State, placement: Placement<'_>) -> Result<Vec<Event
     if !is_bound && !node.takes_instances() {
         return Err(conflict(format!("node {}", node.name), "not active", "take instances"));
     }
-    if !is_bound && !wanted.placement.allows(&node.labels) {
+    if !is_bound && !workload.placement.allows(&node.labels) {
         return Err(conflict(
             format!("node {}", node.name),
             "without a required label",
             "take this instance",
         ));
     }
-    let cap = state.first_cap(instance, env, process, wanted);
-    let memory = with_overhead(cap, wanted.microvm(state.required_microvm(env)));
+
+    let cap = state.first_cap(instance, env, process, workload);
+    let memory = with_overhead(cap, workload.microvm(state.required_microvm(env)));
     let source = match state.runs.get(instance) {
         Some(_) => MemorySource::of_run(manifest),
         None => MemorySource::of_replica(manifest, process),
     };
-    let memory = state.memory_cost(node_id, env, memory, source);
-    if node.free() < memory {
-        let node_name = node.name.to_string();
-        return Err(Rejection::NoMemory { node: node_name, free: node.free(), wanted: memory });
+    let cost = state.memory_cost(node_id, env, memory, source);
+    if node.free() < cost {
+        return Err(Rejection::NoMemory { node: node.name.to_string(), free: node.free(), wanted: cost });
     }
+
     let process = process.clone();
     let address = address_of(node.prefix, instance);
     events.push(Event::InstanceAllocated { instance, env, process, release, deploy, node: node_id, address });
@@ -188,7 +193,7 @@ fn find(state: &State, id: InstanceId) -> Result<&Arc<Instance>, Rejection> {
     state.instances.get(&id).ok_or_else(|| missing(format!("instance {id}")))
 }
 
-fn check(
+fn check_transition(
     id: InstanceId,
     instance: &Instance,
     to: InstanceState,
@@ -204,7 +209,7 @@ fn check(
 /// Rejects draining an instance while fewer others than wanted serve the routes that lead to it. The planner
 /// counts closer, by what edges have acknowledged; between its look and this decision others may have failed.
 /// Evicted, unique and recreated instances are not checked.
-fn needed(state: &State, id: InstanceId, instance: &Instance) -> Result<(), Rejection> {
+fn check_not_needed(state: &State, id: InstanceId, instance: &Instance) -> Result<(), Rejection> {
     if instance.state != InstanceState::Ready || state.is_evicted(instance) {
         return Ok(());
     }
@@ -212,46 +217,68 @@ fn needed(state: &State, id: InstanceId, instance: &Instance) -> Result<(), Reje
     if state.is_pinned(id, instance) {
         return Err(conflict(format!("instance {id}"), "needed: it has the volumes of its replica", "drain"));
     }
+
     // No other instance serves the data of a replica that is not wanted any more.
-    let is_surplus =
-        |replica| state.wanted(env).get(&instance.process).is_some_and(|wanted| replica >= *wanted);
-    if state.replica_of(id).is_some_and(is_surplus) {
+    let wanted_count = state.wanted(env).get(&instance.process).copied();
+    if let Some(replica) = state.replica_of(id)
+        && wanted_count.is_some_and(|count| replica >= count)
+    {
         return Ok(());
     }
-    let stays = |target| {
-        state.is_as_of(instance, target)
-            && takes_instances(state, instance.node)
-            && !state.has_outdated_cap(instance)
-            && !state.misplaced(instance.env).contains(&id)
-    };
-    let is_unique = state.is_unique(instance)
-        || State::declares_unique(state.release_of(state.placed_for(env)), &instance.process);
+
+    let target = state.placed_for(env);
+    let is_unique =
+        state.is_unique(instance) || State::declares_unique(state.release_of(target), &instance.process);
     let stops_first = is_unique || state.strategy(env) == Strategy::Recreate;
-    if stops_first && !state.placed_for(env).is_some_and(stays) {
+    if stops_first && !target.is_some_and(|target| stays(state, id, instance, target)) {
         return Ok(());
     }
+
     // What the target does not have is not wanted.
-    let wanted = state.wanted(env).get(&instance.process).copied().unwrap_or(0) as usize;
-    let mut others = BTreeMap::<ReleaseId, usize>::new();
-    state
-        .instances_of(instance.env)
-        .filter(|(other, found)| *other != id && found.process == instance.process)
-        .filter(|(_, found)| found.state == InstanceState::Ready)
-        .for_each(|(_, found)| *others.entry(found.release).or_default() += 1);
-    let reached = |release: &ReleaseId| {
-        let release = state.releases.get(release);
-        release.map_or_else(BTreeSet::new, |own| served_routes(state, instance.env, own, &instance.process))
-    };
-    let answering = |route: &RouteId| {
-        others.iter().filter(|(release, _)| reached(release).contains(route)).map(|(_, count)| count).sum()
-    };
-    let in_all: usize = others.values().sum();
-    let left = reached(&instance.release).iter().map(answering).fold(in_all, usize::min);
+    let wanted = wanted_count.unwrap_or(0) as usize;
+    let left = ready_others(state, id, instance);
     if left < wanted {
         let is = format!("needed: {wanted} are desired and only {left} others are ready");
         return Err(conflict(format!("instance {id}"), is, "drain"));
     }
     Ok(())
+}
+
+/// Whether a deploy has no reason to replace or move an instance.
+fn stays(state: &State, id: InstanceId, instance: &Instance, target: DeployId) -> bool {
+    state.is_as_of(instance, target)
+        && takes_instances(state, instance.node)
+        && !state.has_outdated_cap(instance)
+        && !state.misplaced(instance.env).contains(&id)
+}
+
+/// How many other instances of its process are ready, on the route to an instance that has the fewest.
+fn ready_others(state: &State, id: InstanceId, instance: &Instance) -> usize {
+    let mut ready_by_release = BTreeMap::<ReleaseId, usize>::new();
+    for (other_id, other) in state.instances_of(instance.env) {
+        if other_id != id && other.process == instance.process && other.state == InstanceState::Ready {
+            *ready_by_release.entry(other.release).or_default() += 1;
+        }
+    }
+
+    let mut fewest = ready_by_release.values().sum();
+    for route in routes_in_release(state, instance, instance.release) {
+        let serving: usize = ready_by_release
+            .iter()
+            .filter(|(release, _)| routes_in_release(state, instance, **release).contains(&route))
+            .map(|(_, count)| count)
+            .sum();
+        fewest = serving.min(fewest);
+    }
+    fewest
+}
+
+/// The routes that the process of an instance serves in a release.
+fn routes_in_release(state: &State, instance: &Instance, release: ReleaseId) -> BTreeSet<RouteId> {
+    match state.releases.get(&release) {
+        Some(release) => served_routes(state, instance.env, release, &instance.process),
+        None => BTreeSet::new(),
+    }
 }
 
 fn takes_instances(state: &State, node: NodeId) -> bool {
@@ -264,8 +291,8 @@ fn drain(state: &State, id: InstanceId) -> Result<Decision, Rejection> {
     if instance.state == InstanceState::Draining {
         return Ok(Decision::default());
     }
-    check(id, instance, InstanceState::Draining, "drain")?;
-    needed(state, id, instance)?;
+    check_transition(id, instance, InstanceState::Draining, "drain")?;
+    check_not_needed(state, id, instance)?;
     Ok(done(vec![Event::InstanceDraining { instance: id }], "draining"))
 }
 
@@ -275,7 +302,7 @@ fn release(state: &State, id: InstanceId, forced: bool) -> Result<Decision, Reje
     if instance.released {
         return Ok(Decision::default());
     }
-    check(id, instance, InstanceState::Stopped, "be released before it drains")?;
+    check_transition(id, instance, InstanceState::Stopped, "be released before it drains")?;
     Ok(done(vec![Event::InstanceReleased { instance: id, forced }], "released"))
 }
 
@@ -300,13 +327,14 @@ fn report(state: &State, node: NodeId, transitions: &[Transition]) -> Decision {
     let mut newest = BTreeMap::new();
     let mut events = Vec::new();
     for transition in transitions {
-        let Some(instance) = state.instances.get(&transition.instance).filter(|found| found.node == node)
-        else {
+        let Some(instance) = state.instances.get(&transition.instance) else { continue };
+        if instance.node != node {
             continue;
-        };
+        }
         if matches!(transition.change, Change::Ended(_)) && !instance.is_run {
             continue;
         }
+
         let last = newest.entry(transition.instance).or_insert(instance.report);
         if transition.sequence <= *last {
             continue;

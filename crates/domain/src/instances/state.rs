@@ -174,17 +174,27 @@ impl Instance {
 
     /// When it stopped being ready without being asked to; none if it is ready or never was.
     pub fn fallen_since(&self) -> Option<Timestamp> {
-        self.fell.filter(|_| matches!(self.state, Preparing | Booting | Failed))
+        if matches!(self.state, Preparing | Booting | Failed) { self.fell } else { None }
     }
 
     /// The crash that may come again: since then it has not been ready for twice as long as before.
     pub fn recent_crash(&self, now: Timestamp) -> Option<&Crash> {
-        let runs_well = |crash: &Crash| {
-            let proof =
-                DurationMs::from_ms(crash.lasted.as_ms().saturating_mul(2)).min(CRASH_RECOVERY_TIME_MAX);
-            self.state == Ready && now >= self.since.plus(proof)
+        let crash = self.crash.as_ref()?;
+        let recovery_time =
+            DurationMs::from_ms(crash.lasted.as_ms().saturating_mul(2)).min(CRASH_RECOVERY_TIME_MAX);
+        let has_recovered = self.state == Ready && now >= self.since.plus(recovery_time);
+        if has_recovered { None } else { Some(crash) }
+    }
+
+    /// Must be called before the instance leaves the state in which it crashed.
+    fn record_crash(&mut self, now: Timestamp, reason: Reason, detail: &str) {
+        let lasted = if self.state == Ready {
+            now.since(self.since)
+        } else {
+            self.crash.as_ref().map(|earlier| earlier.lasted).unwrap_or_default()
         };
-        self.crash.as_ref().filter(|crash| !runs_well(crash))
+        let in_a_row = self.recent_crash(now).map_or(0, |earlier| earlier.in_a_row) + 1;
+        self.crash = Some(Crash { at: now, lasted, in_a_row, reason, detail: detail.to_owned() });
     }
 
     /// Whether it is a worker that has done its work, and is not started again. It counts as ready.
@@ -208,13 +218,17 @@ impl State {
         if let Some(instance) = self.instances.get_mut(&id).map(Arc::make_mut) {
             instance.sequence = envelope.sequence;
         }
+
         match &envelope.event {
             Event::InstanceAllocated { .. } => self.apply_allocated(envelope),
             Event::InstanceChanged { report, change, .. } => {
                 if let Some(instance) = self.instances.get_mut(&id).map(Arc::make_mut) {
                     instance.report = *report;
                 }
-                if self.runs.get(id).is_none() || self.apply_run_change(envelope, id, change) {
+                let is_run = self.runs.get(id).is_some();
+                let changes_instance =
+                    if is_run { self.apply_run_change(envelope, id, change) } else { true };
+                if changes_instance {
                     self.apply_change(envelope, id, change);
                 }
             }
@@ -222,11 +236,11 @@ impl State {
             Event::InstanceDraining { .. } => self.step_instance(envelope, id, Draining),
             Event::InstanceReleased { .. } => {
                 self.extend_deadline(envelope, id);
-                if let Some(found) = self.instances.get_mut(&id).map(Arc::make_mut) {
-                    found.released = true;
-                    found.changed = envelope.id;
-                    let node = found.node;
-                    let env = found.env;
+                if let Some(instance) = self.instances.get_mut(&id).map(Arc::make_mut) {
+                    instance.released = true;
+                    instance.changed = envelope.id;
+                    let node = instance.node;
+                    let env = instance.env;
                     self.touch_node(envelope, node);
                     self.touch_env(env, envelope);
                 }
@@ -238,31 +252,38 @@ impl State {
             }
             _ => {}
         }
+
         self.follow_successors(envelope, id);
     }
 
     fn apply_allocated(&mut self, envelope: &Envelope) {
-        let Event::InstanceAllocated { instance, env, process, release, deploy, node, address } =
+        let Event::InstanceAllocated { instance: id, env, process, release, deploy, node, address } =
             envelope.event.clone()
         else {
             return;
         };
-        let wanted = self.releases.get(&release).and_then(|release| release.manifest.workload(&process));
-        let build = self.build(instance).map(|build| build.workload());
+        let manifest = self.releases.get(&release).map(|release| &release.manifest);
+        let build = self.build(id).map(|build| build.workload());
+        let is_run = self.runs.get(id).is_some();
+
         let secrets = match build {
             Some(_) => self.secrets.bundles.get(&env).map(|bundle| bundle.newest()),
             None => self.deploys.get(&deploy).and_then(|deploy| deploy.secrets),
         };
-        let required = self.required_microvm(env);
-        let (microvm, cap, cpu) = wanted.or(build.as_ref()).map_or_else(Default::default, |it| {
-            (it.microvm(required), self.first_cap(instance, env, &process, it), it.cpu)
-        });
-        let is_run = self.runs.get(instance).is_some();
-        let when_idle = match self.releases.get(&release).map(|it| it.manifest.when_idle(&process)) {
+
+        let declared = manifest.and_then(|manifest| manifest.workload(&process));
+        let workload = declared.or(build.as_ref());
+        let microvm = workload.and_then(|workload| workload.microvm(self.required_microvm(env)));
+        let cap = workload.map(|workload| self.first_cap(id, env, &process, workload)).unwrap_or_default();
+        let cpu = workload.map(|workload| workload.cpu).unwrap_or_default();
+
+        let when_idle = match manifest.map(|manifest| manifest.when_idle(&process)) {
             Some(WhenIdle::StaysAwake) if is_run => WhenIdle::Sleeps,
-            declared => declared.unwrap_or_default(),
+            Some(when_idle) => when_idle,
+            None => WhenIdle::default(),
         };
-        let made = Instance {
+
+        let instance = Instance {
             env,
             process,
             is_run,
@@ -294,26 +315,31 @@ impl State {
             secrets,
             sequence: envelope.sequence,
         };
-        self.note_exposure(&made);
-        self.instances.insert(instance, Arc::new(made));
-        let host_name = self.lasting_host_name(instance);
-        if let Some(made) = self.instances.get_mut(&instance).map(Arc::make_mut) {
-            made.host_name = host_name;
+        self.note_exposure(&instance);
+        self.instances.insert(id, Arc::new(instance));
+
+        // The host name is derived from the stored instance.
+        let host_name = self.lasting_host_name(id);
+        if let Some(instance) = self.instances.get_mut(&id).map(Arc::make_mut) {
+            instance.host_name = host_name;
         }
-        self.node_instances.insert((node, instance));
+
+        self.node_instances.insert((node, id));
         if build.is_none() {
-            self.env_instances.insert((env, instance));
+            self.env_instances.insert((env, id));
             if when_idle == WhenIdle::Sleeps {
-                self.env_sleepers.insert((env, instance));
+                self.env_sleepers.insert((env, id));
             }
             self.add_hosted(envelope, env, node);
         }
+
         self.note_past_host(envelope, env, node);
         self.touch_closed_routes(envelope, env);
         self.touch_node(envelope, node);
-        let made = Arc::clone(&self.instances[&instance]);
-        self.charge_for(&made, self.memory_of(instance), cpu, Charge::Take);
-        self.note_liveness(envelope, &made);
+
+        let instance = Arc::clone(&self.instances[&id]);
+        self.charge_for(&instance, self.memory_of(id), cpu, Charge::Take);
+        self.note_liveness(envelope, &instance);
         self.touch_env(env, envelope);
     }
 
@@ -321,9 +347,14 @@ impl State {
     fn lasting_host_name(&self, id: InstanceId) -> Option<String> {
         let instance = self.instances.get(&id).filter(|instance| !instance.is_run)?;
         let manifest = &self.releases.get(&instance.release)?.manifest;
-        let process = manifest.processes.get(&instance.process).filter(|it| it.hostname.is_none())?;
+        let process =
+            manifest.processes.get(&instance.process).filter(|process| process.hostname.is_none())?;
         let is_only_sharer = process.unique && manifest.shared_volumes_of(&instance.process).next().is_some();
-        let replica = self.replica_of(id).or(is_only_sharer.then_some(0))?;
+        let replica = match self.replica_of(id) {
+            Some(replica) => replica,
+            None if is_only_sharer => 0,
+            None => return None,
+        };
         Some(replica_name(&instance.process, replica))
     }
 
@@ -335,18 +366,21 @@ impl State {
         {
             instance.crash = None;
         }
+
         if self.continues_clean_exit(envelope, id, change) {
             return;
         }
+
         match change {
             Change::Restarting => self.apply_clean_exit(envelope, id, CleanExit::Restarting),
             Change::Finished => self.apply_clean_exit(envelope, id, CleanExit::Finished),
             Change::Preparing => self.step_instance(envelope, id, Preparing),
             Change::Booting => {
-                if let Some(instance) = self.instances.get_mut(&id).map(Arc::make_mut) {
-                    instance.reason.take_if(|(reason, _)| {
-                        matches!(reason, Reason::VolumeInUse | Reason::VolumeUnavailable)
-                    });
+                // An instance that boots no longer waits for a volume.
+                if let Some(instance) = self.instances.get_mut(&id).map(Arc::make_mut)
+                    && matches!(instance.reason, Some((Reason::VolumeInUse | Reason::VolumeUnavailable, _)))
+                {
+                    instance.reason = None;
                 }
                 self.step_instance(envelope, id, Booting);
             }
@@ -361,12 +395,16 @@ impl State {
             }
             Change::Waiting { reason, detail } => {
                 self.note_reason(id, *reason, detail);
+
                 // The planner waits for this one.
-                if let Some(found) = self.instances.get(&id).filter(|_| *reason == Reason::VolumeInUse) {
-                    self.touch_env(found.env, envelope);
+                if *reason == Reason::VolumeInUse
+                    && let Some(instance) = self.instances.get(&id)
+                {
+                    self.touch_env(instance.env, envelope);
                 }
+
                 // The agent stops an instance whose volume cannot be used any more.
-                let is_ready = self.instances.get(&id).is_some_and(|found| found.state == Ready);
+                let is_ready = self.instances.get(&id).is_some_and(|instance| instance.state == Ready);
                 if is_ready && matches!(reason, Reason::VolumeDamaged | Reason::VolumeUnavailable) {
                     self.step_instance(envelope, id, Booting);
                 }
@@ -383,15 +421,8 @@ impl State {
                 self.note_reason(id, *reason, detail);
                 self.note_last_crash(id, *reason, detail, *restarts);
                 if let Some(instance) = self.instances.get_mut(&id).map(Arc::make_mut) {
-                    let at = envelope.at;
-                    let detail = detail.clone();
-                    let lasted = match (instance.state, &instance.crash) {
-                        (Ready, _) => at.since(instance.since),
-                        (_, before) => before.as_ref().map_or_else(Default::default, |before| before.lasted),
-                    };
-                    let in_a_row = instance.recent_crash(at).map_or(0, |before| before.in_a_row) + 1;
                     instance.restarts = *restarts;
-                    instance.crash = Some(Crash { at, lasted, in_a_row, reason: *reason, detail });
+                    instance.record_crash(envelope.at, *reason, detail);
                 }
                 self.step_instance(envelope, id, Booting);
             }
@@ -411,11 +442,15 @@ impl State {
 
     /// A worker counts as ready from its exit with 0 on. A server does not, because it answers no one.
     fn apply_clean_exit(&mut self, envelope: &Envelope, id: InstanceId, exit: CleanExit) {
-        let Some(found) = self.instances.get(&id).cloned() else { return };
-        let declared = self.releases.get(&found.release).and_then(|it| it.manifest.workload(&found.process));
+        let Some(instance) = self.instances.get(&id).cloned() else { return };
+        let declared = self
+            .releases
+            .get(&instance.release)
+            .and_then(|release| release.manifest.workload(&instance.process));
         let is_worker = declared.is_some_and(|process| process.ports.is_empty())
-            && !self.is_routed(found.env, &found.process);
-        if !is_worker || found.state != Ready {
+            && !self.is_routed(instance.env, &instance.process);
+
+        if !is_worker || instance.state != Ready {
             self.step_instance(envelope, id, Booting);
         }
         if is_worker {
@@ -445,13 +480,19 @@ impl State {
 
     /// Notes a crash after which the agent starts the instance no more. A deploy has no further attempt to wait for.
     fn note_last_crash(&mut self, id: InstanceId, reason: Reason, detail: &str, crashes: u32) {
-        let Some(found) = self.instances.get(&id).cloned() else { return };
-        let declared = self.releases.get(&found.release).and_then(|it| it.manifest.workload(&found.process));
-        if !declared.is_some_and(|it| it.restart.gives_up(it.max_restarts, reason, crashes)) {
+        let Some(instance) = self.instances.get(&id).cloned() else { return };
+        let declared = self
+            .releases
+            .get(&instance.release)
+            .and_then(|release| release.manifest.workload(&instance.process));
+        if !declared.is_some_and(|process| process.restart.gives_up(process.max_restarts, reason, crashes)) {
             return;
         }
+
         self.note_reason(id, reason, &format!("{detail}; {STAYS_DOWN}"));
-        if let Some(deploy) = self.deploys.get_mut(&found.deploy).filter(|it| it.state.is_active()) {
+        if let Some(deploy) = self.deploys.get_mut(&instance.deploy)
+            && deploy.state.is_active()
+        {
             let deploy = Arc::make_mut(deploy);
             deploy.attempts = deploy.attempts.min(deploy.failures.max(1));
         }
@@ -459,38 +500,42 @@ impl State {
 
     /// Moves an instance to another state, and updates its environment and the plans of edges.
     pub(crate) fn step_instance(&mut self, envelope: &Envelope, id: InstanceId, to: InstanceState) {
-        let Some(found) = self.instances.get(&id) else { return };
-        if !found.may_go(to) {
+        let Some(instance) = self.instances.get(&id) else { return };
+        if !instance.may_go(to) {
             return;
         }
-        let ends = (found.is_live() && matches!(to, Draining | Failed)).then(|| Arc::clone(found));
-        let was_target = found.state == Ready;
-        let changes_start = !found.is_run && (found.state == Booting) != (to == Booting);
-        let env = found.env;
-        let node = found.node;
-        let routed = self.is_routed(found.env, &found.process);
-        if was_target != (to == Ready) && routed {
+
+        let env = instance.env;
+        let node = instance.node;
+        let was_ready = instance.state == Ready;
+        let changes_readiness = was_ready != (to == Ready);
+        let changes_booting = !instance.is_run && (instance.state == Booting) != (to == Booting);
+        let is_ending = matches!(to, Draining | Failed);
+        let last_live_form = if is_ending && instance.is_live() { Some(Arc::clone(instance)) } else { None };
+
+        // Edges send only to ready instances. Other nodes also know which ones are booting.
+        if changes_readiness && self.is_routed(env, &instance.process) {
             self.edge_generation = self.generation_of(envelope.id);
         }
-        if was_target != (to == Ready) || changes_start {
+        if changes_readiness || changes_booting {
             self.touch_remote(envelope, env, node);
         }
-        if let Some(ending) = ends {
-            self.note_liveness(envelope, &ending);
+        if let Some(instance) = last_live_form {
+            self.note_liveness(envelope, &instance);
         }
-        let routed = self.edge_generation;
-        let Some(found) = self.instances.get_mut(&id) else { return };
-        let instance = Arc::make_mut(found);
+
+        let Some(instance) = self.instances.get_mut(&id).map(Arc::make_mut) else { return };
         if instance.state != to {
             instance.since = envelope.at;
-            if was_target {
+            if was_ready {
                 instance.fell = Some(envelope.at);
             }
         }
         instance.state = to;
         instance.changed = envelope.id;
-        instance.routed = routed;
-        if matches!(to, Draining | Failed) {
+        instance.routed = self.edge_generation;
+
+        if is_ending {
             self.touch_node(envelope, node);
         }
         self.touch_env(env, envelope);
@@ -506,7 +551,9 @@ impl State {
 
     /// Failures were in a row until one became ready.
     fn note_ready(&mut self, envelope: &Envelope, id: InstanceId) {
-        if let Some(instance) = self.instances.get_mut(&id).filter(|found| found.state == Ready) {
+        if let Some(instance) = self.instances.get_mut(&id)
+            && instance.state == Ready
+        {
             let instance = Arc::make_mut(instance);
             instance.was_ready = true;
             instance.reason = None;
@@ -522,15 +569,16 @@ impl State {
     }
 
     pub(crate) fn stop_instance(&mut self, envelope: &Envelope, id: InstanceId) {
-        let Some(found) = self.instances.get(&id) else { return };
-        if !found.holds_memory() {
+        let Some(instance) = self.instances.get(&id) else { return };
+        if !instance.holds_memory() {
             return;
         }
-        let memory = self.memory_freed_by(id, found);
-        let cpu = found.cpu;
+        let memory = self.memory_freed_by(id, instance);
+        let cpu = instance.cpu;
+
         self.step_instance(envelope, id, Draining);
         self.step_instance(envelope, id, Stopped);
-        if let Some(stopped) = self.instances.get(&id).filter(|found| !found.holds_memory()).cloned() {
+        if let Some(stopped) = self.instances.get(&id).filter(|instance| !instance.holds_memory()).cloned() {
             self.charge_for(&stopped, memory, cpu, Charge::Give);
             self.end_waits(envelope, id);
         }
@@ -545,12 +593,15 @@ impl State {
 
     /// Adds a node to [`Environment::past_hosts`](crate::state::Environment::past_hosts), and drops removed nodes.
     fn note_past_host(&mut self, envelope: &Envelope, env: EnvId, node: NodeId) {
-        let Some(found) = self.envs.get(&env).filter(|found| !found.past_hosts.contains(&node)) else {
+        let Some(record) = self.envs.get(&env) else { return };
+        if record.past_hosts.contains(&node) {
             return;
-        };
-        let kept = found.past_hosts.iter().copied().filter(|id| self.nodes.contains_key(id));
-        let past_hosts: BTreeSet<NodeId> = kept.chain([node]).collect();
-        self.with_env(env, envelope, |found| found.past_hosts = past_hosts);
+        }
+
+        let mut past_hosts: BTreeSet<NodeId> =
+            record.past_hosts.iter().copied().filter(|id| self.nodes.contains_key(id)).collect();
+        past_hosts.insert(node);
+        self.with_env(env, envelope, |env| env.past_hosts = past_hosts);
     }
 
     pub(crate) fn forget_instance(&mut self, envelope: &Envelope, id: InstanceId) {

@@ -56,8 +56,10 @@ pub(crate) struct VolumeAffinity {
 impl<'a> ReplicaSlot<'a> {
     /// The volumes of the replica that exist.
     pub(crate) fn volumes(self, state: &State) -> Vec<(VolumeId, &Arc<volumes::Volume>)> {
-        let declared = self.manifest.volumes_of(self.process);
-        declared.filter_map(|it| state.volumes.named(self.env, &it.name, self.replica)).collect()
+        self.manifest
+            .volumes_of(self.process)
+            .filter_map(|declared| state.volumes.named(self.env, &declared.name, self.replica))
+            .collect()
     }
 
     /// The placement rules of its process.
@@ -74,21 +76,20 @@ impl<'a> ReplicaSlot<'a> {
     pub(crate) fn affinity(self, state: &State) -> Result<VolumeAffinity, Rejection> {
         let existing = [self.volumes(state), self.sharer().volumes(state)].concat();
         let node = common_node(state, self.process.as_str(), &existing)?;
-        let declared = self.manifest.volumes_of(self.process);
-        let absent = declared.filter(|it| existing.iter().all(|(_, volume)| volume.name != it.name));
-        Ok(VolumeAffinity { node, missing: ByteSize::from_bytes(absent.map(|it| it.size.bytes()).sum()) })
+        let absent = self
+            .manifest
+            .volumes_of(self.process)
+            .filter(|declared| existing.iter().all(|(_, volume)| volume.name != declared.name));
+        let missing = ByteSize::from_bytes(absent.map(|declared| declared.size.bytes()).sum());
+        Ok(VolumeAffinity { node, missing })
     }
 
     /// The instances that have one of its volumes or one that a restore replaced, are of the same replica, or must not
     /// run beside it because of `unique` or a shared volume. Rejects one that may run on an offline node.
     pub(crate) fn blockers(self, state: &State) -> Result<Vec<InstanceId>, Rejection> {
         let is_unique = self.manifest.processes[self.process].unique;
-        let is_own = |volume: &volumes::Volume| {
-            volume.replica == self.replica
-                && self.manifest.volumes_of(self.process).any(|it| it.name == volume.name)
-        };
         blockers(state, self.env, |id, other| {
-            state.volumes.of_instance(id).any(|(_, volume)| is_own(volume))
+            state.volumes.of_instance(id).any(|(_, volume)| self.owns(volume))
                 || self.sharer().conflicts_with(state, id)
                 || (other.process == *self.process
                     && !other.is_run
@@ -96,28 +97,44 @@ impl<'a> ReplicaSlot<'a> {
         })
     }
 
+    /// Whether a volume has the replica and one of the names that this slot mounts.
+    fn owns(self, volume: &volumes::Volume) -> bool {
+        volume.replica == self.replica
+            && self.manifest.volumes_of(self.process).any(|declared| declared.name == volume.name)
+    }
+
     /// The predecessors of an instance on this node: the rivals, or else an instance from before the process had
     /// volumes.
     pub(crate) fn predecessors(self, state: &State, blockers: &[InstanceId], node: NodeId) -> Predecessors {
         let mut awaited = blockers.to_vec();
         if !blockers.iter().any(|id| state.instances[id].is_live()) {
-            let bare = state.replicas_of(self.env).filter(|(id, other)| {
+            let without_volumes = state.replicas_of(self.env).filter(|(id, other)| {
                 other.process == *self.process
                     && other.is_live()
                     && state.replica_of(*id).is_none()
                     && state.is_reachable(other.node)
                     && !state.is_awaited(*id)
             });
-            let best =
-                bare.min_by_key(|(_, other)| (other.node != node, other.state == InstanceState::Ready));
-            awaited.extend(best.map(|(id, _)| id));
+            // One on the same node is preferred, and then one that is not ready.
+            let best = without_volumes
+                .min_by_key(|(_, other)| (other.node != node, other.state == InstanceState::Ready));
+            if let Some((id, _)) = best {
+                awaited.push(id);
+            }
         }
-        let is_free = |id: &&InstanceId| {
-            let other = &state.instances[*id];
-            other.node == node && self.memory_source().is_shared_with(other) && state.sharer(**id).is_none()
-        };
-        let memory_of = awaited.iter().filter(is_free).max_by_key(|id| state.instances[*id].memory).copied();
+
+        let memory_of = awaited
+            .iter()
+            .copied()
+            .filter(|id| self.can_take_memory_of(state, *id, node))
+            .max_by_key(|id| state.instances[id].memory);
         Predecessors { awaited, memory_of }
+    }
+
+    /// Whether a new instance on `node` can take over the memory of a predecessor.
+    fn can_take_memory_of(self, state: &State, id: InstanceId, node: NodeId) -> bool {
+        let other = &state.instances[&id];
+        other.node == node && self.memory_source().is_shared_with(other) && state.sharer(id).is_none()
     }
 
     pub(crate) fn memory_source(self) -> MemorySource {
@@ -198,36 +215,52 @@ impl State {
 
     /// What an instance's node is charged for it: its limit, less what it takes over from a predecessor.
     pub fn memory_of(&self, id: InstanceId) -> ByteSize {
-        let limit =
-            |id| self.instances.get(&id).filter(|it| it.holds_memory()).map_or(0, |it| it.memory.bytes());
-        let credit = self.predecessors.get(&id).and_then(|it| it.memory_of).map_or(0, limit);
-        ByteSize::from_bytes(limit(id).saturating_sub(credit))
+        let predecessor = self.predecessors.get(&id).and_then(|predecessors| predecessors.memory_of);
+        let credit = predecessor.map_or(0, |predecessor| self.reserved_bytes(predecessor));
+        ByteSize::from_bytes(self.reserved_bytes(id).saturating_sub(credit))
+    }
+
+    fn reserved_bytes(&self, id: InstanceId) -> u64 {
+        match self.instances.get(&id) {
+            Some(instance) if instance.holds_memory() => instance.memory.bytes(),
+            _ => 0,
+        }
     }
 
     /// What its node gets back when an instance stops.
     pub(crate) fn memory_freed_by(&self, id: InstanceId, instance: &Instance) -> ByteSize {
-        let kept = self.sharer(id).and_then(|other| self.instances.get(&other));
-        ByteSize::from_bytes(instance.memory.bytes().saturating_sub(kept.map_or(0, |it| it.memory.bytes())))
+        let sharer = self.sharer(id).and_then(|other| self.instances.get(&other));
+        let still_reserved = sharer.map_or(0, |sharer| sharer.memory.bytes());
+        ByteSize::from_bytes(instance.memory.bytes().saturating_sub(still_reserved))
     }
 
     /// The instance with which this one shares its memory, as predecessor or as successor.
     pub(crate) fn sharer(&self, id: InstanceId) -> Option<InstanceId> {
-        let successor = || self.successors(id).find(|(_, it)| it.memory_of == Some(id)).map(|(id, _)| id);
-        self.predecessors.get(&id).and_then(|it| it.memory_of).or_else(successor)
+        if let Some(predecessor) = self.predecessors.get(&id).and_then(|predecessors| predecessors.memory_of)
+        {
+            return Some(predecessor);
+        }
+        let (successor, _) =
+            self.successors(id).find(|(_, predecessors)| predecessors.memory_of == Some(id))?;
+        Some(successor)
     }
 
     fn successors(&self, id: InstanceId) -> impl Iterator<Item = (InstanceId, &Predecessors)> {
-        self.predecessors.iter().filter(move |(_, it)| it.awaited.contains(&id)).map(|(id, it)| (*id, it))
+        self.predecessors
+            .iter()
+            .filter(move |(_, predecessors)| predecessors.awaited.contains(&id))
+            .map(|(successor, predecessors)| (*successor, predecessors))
     }
 
     /// Whether a live instance waits for this one.
     pub(crate) fn is_awaited(&self, id: InstanceId) -> bool {
-        self.successors(id).any(|(other, _)| self.instances.get(&other).is_some_and(|it| it.is_live()))
+        self.successors(id)
+            .any(|(other, _)| self.instances.get(&other).is_some_and(|successor| successor.is_live()))
     }
 
     /// The predecessors of an instance that have not stopped.
     pub(crate) fn awaited(&self, id: InstanceId) -> impl Iterator<Item = (InstanceId, &Arc<Instance>)> {
-        let ids = self.predecessors.get(&id).into_iter().flat_map(|it| &it.awaited);
+        let ids = self.predecessors.get(&id).into_iter().flat_map(|predecessors| &predecessors.awaited);
         ids.filter_map(|id| Some((*id, self.instances.get(id)?)))
     }
 
@@ -238,12 +271,12 @@ impl State {
 
     /// Whether a plan may name an instance as a writer.
     pub(crate) fn may_start(&self, id: InstanceId) -> bool {
-        self.awaited(id).all(|(other, found)| {
+        self.awaited(id).all(|(other, predecessor)| {
             // The agent keeps the two apart only if one of them has a volume of both to itself.
             let are_exclusive = self.volumes.of_instance(id).any(|(_, volume)| {
                 volume.instances.contains(&other) && !(self.shares(id, volume) && self.shares(other, volume))
             });
-            are_exclusive && (found.released || found.state == InstanceState::Failed)
+            are_exclusive && (predecessor.released || predecessor.state == InstanceState::Failed)
         })
     }
 
@@ -333,34 +366,42 @@ pub(super) fn allocate(
     let Allocation { instance, deploy, node } = allocation;
     let ReplicaSlot { process, replica, .. } = replica_slot;
     replica_slot.check_mounts(state)?;
-    check_node(state, replica_slot.rules(), &replica_slot.affinity(state)?, node)?;
+    let affinity = replica_slot.affinity(state)?;
+    check_node(state, replica_slot.rules(), &affinity, node)?;
+
     let blockers = replica_slot.blockers(state)?;
-    let is_duplicate = |id: &&InstanceId| {
-        let other = &state.instances[*id];
-        other.is_live()
+    for &id in &blockers {
+        let other = &state.instances[&id];
+        let is_duplicate = other.is_live()
             && other.deploy == deploy
             && !state.has_outdated_cap(other)
-            && state.replica_of(**id) == Some(replica)
-    };
-    if let Some(twin) = blockers.iter().find(is_duplicate) {
-        return Err(conflict(
-            format!("replica {replica} of {process}"),
-            format!("placed as {twin}"),
-            "be placed again",
-        ));
+            && state.replica_of(id) == Some(replica);
+        if is_duplicate {
+            return Err(conflict(
+                format!("replica {replica} of {process}"),
+                format!("placed as {id}"),
+                "be placed again",
+            ));
+        }
     }
+
     let predecessors = replica_slot.predecessors(state, &blockers, node);
     let free = state.nodes[&node].free();
     let wanted = replica_slot.charge(state, &predecessors, node);
     if free < wanted {
         return Err(Rejection::NoMemory { node: state.node_name(node), free, wanted });
     }
+
     let mut events = attach_own(state, replica_slot, instance, node, context)?;
-    let last = last_attached(&events);
-    let shared = replica_slot.sharer().volumes(state).into_iter();
-    events.extend(shared.map(|(volume, _)| VolumeEvent::Attached { volume, instance }));
-    let queued = last.filter(|_| !predecessors.awaited.is_empty());
-    events.extend(queued.map(|volume| VolumeEvent::Queued { volume, instance, predecessors }));
+    let last_own_volume = last_attached(&events);
+    for (volume, _) in replica_slot.sharer().volumes(state) {
+        events.push(VolumeEvent::Attached { volume, instance });
+    }
+    if !predecessors.awaited.is_empty()
+        && let Some(volume) = last_own_volume
+    {
+        events.push(VolumeEvent::Queued { volume, instance, predecessors });
+    }
     Ok(events.into_iter().map(Event::Volume).collect())
 }
 
@@ -402,7 +443,9 @@ pub(crate) fn last_attached(events: &[VolumeEvent]) -> Option<VolumeId> {
 /// Why the predecessors of an instance may not be stopped for it now; none if they may.
 pub(crate) fn obstacle(state: &State, id: InstanceId, instance: &Instance) -> Option<String> {
     let env = state.envs.get(&instance.env)?;
-    let borrower = state.runs.get(id).filter(|_| state.replica_of(id).is_some());
+    let has_own_volumes = state.replica_of(id).is_some();
+    let borrower = if has_own_volumes { state.runs.get(id) } else { None };
+
     let is_wanted = match borrower {
         Some(run) => run.may_start(),
         None => state.placed_for(env).is_some_and(|target| state.is_as_of(instance, target)),
@@ -410,28 +453,41 @@ pub(crate) fn obstacle(state: &State, id: InstanceId, instance: &Instance) -> Op
     if !instance.is_live() || !is_wanted || state.has_outdated_cap(instance) {
         return Some("it is no longer wanted".to_owned());
     }
-    if let Some((_, volume)) =
-        state.volumes.of_instance(id).find(|(_, it)| it.report.condition != Condition::Ready)
-    {
+    let unready_volume =
+        state.volumes.of_instance(id).find(|(_, volume)| volume.report.condition != Condition::Ready);
+    if let Some((_, volume)) = unready_volume {
         return Some(format!("volume {} is not ready", volume.short_name()));
     }
     if !matches!(instance.reason, Some((Reason::VolumeInUse, _))) {
         return Some("it is not prepared".to_owned());
     }
+
     // What has only shared volumes is no replica, and is rolled as any other instance.
     // A run borrows only from a process with one replica.
-    state.replica_of(id).filter(|_| borrower.is_none())?;
-    let is_ready = |found: &Instance| found.state == InstanceState::Ready;
-    state.awaited(id).find(|(_, other)| is_ready(other))?;
-    let own =
-        state.instances_of(instance.env).filter(|(_, it)| it.process == instance.process && it.is_live());
-    let serving = own.filter(|(other, it)| {
-        state.is_reachable(it.node) && (is_ready(it) || state.awaited(*other).any(|(_, it)| is_ready(it)))
-    });
-    let served: BTreeSet<u32> = serving.filter_map(|(other, _)| state.replica_of(other)).collect();
+    if !has_own_volumes || borrower.is_some() {
+        return None;
+    }
+    if !has_ready_predecessor(state, id) {
+        return None;
+    }
+
+    let mut served_replicas = BTreeSet::new();
+    for (other_id, other) in state.instances_of(instance.env) {
+        if other.process != instance.process || !other.is_live() || !state.is_reachable(other.node) {
+            continue;
+        }
+        if other.state == InstanceState::Ready || has_ready_predecessor(state, other_id) {
+            served_replicas.extend(state.replica_of(other_id));
+        }
+    }
+
     let wanted = state.wanted(env).get(&instance.process).copied().unwrap_or(0);
-    let down = (0..wanted).find(|replica| !served.contains(replica))?;
+    let down = (0..wanted).find(|replica| !served_replicas.contains(replica))?;
     Some(format!("replica {down} is not ready, and one replica stops at a time"))
+}
+
+fn has_ready_predecessor(state: &State, id: InstanceId) -> bool {
+    state.awaited(id).any(|(_, predecessor)| predecessor.state == InstanceState::Ready)
 }
 
 /// Stops the predecessors of a prepared instance, without waiting for their connections.

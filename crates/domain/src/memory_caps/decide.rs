@@ -27,10 +27,13 @@ pub(crate) fn decide(state: &State, command: &CapCommand, context: &Context) -> 
         CapCommand::Restore { env, process } => restore(state, *env, process, context),
         CapCommand::Acknowledge { instance, generation } => {
             // The host may have applied a higher cap since, so an older plan proves nothing, even with the same cap.
-            let found =
-                state.instances.get(instance).filter(|it| it.awaits_cap() && it.cap_planned <= *generation);
-            let event = found.map(|_| Event::CapAcknowledged { instance: *instance });
-            Ok(done(event.into_iter().collect(), "acknowledged"))
+            let is_awaited = state
+                .instances
+                .get(instance)
+                .is_some_and(|instance| instance.awaits_cap() && instance.cap_planned <= *generation);
+            let events =
+                if is_awaited { vec![Event::CapAcknowledged { instance: *instance }] } else { Vec::new() };
+            Ok(done(events, "acknowledged"))
         }
     }
 }
@@ -45,6 +48,7 @@ fn set<'a>(
 ) -> Result<Decision, Rejection> {
     let env = find_env(state, id)?;
     let manifest = state.release_of(env.target()).map(|release| release.manifest.as_ref());
+
     let mut events = Vec::new();
     let mut summaries = Vec::new();
     let mut raised = Vec::new();
@@ -58,18 +62,29 @@ fn set<'a>(
             replaces: process.cap(),
             replaces_declared: process.memory.is_some(),
         });
-        cap.iter().try_for_each(|cap| check_cap(env, name, process, cap))?;
+        if let Some(cap) = &cap {
+            check_cap(env, name, process, cap)?;
+        }
+
         let size = size.unwrap_or_else(|| process.cap());
-        if env.own_cap(name, process).map(|it| (it.size, it.state)) == cap.map(|it| (it.size, it.state)) {
+        let is_unchanged = match (env.own_cap(name, process), &cap) {
+            (Some(old), Some(new)) => old.size == new.size && old.state == new.state,
+            (None, None) => true,
+            _ => false,
+        };
+        if is_unchanged {
             summaries.push(format!("{name} already has a memory cap of {size}"));
             continue;
         }
+
         if size > env.cap_of(name, process) {
             raised.push((name, size));
         }
         summaries.push(summary(name, cap.as_ref()));
         events.push(Event::CapSet { env: id, process: name.clone(), cap });
     }
+
+    // A higher cap is checked together with all other changes, since those may make room for it.
     for (name, size) in raised {
         check_raise(state, &applied(state, &events, context), id, name, size)?;
     }
@@ -81,12 +96,18 @@ fn check_cap(env: &Environment, name: &Name, process: &Process, cap: &Cap) -> Re
         let problem = format!("is {}; expected {} to {}", cap.size, limits::MEMORY_MIN, limits::MEMORY_MAX);
         return Err(ValidationError { path: format!("processes.{name}.memory"), problem }.into());
     }
-    let is = match env.own_cap(name, process).map(|it| it.state) {
-        _ if cap.state == CapState::Manual => return Ok(()),
-        Some(CapState::Manual) => "set by hand".to_owned(),
-        _ if process.memory.is_some() => "declared in the manifest".to_owned(),
-        _ if cap.size > env.cap_of(name, process) => format!("below {} already", cap.size),
-        _ => return Ok(()),
+    if cap.state == CapState::Manual {
+        return Ok(());
+    }
+
+    let is = if env.own_cap(name, process).is_some_and(|old| old.state == CapState::Manual) {
+        "set by hand".to_owned()
+    } else if process.memory.is_some() {
+        "declared in the manifest".to_owned()
+    } else if cap.size > env.cap_of(name, process) {
+        format!("below {} already", cap.size)
+    } else {
+        return Ok(());
     };
     Err(conflict(format!("the memory cap of {name}"), is, "be fitted"))
 }
@@ -107,20 +128,25 @@ fn check_raise(
 
 fn restore(state: &State, env: EnvId, name: &Name, context: &Context) -> Result<Decision, Rejection> {
     let cap = find_env(state, env)?.caps.get(name);
-    let Some(old) = cap.filter(|it| matches!(it.state, CapState::Fitted | CapState::Reached)) else {
+    let Some(old) = cap.filter(|cap| matches!(cap.state, CapState::Fitted | CapState::Reached)) else {
         return Ok(Decision::default());
     };
-    let decision = |size, state| {
-        let cap = Some(Cap { size, state, since: context.now, ..*old });
-        done(vec![Event::CapSet { env, process: name.clone(), cap }], summary(name, cap.as_ref()))
-    };
-    let restored = decision(old.replaces, CapState::Restored);
+
+    let restored =
+        set_cap(env, name, Cap { size: old.replaces, state: CapState::Restored, since: context.now, ..*old });
     let after = applied(state, &restored.events, context);
     let has_room = check_raise(state, &after, env, name, old.replaces).is_ok()
         && check_quotas(state, &restored.events, context).is_ok();
-    Ok(match old.state {
-        _ if has_room => restored,
-        CapState::Fitted => decision(old.size, CapState::Reached),
-        _ => Decision::default(),
-    })
+
+    if has_room {
+        Ok(restored)
+    } else if old.state == CapState::Fitted {
+        Ok(set_cap(env, name, Cap { state: CapState::Reached, since: context.now, ..*old }))
+    } else {
+        Ok(Decision::default())
+    }
+}
+
+fn set_cap(env: EnvId, name: &Name, cap: Cap) -> Decision {
+    done(vec![Event::CapSet { env, process: name.clone(), cap: Some(cap) }], summary(name, Some(&cap)))
 }

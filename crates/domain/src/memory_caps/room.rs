@@ -24,6 +24,12 @@ pub struct Shortage {
     pub kind: ShortageKind,
 }
 
+impl Shortage {
+    fn of_slot(state: &State, slot: ReplicaSlot<'_>, kind: ShortageKind) -> Self {
+        Self { process: slot.process.clone(), memory: memory(state, slot), kind }
+    }
+}
+
 /// What a [`Shortage`] prevents.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum ShortageKind {
@@ -46,27 +52,36 @@ fn shortage_if_replacing(
 ) -> Option<Shortage> {
     let state = room.state;
     let demand = state.demands(env).pop()?;
-    state.instances_of(env).for_each(|(id, _)| room.give_back(id));
+    for (id, _) in state.instances_of(env) {
+        room.give_back(id);
+    }
+
     let mut slots = Vec::new();
     for (process, count) in &demand.counts {
-        let mut homes = state.replicas_of(env).filter(|(_, it)| it.is_live() && it.process == *process);
+        let mut running =
+            state.replicas_of(env).filter(|(_, instance)| instance.is_live() && instance.process == *process);
         for replica in 0..*count {
             let slot = ReplicaSlot { env, manifest: demand.manifest, process, replica };
-            slots.push((slot, homes.next().map(|(_, it)| it.node)));
+            let home = running.next().map(|(_, instance)| instance.node);
+            slots.push((slot, home));
         }
     }
+
+    // Replicas that have a node come first, and the largest first among those.
     slots.sort_by_cached_key(|(slot, home)| (home.is_none(), Reverse(memory(state, *slot))));
-    let short = |slot: ReplicaSlot<'_>, kind| Shortage {
-        process: slot.process.clone(),
-        memory: memory(state, slot),
-        kind,
-    };
-    if let Some((slot, _)) = slots.iter().find(|(slot, home)| !room.take(*slot, *home)) {
-        return Some(short(*slot, ShortageKind::Replica));
+    for &(slot, home) in &slots {
+        if !room.take(slot, home) {
+            return Some(Shortage::of_slot(state, slot, ShortageKind::Replica));
+        }
     }
-    let mut rolling = slots.iter().map(|(slot, _)| *slot).filter(|slot| slot.replica == 0 && rolls(*slot));
-    let slot = rolling.find(|slot| is_replaced(slot.process) && !room.clone().take(*slot, None))?;
-    Some(short(slot, ShortageKind::RollingDeploy))
+
+    for &(slot, _) in &slots {
+        let needs_extra_instance = slot.replica == 0 && rolls(slot) && is_replaced(slot.process);
+        if needs_extra_instance && !room.clone().take(slot, None) {
+            return Some(Shortage::of_slot(state, slot, ShortageKind::RollingDeploy));
+        }
+    }
+    None
 }
 
 /// The [`shortage`] of an environment after these events.
@@ -77,13 +92,17 @@ pub fn shortage_after(state: &State, env: EnvId, events: &[Event], context: &Con
 /// The instance that an environment lacks now for want of memory.
 pub fn waiting_for_room(state: &State, id: EnvId) -> Option<Shortage> {
     let env = state.envs.get(&id)?;
-    let live = || state.replicas_of(id).map(|(_, it)| it).filter(|it| it.is_live());
-    let mut outdated = live().find(|it| state.has_outdated_cap(it)).map(|it| it.process.clone());
-    if let Some(process) = outdated.take_if(|name| !can_replace_outdated(state, id, name)) {
+    let outdated =
+        state.replicas_of(id).find(|(_, instance)| instance.is_live() && state.has_outdated_cap(instance));
+    if let Some((_, instance)) = outdated
+        && !can_replace_outdated(state, id, &instance.process)
+    {
+        let process = instance.process.clone();
         let declared = state.release_of(env.target())?.manifest.processes.get(&process)?;
         let memory = state.replica_memory(id, &process, declared);
         return Some(Shortage { process, memory, kind: ShortageKind::RollingDeploy });
     }
+
     if !lacks_instances(state, id) {
         return None;
     }
@@ -93,7 +112,7 @@ pub fn waiting_for_room(state: &State, id: EnvId) -> Option<Shortage> {
 /// Whether an environment is being deployed, or has fewer instances than it wants.
 pub(crate) fn lacks_instances(state: &State, id: EnvId) -> bool {
     let env = &state.envs[&id];
-    let live = state.replicas_of(id).filter(|(_, it)| it.is_live()).count();
+    let live = state.replicas_of(id).filter(|(_, instance)| instance.is_live()).count();
     env.rolling.is_some() || live < state.wanted(env).values().sum::<u32>() as usize
 }
 
@@ -106,8 +125,10 @@ fn next_shortage(room: Room<'_>, id: EnvId) -> Option<Shortage> {
     if let Some(deploy) = env.rolling
         && state.strategy(env) == Strategy::Rolling
     {
-        let old = state.replicas_of(id).filter(|(_, it)| it.is_live() && !state.is_as_of(it, deploy));
-        replaced.extend(old.map(|(_, it)| &it.process));
+        let old = state
+            .replicas_of(id)
+            .filter(|(_, instance)| instance.is_live() && !state.is_as_of(instance, deploy));
+        replaced.extend(old.map(|(_, instance)| &instance.process));
     }
     shortage_if_replacing(room, id, |process| replaced.contains(process))
 }
@@ -144,16 +165,22 @@ pub fn run_waiting_for_room(state: &State, env: EnvId) -> Option<Shortage> {
 /// Whether there is room to replace, one by one, the instances of a process that lack its cap.
 pub(super) fn can_replace_outdated(state: &State, env: EnvId, process: &Name) -> bool {
     let Some(demand) = state.demands(env).pop() else { return true };
-    let live = state.replicas_of(env).filter(|(_, it)| it.is_live() && it.process == *process);
-    let (outdated, current): (Vec<_>, Vec<_>) = live.partition(|(_, it)| state.has_outdated_cap(it));
+    let live =
+        state.replicas_of(env).filter(|(_, instance)| instance.is_live() && instance.process == *process);
+    let (outdated, current): (Vec<_>, Vec<_>) =
+        live.partition(|(_, instance)| state.has_outdated_cap(instance));
     let wanted = demand.counts.get(process).copied().unwrap_or(0) as usize;
     // The replacements of these are placed already.
     let mut replaced = (outdated.len() + current.len()).saturating_sub(wanted);
+
     let mut room = Room::of(state);
     // Instances that are stopping, as in a hand-over, make way by themselves.
-    for (id, _) in state.replicas_of(env).filter(|(_, it)| !it.is_live() && it.process == *process) {
-        room.give_back(id);
+    for (id, instance) in state.replicas_of(env) {
+        if !instance.is_live() && instance.process == *process {
+            room.give_back(id);
+        }
     }
+
     for (id, _) in outdated {
         let replica = state.replica_of(id).unwrap_or(0);
         let slot = ReplicaSlot { env, manifest: demand.manifest, process, replica };
@@ -226,6 +253,7 @@ impl<'a> Room<'a> {
         let wanted = memory(state, slot);
         let source = slot.memory_source();
         let bound = slot.affinity(state).ok().and_then(|affinity| affinity.node);
+
         let allowed = state.nodes.iter().filter(|(id, node)| match bound {
             Some(bound) => bound == **id,
             None => node.takes_instances() && slot.rules().allows(&node.labels),
@@ -238,6 +266,7 @@ impl<'a> Room<'a> {
             (*id, self.free[id].checked_sub(cost.bytes()))
         });
         let best = choices.max_by_key(|(id, left)| (left.is_some() && home == Some(*id), *left));
+
         let Some((node, left)) = best else { return true };
         if source != MemorySource::Node {
             self.pool(node).take(state, slot.env, wanted, source);

@@ -30,17 +30,19 @@ impl Release {
     /// How the instances of a process get another cap.
     pub fn resize(&self, name: &Name, microvm: Option<MicroVm>) -> Resize {
         let image = self.images.get(Some(name));
-        let is_named = |process: &Process| {
-            let program = process.command.first().or(process.args.first());
-            program.is_some_and(|it| is_self_sizing_program(it))
-                || process.env.keys().any(|it| is_self_sizing_variable(it))
-        };
         let sizes_itself = microvm.is_some()
             || image.defaults.sizes_itself
             || is_self_sizing_program(&image.pinned.reference)
-            || self.manifest.processes.get(name).is_some_and(is_named);
+            || self.manifest.processes.get(name).is_some_and(is_self_sizing_process);
         if sizes_itself { Resize::Replace } else { Resize::Live }
     }
+}
+
+/// Whether the command or a variable of a process suggests a program that sizes itself by its cap.
+fn is_self_sizing_process(process: &Process) -> bool {
+    let program = process.command.first().or(process.args.first());
+    program.is_some_and(|program| is_self_sizing_program(program))
+        || process.env.keys().any(|name| is_self_sizing_variable(name))
 }
 
 impl Instance {
@@ -91,8 +93,13 @@ impl State {
             };
             env.sequence = envelope.sequence;
         });
-        let replicas = self.replicas_of(env).filter(|(_, it)| it.process == *process);
-        for id in replicas.map(|(id, _)| id).collect::<Vec<_>>() {
+
+        let replicas: Vec<InstanceId> = self
+            .replicas_of(env)
+            .filter(|(_, replica)| replica.process == *process)
+            .map(|(id, _)| id)
+            .collect();
+        for id in replicas {
             self.resize_live(envelope, id);
         }
     }
@@ -102,15 +109,18 @@ impl State {
         let instance = Arc::clone(&self.instances[&id]);
         let Some(cap) = self.due_cap(&instance) else { return };
         let resize = self.releases[&instance.release].resize(&instance.process, instance.microvm);
+
+        let reserved = match self.sharer(id) {
+            Some(other) => instance.memory.max(self.instances[&other].memory),
+            None => instance.memory,
+        };
+        let increase = ByteSize::from_bytes(cap.bytes().saturating_sub(reserved.bytes()));
+        let cost = self.memory_cost(instance.node, instance.env, increase, instance.memory_source());
         let free = self.nodes.get(&instance.node).map_or(0, |node| node.free().bytes());
-        let held = self
-            .sharer(id)
-            .map_or(instance.memory, |other| instance.memory.max(self.instances[&other].memory));
-        let more = ByteSize::from_bytes(cap.bytes().saturating_sub(held.bytes()));
-        let cost = self.memory_cost(instance.node, instance.env, more, instance.memory_source());
         if resize == Resize::Replace || cost.bytes() > free {
             return;
         }
+
         self.reserve(id, cap.max(instance.memory));
         let generation = self.generation_of(envelope.id);
         if let Some(instance) = self.instances.get_mut(&id).map(Arc::make_mut) {
@@ -121,7 +131,9 @@ impl State {
     }
 
     pub(crate) fn apply_cap_acknowledged(&mut self, envelope: &Envelope, id: InstanceId) {
-        let Some(instance) = self.instances.get(&id).filter(|it| it.awaits_cap()).cloned() else { return };
+        let Some(instance) = self.instances.get(&id).filter(|instance| instance.awaits_cap()).cloned() else {
+            return;
+        };
         self.reserve(id, with_overhead(instance.cap, instance.microvm));
         self.touch_env(instance.env, envelope);
     }

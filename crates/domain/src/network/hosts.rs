@@ -60,10 +60,6 @@ impl Host {
 
     /// The host's addresses other than `known`, those first that are most likely reached from elsewhere.
     pub fn others(&self, known: Option<IpAddr>) -> impl Iterator<Item = IpAddr> + use<> {
-        let is_private = |address: &IpAddr| match address {
-            IpAddr::V4(address) => address.is_private(),
-            IpAddr::V6(address) => address.is_unique_local(),
-        };
         let mut all: Vec<IpAddr> = self.addresses().filter(|address| Some(*address) != known).collect();
         all.sort_by_key(|address| (!self.public.contains(address), is_private(address), *address));
         all.dedup();
@@ -82,6 +78,13 @@ impl Host {
     }
 }
 
+const fn is_private(address: &IpAddr) -> bool {
+    match address {
+        IpAddr::V4(address) => address.is_private(),
+        IpAddr::V6(address) => address.is_unique_local(),
+    }
+}
+
 /// The hosts whose addresses differ from the log; `None` for one that is gone. Nodes come first, so that the edge on a
 /// server's machine is never closed. `servers`: all members, with empty [`Host::own`] for those that do not answer.
 pub fn changes(
@@ -91,25 +94,52 @@ pub fn changes(
     now: Timestamp,
 ) -> Vec<(NodeId, Option<Host>)> {
     let recorded = &state.network.hosts;
-    let earlier = |id: &NodeId| recorded.get(id).cloned().unwrap_or_default();
-    let nodes = state.nodes.iter().map(|(id, node)| (*id, of_node(state, observed, *id, node, earlier(id))));
-    let mut wanted: Vec<(NodeId, Host)> = nodes.collect();
-    let of_servers = servers.iter().map(|(id, server)| {
-        let own = if server.own.is_empty() { earlier(id).own } else { routable(&server.own) };
-        // Behind NAT, the address of a server also leads to an edge on its machine, which may not know it.
-        let edge = wanted.iter().find(|(_, node)| node.is_edge() && !own.is_empty() && node.own == own);
-        let (tls, http) = edge.map_or((None, None), |(_, edge)| (edge.tls, edge.http));
-        (*id, Host { own, public: routable(&server.public), endpoint: None, tls, http })
-    });
-    let of_servers: Vec<(NodeId, Host)> = of_servers.collect();
-    wanted.extend(of_servers);
-    if recorded.is_empty() && !may_begin(state, observed, &wanted, now) {
+
+    let mut hosts = Vec::new();
+    for (id, node) in &state.nodes {
+        let earlier = recorded.get(id).cloned().unwrap_or_default();
+        hosts.push((*id, of_node(state, observed, *id, node, earlier)));
+    }
+    let server_hosts: Vec<(NodeId, Host)> =
+        servers.iter().map(|(id, server)| (*id, of_server(server, recorded.get(id), &hosts))).collect();
+    hosts.extend(server_hosts);
+
+    if recorded.is_empty() && !may_begin(state, observed, &hosts, now) {
         return Vec::new();
     }
-    let gone = recorded.keys().filter(|id| !state.nodes.contains_key(*id) && !servers.contains_key(*id));
-    let wanted = wanted.into_iter().map(|(id, host)| (id, (host != Host::default()).then_some(host)));
-    let changed = wanted.filter(|(id, host)| host.as_ref() != recorded.get(id));
-    changed.chain(gone.map(|id| (*id, None))).collect()
+
+    let mut changes = Vec::new();
+    for (id, host) in hosts {
+        let new_record = if host == Host::default() { None } else { Some(host) };
+        if new_record.as_ref() != recorded.get(&id) {
+            changes.push((id, new_record));
+        }
+    }
+    for id in recorded.keys() {
+        if !state.nodes.contains_key(id) && !servers.contains_key(id) {
+            changes.push((*id, None));
+        }
+    }
+    changes
+}
+
+/// The addresses of a server. One that does not answer keeps the interfaces that were recorded.
+fn of_server(reported: &Host, recorded: Option<&Host>, nodes: &[(NodeId, Host)]) -> Host {
+    let own = if reported.own.is_empty() {
+        recorded.map(|host| host.own.clone()).unwrap_or_default()
+    } else {
+        routable(&reported.own)
+    };
+    let mut host = Host { own, public: routable(&reported.public), ..Host::default() };
+
+    // Behind NAT, the address of a server also leads to an edge on its machine, which may not know it.
+    if !host.own.is_empty()
+        && let Some((_, edge)) = nodes.iter().find(|(_, node)| node.is_edge() && node.own == host.own)
+    {
+        host.tls = edge.tls;
+        host.http = edge.http;
+    }
+    host
 }
 
 /// Whether a node is on the machine of a server, by their recorded addresses.
@@ -123,14 +153,22 @@ pub(crate) fn is_beside(state: &State, node: NodeId, server: NodeId) -> bool {
 /// Whether the first addresses are to be recorded: not while all is on one machine, whose agent closes that by itself,
 /// and not before the edges have named their ports.
 fn may_begin(state: &State, observed: &Observed, hosts: &[(NodeId, Host)], now: Timestamp) -> bool {
-    let has_role = |id: &NodeId, role| state.nodes.get(id).is_some_and(|node| node.roles.contains(&role));
     let all: BTreeSet<IpAddr> = hosts.iter().flat_map(|(_, host)| host.addresses()).collect();
     let has_others = hosts.iter().any(|(id, host)| {
         let knows_fewer = !host.own.is_empty() && host.own.len() < all.len();
-        host.endpoint.is_some() || (has_role(id, NodeRole::Agent) && knows_fewer)
+        host.endpoint.is_some() || (has_role(state, *id, NodeRole::Agent) && knows_fewer)
     });
-    let is_awaited = |id: &NodeId| has_role(id, NodeRole::Edge) && observed.edge(*id).is_none();
-    has_others && (now >= observed.expiry(None) || !state.nodes.keys().any(is_awaited))
+    if !has_others {
+        return false;
+    }
+
+    let awaits_edge =
+        state.nodes.keys().any(|id| has_role(state, *id, NodeRole::Edge) && observed.edge(*id).is_none());
+    !awaits_edge || now >= observed.expiry(None)
+}
+
+fn has_role(state: &State, id: NodeId, role: NodeRole) -> bool {
+    state.nodes.get(&id).is_some_and(|node| node.roles.contains(&role))
 }
 
 /// Updates the recorded addresses of a node with its leases and its endpoint.
@@ -139,6 +177,7 @@ pub(super) fn of_node(state: &State, observed: &Observed, id: NodeId, node: &Nod
     if node.is_revoked {
         return Host::default();
     }
+
     let edge = observed.edge(id);
     let reporter = if node.roles.contains(&NodeRole::Agent) { observed.agent(id) } else { edge };
     if let Some(role) = reporter {
@@ -148,17 +187,20 @@ pub(super) fn of_node(state: &State, observed: &Observed, id: NodeId, node: &Nod
         host.endpoint = routable(&[announced.endpoint.ip()]).pop_first();
     }
     if let Some(listeners) = edge.and_then(|edge| edge.ports.http.as_ref()) {
-        // Events do not store a scope.
-        let plain = |listener: SocketAddr| SocketAddr::new(listener.ip(), listener.port());
         host.public = routable(&listeners.public);
-        host.tls = listeners.tls.map(plain);
-        host.http = listeners.plain.filter(|_| listeners.plain_error.is_none()).map(plain);
+        host.tls = listeners.tls.map(without_scope);
+        host.http = if listeners.plain_error.is_none() { listeners.plain.map(without_scope) } else { None };
     }
     if node.state == NodeState::Disabled {
         host.tls = None;
         host.http = None;
     }
     host
+}
+
+/// Events do not store the scope of an IPv6 address.
+fn without_scope(listener: SocketAddr) -> SocketAddr {
+    SocketAddr::new(listener.ip(), listener.port())
 }
 
 pub(super) fn routable<'a>(addresses: impl IntoIterator<Item = &'a IpAddr>) -> BTreeSet<IpAddr> {
@@ -247,34 +289,43 @@ pub(super) fn groups(state: &State) -> Vec<HostGroup> {
         return Vec::new();
     }
     let has_http = http_routes(state).next().is_some();
+
     // For each address, and each machine that reports it: whether an edge has it, and the ports of its listeners.
     let mut claims = BTreeMap::<IpAddr, BTreeMap<&BTreeSet<IpAddr>, Listeners>>::new();
     for host in state.network.hosts.values() {
         for address in host.addresses() {
-            let Listeners { is_edge, ports } =
-                claims.entry(address).or_default().entry(&host.own).or_default();
-            *is_edge |= host.is_edge();
-            ports.extend(host.ports(address, host.tls, 443));
+            let machines = claims.entry(address).or_default();
+            let listeners = machines.entry(&host.own).or_default();
+            listeners.is_edge |= host.is_edge();
+            listeners.ports.extend(host.ports(address, host.tls, 443));
             // Without an HTTP route, another program may have that port.
-            ports.extend(host.ports(address, host.http.filter(|_| has_http), 80));
+            if has_http {
+                listeners.ports.extend(host.ports(address, host.http, 80));
+            }
         }
     }
-    let mut groups = BTreeMap::<Listeners, BTreeSet<IpAddr>>::new();
+
+    let mut addresses_by_listeners = BTreeMap::<Listeners, BTreeSet<IpAddr>>::new();
     for (address, machines) in claims {
-        groups.entry(agreed(address, &machines)).or_default().insert(address);
+        addresses_by_listeners.entry(agreed(address, &machines)).or_default().insert(address);
     }
-    let tcp_port = |key: &RouteMatch| match key {
-        RouteMatch::Tcp { listen } => Some(*listen),
-        RouteMatch::Tls { .. } | RouteMatch::Http { .. } | RouteMatch::Udp { .. } => None,
-    };
-    let groups = groups.into_iter().map(|(Listeners { is_edge, mut ports }, addresses)| {
+
+    let mut groups = Vec::new();
+    for (Listeners { is_edge, mut ports }, addresses) in addresses_by_listeners {
         if is_edge {
             ports.extend(state.route_keys.keys().filter_map(tcp_port));
         }
         ports.retain(|port| !limits::HOLDFAST_PORTS.contains(port));
-        HostGroup { addresses, ports }
-    });
-    groups.collect()
+        groups.push(HostGroup { addresses, ports });
+    }
+    groups
+}
+
+const fn tcp_port(key: &RouteMatch) -> Option<u16> {
+    match key {
+        RouteMatch::Tcp { listen } => Some(*listen),
+        RouteMatch::Tls { .. } | RouteMatch::Http { .. } | RouteMatch::Udp { .. } => None,
+    }
 }
 
 /// The listeners of one address.

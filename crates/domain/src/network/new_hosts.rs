@@ -24,24 +24,35 @@ pub(crate) fn unknown_to_edges(state: &State, observed: &Observed, now: Timestam
     for edge in edges {
         by_list.entry(edge.instance_sources.as_ref().map(Arc::as_ptr)).or_default().push(edge);
     }
+
     let mut unknown = BTreeSet::new();
     for (id, node) in &state.nodes {
         if observed.agent(*id).is_none() || state.instances_on(*id).next().is_some() {
             continue;
         }
         let host = hosts::of_node(state, observed, *id, node, hosts::Host::default());
-        let is_remote = |edge: &&RoleStatus| !hosts::routable(&edge.ports.addresses).is_subset(&host.own);
+
         for address in host.instance_sources() {
-            let unaware = by_list.values().filter(|edges| !knows(edges[0], address));
-            let mut unaware = unaware.flatten().copied().filter(is_remote).peekable();
-            if unaware.peek().is_some()
-                && (unaware.any(|edge| trusts(edge, address)) || opens_route(state, address))
+            let mut unaware_edges = Vec::new();
+            for edges in by_list.values().filter(|edges| !knows(edges[0], address)) {
+                unaware_edges.extend(edges.iter().filter(|edge| !is_on_host(edge, &host)));
+            }
+            if unaware_edges.is_empty() {
+                continue;
+            }
+
+            if unaware_edges.into_iter().any(|edge: &&RoleStatus| trusts(edge, address))
+                || opens_route(state, address)
             {
                 unknown.insert(*id);
             }
         }
     }
     unknown
+}
+
+fn is_on_host(edge: &RoleStatus, host: &hosts::Host) -> bool {
+    hosts::routable(&edge.ports.addresses).is_subset(&host.own)
 }
 
 fn knows(edge: &RoleStatus, address: IpAddr) -> bool {

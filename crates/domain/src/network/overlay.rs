@@ -11,7 +11,7 @@ use crate::{
     state::{Node, NodeState, State},
 };
 use holdfast_types::{
-    Generation, NodeId,
+    Generation, Name, NodeId,
     overlay::{Announcement, OverlayPlan, Peer},
     plan::NodeRole,
 };
@@ -75,40 +75,62 @@ impl Overlay {
 pub(crate) fn decide(state: &State, command: &OverlayCommand) -> Result<Decision, Rejection> {
     let (OverlayCommand::Announce { node, .. } | OverlayCommand::RotateKey { node }) = *command;
     let name = &state.nodes.get(&node).ok_or_else(|| missing(format!("node {node}")))?.name;
-    let members = &state.overlay.members;
-    let (event, summary) = match (command, members.get(&node)) {
-        (OverlayCommand::Announce { announcement, .. }, Some(old)) if old.announcement == *announcement => {
-            (None, "unchanged".to_owned())
-        }
-        (OverlayCommand::Announce { announcement, .. }, _) => {
-            // WireGuard knows a peer by its key: two nodes with one key would get each other's traffic.
-            if members.iter().any(|(id, other)| *id != node && other.announcement.key == announcement.key) {
-                let why = "is the key of another node; delete overlay/key in the data directory";
-                return Err(Rejection::Invalid { what: format!("the WireGuard key of node {name}"), why });
+    let member = state.overlay.members.get(&node);
+
+    let decision = match command {
+        OverlayCommand::Announce { announcement, .. } => {
+            if member.is_some_and(|member| member.announcement == *announcement) {
+                return Ok(done(Vec::new(), "unchanged").with_node(node));
             }
-            let ip = announcement.endpoint.ip();
-            let port = announcement.endpoint.port();
-            // Events do not store a scope.
-            let has_scope = announcement.endpoint != SocketAddr::new(ip, port);
-            // Every peer would send its encrypted packets into its own tunnel again, without end.
-            let mut prefixes = state.nodes.values().flat_map(|node| node.prefixes());
-            let is_inside = prefixes.any(|prefix| prefix.contains(ip.to_canonical()));
-            if ip.is_unspecified() || ip.is_multicast() || port == 0 || has_scope || is_inside {
-                let why = "must be the address and port of one host, outside the prefixes of nodes";
-                return Err(Rejection::Invalid { what: format!("the endpoint of node {name}"), why });
-            }
+            check_announcement(state, node, name, announcement)?;
+
             let event = OverlayEvent::Announced { node, announcement: announcement.clone() };
-            (Some(event), format!("node {name} is at {}", announcement.endpoint))
+            done(vec![Event::Overlay(event)], format!("node {name} is at {}", announcement.endpoint))
         }
-        (OverlayCommand::RotateKey { .. }, None) => {
-            return Err(conflict(format!("node {name}"), "not in an overlay network", "rotate its key"));
-        }
-        (OverlayCommand::RotateKey { .. }, Some(member)) => {
-            let event = (!member.is_key_retired).then_some(OverlayEvent::KeyRetired { node });
-            (event, format!("node {name} is replacing its WireGuard key"))
+        OverlayCommand::RotateKey { .. } => {
+            let Some(member) = member else {
+                return Err(conflict(format!("node {name}"), "not in an overlay network", "rotate its key"));
+            };
+
+            let mut events = Vec::new();
+            if !member.is_key_retired {
+                events.push(Event::Overlay(OverlayEvent::KeyRetired { node }));
+            }
+            done(events, format!("node {name} is replacing its WireGuard key"))
         }
     };
-    Ok(done(event.map(Event::Overlay).into_iter().collect(), summary).with_node(node))
+    Ok(decision.with_node(node))
+}
+
+fn check_announcement(
+    state: &State,
+    node: NodeId,
+    name: &Name,
+    announcement: &Announcement,
+) -> Result<(), Rejection> {
+    // WireGuard knows a peer by its key: two nodes with one key would get each other's traffic.
+    if state
+        .overlay
+        .members
+        .iter()
+        .any(|(id, other)| *id != node && other.announcement.key == announcement.key)
+    {
+        let why = "is the key of another node; delete overlay/key in the data directory";
+        return Err(Rejection::Invalid { what: format!("the WireGuard key of node {name}"), why });
+    }
+
+    let ip = announcement.endpoint.ip();
+    let port = announcement.endpoint.port();
+    // Events do not store a scope.
+    let has_scope = announcement.endpoint != SocketAddr::new(ip, port);
+    // Every peer would send its encrypted packets into its own tunnel again, without end.
+    let mut prefixes = state.nodes.values().flat_map(|node| node.prefixes());
+    let is_inside = prefixes.any(|prefix| prefix.contains(ip.to_canonical()));
+    if ip.is_unspecified() || ip.is_multicast() || port == 0 || has_scope || is_inside {
+        let why = "must be the address and port of one host, outside the prefixes of nodes";
+        return Err(Rejection::Invalid { what: format!("the endpoint of node {name}"), why });
+    }
+    Ok(())
 }
 
 /// The generation of the newest overlay plans.
@@ -123,18 +145,6 @@ pub fn is_peer(node: &Node) -> bool {
 
 /// The overlay plan of a node. `cluster` is the identity of the log.
 pub fn plan(state: &State, cluster: &str, node: NodeId) -> Option<OverlayPlan> {
-    let peer = |id: NodeId, node: &Node| {
-        let announced = state.overlay.announced(id).cloned();
-        let known = announced.as_ref().map(|announced| announced.endpoint.ip());
-        let host = state.host(id);
-        Peer {
-            name: node.name.clone(),
-            address: node.overlay_address(),
-            prefixes: node.prefixes().iter().map(ToString::to_string).collect(),
-            announced,
-            other_addresses: host.map(|host| host.others(known).collect()).unwrap_or_default(),
-        }
-    };
     let own = state.nodes.get(&node)?;
     let others = state.nodes.iter().filter(|(id, other)| **id != node && is_peer(own) && is_peer(other));
     Some(OverlayPlan {
@@ -143,10 +153,22 @@ pub fn plan(state: &State, cluster: &str, node: NodeId) -> Option<OverlayPlan> {
         cluster: cluster.to_owned(),
         adopted: state.adopted_since(),
         generation: generation(state),
-        own: peer(node, own),
+        own: as_peer(state, node, own),
         is_key_retired: state.overlay.members.get(&node).is_some_and(|member| member.is_key_retired),
-        peers: others.map(|(id, other)| (*id, peer(*id, other))).collect(),
+        peers: others.map(|(id, other)| (*id, as_peer(state, *id, other))).collect(),
     })
+}
+
+fn as_peer(state: &State, id: NodeId, node: &Node) -> Peer {
+    let announced = state.overlay.announced(id).cloned();
+    let endpoint = announced.as_ref().map(|announced| announced.endpoint.ip());
+    Peer {
+        name: node.name.clone(),
+        address: node.overlay_address(),
+        prefixes: node.prefixes().iter().map(ToString::to_string).collect(),
+        announced,
+        other_addresses: state.host(id).map(|host| host.others(endpoint).collect()).unwrap_or_default(),
+    }
 }
 
 impl State {
@@ -167,7 +189,9 @@ impl State {
                     member.is_key_retired = true;
                 }
             }
-            Event::NodeRemoved { node, .. } => drop(self.overlay.members.remove(node)),
+            Event::NodeRemoved { node, .. } => {
+                self.overlay.members.remove(node);
+            }
             Event::NodeEnrolled { .. }
             | Event::PrefixesAssigned { .. }
             | Event::NodeDisabled { .. }

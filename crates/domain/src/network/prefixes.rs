@@ -67,8 +67,9 @@ impl Addressing {
         }
         // The nodes' prefixes may be of an earlier range.
         for node in state.nodes.values() {
-            let found = node.ipv4.and_then(|prefix| Some((prefix, self.overlap(prefix)?)));
-            if let Some((prefix, (network, by))) = found {
+            if let Some(prefix) = node.ipv4
+                && let Some((network, by)) = self.overlap(prefix)
+            {
                 return Err(RangeRefusal::NodeOverlap { prefix, node: node.name.to_string(), network, by });
             }
         }
@@ -89,43 +90,59 @@ pub(crate) fn assign(
     let recorded = state.network.ranges;
     let mut ranges =
         Ranges { ipv4: configured.ipv4.or(recorded.ipv4), ipv6: configured.ipv6.or(recorded.ipv6) };
-    let agents = state.nodes.iter().filter(|(_, node)| node.roles.contains(&NodeRole::Agent));
-    let new = roles.contains(&NodeRole::Agent).then_some((id, None));
-    let agents: Vec<_> = agents.map(|(id, node)| (*id, node.ipv4)).chain(new).collect();
+
+    let mut agents: Vec<_> = state
+        .nodes
+        .iter()
+        .filter(|(_, node)| node.roles.contains(&NodeRole::Agent))
+        .map(|(id, node)| (*id, node.ipv4))
+        .collect();
+    if roles.contains(&NodeRole::Agent) {
+        agents.push((id, None));
+    }
+
     let needs_ipv4 = agents.len() > 1 && addressing.host_networks.is_some();
     if needs_ipv4 && ranges.ipv4.is_none() {
         let unused = IPV4_RANGES.into_iter().find(|range| addressing.overlap(*range).is_none());
-        ranges.ipv4 = unused.or(Some(IPV4_RANGES[0]));
+        ranges.ipv4 = Some(unused.unwrap_or(IPV4_RANGES[0]));
     }
     addressing.check(state, ranges)?;
+
     let mut ipv4 = Vec::new();
-    if let Some(range) = ranges.ipv4.filter(|_| needs_ipv4) {
-        let mut free = free(state, range, NODE_IPV4_BITS, 0);
+    if needs_ipv4 && let Some(range) = ranges.ipv4 {
+        let mut free = free_prefixes(state, range, NODE_IPV4_BITS, 0);
         for (node, _) in agents.iter().filter(|(_, prefix)| prefix.is_none()) {
-            ipv4.push((*node, free.next().ok_or(RangeRefusal::Exhausted { range })?));
+            let prefix = free.next().ok_or(RangeRefusal::Exhausted { range })?;
+            ipv4.push((*node, prefix));
         }
     }
+
     // A random one, so that clusters on one machine or network do not collide.
     let range = ranges.ipv6.unwrap_or(IPV6_RANGE);
-    let random = context.random_bits(2) >> 72;
-    let Some(IpAddr::V6(prefix)) = free(state, range, NODE_IPV6_BITS, random).next().map(IpPrefix::address)
-    else {
+    let random_start = context.random_bits(2) >> 72;
+    let first_free = free_prefixes(state, range, NODE_IPV6_BITS, random_start).next();
+    let Some(IpAddr::V6(prefix)) = first_free.map(IpPrefix::address) else {
         return Err(RangeRefusal::Exhausted { range }.into());
     };
+
     let is_new = ranges != recorded || !ipv4.is_empty();
-    Ok((prefix, is_new.then_some(Event::PrefixesAssigned { ranges, ipv4 })))
+    let event = is_new.then_some(Event::PrefixesAssigned { ranges, ipv4 });
+    Ok((prefix, event))
 }
 
 /// The prefixes of this length in a range that no node ever had, from the one with the index `start` around.
-fn free(state: &State, range: IpPrefix, length: u8, start: u128) -> impl Iterator<Item = IpPrefix> {
+fn free_prefixes(state: &State, range: IpPrefix, length: u8, start: u128) -> impl Iterator<Item = IpPrefix> {
     let count = 1u128 << length.saturating_sub(range.length());
-    let nth = move |index: u128| match range.address() {
+    (0..count)
+        .map(move |step| nth_prefix(range, length, (start + step) % count))
+        .filter(|prefix| !state.network.assigned.contains(prefix))
+}
+
+fn nth_prefix(range: IpPrefix, length: u8, index: u128) -> IpPrefix {
+    match range.address() {
         IpAddr::V4(first) => IpPrefix::v4((first.to_bits() | (index as u32) << (32 - length)).into(), length),
         IpAddr::V6(first) => IpPrefix::v6((first.to_bits() | index << (128 - length)).into(), length),
-    };
-    (0..count)
-        .map(move |step| nth((start + step) % count))
-        .filter(|one| !state.network.assigned.contains(one))
+    }
 }
 
 impl Node {
@@ -184,9 +201,14 @@ impl State {
         } else {
             self.instances_on(id).filter_map(|(_, instance)| instance.host_number).collect()
         };
-        let number = |turn: u64| (turn % count) as u16 + 1;
-        let turn = (first..first + count).find(|turn| !used.contains(&number(*turn)))?;
-        Arc::make_mut(self.nodes.get_mut(&id)?).host_numbers = turn + 1;
-        Some(number(turn))
+
+        for turn in first..first + count {
+            let number = (turn % count) as u16 + 1;
+            if !used.contains(&number) {
+                Arc::make_mut(self.nodes.get_mut(&id)?).host_numbers = turn + 1;
+                return Some(number);
+            }
+        }
+        None
     }
 }

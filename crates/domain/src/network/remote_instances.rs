@@ -6,10 +6,11 @@
 
 use crate::{
     event::Envelope,
+    routes::backends::routed_ports,
     state::{InstanceState, State},
 };
 use holdfast_types::{
-    EnvId, Generation, Name, NodeId, OrgId,
+    EnvId, Generation, NodeId, OrgId,
     manifest::{EnvLabel, RouteMode},
     network::{Remote, RemoteEnv, RemoteInstance},
     plan::NodeRole,
@@ -58,12 +59,13 @@ impl State {
 
     /// The environments that admit this one.
     pub(crate) fn targets(&self, id: EnvId) -> Vec<EnvId> {
-        let label = || -> Option<(OrgId, Name, Name)> {
-            let env = self.envs.get(&id).filter(|_| !self.is_deleted(id))?;
-            let app = self.apps.get(&env.app)?;
-            Some((app.org, app.name.clone(), env.name.clone()))
-        };
-        let Some(label) = label() else { return Vec::new() };
+        if self.is_deleted(id) {
+            return Vec::new();
+        }
+        let Some(env) = self.envs.get(&id) else { return Vec::new() };
+        let Some(app) = self.apps.get(&env.app) else { return Vec::new() };
+
+        let label = (app.org, app.name.clone(), env.name.clone());
         self.network.grants.range((label.clone(), FIRST)..=(label, LAST)).map(|(_, target)| *target).collect()
     }
 
@@ -181,70 +183,100 @@ impl State {
     }
 }
 
+/// A grant between an environment on a node and another environment.
+struct Grant {
+    target: EnvId,
+    client: EnvId,
+    /// The one of the two that need not be on the node.
+    other: EnvId,
+}
+
 /// What a node has to know about other hosts. Adds the grants between its environments and remote ones to `allowed`.
 pub(crate) fn remote(state: &State, id: NodeId, allowed: &mut BTreeMap<EnvId, BTreeSet<EnvId>>) -> Remote {
-    let mut known = BTreeSet::new();
+    let mut relevant_envs = BTreeSet::new();
     let mut grants = Vec::new();
     for env in state.envs_on(id) {
-        let clients = state.clients(env);
-        let targets = state.targets(env);
-        grants.extend(clients.iter().map(|client| (*client, (env, *client))));
-        grants.extend(targets.iter().map(|target| (*target, (*target, env))));
-        known.extend(clients.into_iter().chain(targets).chain([env]));
+        relevant_envs.insert(env);
+        for client in state.clients(env) {
+            relevant_envs.insert(client);
+            grants.push(Grant { target: env, client, other: client });
+        }
+        for target in state.targets(env) {
+            relevant_envs.insert(target);
+            grants.push(Grant { target, client: env, other: target });
+        }
     }
-    let envs: BTreeMap<EnvId, RemoteEnv> =
-        known.into_iter().filter_map(|env| Some((env, remote_env(state, env, id)?))).collect();
-    for (_, (target, client)) in grants.into_iter().filter(|(other, _)| envs.contains_key(other)) {
-        allowed.entry(target).or_default().insert(client);
+
+    let mut envs = BTreeMap::new();
+    for env in relevant_envs {
+        if let Some(remote) = remote_env(state, env, id) {
+            envs.insert(env, remote);
+        }
     }
+
+    // A grant matters here only if the other environment has instances on other nodes.
+    for grant in grants.iter().filter(|grant| envs.contains_key(&grant.other)) {
+        allowed.entry(grant.target).or_default().insert(grant.client);
+    }
+
     let edges =
         state.nodes.iter().filter(|(other, node)| **other != id && node.roles.contains(&NodeRole::Edge));
     let own = state.nodes.get(&id);
-    let ipv4 = state.instances_on(id).filter_map(|(instance, found)| Some((instance, own?.ipv4_of(found)?)));
-    let routed = |modes: &[RouteMode]| {
-        (!state.network.hosts.is_empty()).then(|| crate::routes::backends::routed_ports(state, id, modes))
-    };
-    Remote {
+    let ipv4 = state
+        .instances_on(id)
+        .filter_map(|(instance_id, instance)| Some((instance_id, own?.ipv4_of(instance)?)));
+
+    let mut remote = Remote {
         envs,
         edges: edges.map(|(_, node)| node.overlay_address()).collect(),
         ipv4: ipv4.collect(),
         hosts: super::hosts::groups(state),
-        routed: routed(&[RouteMode::Tls, RouteMode::Tcp, RouteMode::Http]),
-        routed_udp: routed(&[RouteMode::Udp]).unwrap_or_default(),
+        routed: None,
+        routed_udp: Default::default(),
+    };
+    if !state.network.hosts.is_empty() {
+        remote.routed = Some(routed_ports(state, id, &[RouteMode::Tls, RouteMode::Tcp, RouteMode::Http]));
+        remote.routed_udp = routed_ports(state, id, &[RouteMode::Udp]);
     }
+    remote
 }
 
 /// The instances of an environment on nodes other than `here`; `None` if there are none.
 fn remote_env(state: &State, id: EnvId, here: NodeId) -> Option<RemoteEnv> {
     // Without an IPv4 prefix of its own, a node gets no answers over IPv4.
     let has_ipv4 = state.nodes.get(&here)?.ipv4.is_some();
-    // Names resolve only to what can be reached. Nodes on one machine need no overlay; hosts with their own routing
-    // are told from them by having no IPv4 prefix.
-    let is_in_overlay = |node| state.overlay.announced(node).is_some();
-    let is_connected = |other| match (is_in_overlay(here), is_in_overlay(other)) {
-        (false, false) => has_ipv4,
-        (here, other) => here && other,
-    };
-    let instances: Vec<RemoteInstance> = state
-        .instances_of(id)
-        .filter(|(_, instance)| instance.node != here)
-        .map(|(id, instance)| RemoteInstance {
-            id,
+    let is_in_overlay = state.overlay.announced(here).is_some();
+
+    let mut instances = Vec::new();
+    for (instance_id, instance) in state.instances_of(id).filter(|(_, instance)| instance.node != here) {
+        // Names resolve only to what can be reached. Nodes on one machine need no overlay; hosts with their own routing
+        // are told from them by having no IPv4 prefix.
+        let is_other_in_overlay = state.overlay.announced(instance.node).is_some();
+        let is_connected = match (is_in_overlay, is_other_in_overlay) {
+            (true, true) => true,
+            (false, false) => has_ipv4,
+            _ => false,
+        };
+        let ipv4 = match state.nodes.get(&instance.node) {
+            Some(node) if has_ipv4 => node.ipv4_of(instance),
+            _ => None,
+        };
+
+        instances.push(RemoteInstance {
+            id: instance_id,
             process: instance.process.clone(),
             address: instance.address,
-            ipv4: state
-                .nodes
-                .get(&instance.node)
-                .filter(|_| has_ipv4)
-                .and_then(|node| node.ipv4_of(instance)),
-            ready: instance.state == InstanceState::Ready && is_connected(instance.node),
-            starting: instance.state == InstanceState::Booting
-                && !instance.is_run
-                && is_connected(instance.node),
+            ipv4,
+            ready: instance.state == InstanceState::Ready && is_connected,
+            starting: instance.state == InstanceState::Booting && !instance.is_run && is_connected,
             host_name: instance.host_name.clone(),
-        })
-        .collect();
-    let env = state.envs.get(&id).filter(|_| !instances.is_empty())?;
+        });
+    }
+    if instances.is_empty() {
+        return None;
+    }
+
+    let env = state.envs.get(&id)?;
     let app = state.apps.get(&env.app)?;
     let org = state.orgs.get(&app.org)?.name.clone();
     Some(RemoteEnv { org, app: app.name.clone(), env: env.name.clone(), instances })

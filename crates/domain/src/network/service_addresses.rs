@@ -124,8 +124,11 @@ impl State {
     /// The address of each process that an environment declares, and of those that it declared earlier.
     pub(crate) fn service_addresses(&self, env: EnvId) -> BTreeMap<Name, ServiceAddress> {
         let Some(block) = self.network.service_blocks.envs.get(&env) else { return BTreeMap::new() };
-        let address = |host: u8| ServiceAddress { block: block.number, host };
-        block.hosts.iter().map(|(process, host)| (process.clone(), address(*host))).collect()
+        block
+            .hosts
+            .iter()
+            .map(|(process, &host)| (process.clone(), ServiceAddress { block: block.number, host }))
+            .collect()
     }
 
     /// Gives an address to each process that a name of the environment leads to.

@@ -62,9 +62,13 @@ fn declared(state: &State, id: EnvId) -> Option<EnvServices> {
     } else {
         state.service_names(id)
     };
+    if names.is_empty() {
+        return None;
+    }
     let named: BTreeSet<&Name> = names.values().collect();
     addresses.retain(|process, _| named.contains(process));
-    let env = state.envs.get(&id).filter(|_| !names.is_empty())?;
+
+    let env = state.envs.get(&id)?;
     let app = state.apps.get(&env.app)?;
     let org = state.orgs.get(&app.org)?.name.clone();
     Some(EnvServices { org, app: app.name.clone(), env: env.name.clone(), names, addresses })

@@ -111,8 +111,11 @@ impl State {
         process: &Name,
     ) -> Option<InstanceId> {
         // Instances are many and releases few.
-        let mut releases = self.envs.get(&env)?.releases.iter();
-        releases.find(|id| Self::declares_unique(self.releases.get(*id), process))?;
+        let releases = &self.envs.get(&env)?.releases;
+        if !releases.iter().any(|id| Self::declares_unique(self.releases.get(id), process)) {
+            return None;
+        }
+
         let is_unique = Self::declares_unique(Some(release), process);
         let others =
             self.replicas_of(env).filter(|(id, other)| other.process == *process && !self.is_fenced_off(*id));
@@ -135,10 +138,14 @@ impl State {
             Event::InstanceAllocated { instance, env, process, .. }
                 if !self.scheduler.offline.is_empty() && self.runs.get(*instance).is_none() =>
             {
-                let own = self.replicas_of(*env).filter(|(_, it)| it.process == *process && it.is_live());
-                let loss = own.filter_map(|(_, it)| self.scheduler.offline.get(&it.node).copied()).max();
-                if let Some(offline) = loss {
-                    self.scheduler.count_move(*env, offline, envelope.at);
+                // A new replica is a move if its process has a live one on an offline node.
+                let last_loss = self
+                    .replicas_of(*env)
+                    .filter(|(_, replica)| replica.process == *process && replica.is_live())
+                    .filter_map(|(_, replica)| self.scheduler.offline.get(&replica.node).copied())
+                    .max();
+                if let Some(offline_event) = last_loss {
+                    self.scheduler.count_move(*env, offline_event, envelope.at);
                 }
             }
             Event::EnvironmentDeleted { env, .. } => {
@@ -163,16 +170,16 @@ impl State {
 
 /// Decides a command of the scheduler.
 pub(crate) fn decide(state: &State, command: &SchedulerCommand) -> Result<Decision, Rejection> {
-    let is_raised = |alert| state.scheduler.alerts.contains_key(alert);
+    let alerts = &state.scheduler.alerts;
     let event = match command {
         SchedulerCommand::ConfirmLost { node, shown, confirmed } => {
             return confirm_lost(state, *node, shown, confirmed);
         }
-        SchedulerCommand::Raise { alert, text } if !is_raised(alert) => {
+        SchedulerCommand::Raise { alert, text } if !alerts.contains_key(alert) => {
             let text = text.chars().take(limits::DETAIL_CHARS).collect();
             SchedulerEvent::AlertRaised { alert: *alert, text }
         }
-        SchedulerCommand::Clear { alert } if is_raised(alert) => {
+        SchedulerCommand::Clear { alert } if alerts.contains_key(alert) => {
             SchedulerEvent::AlertCleared { alert: *alert }
         }
         SchedulerCommand::Raise { .. } | SchedulerCommand::Clear { .. } => return Ok(Decision::default()),

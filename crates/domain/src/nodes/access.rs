@@ -209,27 +209,34 @@ impl State {
         let Some(org) = self.org_of(instance.env) else { return };
         // A build has no release, and its node can ask for the environment's secrets too.
         let release = self.releases.get(&instance.release);
-        let registry = release.and_then(|it| login_name(&it.image_of(&instance.process).reference));
-        let known = self.node_access.exposures.get(&key);
-        if known.is_some_and(|known| {
-            (known.release == instance.release && known.secrets >= instance.secrets)
-                && registry.iter().all(|registry| known.registries.contains(registry))
-        }) {
-            return;
-        }
-        let first = || Exposure {
-            org,
-            label: self.env_label(instance.env),
-            secrets: None,
-            namespaces: BTreeSet::new(),
-            registries: BTreeSet::new(),
-            is_of_preview: self.is_preview(instance.env),
-            release: instance.release,
+        let registry = release.and_then(|release| login_name(&release.image_of(&instance.process).reference));
+
+        let mut exposure = match self.node_access.exposures.get(&key) {
+            Some(recorded) => {
+                let is_up_to_date = recorded.release == instance.release
+                    && recorded.secrets >= instance.secrets
+                    && registry.as_ref().is_none_or(|registry| recorded.registries.contains(registry));
+                if is_up_to_date {
+                    return;
+                }
+                Exposure::clone(recorded)
+            }
+            None => Exposure {
+                org,
+                label: self.env_label(instance.env),
+                secrets: None,
+                namespaces: BTreeSet::new(),
+                registries: BTreeSet::new(),
+                is_of_preview: self.is_preview(instance.env),
+                release: instance.release,
+            },
         };
-        let mut exposure = known.map_or_else(first, |known| Exposure::clone(known));
+
         exposure.release = instance.release;
         exposure.secrets = exposure.secrets.max(instance.secrets);
-        exposure.namespaces.extend(release.iter().flat_map(|it| &it.manifest.config.namespaces).cloned());
+        if let Some(release) = release {
+            exposure.namespaces.extend(release.manifest.config.namespaces.iter().cloned());
+        }
         exposure.registries.extend(registry);
         self.node_access.exposures.insert(key, Arc::new(exposure));
     }

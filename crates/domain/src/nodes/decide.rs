@@ -27,7 +27,9 @@ pub(crate) fn decide(state: &State, command: &NodeCommand, context: &Context) ->
             let new = NewNode { name, roles, capacity: *capacity, credential: *credential };
             let mut decision = enrol(state, *join, new, addressing, context)?;
             let labels = state.node_access.admit(*join, roles, labels)?;
-            if let Some(node) = decision.done.node.filter(|_| !labels.is_empty()) {
+            if !labels.is_empty()
+                && let Some(node) = decision.done.node
+            {
                 decision.events.push(configured(node, labels, DRAIN_PARALLEL, *capacity)?);
             }
             Ok(decision)
@@ -63,9 +65,11 @@ fn enrol(
     if state.node_names.contains_key(name) {
         return Err(Rejection::NameTaken { what: "node", name: name.clone() });
     }
+
     let node = NodeId::from_parts(context.now, context.random_bits(0));
     let token = TokenId::from_parts(context.now, context.random_bits(1));
     let (prefix, assigned) = prefixes::assign(state, node, roles, addressing, context)?;
+
     let mut events = vec![
         Event::NodeEnrolled { node, name: name.clone(), roles: roles.clone(), capacity, prefix, join },
         Event::TokenCreated {
@@ -142,23 +146,26 @@ fn remove(state: &State, id: NodeId, shown: &Content, confirmed: &Confirmed) -> 
     let node = find(state, id)?;
     confirmed.check()?;
     Content::of_removal(state, id).unchanged_since(shown)?;
-    let refuse = |is: String, cannot| Err(conflict(format!("node {}", node.name), is, cannot));
+
+    let what = format!("node {}", node.name);
     if node.state != NodeState::Disabled {
         let is = format!("{:?}", node.state).to_lowercase();
-        return refuse(is, "be removed: disable it first");
+        return Err(conflict(what, is, "be removed: disable it first"));
     }
     state.node_has_no_volumes(id)?;
-    let holds = state.instances_on(id).filter(|(_, instance)| instance.holds_memory()).count();
+
+    let stopping = state.instances_on(id).filter(|(_, instance)| instance.holds_memory()).count();
     let is_declared_off = confirmed.acknowledged.iter().any(|name| name == PARTIAL_VIEW_REMOVES_NOTHING);
     match node.health {
-        NodeHealth::Reachable if holds > 0 => {
-            return refuse(format!("still stopping {holds} instances"), "be removed yet");
+        NodeHealth::Reachable if stopping > 0 => {
+            return Err(conflict(what, format!("still stopping {stopping} instances"), "be removed yet"));
         }
         NodeHealth::Offline if !is_declared_off => {
-            return refuse("offline".to_owned(), "be removed until you confirm that it is off");
+            return Err(conflict(what, "offline", "be removed until you confirm that it is off"));
         }
         NodeHealth::Reachable | NodeHealth::Offline => {}
     }
+
     let removed = Event::NodeRemoved { node: id, confirmed: confirmed.clone() };
     Ok(done(vec![removed], format!("removed node {}", node.name)).with_node(id))
 }

@@ -98,9 +98,10 @@ impl Node {
 impl State {
     pub(crate) fn apply_node(&mut self, envelope: &Envelope, id: NodeId) {
         let generation = self.generation_of(envelope.id);
+
         if let Event::NodeEnrolled { name, roles, capacity, prefix, join, .. } = envelope.event.clone() {
             self.node_names.insert(name.clone(), id);
-            let made = Node {
+            let node = Node {
                 name,
                 roles,
                 capacity,
@@ -119,22 +120,26 @@ impl State {
                 changed: envelope.id,
                 sequence: envelope.sequence,
             };
-            self.nodes.insert(id, Arc::new(made));
+            self.nodes.insert(id, Arc::new(node));
             self.note_prefix(envelope, id);
-            return self.kill_token(join);
+            self.kill_token(join);
+            return;
         }
+
         let Some(node) = self.nodes.get_mut(&id).map(Arc::make_mut) else { return };
         let was_disabled = node.state == NodeState::Disabled;
         node.changed = envelope.id;
         node.sequence = envelope.sequence;
+
         match envelope.event {
             Event::NodeActivated { .. } => node.go(NodeState::Active),
             Event::NodeDraining { .. } => node.go(NodeState::Draining),
             Event::NodeConfigured { ref labels, drain_parallel, capacity, .. } => {
                 // The parts of the pool in its plan follow the free memory.
-                if std::mem::replace(&mut node.capacity, capacity) != capacity {
+                if node.capacity != capacity {
                     node.generation = generation;
                 }
+                node.capacity = capacity;
                 node.labels = labels.clone();
                 node.drain_parallel = drain_parallel;
             }
@@ -143,9 +148,10 @@ impl State {
             Event::NodeRemoved { .. } => return self.remove_node(envelope, id),
             _ => {}
         }
+
         // The edge of a disabled node routes nothing.
-        let is_edge = node.roles.contains(&NodeRole::Edge);
-        if is_edge && was_disabled != (node.state == NodeState::Disabled) {
+        let is_disabled = node.state == NodeState::Disabled;
+        if node.roles.contains(&NodeRole::Edge) && is_disabled != was_disabled {
             self.edge_generation = generation;
         }
     }

@@ -168,8 +168,10 @@ impl Slot {
             Some(Obstacle::Labels)
         } else if ask.rules.one_per_host && kept > 0 {
             Some(Obstacle::OnePerHost)
+        } else if self.free < ask.memory.bytes() {
+            Some(Obstacle::Memory)
         } else {
-            (self.free < ask.memory.bytes()).then_some(Obstacle::Memory)
+            None
         }
     }
 
@@ -254,30 +256,36 @@ impl Fleet {
     /// The nodes as the log and the leases have them.
     pub fn new(state: &State, observed: &Observed, now: Timestamp) -> Self {
         let mut fleet = Self::default();
-        let unknown = unknown_to_edges(state, observed, now);
+        let unknown_nodes = unknown_to_edges(state, observed, now);
+
         for (id, node) in state.nodes.iter().filter(|(_, node)| node.roles.contains(&NodeRole::Agent)) {
             let agent = observed.agent(*id);
-            let refusal = match agent.and_then(|seen| seen.pressure) {
-                _ if node.health == NodeHealth::Offline => "takes no instances (offline)".to_owned(),
-                _ if !node.takes_instances() => {
-                    format!("takes no instances ({:?})", node.state).to_lowercase()
-                }
-                _ if !fresh(agent, now) => "has not reported recently".to_owned(),
-                _ if unknown.contains(id) => "is waiting for the edges to learn its address".to_owned(),
-                Some(pressure) => format!("is short of resources ({pressure})"),
-                None => {
-                    let slot = fleet.add(*id, node);
-                    slot.set_agent(agent);
-                    slot.set(node.free().bytes(), u64::from(node.cpu_used.get()));
-                    continue;
-                }
+            let has_reported = fresh(agent, now);
+            let is_known_to_edges = !unknown_nodes.contains(id);
+
+            let refusal = if node.health == NodeHealth::Offline {
+                Some("takes no instances (offline)".to_owned())
+            } else if !node.takes_instances() {
+                Some(format!("takes no instances ({:?})", node.state).to_lowercase())
+            } else if !has_reported {
+                Some("has not reported recently".to_owned())
+            } else if !is_known_to_edges {
+                Some("is waiting for the edges to learn its address".to_owned())
+            } else {
+                let pressure = agent.and_then(|agent| agent.pressure);
+                pressure.map(|pressure| format!("is short of resources ({pressure})"))
+            };
+            let Some(refusal) = refusal else {
+                let slot = fleet.add(*id, node);
+                slot.set_agent(agent);
+                slot.set(node.free().bytes(), u64::from(node.cpu_used.get()));
+                continue;
             };
             fleet.refusals.insert(*id, refusal);
-            if node.health == NodeHealth::Reachable
-                && node.state != NodeState::Disabled
-                && fresh(agent, now)
-                && !unknown.contains(id)
-            {
+
+            // A node that drains or is under pressure still takes the instances whose volumes it has.
+            let is_running = node.health == NodeHealth::Reachable && node.state != NodeState::Disabled;
+            if is_running && has_reported && is_known_to_edges {
                 let mut slot = Slot::new(*id, node, 0);
                 slot.set_agent(agent);
                 slot.free = node.free().bytes();
@@ -328,8 +336,10 @@ impl Fleet {
         if ask.count == 0 {
             return Assignment { nodes, unplaced: None };
         }
+
         let mut tallies = self.tallies(state, ask);
         let mut zones = self.candidates(state, ask, &tallies);
+
         // A placement changes the order of its own node and zone only.
         let mut offers: BinaryHeap<_> = zones.iter_mut().filter_map(Zone::offer).collect();
         while nodes.len() < ask.count as usize
@@ -339,15 +349,16 @@ impl Fleet {
             tallies[index] = Tally { kept: kept + 1, process: process + 1, env: env + 1 };
             self.slots[index].take(ask);
             nodes.push(self.slots[index].id);
+
             let zone = &mut zones[self.slots[index].zone];
             zone.kept += 1;
             zone.nodes.extend(self.rank(index, ask, tallies[index]));
             offers.extend(zone.offer());
         }
-        Assignment {
-            unplaced: (nodes.len() < ask.count as usize).then(|| self.unplaced(ask, &tallies)),
-            nodes,
-        }
+
+        let is_complete = nodes.len() == ask.count as usize;
+        let unplaced = if is_complete { None } else { Some(self.unplaced(ask, &tallies)) };
+        Assignment { nodes, unplaced }
     }
 
     /// Places instances that can run on one node only, whatever their rules say, also if it drains or is under pressure.
@@ -373,25 +384,24 @@ impl Fleet {
         {
             return (Vec::new(), Some(why));
         }
+
         let mut nodes = Vec::new();
-        let mut taken = 0;
+        let mut taken_bytes = 0;
         for count in 1..=u64::from(ask.count) {
-            let cost = state.memory_cost(
-                node,
-                ask.env,
-                ByteSize::from_bytes(ask.memory.bytes() * count),
-                ask.source,
-            );
-            let one = Ask {
+            // Instances that may sleep share a pool, so each costs only what it adds to those before it.
+            let total_memory = ByteSize::from_bytes(ask.memory.bytes() * count);
+            let total_cost = state.memory_cost(node, ask.env, total_memory, ask.source);
+            let next_instance = Ask {
                 rules: Placement::default(),
-                memory: ByteSize::from_bytes(cost.bytes() - taken),
+                memory: ByteSize::from_bytes(total_cost.bytes() - taken_bytes),
                 ..ask.clone()
             };
-            if let Some(why) = slot.obstacle_text(&one, 0) {
+            if let Some(why) = slot.obstacle_text(&next_instance, 0) {
                 return (nodes, Some(why));
             }
-            slot.take(&one);
-            taken = cost.bytes();
+
+            slot.take(&next_instance);
+            taken_bytes = total_cost.bytes();
             nodes.push(node);
         }
         (nodes, None)
@@ -400,10 +410,11 @@ impl Fleet {
     /// None if a hard rule excludes the node.
     fn rank(&self, index: usize, ask: &Ask, tally: Tally) -> Option<Reverse<Rank>> {
         let slot = &self.slots[index];
-        slot.obstacle(ask, tally.kept).is_none().then(|| {
-            let misses = ask.rules.missing_preferred(&slot.node.labels).count() as u32;
-            Reverse(Rank { misses, tally, share: Reverse(slot.share), index })
-        })
+        if slot.obstacle(ask, tally.kept).is_some() {
+            return None;
+        }
+        let misses = ask.rules.missing_preferred(&slot.node.labels).count() as u32;
+        Some(Reverse(Rank { misses, tally, share: Reverse(slot.share), index }))
     }
 
     fn candidates(&self, state: &State, ask: &Ask, tallies: &[Tally]) -> Vec<Zone> {
@@ -428,7 +439,9 @@ impl Fleet {
             tallies[index].env += 1;
             tallies[index].process += u32::from(instance.process == ask.process);
         }
-        ask.kept.iter().filter_map(|node| self.find(*node)).for_each(|index| tallies[index].kept += 1);
+        for index in ask.kept.iter().filter_map(|node| self.find(*node)) {
+            tallies[index].kept += 1;
+        }
         tallies
     }
 
@@ -438,15 +451,25 @@ impl Fleet {
         let tallies = self.tallies(state, ask);
         let mut offers = Vec::new();
         for mut zone in self.candidates(state, ask, &tallies) {
-            offers.extend(std::iter::from_fn(|| zone.offer()).map(|Reverse(offer)| offer));
+            while let Some(Reverse(offer)) = zone.offer() {
+                offers.push(offer);
+            }
         }
         offers.sort_unstable();
-        let open = offers.into_iter().map(|(_, _, rank)| (self.slots[rank.index].id, None));
-        let slots = self.slots.iter().zip(&tallies);
-        let full =
-            slots.filter_map(|(slot, tally)| Some((slot.id, slot.obstacle_with_figures(ask, tally.kept)?)));
-        let closed = self.refusals.iter().map(|(id, why)| (*id, why.clone()));
-        open.chain(full.chain(closed).map(|(id, why)| (id, Some(why)))).collect()
+
+        let mut verdicts = Vec::new();
+        for (_, _, rank) in offers {
+            verdicts.push((self.slots[rank.index].id, None));
+        }
+        for (slot, tally) in self.slots.iter().zip(&tallies) {
+            if let Some(why) = slot.obstacle_with_figures(ask, tally.kept) {
+                verdicts.push((slot.id, Some(why)));
+            }
+        }
+        for (id, why) in &self.refusals {
+            verdicts.push((*id, Some(why.clone())));
+        }
+        verdicts
     }
 
     fn unplaced(&self, ask: &Ask, tallies: &[Tally]) -> Unplaced {

@@ -31,20 +31,25 @@ impl Fleet {
         if !manifest.sleeps() {
             return self.verdicts(state, ask);
         }
+
         let required = state.required_microvm(ask.env);
         let microvm = manifest.workloads().find_map(|(_, workload)| workload.microvm(required));
         let ask =
             Ask { rules: manifest.common_placement(), memory: ByteSize::default(), microvm, ..ask.clone() };
         let mut verdicts = self.verdicts(state, &ask);
-        let fits = |node: NodeId| self.has_room_for_all(state, ask.env, manifest, node);
+
         match self.home(state, ask.env, manifest) {
             Some(Home::Fixed(home)) => verdicts.retain(|(node, _)| *node == home),
             Some(Home::Current(home)) => {
-                verdicts.retain(|(node, _)| *node == home || fits(*node));
+                verdicts.retain(|(node, _)| {
+                    *node == home || self.has_room_for_all(state, ask.env, manifest, *node)
+                });
                 verdicts.sort_by_key(|(node, _)| *node != home);
             }
-            None => verdicts.sort_by_cached_key(|(node, _)| !fits(*node)),
+            None => verdicts
+                .sort_by_cached_key(|(node, _)| !self.has_room_for_all(state, ask.env, manifest, *node)),
         }
+
         for (node, why) in verdicts.iter_mut().filter(|(_, why)| why.is_none()) {
             *why = state.sleepers_obstacle(*node, ask.env, 1);
         }
@@ -83,10 +88,15 @@ impl Fleet {
             Some(Home::Current(node)) if ask.source == MemorySource::PoolForRun => vec![(node, None)],
             _ => self.verdicts_for(state, manifest, ask),
         };
+
         let mut reasons = Vec::new();
         for (node, excluded) in hosts {
-            let (nodes, why) =
-                excluded.map_or_else(|| self.fill(state, ask, node), |why| (Vec::new(), Some(why)));
+            if let Some(why) = excluded {
+                reasons.push(why);
+                continue;
+            }
+
+            let (nodes, why) = self.fill(state, ask, node);
             if !nodes.is_empty() {
                 self.note_home(ask.env, manifest, node);
                 return Assignment { nodes, unplaced: why.map(|why| self.on_one_host(vec![why])) };

@@ -39,26 +39,30 @@ impl std::fmt::Display for Shortfall {
 /// Rejects a demand that takes room which a process of any environment keeps with `spare_host`. Where the room is
 /// missing already, only what makes that worse is rejected.
 pub(crate) fn check(state: &State, env: EnvId, demand: Demand<'_>) -> Result<(), Rejection> {
-    let present = demand_of(state, env);
-    let grows = demand.manifest.processes.iter().any(|(name, new)| {
-        let old = present
-            .as_ref()
-            .and_then(|Demand { manifest, counts }| manifest.processes.get(name).zip(counts.get(name)));
-        old.is_none_or(|(old, count)| {
-            let was = &old.placement;
-            let is = &new.placement;
-            let is_stricter = is.require != was.require
-                || (is.one_per_host && !was.one_per_host)
-                || (is.spare_host && !was.spare_host);
-            state.replica_memory(env, name, new) > state.replica_memory(env, name, old)
-                || demand.counts.get(name) > Some(count)
-                || is_stricter
-        })
-    });
-    if !grows || !(asks(demand.manifest) || is_asked(state)) {
+    if !grows(state, env, &demand) || !(asks(demand.manifest) || is_asked(state)) {
         return Ok(());
     }
     compare(state, shortfalls(state, Some((env, demand))), env)
+}
+
+/// Whether a demand has a process that is new, needs more memory or instances than now, or has stricter placement rules.
+fn grows(state: &State, env: EnvId, demand: &Demand<'_>) -> bool {
+    let present = demand_of(state, env);
+    for (name, new) in &demand.manifest.processes {
+        let Some(present) = &present else { return true };
+        let Some(old) = present.manifest.processes.get(name) else { return true };
+        let Some(old_count) = present.counts.get(name) else { return true };
+
+        let needs_more_memory = state.replica_memory(env, name, new) > state.replica_memory(env, name, old);
+        let has_more_instances = demand.counts.get(name).is_some_and(|count| count > old_count);
+        let is_stricter = new.placement.require != old.placement.require
+            || (new.placement.one_per_host && !old.placement.one_per_host)
+            || (new.placement.spare_host && !old.placement.spare_host);
+        if needs_more_memory || has_more_instances || is_stricter {
+            return true;
+        }
+    }
+    false
 }
 
 /// The same check for a change of an environment that leaves its demand as it is, such as a higher memory cap.
@@ -80,19 +84,33 @@ fn is_asked(state: &State) -> bool {
 
 /// Rejects a change of `env` after which a shortfall is worse than it is now.
 fn compare(state: &State, after: BTreeMap<(EnvId, Name), Shortfall>, env: EnvId) -> Result<(), Rejection> {
-    let before = if after.is_empty() { BTreeMap::new() } else { shortfalls(state, None) };
-    let is_worse = |(key, is): &(_, Shortfall)| before.get(key).is_none_or(|was| is.count > was.count);
-    let Some(((owner, name), shortfall)) = after.into_iter().find(is_worse) else { return Ok(()) };
-    // The caller may have no role on the other environment.
-    let process = if owner == env { format!("process {name}") } else { "another environment".to_owned() };
-    Err(Rejection::NoSpareHost { process, why: shortfall.to_string() })
+    if after.is_empty() {
+        return Ok(());
+    }
+
+    let before = shortfalls(state, None);
+    for (key, shortfall) in after {
+        if before.get(&key).is_some_and(|old| shortfall.count <= old.count) {
+            continue;
+        }
+        // The caller may have no role on the other environment.
+        let (owner, name) = key;
+        let process = if owner == env { format!("process {name}") } else { "another environment".to_owned() };
+        return Err(Rejection::NoSpareHost { process, why: shortfall.to_string() });
+    }
+    Ok(())
 }
 
 fn demand_of(state: &State, env: EnvId) -> Option<Demand<'_>> {
-    let env = state.envs.get(&env).filter(|_| !state.is_deleted(env))?;
+    if state.is_deleted(env) {
+        return None;
+    }
+    let env = state.envs.get(&env)?;
     let release = state.release_of(env.target())?;
-    let rolling = env.rolling.and_then(|id| state.deploys.get(&id));
-    let counts = rolling.map_or_else(|| state.wanted(env), |deploy| env.stopped.limit(deploy.scale.clone()));
+    let counts = match env.rolling.and_then(|id| state.deploys.get(&id)) {
+        Some(deploy) => env.stopped.limit(deploy.scale.clone()),
+        None => state.wanted(env),
+    };
     Some(Demand { manifest: &release.manifest, counts })
 }
 
@@ -101,39 +119,61 @@ pub(crate) fn shortfalls(
     state: &State,
     changed: Option<(EnvId, Demand<'_>)>,
 ) -> BTreeMap<(EnvId, Name), Shortfall> {
-    let others = state.envs.keys().filter(|id| changed.as_ref().is_none_or(|(env, _)| env != *id));
-    let mut asks = Vec::new();
     // The changed one comes last: its instances may need more than they have, and must not displace others.
-    let others: Vec<_> = others.filter_map(|id| Some((*id, demand_of(state, *id)?))).collect();
-    for (env, Demand { manifest, counts }) in others.into_iter().chain(changed) {
-        let count = |name| counts.get(name).copied().unwrap_or(0);
-        let sleeping = manifest.sleeping_processes();
-        // The log does not know which nodes run microVMs.
-        asks.extend(manifest.processes.iter().filter(|(name, _)| !sleeping.contains(name)).map(
-            |(name, process)| Ask { microvm: None, ..Ask::new(state, env, name, process, count(name)) },
-        ));
+    let changed_env = changed.as_ref().map(|(env, _)| *env);
+    let mut demands = Vec::new();
+    for &id in state.envs.keys() {
+        if changed_env != Some(id)
+            && let Some(demand) = demand_of(state, id)
+        {
+            demands.push((id, demand));
+        }
     }
+    demands.extend(changed);
+
+    let mut asks = Vec::new();
+    for (env, Demand { manifest, counts }) in demands {
+        let sleeping = manifest.sleeping_processes();
+        for (name, process) in manifest.processes.iter().filter(|(name, _)| !sleeping.contains(name)) {
+            let count = counts.get(name).copied().unwrap_or(0);
+            // The log does not know which nodes run microVMs.
+            asks.push(Ask { microvm: None, ..Ask::new(state, env, name, process, count) });
+        }
+    }
+
     let mut fleet = Fleet::empty(state);
-    asks.iter_mut().for_each(|ask| keep_running(state, &mut fleet, ask));
+    for ask in &mut asks {
+        keep_running(state, &mut fleet, ask);
+    }
+
     let mut sizes = vec![Vec::new(); fleet.slots.len()];
     for ask in &mut asks {
         let placed = fleet.place(state, ask).nodes;
         ask.count -= placed.len() as u32;
         ask.kept.extend(placed);
-        ask.kept
-            .iter()
-            .filter_map(|node| fleet.find(*node))
-            .for_each(|at| sizes[at].push(ask.memory.bytes()));
+        for index in ask.kept.iter().filter_map(|node| fleet.find(*node)) {
+            sizes[index].push(ask.memory.bytes());
+        }
     }
-    let protected = asks.iter().filter(|ask| ask.rules.spare_host);
-    protected.filter_map(|ask| Some(((ask.env, ask.process.clone()), worst(&fleet, &sizes, ask)?))).collect()
+
+    let mut shortfalls = BTreeMap::new();
+    for ask in asks.iter().filter(|ask| ask.rules.spare_host) {
+        if let Some(shortfall) = worst_loss(&fleet, &sizes, ask) {
+            shortfalls.insert((ask.env, ask.process.clone()), shortfall);
+        }
+    }
+    shortfalls
 }
 
 /// Leaves running instances where they are, as far as they are wanted and allowed there.
 fn keep_running(state: &State, fleet: &mut Fleet, ask: &mut Ask) {
     for (_, instance) in state.replicas_of(ask.env) {
         let is_wanted = ask.count > 0 && instance.is_live() && instance.process == ask.process;
-        let Some(index) = fleet.find(instance.node).filter(|_| is_wanted) else { continue };
+        if !is_wanted {
+            continue;
+        }
+        let Some(index) = fleet.find(instance.node) else { continue };
+
         let is_doubled = ask.rules.one_per_host && ask.kept.contains(&instance.node);
         if fleet.slots[index].obstacle(ask, u32::from(is_doubled)).is_none() {
             fleet.slots[index].take(ask);
@@ -147,38 +187,86 @@ fn keep_running(state: &State, fleet: &mut Fleet, ask: &mut Ask) {
 ///
 /// Counts the vacancies for the process on the other hosts, less the most that the lost host's other instances can
 /// spoil: each spoils at most as many as it is large, and all together no more than their memory pays for.
-fn worst(fleet: &Fleet, sizes: &[Vec<u64>], ask: &Ask) -> Option<Shortfall> {
+fn worst_loss(fleet: &Fleet, sizes: &[Vec<u64>], ask: &Ask) -> Option<Shortfall> {
     if ask.count > 0 {
         return Some(Shortfall { count: u64::from(ask.count), node: None });
     }
-    let memory = ask.memory.bytes().max(1);
-    let max = if ask.rules.one_per_host { 1 } else { u64::MAX };
-    let mut own = vec![0u32; fleet.slots.len()];
-    ask.kept.iter().filter_map(|node| fleet.find(*node)).for_each(|index| own[index] += 1);
-    let mut vacancies = vec![0; own.len()];
-    let mut prices = Vec::new();
-    for (index, slot) in fleet.slots.iter().enumerate() {
-        if slot.obstacle(ask, own[index]).is_none() {
-            vacancies[index] = (slot.free / memory).min(max);
-            // The bytes that spoil the first vacancy of a host; each further one costs a whole instance.
-            prices.push((slot.free - vacancies[index] * memory + 1, index));
+
+    let mut own_counts = vec![0u32; fleet.slots.len()];
+    for index in ask.kept.iter().filter_map(|node| fleet.find(*node)) {
+        own_counts[index] += 1;
+    }
+    let vacancies = Vacancies::new(fleet, ask, &own_counts);
+
+    // Of equally bad losses, the last one is named.
+    let mut worst: Option<(u64, usize)> = None;
+    for (lost, &own_count) in own_counts.iter().enumerate().filter(|(_, count)| **count > 0) {
+        let own_count = u64::from(own_count);
+        let left = vacancies.left_after_loss(lost, own_count, &sizes[lost]);
+        let homeless = own_count.saturating_sub(left);
+        if homeless > 0 {
+            worst = worst.max(Some((homeless, lost)));
         }
     }
-    prices.sort_unstable();
-    let all: u64 = vacancies.iter().sum();
-    let short = |lost: usize| {
-        let count = u64::from(own[lost]);
-        let by_size = sizes[lost].iter().map(|size| size.div_ceil(memory).min(max)).sum::<u64>() - count;
-        let mut bytes = sizes[lost].iter().sum::<u64>() - count * ask.memory.bytes();
-        let mut by_memory = 0;
-        for (price, _) in prices.iter().filter(|(_, index)| *index != lost).take(by_size as usize) {
-            let Some(left) = bytes.checked_sub(*price) else { break };
-            bytes = left;
-            by_memory += 1;
+
+    let (count, lost) = worst?;
+    Some(Shortfall { count, node: Some(fleet.slots[lost].node.name.clone()) })
+}
+
+/// The room that hosts have for further instances of one process.
+struct Vacancies<'a> {
+    ask: &'a Ask,
+    /// The memory of one instance, and at least one byte.
+    instance_bytes: u64,
+    max_per_host: u64,
+    by_slot: Vec<u64>,
+    total: u64,
+    /// The bytes that spoil the first vacancy of a host, with its slot, cheapest first. Each further vacancy costs a whole
+    /// instance.
+    prices: Vec<(u64, usize)>,
+}
+
+impl<'a> Vacancies<'a> {
+    /// `own_counts` has the number of instances of the process by slot.
+    fn new(fleet: &Fleet, ask: &'a Ask, own_counts: &[u32]) -> Self {
+        let instance_bytes = ask.memory.bytes().max(1);
+        let max_per_host = if ask.rules.one_per_host { 1 } else { u64::MAX };
+
+        let mut by_slot = vec![0; fleet.slots.len()];
+        let mut prices = Vec::new();
+        for (index, slot) in fleet.slots.iter().enumerate() {
+            if slot.obstacle(ask, own_counts[index]).is_none() {
+                by_slot[index] = (slot.free / instance_bytes).min(max_per_host);
+                prices.push((slot.free - by_slot[index] * instance_bytes + 1, index));
+            }
         }
-        let further = if ask.rules.one_per_host { 0 } else { bytes / memory };
-        count.saturating_sub((all - vacancies[lost]).saturating_sub(by_size.min(by_memory + further)))
-    };
-    let (count, lost) = (0..own.len()).filter(|lost| own[*lost] > 0).map(|lost| (short(lost), lost)).max()?;
-    (count > 0).then(|| Shortfall { count, node: Some(fleet.slots[lost].node.name.clone()) })
+        prices.sort_unstable();
+
+        let total = by_slot.iter().sum();
+        Self { ask, instance_bytes, max_per_host, by_slot, total, prices }
+    }
+
+    /// The vacancies that are sure to be left when the host of a slot is lost and its other instances have moved. `sizes`
+    /// has the memory of all its instances, of which `own_count` are of the process.
+    fn left_after_loss(&self, lost: usize, own_count: u64, sizes: &[u64]) -> u64 {
+        let places: u64 =
+            sizes.iter().map(|size| size.div_ceil(self.instance_bytes).min(self.max_per_host)).sum();
+        let spoiled_by_size = places - own_count;
+
+        let mut other_bytes = sizes.iter().sum::<u64>() - own_count * self.ask.memory.bytes();
+        let mut spoiled_by_memory = 0;
+        for (price, _) in
+            self.prices.iter().filter(|(_, index)| *index != lost).take(spoiled_by_size as usize)
+        {
+            let Some(rest) = other_bytes.checked_sub(*price) else { break };
+            other_bytes = rest;
+            spoiled_by_memory += 1;
+        }
+        if !self.ask.rules.one_per_host {
+            spoiled_by_memory += other_bytes / self.instance_bytes;
+        }
+
+        let on_other_hosts = self.total - self.by_slot[lost];
+        on_other_hosts.saturating_sub(spoiled_by_size.min(spoiled_by_memory))
+    }
 }

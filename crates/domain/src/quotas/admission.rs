@@ -57,9 +57,12 @@ fn check_room(after: &State, id: InstanceId) -> Result<(), QuotaRefusal> {
     let Some(owner) = after.envs.get(&instance.env).and_then(|env| after.apps.get(&env.app)) else {
         return Ok(());
     };
+
+    // The limits of the app come first, then those of its org.
     for app in [Some(&owner.name), None] {
         for (resource, limit) in after.limits(owner.org, app) {
             let holder = holder_text(after, owner.org, app);
+
             if !matches!(resource, Resource::Memory | Resource::Instances) {
                 if let Some(declared) = further_run_above_ceiling(after, id, instance, resource, limit) {
                     let process = instance.process.clone();
@@ -67,6 +70,7 @@ fn check_room(after: &State, id: InstanceId) -> Result<(), QuotaRefusal> {
                 }
                 continue;
             }
+
             let cost = usage::cost_of(resource, instance.memory);
             let counted = usage::total(after, owner.org, app, resource).counted;
             // The total has every run except builds, but only those replicas that are declared.
@@ -76,6 +80,7 @@ fn check_room(after: &State, id: InstanceId) -> Result<(), QuotaRefusal> {
                 let used = needed.saturating_sub(cost);
                 return Err(QuotaRefusal::Exceeded { holder, resource, limit, used, needed });
             }
+
             if after.is_preview(instance.env) {
                 let (needed, share) = usage::of_previews_and_share(after, owner.org, app, resource, limit);
                 if needed > share {
@@ -102,8 +107,8 @@ fn further_run_above_ceiling(
         Resource::PidsLimit => u64::from(workload.pids_limit),
         _ => return None,
     };
-    let has_other = state
-        .instances_of(instance.env)
-        .any(|(other, it)| other != id && it.is_run && it.is_live() && it.process == instance.process);
+    let has_other = state.instances_of(instance.env).any(|(other_id, other)| {
+        other_id != id && other.is_run && other.is_live() && other.process == instance.process
+    });
     (declared > limit && has_other).then_some(declared)
 }

@@ -114,18 +114,22 @@ pub(crate) fn decide(
     let app = command.app.as_ref();
     let actor = context.actor;
     state.has_org(org)?;
-    let (is_operator, of) = match app {
+
+    let (is_operator, scope) = match app {
         Some(_) => (state.operates_org(actor, org), "the whole org"),
         None => (state.operates_cluster(actor), "the cluster"),
     };
     if !is_operator && actor != Actor::System {
-        return Err(QuotaRefusal::NotOperator { of }.into());
+        return Err(QuotaRefusal::NotOperator { of: scope }.into());
     }
-    let holder = holder_text(state, org, app);
-    let old = state.limits(org, app);
+
     // An app may get its limits before its first deploy, so the summary has to show a misspelled name.
-    let is_unknown = app.is_some_and(|app| !state.app_names.contains_key(&(org, app.clone())));
-    let holder = if is_unknown { format!("{holder}, which does not exist yet") } else { holder };
+    let mut holder = holder_text(state, org, app);
+    if app.is_some_and(|app| !state.app_names.contains_key(&(org, app.clone()))) {
+        holder.push_str(", which does not exist yet");
+    }
+
+    let old = state.limits(org, app);
     let mut new = old.clone();
     for (resource, limit) in &command.limits {
         match limit {
@@ -137,11 +141,12 @@ pub(crate) fn decide(
         let why = "is below the least that a manifest may declare";
         return Err(Rejection::Invalid { what: "the ceiling for pids_limit".to_owned(), why });
     }
+
     if new == old {
         return Ok(done(Vec::new(), format!("{holder} already has these limits")));
     }
-    let set = Event::QuotaSet { org, app: app.cloned(), limits: new };
-    Ok(done(vec![set], format!("changed the limits of {holder}")))
+    let event = Event::QuotaSet { org, app: app.cloned(), limits: new };
+    Ok(done(vec![event], format!("changed the limits of {holder}")))
 }
 
 /// Rejects events that take the org or the app of `env` over a limit, or further over it.
@@ -154,38 +159,47 @@ pub(crate) fn check(
     if before.quotas.is_empty() {
         return Ok(());
     }
+
     let after = applied(before, events, context);
     let Some(owner) = after.envs.get(&env).and_then(|env| after.apps.get(&env.app)) else { return Ok(()) };
     let adds_instances = events.iter().any(|event| adds_instances(before, event));
     let sets_caps = events.iter().any(|event| matches!(event, Event::CapSet { .. }));
+
+    // The limits of the app come first, then those of its org.
     for app in [Some(&owner.name), None] {
         for (resource, limit) in before.limits(owner.org, app) {
             if resource == Resource::ImageSpace {
                 continue;
             }
             let holder = holder_text(before, owner.org, app);
+
             if !Resource::SUMMED.contains(&resource) {
-                if let Some((process, declared)) = above_ceiling([before, &after], env, resource, limit) {
+                if let Some((process, declared)) = above_ceiling(before, &after, env, resource, limit) {
                     return Err(QuotaRefusal::Ceiling { holder, resource, limit, process, declared }.into());
                 }
                 continue;
             }
-            let [was, is] = [before, &after].map(|state| usage::total(state, owner.org, app, resource));
+
+            let old = usage::total(before, owner.org, app, resource);
+            let new = usage::total(&after, owner.org, app, resource);
             // A higher cap counts at once, and a lower one of the same request only when its host has applied it.
-            let grows = is.declared > was.declared || (sets_caps && is.counted > was.counted);
-            if grows && is.counted > limit {
-                let used = was.counted;
-                let needed = is.counted;
+            let grows = new.declared > old.declared || (sets_caps && new.counted > old.counted);
+            if grows && new.counted > limit {
+                let used = old.counted;
+                let needed = new.counted;
                 return Err(QuotaRefusal::Exceeded { holder, resource, limit, used, needed }.into());
             }
+
             if grows && after.is_preview(env) {
                 let (needed, share) = usage::of_previews_and_share(&after, owner.org, app, resource, limit);
                 if needed > share {
                     return Err(QuotaRefusal::Previews { holder, resource, share, needed }.into());
                 }
             }
-            if (grows || adds_instances) && is.held > limit.max(was.declared).saturating_mul(HELD_FACTOR) {
-                return Err(QuotaRefusal::StillHeld { holder, resource, limit, held: is.held }.into());
+
+            let held_limit = limit.max(old.declared).saturating_mul(HELD_FACTOR);
+            if (grows || adds_instances) && new.held > held_limit {
+                return Err(QuotaRefusal::StillHeld { holder, resource, limit, held: new.held }.into());
             }
         }
     }
@@ -209,29 +223,53 @@ fn adds_instances(before: &State, event: &Event) -> bool {
 }
 
 /// A process that is above a ceiling, with what it declares, unless it had as much for as many instances before.
-fn above_ceiling(states: [&State; 2], env: EnvId, resource: Resource, limit: u64) -> Option<(Name, u64)> {
-    let [old, new] = states.map(|state| state.demands(env));
-    let of = |demand: &Demand<'_>, name: &Name| {
-        let process = demand.manifest.workload(name)?;
-        let declared = if resource == Resource::Cpu { process.cpu.get() } else { process.pids_limit };
-        Some((u64::from(declared), demand.counts.get(name).copied().unwrap_or(1)))
-    };
-    for demand in &new {
+fn above_ceiling(
+    before: &State,
+    after: &State,
+    env: EnvId,
+    resource: Resource,
+    limit: u64,
+) -> Option<(Name, u64)> {
+    let old_demands = before.demands(env);
+    for demand in &after.demands(env) {
         for (name, _) in demand.manifest.workloads() {
-            let Some((declared, count)) = of(demand, name) else { continue };
-            let mut earlier = old.iter().filter_map(|old| of(old, name));
-            if declared > limit && !earlier.any(|(had, instances)| had >= declared && instances >= count) {
-                return Some((name.clone(), declared));
+            let Some(new) = Declaration::of(demand, name, resource) else { continue };
+            let mut earlier = old_demands.iter().filter_map(|old| Declaration::of(old, name, resource));
+            if new.amount > limit
+                && !earlier.any(|old| old.amount >= new.amount && old.instances >= new.instances)
+            {
+                return Some((name.clone(), new.amount));
             }
         }
     }
     None
 }
 
+/// What a process or a task declares of a resource that has a ceiling.
+struct Declaration {
+    amount: u64,
+    instances: u32,
+}
+
+impl Declaration {
+    fn of(demand: &Demand<'_>, name: &Name, resource: Resource) -> Option<Self> {
+        let process = demand.manifest.workload(name)?;
+        let amount = if resource == Resource::Cpu { process.cpu.get() } else { process.pids_limit };
+        Some(Self { amount: u64::from(amount), instances: demand.counts.get(name).copied().unwrap_or(1) })
+    }
+}
+
+/// A default value under the lowest of some ceilings, but not below the value that a process has now.
+fn lowered_default(all_limits: &[Amounts], resource: Resource, default: u32, present: Option<u32>) -> u32 {
+    let ceilings = all_limits.iter().filter_map(|limits| u32::try_from(*limits.get(&resource)?).ok());
+    let ceiling = ceilings.min().unwrap_or(default);
+    ceiling.max(present.unwrap_or(0)).min(default)
+}
+
 fn holder_text(state: &State, org: OrgId, app: Option<&Name>) -> String {
     match (app, state.orgs.get(&org)) {
         (Some(app), _) => format!("app {app}"),
-        (None, Some(found)) => format!("org {}", found.name),
+        (None, Some(record)) => format!("org {}", record.name),
         (None, None) => format!("org {org}"),
     }
 }
@@ -248,23 +286,22 @@ impl State {
         let app = self.app_names.get(&(org, manifest.app.clone()));
         let env = app.and_then(|app| self.envs.get(self.env_names.get(&(*app, env.clone()))?));
         let release = env.and_then(|env| self.release_of(env.target()));
-        let all = [self.limits(org, None), self.limits(org, Some(&manifest.app))];
-        let lowered = |resource: Resource, default: u32, present: Option<u32>| {
-            let ceiling = all.iter().filter_map(|limits| u32::try_from(*limits.get(&resource)?).ok()).min();
-            ceiling.unwrap_or(default).max(present.unwrap_or(0)).min(default)
-        };
+        let all_limits = [self.limits(org, None), self.limits(org, Some(&manifest.app))];
         let default = Process::new(ByteSize::default());
+
         let mut manifest = manifest.clone();
         let tasks = manifest.tasks.iter_mut().map(|(name, task)| (name, &mut task.process));
         for (name, process) in manifest.processes.iter_mut().chain(tasks) {
-            let present = release.and_then(|release| release.manifest.workload(name));
+            let deployed = release.and_then(|release| release.manifest.workload(name));
             if process.cpu == default.cpu {
-                let cpu = lowered(Resource::Cpu, default.cpu.get(), present.map(|it| it.cpu.get()));
-                process.cpu = MilliCpu::new(cpu);
+                let present = deployed.map(|deployed| deployed.cpu.get());
+                process.cpu =
+                    MilliCpu::new(lowered_default(&all_limits, Resource::Cpu, default.cpu.get(), present));
             }
             if process.pids_limit == default.pids_limit {
-                let present = present.map(|it| it.pids_limit);
-                process.pids_limit = lowered(Resource::PidsLimit, default.pids_limit, present);
+                let present = deployed.map(|deployed| deployed.pids_limit);
+                process.pids_limit =
+                    lowered_default(&all_limits, Resource::PidsLimit, default.pids_limit, present);
             }
         }
         manifest

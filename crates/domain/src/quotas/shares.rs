@@ -36,6 +36,7 @@ impl Tenant {
         actor: Actor,
     ) -> Result<(), QuotaRefusal> {
         self.check_environments(state, events)?;
+
         let new_routes = events.iter().filter_map(|event| match event {
             Event::RouteRequested { matches, .. } => Some(matches),
             _ => None,
@@ -49,12 +50,13 @@ impl Tenant {
         }
         let routes = state.routes.values().map(|route| route.env);
         self.take(state, ("routes", ROUTES_MAX), routes, more)?;
+
         if state.operates_cluster(actor) {
             return Ok(());
         }
-        let in_range = |key: &RouteMatch| key.listen().is_some_and(|listen| range.contains(listen));
-        let ports = state.routes.values().filter(|route| in_range(&route.matches)).map(|route| route.env);
-        let new_ports = new_routes.filter(|key| in_range(key)).count();
+        let ports =
+            state.routes.values().filter(|route| listens_in(&route.matches, range)).map(|route| route.env);
+        let new_ports = new_routes.filter(|key| listens_in(key, range)).count();
         self.take(state, ("ports of the route range", range.size()), ports, new_ports)
     }
 
@@ -77,6 +79,7 @@ impl Tenant {
         if more == 0 {
             return Ok(());
         }
+
         let mut free = size;
         let mut of_org = 0;
         let mut of_app = 0;
@@ -87,6 +90,7 @@ impl Tenant {
             of_app += u64::from(state.envs.get(&env).is_some_and(|env| env.app == self.app));
             of_env += u64::from(env == self.env);
         }
+
         for (holder, held) in [("this org", of_org), ("this app", of_app), ("this environment", of_env)] {
             // A holder that has none may take the last one.
             free = share(held, free).max(1).saturating_sub(held).min(free);
@@ -96,4 +100,8 @@ impl Tenant {
         }
         Ok(())
     }
+}
+
+fn listens_in(key: &RouteMatch, range: PortRange) -> bool {
+    key.listen().is_some_and(|port| range.contains(port))
 }

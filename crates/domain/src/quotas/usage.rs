@@ -39,12 +39,14 @@ pub fn usage(state: &State, org: OrgId) -> BTreeMap<Option<Name>, Amounts> {
 
 /// The use of an org, or of one of its apps.
 pub(super) fn total(state: &State, org: OrgId, app: Option<&Name>, resource: Resource) -> Usage {
-    let own = envs_of(state, org).filter(|(name, ..)| app.is_none_or(|app| app == *name));
-    own.map(|(_, id, env)| of_env(state, id, env, resource)).fold(Usage::default(), |sum, one| Usage {
-        declared: sum.declared.saturating_add(one.declared),
-        counted: sum.counted.saturating_add(one.counted),
-        held: sum.held.saturating_add(one.held),
-    })
+    let mut total = Usage::default();
+    for (_, id, env) in envs_of(state, org).filter(|(name, ..)| app.is_none_or(|app| app == *name)) {
+        let usage = of_env(state, id, env, resource);
+        total.declared = total.declared.saturating_add(usage.declared);
+        total.counted = total.counted.saturating_add(usage.counted);
+        total.held = total.held.saturating_add(usage.held);
+    }
+    total
 }
 
 /// The part of that total which previews use, and the part of `limit` that they may use: half of what the other
@@ -80,53 +82,85 @@ fn of_env(state: &State, id: EnvId, env: &Environment, resource: Resource) -> Us
     if resource == Resource::VolumeSpace {
         return volume_space(state, id);
     }
-    let cost = |memory: ByteSize| cost_of(resource, memory);
-    let required = state.required_microvm(id);
-    let sum = |demand: &Demand<'_>| -> u64 {
-        let processes = &demand.manifest.processes;
-        demand
-            .counts
-            .iter()
-            .map(|(name, count)| cost(state.replica_memory(id, name, &processes[name])) * u64::from(*count))
-            .sum()
-    };
-    // One of the two releases stays, and it is not known yet which.
-    let declared = state.demands(id).iter().map(sum).max().unwrap_or(0);
-    let mut left = 0;
+
+    let mut left_by_failures = 0;
     let mut held = 0;
+    // What instances reserve beyond the caps that they are about to get.
     let mut unreturned = 0;
     for (instance_id, instance) in state.instances_of(id) {
         // A lost node is not the tenant's doing, and a successor in a hand-over does not run yet.
-        let waits = state.predecessors.contains_key(&instance_id);
-        if !instance.holds_memory() || !state.is_reachable(instance.node) || waits {
+        let is_waiting = state.predecessors.contains_key(&instance_id);
+        if !instance.holds_memory() || !state.is_reachable(instance.node) || is_waiting {
             continue;
         }
-        held += cost(instance.memory);
-        unreturned += cost(instance.memory).saturating_sub(cost(state.settled_memory(instance)));
+
+        let cost = cost_of(resource, instance.memory);
+        held += cost;
+        unreturned += cost.saturating_sub(cost_of(resource, state.settled_memory(instance)));
+
         // Ready instances of a failed deploy keep running.
-        if instance.is_live()
-            && !instance.is_run
-            && env.is_unsettled()
-            && Some(instance.deploy) != env.rolling
-        {
-            left += cost(instance.memory);
+        let is_live_replica = instance.is_live() && !instance.is_run;
+        if is_live_replica && env.is_unsettled() && Some(instance.deploy) != env.rolling {
+            left_by_failures += cost;
         }
     }
-    // Runs count from their creation to their end. A run whose host was silent counts again when that host is back.
-    let runs = state.runs.of(id).filter(|(run_id, run)| {
-        let instance = state.instances.get(run_id);
-        run.end.is_none() || instance.is_some_and(|it| it.is_live() && state.is_reachable(it.node))
-    });
-    let mut deploy_runs = 0;
-    let mut other_runs = 0;
-    // A build takes all that is left. If it counted, every deploy would be refused while it runs.
-    for (_, run) in runs.filter(|(_, run)| run.of.build.is_none()) {
-        let total = if run.is_of_deploy() { &mut deploy_runs } else { &mut other_runs };
-        *total += state.workload_of(run).map_or(0, |workload| cost(workload.host_memory(required)));
-    }
+
+    // One of the two releases stays, and it is not known yet which.
+    let replicas =
+        state.demands(id).iter().map(|demand| demand_cost(state, id, demand, resource)).max().unwrap_or(0);
+    let runs = run_costs(state, id, resource);
+    let largest_task = largest_deploy_task(state, id, env).map_or(0, |memory| cost_of(resource, memory));
+
     // The tasks of a deploy run one at a time, in the room that a deploy has for its extra instances.
-    let declared = declared.max(deploy_runs).max(largest_deploy_task(state, id, env).map_or(0, cost));
-    Usage { declared: declared + other_runs, counted: (declared + unreturned).max(left) + other_runs, held }
+    let declared = replicas.max(runs.of_deploys).max(largest_task);
+    let counted = (declared + unreturned).max(left_by_failures);
+    Usage { declared: declared + runs.others, counted: counted + runs.others, held }
+}
+
+/// What all replicas of a demand take of a quota.
+fn demand_cost(state: &State, env: EnvId, demand: &Demand<'_>, resource: Resource) -> u64 {
+    let mut cost = 0;
+    for (name, count) in &demand.counts {
+        let memory = state.replica_memory(env, name, &demand.manifest.processes[name]);
+        cost += cost_of(resource, memory) * u64::from(*count);
+    }
+    cost
+}
+
+/// What the runs of an environment take of a quota.
+#[derive(Default)]
+struct RunCosts {
+    of_deploys: u64,
+    others: u64,
+}
+
+fn run_costs(state: &State, env: EnvId, resource: Resource) -> RunCosts {
+    let required = state.required_microvm(env);
+
+    let mut costs = RunCosts::default();
+    for (id, run) in state.runs.of(env) {
+        // A build takes all that is left. If it counted, every deploy would be refused while it runs.
+        if run.of.build.is_some() {
+            continue;
+        }
+        // Runs count from their creation to their end. A run whose host was silent counts again when that host is back.
+        let is_running = state
+            .instances
+            .get(&id)
+            .is_some_and(|instance| instance.is_live() && state.is_reachable(instance.node));
+        if run.end.is_some() && !is_running {
+            continue;
+        }
+        let Some(workload) = state.workload_of(run) else { continue };
+
+        let cost = cost_of(resource, workload.host_memory(required));
+        if run.is_of_deploy() {
+            costs.of_deploys += cost;
+        } else {
+            costs.others += cost;
+        }
+    }
+    costs
 }
 
 /// The memory of the largest task that the deploy under way still waits for. It counts from the start of the deploy, so
@@ -151,13 +185,17 @@ fn volume_space(state: &State, env: EnvId) -> Usage {
             }
         }
     }
+
     let mut copies = BTreeMap::<(&Name, u32), Vec<u64>>::new();
     let mut snapshots = 0;
-    for (_, volume) in state.volumes.of_env(env).filter(|(_, it)| it.desired != DesiredVolume::Deleted) {
+    for (_, volume) in
+        state.volumes.of_env(env).filter(|(_, volume)| volume.desired != DesiredVolume::Deleted)
+    {
         let key = (&volume.name, volume.replica);
         let grows_to = if volume.is_current() { planned.remove(&key) } else { None };
         let size = volume.size.bytes().max(grows_to.unwrap_or(0));
-        let taken = volume.report.snapshots.iter().filter(|it| it.before_release.is_none()).count();
+        let taken =
+            volume.report.snapshots.iter().filter(|snapshot| snapshot.before_release.is_none()).count();
         let waiting = volume.tasks.values().filter(|task| **task == Task::Snapshot).count();
         snapshots = size.saturating_mul((taken + waiting) as u64).saturating_add(snapshots);
         copies.entry(key).or_default().push(size);
@@ -165,6 +203,7 @@ fn volume_space(state: &State, env: EnvId) -> Usage {
     for (key, size) in planned {
         copies.entry(key).or_default().push(size);
     }
+
     let counted = copies.values().flatten().copied().fold(snapshots, u64::saturating_add);
     // One more copy of a name asks for nothing new, so that a volume can be restored or moved at the quota.
     let spare = copies.values().filter(|sizes| sizes.len() > 1).filter_map(|sizes| sizes.iter().min());

@@ -50,8 +50,11 @@ pub(crate) fn declared<'a>(
     process: &Name,
     route: &Route,
 ) -> Option<&'a manifest::Route> {
-    let same = |declared: &manifest::Route| declared.key().as_ref() == Some(&route.matches);
-    release.manifest.routes.iter().find(|declared| declared.leads_to(process) && same(declared))
+    release
+        .manifest
+        .routes
+        .iter()
+        .find(|declared| declared.leads_to(process) && declared.key().as_ref() == Some(&route.matches))
 }
 
 /// How a route speaks to a process of a release, if that has a port for it.
@@ -63,22 +66,42 @@ pub(crate) fn declared<'a>(
 pub(crate) fn backend_protocol(release: &Release, process: &Name, route: &Route) -> Option<BackendProtocol> {
     let manifest = &release.manifest;
     let own = declared(release, process, route);
-    let is_opposite = |other: &manifest::Route| {
-        let modes = [other.mode, Some(route.matches.mode())];
-        other.leads_to(process)
-            && other.port == route.port
-            && modes.contains(&Some(RouteMode::Http))
-            && modes.contains(&Some(RouteMode::Tls))
-    };
-    if own.is_none() && manifest.routes.iter().any(is_opposite) {
+    if own.is_none()
+        && manifest.routes.iter().any(|other| other.leads_to(process) && is_opposite(other, route))
+    {
         return None;
     }
+
     let declared = manifest.processes.get(process)?;
-    let (name, port, proxy_protocol) = match own {
-        Some(own) => (own.port.as_ref()?, declared.port_number(own.port.as_ref()?)?, own.proxy_protocol),
-        None => (route.port.as_ref()?, declared.port(route.port.as_ref()?)?.port, route.proxy_protocol),
-    };
-    Some(BackendProtocol { port, proxy_protocol, version: version_of(manifest, process, name) })
+    match own {
+        Some(own) => {
+            let name = own.port.as_ref()?;
+            let version = version_of(manifest, process, name);
+            Some(BackendProtocol {
+                port: declared.port_number(name)?,
+                proxy_protocol: own.proxy_protocol,
+                version,
+            })
+        }
+        None => {
+            let name = route.port.as_ref()?;
+            let version = version_of(manifest, process, name);
+            Some(BackendProtocol {
+                port: declared.port(name)?.port,
+                proxy_protocol: route.proxy_protocol,
+                version,
+            })
+        }
+    }
+}
+
+/// Whether two routes lead to the same port, and one needs TLS there while the other needs plain HTTP.
+fn is_opposite(declared: &manifest::Route, route: &Route) -> bool {
+    let has_opposite_mode = matches!(
+        (declared.mode, route.matches.mode()),
+        (Some(RouteMode::Http), RouteMode::Tls) | (Some(RouteMode::Tls), RouteMode::Http)
+    );
+    has_opposite_mode && declared.port == route.port
 }
 
 /// The ports at which routes of these modes may reach the instances of a node: every port that an edge's plan may name, and
@@ -88,24 +111,39 @@ pub(crate) fn routed_ports(
     node: NodeId,
     modes: &[RouteMode],
 ) -> BTreeMap<InstanceId, BTreeSet<u16>> {
-    let ports = |instance: &Instance| -> Option<BTreeSet<u16>> {
-        let release = state.releases.get(&instance.release)?;
-        let name = &instance.process;
-        let process = release.manifest.processes.get(name).filter(|_| !instance.is_run)?;
-        let own = release
-            .manifest
-            .routes
-            .iter()
-            .filter(|route| route.leads_to(name) && modes.contains(&route.mode()));
-        let own = own.filter_map(|route| process.port_number(route.port.as_ref()?));
-        let current = state
-            .routes_of(instance.env)
-            .filter(|(_, route)| route.leads_to(name) && modes.contains(&route.matches.mode()));
-        let current = current.filter_map(|(_, route)| Some(backend_protocol(release, name, route)?.port));
-        Some(own.chain(current).collect())
-    };
-    let all = state.instances_on(node).filter_map(|(id, instance)| Some((id, ports(instance)?)));
-    all.filter(|(_, ports)| !ports.is_empty()).collect()
+    let mut all = BTreeMap::new();
+    for (id, instance) in state.instances_on(node).filter(|(_, instance)| !instance.is_run) {
+        let ports = routed_ports_of(state, instance, modes);
+        if !ports.is_empty() {
+            all.insert(id, ports);
+        }
+    }
+    all
+}
+
+fn routed_ports_of(state: &State, instance: &Instance, modes: &[RouteMode]) -> BTreeSet<u16> {
+    let name = &instance.process;
+    let Some(release) = state.releases.get(&instance.release) else { return BTreeSet::new() };
+    let Some(process) = release.manifest.processes.get(name) else { return BTreeSet::new() };
+
+    let mut ports = BTreeSet::new();
+    for route in &release.manifest.routes {
+        if route.leads_to(name)
+            && modes.contains(&route.mode())
+            && let Some(port) = &route.port
+        {
+            ports.extend(process.port_number(port));
+        }
+    }
+    for (_, route) in state.routes_of(instance.env) {
+        if route.leads_to(name)
+            && modes.contains(&route.matches.mode())
+            && let Some(protocol) = backend_protocol(release, name, route)
+        {
+            ports.insert(protocol.port);
+        }
+    }
+    ports
 }
 
 /// The routes that lead to instances of this process and release, as far as the serving release or the one
@@ -116,17 +154,18 @@ pub(crate) fn served_routes(
     release: &Release,
     process: &Name,
 ) -> BTreeSet<RouteId> {
-    let deploys = state.envs.get(&env).map_or([None, None], |env| [env.serving, env.rolling]);
-    let counted = |route: &Route| {
-        let releases = deploys.iter().flatten().filter_map(|id| state.deploys.get(id));
-        let mut releases = releases.filter_map(|deploy| state.releases.get(&deploy.release));
-        releases.any(|release| declared(release, process, route).is_some())
-    };
-    state
-        .routes_of(env)
-        .filter(|(_, route)| {
-            route.leads_to(process) && backend_protocol(release, process, route).is_some() && counted(route)
-        })
-        .map(|(id, _)| id)
-        .collect()
+    let Some(record) = state.envs.get(&env) else { return BTreeSet::new() };
+
+    let mut routes = BTreeSet::new();
+    for (id, route) in state.routes_of(env) {
+        if !route.leads_to(process) || backend_protocol(release, process, route).is_none() {
+            continue;
+        }
+        let mut current_releases =
+            [record.serving, record.rolling].into_iter().filter_map(|deploy| state.release_of(deploy));
+        if current_releases.any(|current| declared(current, process, route).is_some()) {
+            routes.insert(id);
+        }
+    }
+    routes
 }

@@ -42,12 +42,14 @@ pub(crate) fn new_routes(
     let RouteRequest { org, env, env_name, manifest, ports, kind } = request;
     let label = EnvLabel { app: manifest.app.clone(), env: env_name.clone() };
     let names = Names::of(state, org, &manifest.app, env_name);
+
     let mut events = Vec::new();
     for (index, declared) in manifest.routes.iter().enumerate() {
         let Some(key) = declared.key() else { continue };
-        let own = state.route_keys.get(&key).and_then(|id| Some((*id, state.routes.get(id)?)));
-        let own = own.filter(|(_, own)| own.env == env);
-        if let Some((route, own)) = own {
+        if let Some(&route) = state.route_keys.get(&key)
+            && let Some(own) = state.routes.get(&route)
+            && own.env == env
+        {
             let rules = RouteRules {
                 allow_from: declared.allow_from.clone().or_else(|| own.rules.allow_from.clone()),
                 basic_auth: declared.basic_auth.clone().or_else(|| own.rules.basic_auth.clone()),
@@ -58,9 +60,12 @@ pub(crate) fn new_routes(
             }
             continue;
         }
-        let free = names.check(env, manifest, declared).map_err(Rejection::from);
-        let free = free.and_then(|()| check_free(state, org, env, &key));
-        let mut allowed = free.and_then(|()| owners::check(state, org, env, &label, &key));
+
+        let mut allowed = names
+            .check(env, manifest, declared)
+            .map_err(Rejection::from)
+            .and_then(|()| check_free(state, org, env, &key))
+            .and_then(|()| owners::check(state, org, env, &label, &key));
 
         // An operator's way back is not barred: edges serve no port or name of Holdfast, and show the route as closed.
         let is_checked = kind == DeployKind::Apply || !is_privileged(state, context.actor);
@@ -162,11 +167,6 @@ pub(crate) fn reverted_routes(state: &State, env: EnvId, serving: &Manifest) -> 
     let mut events = Vec::new();
     for (route, current) in state.routes_of(env) {
         let is_open = !current.rules.is_restricted();
-        let has_wider = || {
-            declared
-                .iter()
-                .any(|(key, wider)| wider.process == current.process && key.covers(&current.matches))
-        };
         match declared.get(&current.matches) {
             Some(own) => {
                 let rules = RouteRules {
@@ -178,8 +178,14 @@ pub(crate) fn reverted_routes(state: &State, env: EnvId, serving: &Manifest) -> 
                     events.push(Event::RouteRulesSet { route, rules });
                 }
             }
-            None if is_open || !has_wider() => events.push(Event::RouteRemoved { route }),
-            None => {}
+            None => {
+                let has_wider_route = declared
+                    .iter()
+                    .any(|(key, wider)| wider.process == current.process && key.covers(&current.matches));
+                if is_open || !has_wider_route {
+                    events.push(Event::RouteRemoved { route });
+                }
+            }
         }
     }
     events

@@ -65,6 +65,11 @@ impl<'a> KnownRoute<'a> {
         Some(Self { host, path, process: process? })
     }
 
+    /// Whether a manifest names its host and path. Such a host, as shop.example.com, may only look like a generated one.
+    fn is_written_in(&self, manifest: &Manifest) -> bool {
+        manifest.routes.iter().any(|route| route.host.as_ref() == Some(&self.host) && route.path == self.path)
+    }
+
     /// The domain is not compared, because a process keeps its label when the domain changes.
     fn has_label(&self, label: &str) -> bool {
         self.host.as_str().split('.').next() == Some(label)
@@ -75,7 +80,8 @@ impl<'a> Names<'a> {
     pub(crate) fn of(state: &'a State, org: OrgId, app: &'a Name, env: &'a Name) -> Self {
         let app_id = state.app_names.get(&(org, app.clone()));
         let id = app_id.and_then(|id| state.env_names.get(&(*id, env.clone()))).copied();
-        let org = state.orgs.get(&org).filter(|_| state.first_org != Some(org)).map(|org| &org.name);
+        let is_first_org = state.first_org == Some(org);
+        let org = if is_first_org { None } else { state.orgs.get(&org).map(|org| &org.name) };
         Self { state, org, app, env, id }
     }
 
@@ -89,11 +95,13 @@ impl<'a> Names<'a> {
         }
         let port = port.map(|port| format!("---{port}")).unwrap_or_default();
         let plain = parts.join("--") + &port;
+
         // Hyphens as the third and fourth character are reserved (RFC 5890, 2.3.1), and CAs refuse them.
         let is_valid = plain.len() <= LABEL_BYTES && plain.get(2..4) != Some("--");
         if is_valid && !parts.iter().any(|part| part.contains("--")) {
             return plain;
         }
+
         let hash = Sha256::digest(format!("{}:{port}", parts.join("/")));
         let end = format!("----{}", hex::encode(&hash[..HASH_BYTES]));
         let mut words = plain.split('-').filter(|word| !word.is_empty()).collect::<Vec<_>>().join("-");
@@ -135,45 +143,60 @@ impl<'a> Names<'a> {
         if self.org.is_some() {
             return None;
         }
-        let label = self.label(None, None);
-        let short = self.host(&label);
-        if manifest.routes.iter().any(|route| route.host.as_ref() == Some(&short) && route.path.is_root()) {
+        let short_label = self.label(None, None);
+        let short_host = self.host(&short_label);
+        if manifest
+            .routes
+            .iter()
+            .any(|route| route.host.as_ref() == Some(&short_host) && route.path.is_root())
+        {
             return None;
         }
-        // A host that the user wrote, such as shop.example.com, may only look like a generated one.
-        let is_generated = |known: &&KnownRoute<'_>| {
-            manifest.routes.iter().all(|it| it.host.as_ref() != Some(&known.host) || it.path != known.path)
-        };
-        let current = self.current_routes();
-        let has_long_name = |process: &str| {
-            let long = self.label(Some(process), None);
-            current
-                .iter()
-                .filter(is_generated)
-                .any(|it| it.process.as_str() == process && it.has_label(&long))
-        };
+
+        let mut current = self.current_routes();
+        let mut earlier = self.earlier_routes();
+        current.retain(|route| !route.is_written_in(manifest));
+        earlier.retain(|route| !route.is_written_in(manifest));
+
         // Paths such as `/api` follow a site, so they count only if there is no site.
-        let hostless = || manifest.routes.iter().filter(|route| route.needs_host());
-        let has_site = hostless().any(|route| route.path.is_root());
-        let earlier = self.earlier_routes();
-        let holders = current.iter().chain(&earlier).filter(is_generated);
-        let holder = holders
-            .filter(|it| it.has_label(&label) && (it.path.is_root() || !has_site))
-            .filter(|it| manifest.processes.contains_key(it.process) && !has_long_name(it.process.as_str()))
-            .min_by_key(|it| (it.host != short, !it.path.is_root()));
+        let has_site = hostless_routes(manifest).any(|route| route.path.is_root());
+
+        // Among the routes that had the label, one below the present domain is preferred, and then a site.
+        let holder = current
+            .iter()
+            .chain(&earlier)
+            .filter(|route| route.has_label(&short_label) && (route.path.is_root() || !has_site))
+            .filter(|route| manifest.processes.contains_key(route.process))
+            .filter(|route| !self.has_long_name(route.process.as_str(), &current))
+            .min_by_key(|route| (route.host != short_host, !route.path.is_root()));
         if let Some(holder) = holder {
             return Some(holder.process.to_string());
         }
-        let candidates = hostless().filter(|route| route.path.is_root() || !has_site).map(process_name);
-        let candidates = candidates.filter(|process| !has_long_name(process));
-        candidates.min_by_key(|process| *process != MAIN_PROCESS).map(str::to_owned)
+
+        hostless_routes(manifest)
+            .filter(|route| route.path.is_root() || !has_site)
+            .map(process_name)
+            .filter(|process| !self.has_long_name(process, &current))
+            .min_by_key(|process| *process != MAIN_PROCESS)
+            .map(str::to_owned)
+    }
+
+    /// Whether one of these routes leads to a process under its long name.
+    fn has_long_name(&self, process: &str, routes: &[KnownRoute<'_>]) -> bool {
+        let long_label = self.label(Some(process), None);
+        routes.iter().any(|route| route.process.as_str() == process && route.has_label(&long_label))
     }
 
     /// Warns if a generated address leads to another process now than it will after the deploy.
     fn handover_warning(&self, route: &Route) -> Option<String> {
-        let current = self.state.routes.get(self.state.route_keys.get(&route.key()?)?)?;
-        let old = current.process.as_ref().filter(|_| Some(current.env) == self.id)?;
-        let new = route.process.as_ref().filter(|new| *new != old)?;
+        let id = self.state.route_keys.get(&route.key()?)?;
+        let current = self.state.routes.get(id)?;
+        let old = current.process.as_ref()?;
+        let new = route.process.as_ref()?;
+        if Some(current.env) != self.id || new == old {
+            return None;
+        }
+
         let path = if route.path.is_root() { "" } else { route.path.as_str() };
         Some(format!("{}{path} will lead to the process {new} instead of {old}", route.host.as_ref()?))
     }
@@ -185,12 +208,16 @@ impl<'a> Names<'a> {
         images: &Pins,
         ports: EdgePorts,
     ) -> Result<Vec<String>, Rejection> {
-        let is_process = |name: &Name| manifest.processes.contains_key(name);
-        let has_references = manifest.route_references().any(|(_, name)| is_process(&name));
-        let warning = manifest.route_references().find(|(_, name)| !is_process(name)).map(|(path, name)| {
-            format!("{path}: there is no process {name}, so ${{routes.{name}.…}} stays as it is")
-        });
-        let mut warnings = Vec::from_iter(warning);
+        let mut warnings = Vec::new();
+        let unknown_reference =
+            manifest.route_references().find(|(_, name)| !manifest.processes.contains_key(name));
+        if let Some((path, name)) = unknown_reference {
+            warnings
+                .push(format!("{path}: there is no process {name}, so ${{routes.{name}.…}} stays as it is"));
+        }
+
+        let has_references =
+            manifest.route_references().any(|(_, name)| manifest.processes.contains_key(&name));
         if has_references || manifest.routes.iter().any(Route::needs_host) {
             warnings.extend(self.fill_hosts(manifest, images)?);
             manifest.fill_route_references(|host| ports.url(host));
@@ -206,34 +233,46 @@ impl<'a> Names<'a> {
         let completed = manifest.with_image_defaults(images)?;
         let first_process = self.first_process(&completed);
         let first_process = first_process.as_deref();
+
+        let sites: Vec<&Route> = hostless_routes(&completed).filter(|route| route.path.is_root()).collect();
+        // The paths that are in use on the host of each site.
+        let mut site_paths = BTreeSet::new();
+        for route in hostless_routes(&completed).filter(|route| has_site(route, &sites)) {
+            site_paths.insert((&route.process, &route.path));
+        }
+
         let mut warnings = Vec::new();
         let mut first_ports = BTreeMap::new();
         let mut keys = BTreeSet::new();
-        let mut paths = BTreeSet::new();
-        let hostless = || completed.routes.iter().filter(|route| route.needs_host());
-        let sites: Vec<&Route> = hostless().filter(|route| route.path.is_root()).collect();
-        let has_site = |route: &Route| sites.iter().any(|site| site.process == route.process);
-        paths.extend(hostless().filter(|route| has_site(route)).map(|route| (&route.process, &route.path)));
-        for (mut route, with_port) in std::mem::take(&mut manifest.routes).into_iter().zip(&completed.routes)
-        {
-            if route.needs_host() {
-                let port = port_number(&completed, with_port);
-                let first = *first_ports.entry((&with_port.process, &with_port.path)).or_insert(port);
-                let own = self.host_of(&route, first_process, port.filter(|_| port != first));
-                let site = sites.first().filter(|_| !has_site(&route)).copied();
-                let site = site.filter(|site| paths.insert((&site.process, &with_port.path)));
-                route.host = Some(site.map_or(own, |site| self.host_of(site, first_process, None)));
-                if !keys.insert(route.key()) {
-                    // In a preview, routes of several hosts become one. It must not be open if one of them had a password.
-                    let key = route.key();
-                    if let Some(kept) = manifest.routes.iter_mut().find(|kept| kept.key() == key) {
-                        kept.basic_auth = kept.basic_auth.take().or(route.basic_auth);
-                    }
-                    continue;
-                }
-                warnings.extend(self.handover_warning(&route));
+        let declared_routes = std::mem::take(&mut manifest.routes);
+        for (mut route, with_port) in declared_routes.into_iter().zip(&completed.routes) {
+            if !route.needs_host() {
+                manifest.routes.push(route);
+                continue;
             }
-            manifest.routes.push(route);
+
+            let port = port_number(&completed, with_port);
+            let first_port = *first_ports.entry((&with_port.process, &with_port.path)).or_insert(port);
+            let further_port = if port == first_port { None } else { port };
+            route.host = Some(self.host_of(&route, first_process, further_port));
+
+            if !has_site(&route, &sites)
+                && let Some(site) = sites.first()
+            {
+                let is_path_free = site_paths.insert((&site.process, &with_port.path));
+                if is_path_free {
+                    route.host = Some(self.host_of(site, first_process, None));
+                }
+            }
+
+            let key = route.key();
+            if keys.insert(key.clone()) {
+                warnings.extend(self.handover_warning(&route));
+                manifest.routes.push(route);
+            } else if let Some(first) = manifest.routes.iter_mut().find(|first| first.key() == key) {
+                // In a preview, routes of several hosts become one. It must not be open if one of them had a password.
+                first.basic_auth = first.basic_auth.take().or(route.basic_auth);
+            }
         }
         Ok(warnings)
     }
@@ -242,15 +281,20 @@ impl<'a> Names<'a> {
     pub(crate) fn check(&self, env: EnvId, manifest: &Manifest, route: &Route) -> Result<(), NameRefusal> {
         let Some(host) = &route.host else { return Ok(()) };
         let Some(label) = self.state.reserved_label(host) else { return Ok(()) };
-        let mut processes = manifest.processes.keys().map(|name| Some(name.as_str())).chain([None]);
+
         let port = port_number(manifest, route);
-        let is_own = processes.any(|process| self.label(process, None) == label)
-            || self.label(Some(process_name(route)), port) == label
-            || self.label(None, port) == label;
+        let is_own =
+            manifest.processes.keys().any(|process| self.label(Some(process.as_str()), None) == label)
+                || self.label(None, None) == label
+                || self.label(Some(process_name(route)), port) == label
+                || self.label(None, port) == label;
+
         // A name may have been routed or granted before it was reserved.
         let names = &self.state.host_names;
-        let is_kept = |owner: EnvId| owner == env || names.grants_of(owner).any(|grant| grant.host == *host);
-        if is_own || names.owner(host).is_some_and(is_kept) {
+        let is_older = names
+            .owner(host)
+            .is_some_and(|owner| owner == env || names.grants_of(owner).any(|grant| grant.host == *host));
+        if is_own || is_older {
             return Ok(());
         }
         Err(NameRefusal::Reserved { host: host.clone(), own: self.suggested_host(manifest, route) })
@@ -263,6 +307,15 @@ impl<'a> Names<'a> {
         manifest.routes.push(Route { host: None, mode: Some(RouteMode::Http), ..route.clone() });
         self.host_of(route, self.first_process(&manifest).as_deref(), None)
     }
+}
+
+fn hostless_routes(manifest: &Manifest) -> impl Iterator<Item = &Route> {
+    manifest.routes.iter().filter(|route| route.needs_host())
+}
+
+/// Whether the process of a route is that of one of the sites, which are the routes for a whole host.
+fn has_site(route: &Route, sites: &[&Route]) -> bool {
+    sites.iter().any(|site| site.process == route.process)
 }
 
 /// A redirect has no name of its own.
@@ -302,12 +355,18 @@ pub(crate) fn decide(state: &State, domain: &HostName) -> Result<Decision, Rejec
 pub fn taken_warning(state: &State) -> Option<String> {
     let routes = state.routes.values().filter_map(|route| Some((route.matches.host()?, route.env)));
     let taken: BTreeMap<_, _> = routes.filter(|(host, _)| state.reserved_label(host).is_some()).collect();
-    let listed =
-        taken.iter().take(LISTED_NAMES).map(|(host, env)| format!("{host} ({})", state.env_label(*env)));
-    let listed = listed.collect::<Vec<_>>().join(", ");
+    if taken.is_empty() {
+        return None;
+    }
+
+    let names: Vec<String> = taken
+        .iter()
+        .take(LISTED_NAMES)
+        .map(|(host, env)| format!("{host} ({})", state.env_label(*env)))
+        .collect();
+    let listed = names.join(", ");
     let more = if taken.len() > LISTED_NAMES { ", …" } else { "" };
-    (!taken.is_empty())
-        .then(|| format!("these names below the domain stay with their environments: {listed}{more}"))
+    Some(format!("these names below the domain stay with their environments: {listed}{more}"))
 }
 
 impl State {

@@ -24,9 +24,8 @@ pub(crate) fn opening(key: &RouteMatch, before: &[Route], after: &[Route]) -> Op
     let Some(new) = answering(after, key) else {
         // The route may have moved to another host name or port.
         let old = old?;
-        let is_added = |route: &&Route| before.iter().all(|other| other.key() != route.key());
-        let mut moved = after.iter().filter(is_added).filter(|route| route.process == old.process);
-        return moved.find_map(|new| lost_protection(old, new));
+        let added = after.iter().filter(|route| before.iter().all(|other| other.key() != route.key()));
+        return added.filter(|route| route.process == old.process).find_map(|new| lost_protection(old, new));
     };
     let Some(old) = old else { return Some(Opening::Added) };
 

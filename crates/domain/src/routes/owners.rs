@@ -194,13 +194,20 @@ fn withdraw(state: &State, owner: EnvId, host: &HostPattern, to: &EnvLabel) -> R
     if !names.grants_of(owner).any(|grant| grant.is_for(host, to)) {
         return Err(missing(format!("a grant of {host} to {to}")));
     }
-    let grantee = state.org_of(owner).and_then(|org| state.app_names.get(&(org, to.app.clone())));
-    let grantee = grantee.and_then(|id| state.env_names.get(&(*id, to.env.clone())));
+
     // The grant for a wildcard is of no concern to an environment that no longer has a name below it.
-    let grantee = grantee.filter(|_| names.owners_of(host).contains(&owner));
-    let routes = grantee.into_iter().flat_map(|env| state.routes_of(*env));
-    let routes = routes.filter(|(_, route)| route.is_granted && has_host(route, host));
-    let mut events: Vec<Event> = routes.map(|(route, _)| Event::RouteRemoved { route }).collect();
+    let mut events = Vec::new();
+    if names.owners_of(host).contains(&owner)
+        && let Some(org) = state.org_of(owner)
+        && let Some(grantee) = state.env_of(org, to)
+    {
+        for (id, route) in state.routes_of(grantee) {
+            if route.is_granted && has_host(route, host) {
+                events.push(Event::RouteRemoved { route: id });
+            }
+        }
+    }
+
     let summary = format!("withdrew the grant of {host} to {to}; routes removed: {}", events.len());
     let withdrawn =
         GrantEvent::Withdrawn { owner, host: host.clone(), app: to.app.clone(), env: to.env.clone() };

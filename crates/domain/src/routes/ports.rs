@@ -11,7 +11,7 @@
 use crate::{
     event::{Actor, Event},
     observed::Observed,
-    state::{Holder, MemberState, Scope, State},
+    state::{Holder, Scope, State},
 };
 use holdfast_types::{
     HostName, Name, NodeId, PortRange,
@@ -53,14 +53,12 @@ pub struct EdgePorts {
 impl EdgePorts {
     /// The ports of the oldest edge that has reported.
     pub fn known(state: &State, observed: &Observed) -> Self {
-        let port =
-            |address: Option<SocketAddr>, usual: u16| Some(address?.port()).filter(|port| *port != usual);
-        let of = |http: &HttpListeners| Self { plain: port(http.plain, 80), tls: port(http.tls, 443) };
-        listeners(state, observed)
-            .next()
-            .filter(|http| !is_behind_local_proxy(http))
-            .map(of)
-            .unwrap_or_default()
+        match listeners(state, observed).next() {
+            Some(http) if !is_behind_local_proxy(http) => {
+                Self { plain: unusual_port(http.plain, 80), tls: unusual_port(http.tls, 443) }
+            }
+            _ => Self::default(),
+        }
     }
 
     /// The URL of the host of an HTTP route, without a path.
@@ -68,6 +66,10 @@ impl EdgePorts {
         let (scheme, port) = if host.is_local() { ("http", self.plain) } else { ("https", self.tls) };
         format!("{scheme}://{host}{}", port.map(|port| format!(":{port}")).unwrap_or_default())
     }
+}
+
+fn unusual_port(listener: Option<SocketAddr>, usual: u16) -> Option<u16> {
+    listener.map(|address| address.port()).filter(|port| *port != usual)
 }
 
 /// Whether visitors reach an edge only through a proxy on its machine, which has the usual ports.
@@ -134,19 +136,25 @@ impl PortRefusal {
 impl Ports {
     /// What the log and the nodes say now.
     pub fn known(state: &State, observed: &Observed) -> Self {
-        let nodes = || observed.nodes.iter().filter_map(|(id, seen)| Some((state.nodes.get(id)?, seen)));
         let mut reserved = of_servers(state, observed);
-        reserved.extend(nodes().flat_map(|(_, seen)| seen.own_ports()));
-        let edges = nodes().filter_map(|(node, seen)| Some((node, seen.edge.as_ref()?)));
-        let in_use = edges.flat_map(|(node, edge)| {
-            let tcp = edge.ports.others.iter().map(|port| RouteMatch::Tcp { listen: *port });
-            let udp = edge.ports.others_udp.iter().map(|port| RouteMatch::Udp { listen: *port });
-            tcp.chain(udp).map(move |key| (key, node.name.clone()))
-        });
+        let mut in_use = BTreeMap::new();
+        for (id, reports) in &observed.nodes {
+            let Some(node) = state.nodes.get(id) else { continue };
+            reserved.extend(reports.own_ports());
+
+            let Some(edge) = &reports.edge else { continue };
+            for &listen in &edge.ports.others {
+                in_use.insert(RouteMatch::Tcp { listen }, node.name.clone());
+            }
+            for &listen in &edge.ports.others_udp {
+                in_use.insert(RouteMatch::Udp { listen }, node.name.clone());
+            }
+        }
+
         Self {
             range: observed.route_ports,
             reserved,
-            in_use: in_use.collect(),
+            in_use,
             confirmed: BTreeSet::new(),
             server_names: observed.server_names.clone(),
             edges: EdgePorts::known(state, observed),
@@ -216,8 +224,9 @@ impl Ports {
             Event::RouteRequested { matches, .. } => Some((matches, self.in_use.get(matches)?)),
             _ => None,
         });
-        let text = |(port, node)| format!("; confirmed: {port}, which another program uses on {node}");
-        taken.map(text).collect()
+        taken
+            .map(|(port, node)| format!("; confirmed: {port}, which another program uses on {node}"))
+            .collect()
     }
 }
 
@@ -246,30 +255,40 @@ fn lacks_scope(state: &State, actor: Actor) -> Option<Scope> {
 
 /// The ports of the API and of members, as this server and the log know them.
 pub(crate) fn of_servers(state: &State, observed: &Observed) -> BTreeSet<u16> {
-    let members = state.members.values().filter(|member| member.is_present());
-    let ports = |member: &MemberState| {
-        let peer = member.peer.rsplit_once(':').and_then(|(_, port)| port.parse().ok());
-        peer.into_iter().chain(port_of_url(&member.api)).collect::<Vec<u16>>()
-    };
-    observed.listens.iter().copied().chain(members.flat_map(ports)).collect()
+    let mut ports: BTreeSet<u16> = observed.listens.iter().copied().collect();
+    for member in state.members.values().filter(|member| member.is_present()) {
+        ports.extend(port_of_address(&member.peer));
+        ports.extend(port_of_url(&member.api));
+    }
+    ports
+}
+
+fn port_of_address(address: &str) -> Option<u16> {
+    let (_, port) = address.rsplit_once(':')?;
+    port.parse().ok()
 }
 
 fn port_of_url(url: &str) -> Option<u16> {
     let (scheme, rest) = url.split_once("://")?;
     let host = rest.split(['/', '#', '?']).next()?;
-    let named = host.rsplit_once(':').and_then(|(_, port)| port.parse().ok());
-    named.or(Some(if scheme == "https" { 443 } else { 80 }))
+    let default_port = if scheme == "https" { 443 } else { 80 };
+    Some(port_of_address(host).unwrap_or(default_port))
 }
 
 /// The ports that the edge of a node must not open, besides Holdfast's usual ones and those that it knows itself. None
 /// while a role of the node has not been heard of: what that uses is not known yet.
 pub fn reserved_on(state: &State, observed: &Observed, id: NodeId) -> Option<BTreeSet<u16>> {
     let node = state.nodes.get(&id)?;
-    let seen = observed.nodes.get(&id)?;
-    let has_reported = |role: &NodeRole| match role {
-        NodeRole::Agent => seen.agent.is_some(),
-        NodeRole::Edge => seen.edge.is_some(),
-    };
-    let all = || of_servers(state, observed).into_iter().chain(seen.own_ports()).collect();
-    node.roles.iter().all(has_reported).then(all)
+    let reports = observed.nodes.get(&id)?;
+    let have_all_reported = node.roles.iter().all(|role| match role {
+        NodeRole::Agent => reports.agent.is_some(),
+        NodeRole::Edge => reports.edge.is_some(),
+    });
+    if !have_all_reported {
+        return None;
+    }
+
+    let mut ports = of_servers(state, observed);
+    ports.extend(reports.own_ports());
+    Some(ports)
 }

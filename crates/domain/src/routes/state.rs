@@ -77,7 +77,6 @@ impl Route {
 
 impl State {
     pub(crate) fn apply_route(&mut self, envelope: &Envelope, id: RouteId) {
-        let generation = self.generation_of(envelope.id);
         match envelope.event.clone() {
             Event::RouteRequested { env, matches, process, port, proxy_protocol, .. } => {
                 let target = process.zip(port).map(|(process, port)| (process, port, proxy_protocol));
@@ -86,47 +85,50 @@ impl State {
             Event::RouteValidated { .. } => self.step_route(envelope, id, Validated),
             Event::RouteActivated { .. } => self.step_route(envelope, id, Active),
             Event::RouteTargetChanged { process, port, proxy_protocol, .. } => {
-                if let Some(found) = self.routes.get_mut(&id) {
-                    found.process = Some(process);
-                    found.port = Some(port);
-                    found.proxy_protocol = proxy_protocol;
-                    let env = found.env;
+                if let Some(route) = self.routes.get_mut(&id) {
+                    route.process = Some(process);
+                    route.port = Some(port);
+                    route.proxy_protocol = proxy_protocol;
+                    let env = route.env;
                     self.touch_routed_ports(envelope, env);
                 }
                 self.step_route(envelope, id, Updating);
             }
             Event::RouteHttpOptionsSet { http, .. } => {
-                if let Some(found) = self.routes.get_mut(&id) {
-                    found.http = http;
+                if let Some(route) = self.routes.get_mut(&id) {
+                    route.http = http;
                 }
                 self.step_route(envelope, id, Updating);
             }
             Event::RouteRulesSet { rules, .. } => {
-                if let Some(found) = self.routes.get_mut(&id) {
-                    found.rules = rules;
-                    if found.rules.redirect_to.is_some() {
-                        found.process = None;
-                        found.port = None;
-                        let env = found.env;
+                if let Some(route) = self.routes.get_mut(&id) {
+                    route.rules = rules;
+                    // A redirect leads to no process.
+                    if route.rules.redirect_to.is_some() {
+                        route.process = None;
+                        route.port = None;
+                        let env = route.env;
                         self.touch_routed_ports(envelope, env);
                     }
                 }
                 self.step_route(envelope, id, Updating);
             }
-            Event::RouteRemoved { .. } => {
-                if let Some(gone) = self.routes.remove(&id) {
-                    self.route_keys.remove(&gone.matches);
-                    self.env_routes.remove(&(gone.env, id));
-                    self.edge_generation = generation;
-                    self.touch_routed_ports(envelope, gone.env);
-                    self.touch_edge_ports(envelope, &gone.matches);
-                    self.touch_env(gone.env, envelope);
-                    if let Some(host) = gone.matches.host() {
-                        self.release_host(envelope, &host);
-                    }
-                }
-            }
+            Event::RouteRemoved { .. } => self.remove_route(envelope, id),
             _ => {}
+        }
+    }
+
+    fn remove_route(&mut self, envelope: &Envelope, id: RouteId) {
+        let Some(route) = self.routes.remove(&id) else { return };
+        self.route_keys.remove(&route.matches);
+        self.env_routes.remove(&(route.env, id));
+
+        self.edge_generation = self.generation_of(envelope.id);
+        self.touch_routed_ports(envelope, route.env);
+        self.touch_edge_ports(envelope, &route.matches);
+        self.touch_env(route.env, envelope);
+        if let Some(host) = route.matches.host() {
+            self.release_host(envelope, &host);
         }
     }
 

@@ -102,8 +102,9 @@ impl State {
 
     /// The environments of the builds that hold memory on a node.
     pub(crate) fn envs_building_on(&self, node: NodeId) -> impl Iterator<Item = EnvId> {
-        let builds =
-            self.instances_on(node).filter(|(id, it)| it.holds_memory() && self.build(*id).is_some());
+        let builds = self
+            .instances_on(node)
+            .filter(|(id, instance)| instance.holds_memory() && self.build(*id).is_some());
         builds.map(|(_, instance)| instance.env)
     }
 
@@ -127,8 +128,10 @@ pub(super) fn start(
     let new_env = EnvId::from_parts(context.now, context.random_bits(1));
     let mut target = resolve_target(state, org, (&label.app, &label.env), new_env, context)?;
     Tenant { org, app: target.app, env: target.env }.check_environments(state, &target.events)?;
+
     let open = state.runs.of(target.env).filter(|(_, run)| run.of.build.is_some() && run.end.is_none());
     at_most("builds of one environment at a time", open.count() + 1, OPEN_BUILDS_MAX)?;
+
     let new = NewRun {
         env: target.env,
         name: build::RUN_NAME.parse().expect("it is a valid name"),
@@ -160,6 +163,7 @@ pub(super) fn place(
     if !run.is_pending() || !node.takes_instances() || state.is_building_for(node_id, env) {
         return Err(conflict(format!("build {id}"), "not due on this node", "be placed"));
     }
+
     let allocated = Event::InstanceAllocated {
         instance: id,
         env,
@@ -169,23 +173,30 @@ pub(super) fn place(
         node: node_id,
         address: address_of(node.prefix, id),
     };
-    let mut last = Err(Rejection::NoMemory {
-        node: node.name.to_string(),
-        free: node.free(),
-        wanted: build::MEMORY_MIN,
-    });
+
+    let mut quota_refusal = None;
     for memory in sizes(limits.memory.min(node.free())) {
         if Process::new(memory).host_memory(state.required_microvm(env)) > node.free() {
             continue;
         }
+
         let limited = RunEvent::Limited { run: id, limits: BuildLimits { memory, ..limits } };
         let events = vec![Event::Run(limited), allocated.clone()];
         match check_quotas(state, &events, context) {
             Ok(()) => return Ok(events),
-            Err(refusal) => last = Ok(vec![super::withdrawn(id, &refusal.to_string())]),
+            Err(refusal) => quota_refusal = Some(refusal),
         }
     }
-    last
+
+    // A build that fits the node but no quota is withdrawn, with the reason.
+    match quota_refusal {
+        Some(refusal) => Ok(vec![super::withdrawn(id, &refusal.to_string())]),
+        None => Err(Rejection::NoMemory {
+            node: node.name.to_string(),
+            free: node.free(),
+            wanted: build::MEMORY_MIN,
+        }),
+    }
 }
 
 /// Memory caps from `largest` down to the least, each about an eighth below the one before.

@@ -39,11 +39,15 @@ pub(crate) fn decide(state: &State, command: &RunCommand, context: &Context) -> 
         RunCommand::Schedule { env, task } => schedule(state, *env, task, context)?,
         RunCommand::Place { run, node } => place_run(state, *run, *node, context)?,
         RunCommand::Withdraw { run, why } => {
-            Vec::from_iter(find(state, *run)?.may_start().then(|| withdrawn(*run, why)))
+            if find(state, *run)?.may_start() {
+                vec![withdrawn(*run, why)]
+            } else {
+                Vec::new()
+            }
         }
         RunCommand::Lose { run, why } => {
             let judged = RunEvent::Judged { run: *run, end: RunEnd::new(Outcome::Unknown, why) };
-            Vec::from_iter(find(state, *run)?.end.is_none().then_some(Event::Run(judged)))
+            if find(state, *run)?.end.is_none() { vec![Event::Run(judged)] } else { Vec::new() }
         }
         RunCommand::Alert { env, task } => alert(state, *env, task),
     };
@@ -83,21 +87,27 @@ impl State {
 
     /// The run that has to end before this one is placed: an earlier one that waits, or any that may be running.
     pub(crate) fn blocking_run(&self, id: InstanceId, run: &Run) -> Option<(InstanceId, &Run)> {
-        let overlaps = self.task_of(run)?.overlap;
-        let excludes = |other: &Run| {
-            (self.is_migration(run) && self.is_migration(other))
-                || (!overlaps && other.of.name == run.of.name && other.of.command.is_empty())
-        };
-        let earlier = self.runs.of(run.of.env).take_while(|(other, _)| *other != id);
-        let placed = self.runs.of(run.of.env).filter(|(other, it)| *other != id && it.node.is_some());
-        placed.chain(earlier).find(|(other, it)| excludes(it) && self.is_open(*other, it))
+        let task = self.task_of(run)?;
+        let earlier = self.runs.of(run.of.env).take_while(|(other_id, _)| *other_id != id);
+        let placed =
+            self.runs.of(run.of.env).filter(|(other_id, other)| *other_id != id && other.node.is_some());
+
+        placed.chain(earlier).find(|(other_id, other)| {
+            let are_migrations = self.is_migration(run) && self.is_migration(other);
+            let is_same_task = other.of.name == run.of.name && other.of.command.is_empty();
+            let is_excluded = are_migrations || (is_same_task && !task.overlap);
+            is_excluded && self.is_open(*other_id, other)
+        })
     }
 
     /// Rejects another run of an environment, which is that of this task if it has one.
     fn check_open_runs(&self, env: EnvId, name: &Name, task: Option<&Task>) -> Result<(), Rejection> {
-        let open = || self.runs.of(env).filter(|(id, run)| self.is_open(*id, run));
-        let same = open().find(|(_, run)| run.of.name == *name && run.of.command.is_empty());
-        if let Some((run, earlier)) = same.filter(|_| task.is_some_and(|task| !task.overlap)) {
+        let open_runs: Vec<(InstanceId, &Run)> =
+            self.runs.of(env).filter(|(id, run)| self.is_open(*id, run)).collect();
+
+        let forbids_overlap = task.is_some_and(|task| !task.overlap);
+        let same_task = open_runs.iter().find(|(_, run)| run.of.name == *name && run.of.command.is_empty());
+        if forbids_overlap && let Some(&(run, earlier)) = same_task {
             let task = name.clone();
             let refusal = if earlier.is_pending() {
                 RunRefusal::StillPending { task }
@@ -106,7 +116,7 @@ impl State {
             };
             return Err(refusal.into());
         }
-        at_most("runs of one environment at a time", open().count() + 1, OPEN_RUNS_MAX)
+        at_most("runs of one environment at a time", open_runs.len() + 1, OPEN_RUNS_MAX)
     }
 }
 
@@ -115,7 +125,7 @@ fn find(state: &State, id: InstanceId) -> Result<&Run, Rejection> {
 }
 
 /// The first attempt at a task or a process, as the release that serves this cause declares it.
-fn first<'a>(
+fn first_attempt<'a>(
     state: &'a State,
     env: EnvId,
     name: &Name,
@@ -130,33 +140,29 @@ fn first<'a>(
             "run this",
         ));
     };
+
     let manifest = &state.releases[&release].manifest;
     if manifest.workload(name).is_none() {
-        let known: Vec<&str> = manifest.workloads().map(|(name, _)| name.as_str()).collect();
-        let known = known.join(", ");
+        let names: Vec<&str> = manifest.workloads().map(|(name, _)| name.as_str()).collect();
+        let known = names.join(", ");
         return Err(missing(format!("this app has {known}, but a task or process named {name}")));
     }
+
     let task = manifest.tasks.get(name);
-    let timeout = task.map_or(Task::TIMEOUT, Task::timeout);
-    let start_within = task.map_or(Task::START_WITHIN, Task::start_within);
-    let name = name.clone();
-    let command = Vec::new();
-    Ok((
-        NewRun {
-            env,
-            name,
-            release,
-            cause,
-            attempt: 1,
-            command,
-            attached: None,
-            volumes: None,
-            timeout,
-            start_within,
-            build: None,
-        },
-        task,
-    ))
+    let new = NewRun {
+        env,
+        name: name.clone(),
+        release,
+        cause,
+        attempt: 1,
+        command: Vec::new(),
+        attached: None,
+        volumes: None,
+        timeout: task.map_or(Task::TIMEOUT, Task::timeout),
+        start_within: task.map_or(Task::START_WITHIN, Task::start_within),
+        build: None,
+    };
+    Ok((new, task))
 }
 
 /// The events of a run that the platform creates. One that a quota forbids fails, so that users learn of it.
@@ -185,7 +191,8 @@ fn start(
     context: &Context,
 ) -> Result<Decision, Rejection> {
     let StartOptions { command, timeout, attached, volumes } = options;
-    let (new, task) = first(state, env, name, Cause::Request)?;
+    let (mut new, task) = first_attempt(state, env, name, Cause::Request)?;
+
     if task.is_none() && command.is_empty() {
         return Err(RunRefusal::NoCommand { name: name.clone() }.into());
     }
@@ -197,18 +204,21 @@ fn start(
     if timeout.is_some_and(|timeout| !Task::TIMEOUTS.contains(&timeout)) {
         return Err(Rejection::Invalid { what: "the timeout".to_owned(), why: "must be 1s to 7d" });
     }
-    state.check_open_runs(env, name, task.filter(|_| command.is_empty()))?;
-    let volumes = volumes.filter(|_| !command.is_empty());
-    let new = NewRun {
-        command: command.to_vec(),
-        attached,
-        volumes,
-        timeout: timeout.unwrap_or(new.timeout),
-        ..new
-    };
+
+    // With a command of its own, the run is not a run of the task, and may overlap with those.
+    let has_command = !command.is_empty();
+    state.check_open_runs(env, name, if has_command { None } else { task })?;
+
+    new.attached = attached;
+    new.timeout = timeout.unwrap_or(new.timeout);
+    if has_command {
+        new.command = command.to_vec();
+        new.volumes = volumes;
+    }
+
     if let Some(loan) = Loan::of(&new, &state.releases[&new.release].manifest) {
         // Stopping the process and losing what the command writes would both be a surprise.
-        if !command.is_empty() && volumes.is_none() {
+        if has_command && volumes.is_none() {
             let process = loan.lender.process.clone();
             let record = &state.envs[&env];
             if record.stopped.contains(&process) || state.scale_of(record).get(&process) == Some(&0) {
@@ -218,6 +228,7 @@ fn start(
         }
         loan.check_replicas(state)?;
     }
+
     let run = InstanceId::from_parts(context.now, context.random_bits(0));
     let decision = done(vec![Event::Run(RunEvent::Created { run, new })], format!("started {name} as {run}"));
     Ok(decision.with_env(state.envs[&env].app, env))
@@ -225,9 +236,15 @@ fn start(
 
 /// The events that end a run at once. None if nothing of it waits or runs.
 fn stopping(state: &State, id: InstanceId, run: &Run, why: &str) -> Vec<Event> {
-    let is_placed =
-        state.instances.get(&id).is_some_and(|it| it.may_go(InstanceState::Draining) && !it.released);
-    let mut events = Vec::from_iter((is_placed || run.is_pending()).then(|| withdrawn(id, why)));
+    let is_placed = state
+        .instances
+        .get(&id)
+        .is_some_and(|instance| instance.may_go(InstanceState::Draining) && !instance.released);
+
+    let mut events = Vec::new();
+    if is_placed || run.is_pending() {
+        events.push(withdrawn(id, why));
+    }
     if is_placed {
         events.push(Event::InstanceDraining { instance: id });
         events.push(Event::InstanceReleased { instance: id, forced: false });
@@ -264,46 +281,58 @@ fn confirm(state: &State, id: InstanceId, outcome: Outcome) -> Result<Decision, 
 }
 
 fn migrate(state: &State, deploy: DeployId, task: &Name, context: &Context) -> Result<Vec<Event>, Rejection> {
-    let obsolete = || conflict(format!("deploy {deploy}"), format!("not waiting for {task}"), "run it");
-    let env = state.deploys.get(&deploy).ok_or_else(obsolete)?.env;
+    let Some(env) = state.deploys.get(&deploy).map(|deploy| deploy.env) else {
+        return Err(not_waiting_for(deploy, task));
+    };
     if state.deploy_for(env, Cause::Deploy) != Some(deploy) {
-        return Err(obsolete());
+        return Err(not_waiting_for(deploy, task));
     }
-    let (new, _) = first(state, env, task, Cause::Deploy)?;
-    let is_needed =
-        state.unmigrated(env, new.release, &state.releases[&new.release].manifest).contains(&task);
+
+    let (new, _) = first_attempt(state, env, task, Cause::Deploy)?;
+    let manifest = &state.releases[&new.release].manifest;
+    let is_needed = state.unmigrated(env, new.release, manifest).contains(&task);
     match state.migration(env, new.release, task) {
         Migration::Due { attempt } if is_needed => Ok(create(state, NewRun { attempt, ..new }, context)),
-        _ => Err(obsolete()),
+        _ => Err(not_waiting_for(deploy, task)),
     }
 }
 
+fn not_waiting_for(deploy: DeployId, task: &Name) -> Rejection {
+    conflict(format!("deploy {deploy}"), format!("not waiting for {task}"), "run it")
+}
+
 fn schedule(state: &State, env: EnvId, name: &Name, context: &Context) -> Result<Vec<Event>, Rejection> {
-    let at = |instant| first(state, env, name, Cause::Schedule(instant));
     if let Some(failed) = state.retry_due(env, name) {
-        let (new, _) = at(context.now)?;
-        return Ok(create(
-            state,
-            NewRun { cause: failed.of.cause, attempt: failed.of.attempt + 1, ..new },
-            context,
-        ));
+        let (new, _) = first_attempt(state, env, name, Cause::Schedule(context.now))?;
+        let retry = NewRun { cause: failed.of.cause, attempt: failed.of.attempt + 1, ..new };
+        return Ok(create(state, retry, context));
     }
     let Some(Due { missed, instant }) = state.due(env, name, context.now) else { return Ok(Vec::new()) };
-    let miss = |nth, new, through, why| {
-        let run = InstanceId::from_parts(context.now, context.random_bits(nth));
-        Event::Run(RunEvent::Missed { run, new, through, why })
-    };
+
     let mut events = Vec::new();
     if let Some((first, through)) = missed {
+        let (new, _) = first_attempt(state, env, name, Cause::Schedule(first))?;
+        let run = InstanceId::from_parts(context.now, context.random_bits(1));
         let why = format!("no server could start it from {first} to {through}");
-        events.push(miss(1, at(first)?.0, through, why));
+        events.push(Event::Run(RunEvent::Missed { run, new, through, why }));
     }
+
     if let Some(instant) = instant {
-        let (new, task) = at(instant)?;
-        let left = instant.plus(new.start_within).since(context.now);
+        let (new, task) = first_attempt(state, env, name, Cause::Schedule(instant))?;
         match state.check_open_runs(env, name, task) {
-            Ok(()) => events.extend(create(state, NewRun { start_within: left, ..new }, context)),
-            Err(refusal) => events.push(miss(2, new, instant, refusal.to_string())),
+            Ok(()) => {
+                let time_left = instant.plus(new.start_within).since(context.now);
+                events.extend(create(state, NewRun { start_within: time_left, ..new }, context));
+            }
+            Err(refusal) => {
+                let run = InstanceId::from_parts(context.now, context.random_bits(2));
+                events.push(Event::Run(RunEvent::Missed {
+                    run,
+                    new,
+                    through: instant,
+                    why: refusal.to_string(),
+                }));
+            }
         }
     }
     Ok(events)
@@ -317,10 +346,12 @@ fn place_run(
     context: &Context,
 ) -> Result<Vec<Event>, Rejection> {
     let run = find(state, id)?;
-    let target = state.target_of(run).filter(|_| run.is_pending() && state.blocking_run(id, run).is_none());
-    let Some((deploy, release)) = target else {
-        return Err(conflict(format!("run {id}"), "not waiting for a node", "be placed"));
+    let is_due = run.is_pending() && state.blocking_run(id, run).is_none();
+    let (deploy, release) = match state.target_of(run) {
+        Some(target) if is_due => target,
+        _ => return Err(conflict(format!("run {id}"), "not waiting for a node", "be placed")),
     };
+
     let placement = Placement { instance: id, env: run.of.env, process: &run.of.name, release, deploy, node };
     let events = match Loan::of(&run.of, &state.releases[&release].manifest) {
         Some(loan) => loan.place(state, placement, context)?,

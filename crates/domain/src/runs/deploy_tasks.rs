@@ -42,17 +42,28 @@ impl State {
     /// The tasks that have to succeed before a release of this manifest serves.
     pub fn unmigrated<'a>(&self, env: EnvId, release: ReleaseId, manifest: &'a Manifest) -> Vec<&'a Name> {
         let history = self.runs.envs.get(&env);
-        let is_done = |name: &Name| history.is_some_and(|it| it.migrated.contains(&(release, name.clone())));
-        let tasks = manifest.tasks.iter().filter(|(_, task)| task.when == Some(When::Deploy));
-        tasks.map(|(name, _)| name).filter(|name| !is_done(name)).collect()
+
+        let mut names = Vec::new();
+        for (name, _) in manifest.tasks.iter().filter(|(_, task)| task.when == Some(When::Deploy)) {
+            let has_succeeded =
+                history.is_some_and(|history| history.migrated.contains(&(release, name.clone())));
+            if !has_succeeded {
+                names.push(name);
+            }
+        }
+        names
     }
 
     /// The serving deploy and its release, if a process may still get instances of them: the deploy under way waits for
     /// a task, which can take days, and no volume binds the process to a node.
     pub(crate) fn serving_meanwhile(&self, env: EnvId, process: &Name) -> Option<(DeployId, &Arc<Release>)> {
-        let next = self.deploys.get(&self.deploy_for(env, Cause::Deploy)?)?.release;
-        let waits = !self.unmigrated(env, next, &self.releases.get(&next)?.manifest).is_empty();
-        let serving = self.envs.get(&env)?.serving.filter(|_| waits)?;
+        let rolling = self.deploy_for(env, Cause::Deploy)?;
+        let next = self.deploys.get(&rolling)?.release;
+        if self.unmigrated(env, next, &self.releases.get(&next)?.manifest).is_empty() {
+            return None;
+        }
+
+        let serving = self.envs.get(&env)?.serving?;
         let release = self.release_of(Some(serving))?;
         let is_declared = release.manifest.processes.contains_key(process);
         (is_declared && mounted(&release.manifest, process).is_empty()).then_some((serving, release))
@@ -60,19 +71,28 @@ impl State {
 
     /// The next step for one of [`Self::unmigrated`].
     pub(crate) fn migration(&self, env: EnvId, release: ReleaseId, task: &Name) -> Migration<'_> {
-        let runs = || self.runs.of(env).filter(|(_, run)| run.of.cause == Cause::Deploy);
-        if let Some((id, run)) = runs().find(|(_, run)| run.end.is_none() || run.is_unconfirmed()) {
+        if let Some((id, run)) =
+            self.deploy_runs(env).find(|(_, run)| run.end.is_none() || run.is_unconfirmed())
+        {
             return if self.is_open(id, run) {
                 Migration::Waits(id, run)
             } else {
                 Migration::Failed(id, run)
             };
         }
-        match runs().rfind(|(_, run)| run.of.release == release && run.of.name == *task && !run.is_replaced) {
+
+        let last_run = self
+            .deploy_runs(env)
+            .rfind(|(_, run)| run.of.release == release && run.of.name == *task && !run.is_replaced);
+        match last_run {
             None => Migration::Due { attempt: 1 },
             Some((_, run)) if self.may_retry(run) => Migration::Due { attempt: run.of.attempt + 1 },
             Some((id, run)) => Migration::Failed(id, run),
         }
+    }
+
+    fn deploy_runs(&self, env: EnvId) -> impl DoubleEndedIterator<Item = (InstanceId, &Run)> {
+        self.runs.of(env).filter(|(_, run)| run.is_of_deploy())
     }
 }
 

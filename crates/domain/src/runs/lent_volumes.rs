@@ -35,8 +35,10 @@ pub(crate) struct Loan<'a> {
 impl<'a> Loan<'a> {
     /// What a run borrows in a release with this manifest; none if it gets no volumes from a process.
     pub(crate) fn of(run: &'a NewRun, manifest: &'a Manifest) -> Option<Self> {
-        let process =
-            manifest.volume_holder(&run.name).filter(|_| run.volumes != Some(RunVolumes::Without))?;
+        if run.volumes == Some(RunVolumes::Without) {
+            return None;
+        }
+        let process = manifest.volume_holder(&run.name)?;
         let lender = ReplicaSlot { env: run.env, manifest, process, replica: 0 };
         Some(Self { lender, name: &run.name, cause: run.cause })
     }
@@ -59,30 +61,41 @@ impl<'a> Loan<'a> {
         if self.cause != Cause::Deploy && state.envs.get(&env).is_some_and(|env| env.rolling.is_some()) {
             return Err(conflict(format!("process {process}"), "being deployed", "lend its volumes yet"));
         }
+
         self.check_replicas(state)?;
         self.lender.check_mounts(state)?;
         for (_, volume) in self.lender.volumes(state) {
             microvms::check_mount(state, manifest, self.name, volume)?;
         }
-        volume_handover::check_node(state, self.lender.rules(), &self.lender.affinity(state)?, node)?;
-        if self.sharer().node(state)?.is_some_and(|other| other != node) {
+
+        let affinity = self.lender.affinity(state)?;
+        volume_handover::check_node(state, self.lender.rules(), &affinity, node)?;
+        if let Some(shared_node) = self.sharer().node(state)?
+            && shared_node != node
+        {
             let is = format!("not on the node of the volumes of {process}");
             return Err(conflict(format!("a shared volume of {}", self.name), is, "be mounted with them"));
         }
-        let mut blockers = [self.lender.blockers(state)?, self.sharer().blockers(state)?].concat();
+
+        let mut blockers = self.lender.blockers(state)?;
+        blockers.extend(self.sharer().blockers(state)?);
         // Instances from before the process had volumes keep serving.
         blockers.retain(|id| state.has_volumes(*id));
         blockers.sort();
         blockers.dedup();
-        let memory_of = self.lender.predecessors(state, &blockers, node).memory_of;
+
+        // The run takes over the memory of an instance that stops for it, if both have it from the same source.
         let source = MemorySource::of_run(manifest);
+        let candidate = self.lender.predecessors(state, &blockers, node).memory_of;
         let memory_of =
-            memory_of.filter(|id| blockers.contains(id) && source.is_shared_with(&state.instances[id]));
+            candidate.filter(|id| blockers.contains(id) && source.is_shared_with(&state.instances[id]));
         let credit = memory_of.map_or(0, |id| state.instances[&id].memory.bytes());
-        let memory =
-            manifest.workload(self.name).map_or(0, |it| it.host_memory(state.required_microvm(env)).bytes());
-        let wanted =
-            state.memory_cost(node, env, ByteSize::from_bytes(memory.saturating_sub(credit)), source);
+
+        let required = state.required_microvm(env);
+        let run_bytes =
+            manifest.workload(self.name).map_or(0, |workload| workload.host_memory(required).bytes());
+        let increase = ByteSize::from_bytes(run_bytes.saturating_sub(credit));
+        let wanted = state.memory_cost(node, env, increase, source);
         let free = state.nodes[&node].free();
         if free < wanted {
             return Err(Rejection::NoMemory { node: state.node_name(node), free, wanted });
@@ -99,11 +112,18 @@ impl<'a> Loan<'a> {
     ) -> Result<Vec<Event>, Rejection> {
         let Placement { instance, env, process, release, deploy, node } = placement;
         let predecessors = self.predecessors(state, node)?;
+
         let mut attached = volume_handover::attach_own(state, self.lender, instance, node, context)?;
-        let queued = volume_handover::last_attached(&attached).filter(|_| !predecessors.awaited.is_empty());
-        let shared = self.sharer().volumes(state).into_iter();
-        attached.extend(shared.map(|(volume, _)| VolumeEvent::Attached { volume, instance }));
-        attached.extend(queued.map(|volume| VolumeEvent::Queued { volume, instance, predecessors }));
+        let last_own_volume = volume_handover::last_attached(&attached);
+        for (volume, _) in self.sharer().volumes(state) {
+            attached.push(VolumeEvent::Attached { volume, instance });
+        }
+        if !predecessors.awaited.is_empty()
+            && let Some(volume) = last_own_volume
+        {
+            attached.push(VolumeEvent::Queued { volume, instance, predecessors });
+        }
+
         let mut events: Vec<Event> = attached.into_iter().map(Event::Volume).collect();
         let process = process.clone();
         let address = address_of(state.nodes[&node].prefix, instance);

@@ -52,12 +52,17 @@ impl Runs {
     }
 
     fn schedules(&self) -> Vec<(EnvId, Name)> {
-        self.envs.iter().flat_map(|(env, it)| it.cursors.keys().map(|task| (*env, task.clone()))).collect()
+        self.envs
+            .iter()
+            .flat_map(|(env, history)| history.cursors.keys().map(|task| (*env, task.clone())))
+            .collect()
     }
 
     /// Lets no instant until this time run.
     pub(super) fn skip_to(&mut self, time: Timestamp) {
-        self.schedules().iter().for_each(|(env, task)| self.advance(*env, task, time));
+        for (env, task) in self.schedules() {
+            self.advance(env, &task, time);
+        }
     }
 
     /// The same for the schedules of one environment.
@@ -86,9 +91,9 @@ impl Runs {
 impl State {
     /// The tasks of the serving release whose schedule fires. A rehearsal and a stopped environment have none.
     pub(crate) fn scheduled(&self, env: EnvId) -> impl Iterator<Item = (&Name, &Task)> {
-        let env = self.envs.get(&env).filter(|_| !self.volumes.is_rehearsal);
+        let env = if self.volumes.is_rehearsal { None } else { self.envs.get(&env) };
         let release = env.and_then(|env| self.release_of(env.serving));
-        let tasks = release.into_iter().flat_map(|it| &it.manifest.tasks);
+        let tasks = release.into_iter().flat_map(|release| &release.manifest.tasks);
         tasks.filter(move |(name, task)| {
             task.schedule.is_some() && env.is_some_and(|env| !env.holds_schedule(name))
         })
@@ -113,7 +118,11 @@ impl State {
         let mut through = cursor.through.max(now.minus(task.start_within()));
         let mut instant = None;
         for next in cursor.instants(&schedule, through).take_while(|next| *next <= now) {
-            through = instant.replace(next).unwrap_or(through);
+            // Only the latest instant runs. The one before it is missed.
+            if let Some(previous) = instant {
+                through = previous;
+            }
+            instant = Some(next);
         }
         Some(Due { missed: (first <= through).then_some((first, through)), instant })
     }
@@ -125,19 +134,21 @@ impl State {
     }
 
     /// Begins the schedules of a deploy that has succeeded. One that is unchanged goes on where it was.
-    pub(crate) fn take_schedules(&mut self, deploy: DeployId, at: Timestamp) {
+    pub(crate) fn take_schedules(&mut self, deploy: DeployId, now: Timestamp) {
         let Some(env) = self.deploys.get(&deploy).map(|deploy| deploy.env) else { return };
         let old = self.runs.envs.get(&env).map(|history| &history.cursors);
-        let cursor = |(name, task): (&Name, &Task)| {
+
+        let mut cursors = BTreeMap::new();
+        for (name, task) in self.scheduled(env) {
             let mut cursor = old.and_then(|old| old.get(name)).cloned().unwrap_or_default();
             let declared = (task.schedule.clone(), task.timezone.clone());
             if cursor.declared != declared {
                 cursor.declared = declared;
-                cursor.through = cursor.through.max(at);
+                cursor.through = cursor.through.max(now);
             }
-            (name.clone(), cursor)
-        };
-        let cursors: BTreeMap<Name, Cursor> = self.scheduled(env).map(cursor).collect();
+            cursors.insert(name.clone(), cursor);
+        }
+
         if old.is_some() || !cursors.is_empty() {
             self.runs.history(env).cursors = cursors;
         }
@@ -146,25 +157,26 @@ impl State {
     /// The tasks whose alert differs from [`Self::finding`].
     pub(crate) fn stale_alerts(&self, env: EnvId) -> BTreeSet<&Name> {
         let Some(history) = self.runs.envs.get(&env) else { return BTreeSet::new() };
-        let is_stale =
-            |task: &&Name| self.finding(env, task).map(|(alert, ..)| alert) != self.runs.alert(env, task);
-        history.cursors.keys().chain(history.alerts.keys()).filter(is_stale).collect()
+        let tasks = history.cursors.keys().chain(history.alerts.keys());
+        tasks
+            .filter(|task| self.finding(env, task).map(|(alert, ..)| alert) != self.runs.alert(env, task))
+            .collect()
     }
 
     /// The alert that a task deserves, with its run: for the last verdict on an instant, unless the task has succeeded since.
     pub(crate) fn finding(&self, env: EnvId, task: &Name) -> Option<(Alert, String, InstanceId)> {
-        self.scheduled(env).find(|(name, _)| *name == task)?;
-        let own = || self.runs.of(env).filter(|(_, run)| run.of.name == *task && run.of.command.is_empty());
-        let is_retried = |run: &Run| {
-            let is_next = |other: &Run| other.of.cause == run.of.cause && other.of.attempt > run.of.attempt;
-            self.may_retry(run) || own().any(|(_, other)| is_next(other))
-        };
-        let counts = |(_, run): &(InstanceId, &Run)| {
-            run.outcome() == Some(Outcome::Succeeded)
-                || (matches!(run.of.cause, Cause::Schedule(_)) && !is_retried(run))
-        };
-        let (id, run) = own().filter(counts).max_by_key(|(_, run)| run.ended.map(|(_, event)| event))?;
+        if !self.scheduled(env).any(|(name, _)| name == task) {
+            return None;
+        }
+
+        let (id, run) = self
+            .task_runs(env, task)
+            .filter(|(_, run)| {
+                run.outcome() == Some(Outcome::Succeeded) || self.is_last_scheduled_attempt(run)
+            })
+            .max_by_key(|(_, run)| run.ended.map(|(_, event)| event))?;
         let end = run.end.as_ref()?;
+
         let (alert, what) = match end.outcome {
             Outcome::Succeeded => return None,
             Outcome::Failed => (Alert::TaskFailed, "failed"),
@@ -172,10 +184,21 @@ impl State {
             Outcome::Missed => (Alert::TaskMissed, "was missed"),
         };
         let run = if end.outcome == Outcome::Unknown { id.to_string() } else { id.short() };
-        Some((
-            alert,
-            format!("task {task} of {} {what}: {} (run {run})", self.env_label(env), end.detail),
-            id,
-        ))
+        let text = format!("task {task} of {} {what}: {} (run {run})", self.env_label(env), end.detail);
+        Some((alert, text, id))
+    }
+
+    /// The runs of a task, without those that have a command of their own.
+    fn task_runs(&self, env: EnvId, task: &Name) -> impl Iterator<Item = (InstanceId, &Run)> {
+        self.runs.of(env).filter(move |(_, run)| run.of.name == *task && run.of.command.is_empty())
+    }
+
+    /// Whether a run is of a schedule, and its instant neither has nor gets a further attempt.
+    fn is_last_scheduled_attempt(&self, run: &Run) -> bool {
+        if !matches!(run.of.cause, Cause::Schedule(_)) || self.may_retry(run) {
+            return false;
+        }
+        let mut runs = self.task_runs(run.of.env, &run.of.name);
+        !runs.any(|(_, other)| other.of.cause == run.of.cause && other.of.attempt > run.of.attempt)
     }
 }

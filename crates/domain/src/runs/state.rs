@@ -17,6 +17,7 @@ use serde::{Deserialize, Serialize};
 use std::{
     borrow::Cow,
     collections::{BTreeMap, BTreeSet},
+    mem::discriminant,
     sync::Arc,
 };
 
@@ -66,8 +67,7 @@ impl Run {
 
     /// Whether both are of one name, and have the same kind of cause.
     pub(super) fn is_like(&self, other: &NewRun) -> bool {
-        let kind = |run: &NewRun| std::mem::discriminant(&run.cause);
-        self.of.name == other.name && kind(&self.of) == kind(other)
+        self.of.name == other.name && discriminant(&self.of.cause) == discriminant(&other.cause)
     }
 
     /// Turns the specification of its workload into its own. It serves nothing.
@@ -78,16 +78,28 @@ impl Run {
             attached: self.of.attached,
             builds_for: self.of.build.map(|_| self.of.env),
         });
-        (spec.ports, spec.routed, spec.health, spec.stable) = Default::default();
-        if !self.of.command.is_empty() {
-            let mut words = self.of.command.clone();
-            // A user's command is literal.
-            if !spec.secret_names.is_empty() {
-                words.iter_mut().for_each(|word| *word = holdfast_types::secret_reference::escape(word));
+        spec.ports.clear();
+        spec.routed.clear();
+        spec.health = None;
+        spec.stable = None;
+        if self.of.command.is_empty() {
+            return;
+        }
+
+        // A user's command is literal.
+        let mut words = self.of.command.clone();
+        if !spec.secret_names.is_empty() {
+            for word in &mut words {
+                *word = holdfast_types::secret_reference::escape(word);
             }
-            // Behind the image's entry point, unless the workload has replaced that.
-            (spec.command, spec.args) =
-                if spec.command.is_empty() { (Vec::new(), words) } else { (words, Vec::new()) };
+        }
+
+        // Behind the image's entry point, unless the workload has replaced that.
+        if spec.command.is_empty() {
+            spec.args = words;
+        } else {
+            spec.command = words;
+            spec.args = Vec::new();
         }
     }
 }
@@ -185,8 +197,10 @@ impl State {
 
     /// The task of a run; none if it runs another command.
     pub(crate) fn task_of(&self, run: &Run) -> Option<&Task> {
-        let release = self.releases.get(&run.of.release).filter(|_| run.of.command.is_empty())?;
-        release.manifest.tasks.get(&run.of.name)
+        if !run.of.command.is_empty() {
+            return None;
+        }
+        self.releases.get(&run.of.release)?.manifest.tasks.get(&run.of.name)
     }
 
     /// Whether a run is of a task with `when = "deploy"`, whatever its cause.
@@ -213,7 +227,9 @@ impl State {
             RunEvent::Created { run, new } => {
                 self.runs.replace(new.env, |earlier| earlier.is_like(new));
                 self.add_run(envelope, *run, new);
-                if let (Cause::Schedule(instant), 1) = (new.cause, new.attempt) {
+                if let Cause::Schedule(instant) = new.cause
+                    && new.attempt == 1
+                {
                     self.runs.advance(new.env, &new.name, instant);
                 }
             }
@@ -230,12 +246,14 @@ impl State {
                 }
                 self.touch_run(envelope, *id);
             }
-            RunEvent::Limited { run, limits } => {
-                let value_authors = self.authors_for_build(*run);
-                let Some(run) = self.runs.edit(*run) else { return };
+            RunEvent::Limited { run: id, limits } => {
+                let value_authors = self.authors_for_build(*id);
+                let Some(run) = self.runs.edit(*id) else { return };
                 run.value_authors = value_authors;
                 run.of.timeout = limits.timeout;
-                run.of.build.iter_mut().for_each(|build| build.memory = limits.memory);
+                if let Some(build) = &mut run.of.build {
+                    build.memory = limits.memory;
+                }
             }
             RunEvent::Judged { run, end } => self.end_run(envelope, *run, end.clone()),
             RunEvent::AlertRaised { env, task, alert, .. } => {
@@ -260,11 +278,11 @@ impl State {
                 run.of.release = release;
             }
         }
+
         match envelope.event {
             Event::DeployStarted { env, kind: DeployKind::Apply, .. } => {
-                let has_failed =
-                    |run: &Run| run.of.cause == Cause::Deploy && run.outcome() == Some(Outcome::Failed);
-                self.runs.replace(env, has_failed);
+                // An apply lets the failed tasks of earlier deploys run again.
+                self.runs.replace(env, |run| run.is_of_deploy() && run.outcome() == Some(Outcome::Failed));
             }
             Event::DeploySucceeded { deploy } => self.take_schedules(deploy, envelope.at),
             Event::ClockCorrected { to, .. } => self.correct_runs(to),
@@ -276,9 +294,11 @@ impl State {
     /// Applies a report about a run. Returns whether it also counts as one about any instance: a run is never ready.
     pub(crate) fn apply_run_change(&mut self, envelope: &Envelope, id: InstanceId, change: &Change) -> bool {
         let has_stopped = self.instances.get(&id).is_none_or(|instance| !instance.holds_memory());
-        let Some(run) = self.runs.edit(id).filter(|_| !has_stopped) else {
+        if has_stopped {
             return *change == Change::Collected;
-        };
+        }
+        let Some(run) = self.runs.edit(id) else { return *change == Change::Collected };
+
         let end = match change {
             Change::Preparing | Change::Waiting { .. } => return true,
             Change::Ready | Change::Unready { .. } | Change::Crashed { .. } => return false,
@@ -300,6 +320,7 @@ impl State {
                 RunEnd::new(Outcome::Failed, format!("not started: {why}"))
             }
         };
+
         self.end_run(envelope, id, end);
         self.stop_instance(envelope, id);
         *change == Change::Collected
@@ -335,22 +356,31 @@ impl State {
     /// Gives a run its verdict. One that is unknown replaces none that is known.
     fn end_run(&mut self, envelope: &Envelope, id: InstanceId, end: RunEnd) {
         let Some(before) = self.runs.all.get(&id).cloned() else { return };
-        let was_known = before.outcome().is_some_and(|it| it != Outcome::Unknown);
+        let was_known = before.outcome().is_some_and(|outcome| outcome != Outcome::Unknown);
         if end.outcome == Outcome::Unknown && was_known {
             return;
         }
+
         let NewRun { env, name, release, cause, .. } = &before.of;
-        if (*cause, end.outcome) == (Cause::Deploy, Outcome::Succeeded) {
+        if *cause == Cause::Deploy && end.outcome == Outcome::Succeeded {
             self.runs.history(*env).migrated.insert((*release, name.clone()));
         }
+
         // A migration has its own timeout, so its time does not count against the deadline of a deploy.
-        if let Some(started) = before.started.filter(|_| !was_known && self.is_migration(&before))
-            && let Some(deploy) = self.envs.get(env).and_then(|env| self.deploys.get_mut(&env.rolling?))
+        if !was_known
+            && self.is_migration(&before)
+            && let Some(started) = before.started
+            && let Some(rolling) = self.envs.get(env).and_then(|env| env.rolling)
+            && let Some(deploy) = self.deploys.get_mut(&rolling)
         {
             let deploy = Arc::make_mut(deploy);
-            let counted = before.ended.map_or(started, |(at, _)| at.max(started)).max(deploy.started);
-            deploy.deadline = deploy.deadline.plus(envelope.at.since(counted));
+            let mut uncounted_since = started.max(deploy.started);
+            if let Some((earlier_end, _)) = before.ended {
+                uncounted_since = uncounted_since.max(earlier_end);
+            }
+            deploy.deadline = deploy.deadline.plus(envelope.at.since(uncounted_since));
         }
+
         let run = self.runs.edit(id).expect("it was just found");
         run.end = Some(end);
         run.ended = Some((envelope.at, envelope.id));
@@ -360,7 +390,9 @@ impl State {
     fn touch_run(&mut self, envelope: &Envelope, id: InstanceId) {
         let Some((env, node)) = self.runs.get(id).map(|run| (run.of.env, run.node)) else { return };
         self.touch_env(env, envelope);
-        if let Some(node) = node.filter(|_| self.instances.contains_key(&id)) {
+        if let Some(node) = node
+            && self.instances.contains_key(&id)
+        {
             self.touch_node(envelope, node);
         }
     }

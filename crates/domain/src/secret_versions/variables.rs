@@ -78,16 +78,27 @@ impl Workloads<'_> {
         if own.workloads.is_empty() {
             return self.has_one_image();
         }
-        let all = || self.manifest.app_workloads().map(|(name, _)| name);
-        let of_repository = || all().filter(|name| self.repository(name) == own.repository);
-        let has_same_image = |other: &Name| self.images.of(other) == self.images.of(process);
-        let was_own = |other: &Name| own.workloads.contains(other) && has_same_image(other);
-        if of_repository().next().is_none() {
+
+        let names: Vec<&Name> = self.manifest.app_workloads().map(|(name, _)| name).collect();
+        let of_repository: Vec<&Name> =
+            names.iter().copied().filter(|name| self.repository(name) == own.repository).collect();
+        if of_repository.is_empty() {
             // The app has moved to another registry, or is built now.
-            return all().any(was_own);
+            return names
+                .iter()
+                .any(|other| own.workloads.contains(*other) && self.have_same_image(other, process));
         }
+
         // All images that are pushed to the cluster for one app have the same repository.
-        of_repository().all(has_same_image) || of_repository().any(was_own)
+        let is_only_image = of_repository.iter().all(|other| self.have_same_image(other, process));
+        is_only_image
+            || of_repository
+                .iter()
+                .any(|other| own.workloads.contains(*other) && self.have_same_image(other, process))
+    }
+
+    fn have_same_image(&self, workload: &Name, other: &Name) -> bool {
+        self.images.of(workload) == self.images.of(other)
     }
 
     /// Whether the manifest generates a secret or refers to it, also as the password of a route, and so says where it goes.
@@ -100,7 +111,7 @@ impl Workloads<'_> {
     /// Whether a process or task gets the value of this name as a variable.
     pub fn gives(&self, name: &SecretKey, variable: &Variable, process: &Name) -> bool {
         if self.manifest.route_passwords().contains(name)
-            || self.manifest.databases().any(|(it, _)| it == process)
+            || self.manifest.databases().any(|(database, _)| database == process)
         {
             return false;
         }

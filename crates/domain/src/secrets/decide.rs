@@ -14,7 +14,7 @@ use crate::{
     requests::Done,
     sealed::{KeyName, SECRET_SEAL_OVERHEAD_BYTES, Sealed, Wrapped},
     secret_versions::{SecretEvent, VersionDetails},
-    state::{Bundle, Release, State},
+    state::{Bundle, Release, SecretValue, State},
 };
 use holdfast_types::{DeployId, EnvId, ReleaseId, SecretKey, limits};
 use std::{
@@ -32,7 +32,7 @@ pub(crate) fn decide(
         SecretsCommand::Change { env, base, key, set, unset, details } => {
             let update = SecretsUpdate { base: *base, key: key.as_ref(), set, unset, details };
             let (names, events) = next_version(state, *env, update)?;
-            Ok(carried(state, *env, base + 1, &names, events, context))
+            Ok(roll_out(state, *env, base + 1, &names, events, context))
         }
         SecretsCommand::RollBackRelease { env, release, ports, values } => {
             let undo = Undo::of(state, *env, *release, *values)?;
@@ -62,7 +62,7 @@ struct SecretsUpdate<'a> {
     details: &'a VersionDetails,
 }
 
-/// The names in the next version, and the events that make it.
+/// Checks an update of secrets. Returns the names that the next version has, and the events that create that version.
 fn next_version(
     state: &State,
     env: EnvId,
@@ -70,42 +70,56 @@ fn next_version(
 ) -> Result<(BTreeSet<SecretKey>, Vec<Event>), Rejection> {
     let SecretsUpdate { base, key, set, unset, details } = update;
     find_env(state, env)?;
+
+    // The values were sealed for the version after `base`, and only the first version brings the data key.
     let bundle = state.secrets.bundles.get(&env);
     let newest = bundle.map_or(0, |bundle| bundle.newest());
-    if newest != base || bundle.is_some() == key.is_some() {
+    let has_exactly_one_key = matches!((bundle, key), (Some(_), None) | (None, Some(_)));
+    if newest != base || !has_exactly_one_key {
         return Err(SecretRefusal::Moved { env: state.env_label(env), base, newest }.into());
     }
-    let confirms = matches!(details, VersionDetails::Apply { confirmed, .. } if !confirmed.is_empty());
-    if set.is_empty() && unset.is_empty() && !confirms {
+
+    let confirms_values = matches!(details, VersionDetails::Apply { confirmed, .. } if !confirmed.is_empty());
+    if set.is_empty() && unset.is_empty() && !confirms_values {
         return Err(Rejection::Invalid { what: "the request".into(), why: "contains no secrets" });
     }
+
     let current = bundle.and_then(|bundle| bundle.current());
-    let exists = |name: &&SecretKey| current.is_some_and(|version| version.values.contains_key(*name));
-    if let Some(unknown) = unset.iter().find(|name| !exists(name)) {
-        return Err(missing(format!("secret {unknown} of {}", state.env_label(env))));
+    let mut sizes = current.map(|version| sealed_sizes(&version.values)).unwrap_or_default();
+    for name in unset {
+        if sizes.remove(name).is_none() {
+            return Err(missing(format!("secret {name} of {}", state.env_label(env))));
+        }
     }
-    let kept = current.iter().flat_map(|version| &version.values);
-    let kept = kept.filter(|(name, _)| !unset.contains(*name) && !set.contains_key(*name));
-    let mut sizes: BTreeMap<&SecretKey, usize> =
-        kept.map(|(name, value)| (name, value.sealed.as_bytes().len())).collect();
-    sizes.extend(set.iter().map(|(name, sealed)| (name, sealed.as_bytes().len())));
-    bounded(&sizes)?;
+    for (name, sealed) in set {
+        sizes.insert(name, sealed.as_bytes().len());
+    }
+    check_sizes(&sizes)?;
+
     let names: BTreeSet<SecretKey> = sizes.into_keys().cloned().collect();
     check_required(state, env, &names)?;
-    if let (Some(bundle), VersionDetails::Apply { reused, .. }) = (bundle, details) {
-        let earlier =
-            reused.iter().filter_map(|name| Some((name.clone(), bundle.rolled_back(name)?.clone())));
-        restored_authors::check(state, env, &earlier.collect())?;
+    if let Some(bundle) = bundle
+        && let VersionDetails::Apply { reused, .. } = details
+    {
+        let reused_values = reused
+            .iter()
+            .filter_map(|name| Some((name.clone(), bundle.rolled_back(name)?.clone())))
+            .collect();
+        restored_authors::check(state, env, &reused_values)?;
     }
-    let version = newest + 1;
-    let mut events: Vec<Event> = key
-        .map(|key| secrets_event(SecretEvent::KeyMade { env: Some(env), key: key.clone() }))
-        .into_iter()
-        .collect();
-    let set = set.clone();
-    let unset = unset.clone();
-    let details = details.clone();
-    events.push(secrets_event(SecretEvent::VersionMade { env, version, set, unset, back_to: None, details }));
+
+    let mut events = Vec::new();
+    if let Some(key) = key {
+        events.push(secrets_event(SecretEvent::KeyMade { env: Some(env), key: key.clone() }));
+    }
+    events.push(secrets_event(SecretEvent::VersionMade {
+        env,
+        version: newest + 1,
+        set: set.clone(),
+        unset: unset.clone(),
+        back_to: None,
+        details: details.clone(),
+    }));
     Ok((names, events))
 }
 
@@ -117,9 +131,11 @@ fn prepare(state: &State, preparation: &Preparation, context: &Context) -> Resul
     }
     let Target { app, env, mut events } = target;
     Tenant { org: *org, app, env }.check_environments(state, &events)?;
+
     let update = SecretsUpdate { base: *base, key: key.as_ref(), set, unset: &BTreeSet::new(), details };
-    let (names, made) = next_version(&applied(state, &events, context), env, update)?;
-    events.extend(made);
+    let (names, version_events) = next_version(&applied(state, &events, context), env, update)?;
+    events.extend(version_events);
+
     let state = &applied(state, &events, context);
     if let Some(apply) = apply {
         let decision = deploys::decide(state, apply, context)?;
@@ -130,10 +146,11 @@ fn prepare(state: &State, preparation: &Preparation, context: &Context) -> Resul
             return Ok(Decision { events, done: decision.done });
         }
     }
-    Ok(carried(state, env, base + 1, &names, events, context))
+    Ok(roll_out(state, env, base + 1, &names, events, context))
 }
 
-/// Makes the version without the undone values, and then decides the rollback of the release, which carries it.
+/// Rolls a release back together with its secrets. The version that undoes their changes comes first, so that the deploy
+/// of the rollback gives it to its instances.
 fn roll_back_release(
     state: &State,
     env: EnvId,
@@ -141,35 +158,34 @@ fn roll_back_release(
     rollback: &DeployCommand,
     context: &Context,
 ) -> Result<Decision, Rejection> {
-    let Some(bundle) = state.secrets.bundles.get(&env).filter(|_| !undo.is_empty()) else {
-        return deploys::decide(state, rollback, context);
+    let bundle = match state.secrets.bundles.get(&env) {
+        Some(bundle) if !undo.is_empty() => bundle,
+        _ => return deploys::decide(state, rollback, context),
     };
+
     let version = bundle.newest() + 1;
-    let details = VersionDetails::Rollback { restored: undo.restored };
-    let made = SecretEvent::VersionMade {
+    let mut events = vec![secrets_event(SecretEvent::VersionMade {
         env,
         version,
         set: BTreeMap::new(),
         unset: undo.removed,
         back_to: None,
-        details,
-    };
-    let mut events = vec![secrets_event(made)];
-    let before = state;
-    let state = &applied(state, &events, context);
-    let current = state.secrets.bundles.get(&env).and_then(|bundle| bundle.current());
-    if let Some(current) = current {
-        restored_authors::check(before, env, &current.values)?;
+        details: VersionDetails::Rollback { restored: undo.restored },
+    })];
+    let after = applied(state, &events, context);
+
+    let mut sizes = BTreeMap::new();
+    if let Some(new_version) = after.secrets.bundles.get(&env).and_then(|bundle| bundle.current()) {
+        restored_authors::check(state, env, &new_version.values)?;
+        sizes = sealed_sizes(&new_version.values);
     }
-    let values = current.into_iter().flat_map(|current| &current.values);
-    let sizes: BTreeMap<&SecretKey, usize> =
-        values.map(|(name, value)| (name, value.sealed.as_bytes().len())).collect();
-    bounded(&sizes)?;
-    let decision = deploys::decide(state, rollback, context)?;
+    check_sizes(&sizes)?;
+
+    let decision = deploys::decide(&after, rollback, context)?;
     if decision.events.is_empty() {
         // The release stays, so only the values change.
         let names: BTreeSet<SecretKey> = sizes.into_keys().cloned().collect();
-        return Ok(carried(state, env, version, &names, events, context));
+        return Ok(roll_out(&after, env, version, &names, events, context));
     }
     events.extend(decision.events);
     Ok(Decision { events, done: decision.done })
@@ -177,14 +193,17 @@ fn roll_back_release(
 
 /// Rolls the newest version out to instances that lack it. Usually there are none.
 fn carry(state: &State, env: EnvId, base: u32, context: &Context) -> Result<Decision, Rejection> {
-    let found = find_env(state, env)?;
+    let record = find_env(state, env)?;
     let label = state.env_label(env);
     let bundle = state.secrets.bundles.get(&env);
     let newest = bundle.map_or(0, |bundle| bundle.newest());
-    let current = bundle.and_then(|bundle| bundle.current()).filter(|_| newest == base);
-    let Some(current) = current else { return Err(SecretRefusal::Moved { env: label, base, newest }.into()) };
-    let placed = state.placed_for(found).and_then(|id| state.deploys.get(&id)?.secrets);
-    if placed == Some(base) {
+    let current = match bundle.and_then(|bundle| bundle.current()) {
+        Some(current) if newest == base => current,
+        _ => return Err(SecretRefusal::Moved { env: label, base, newest }.into()),
+    };
+
+    let deployed_version = state.placed_for(record).and_then(|id| state.deploys.get(&id)?.secrets);
+    if deployed_version == Some(base) {
         let mut decision = done(
             Vec::new(),
             format!("version {base} of the secrets of {label} is already used by all instances"),
@@ -192,26 +211,33 @@ fn carry(state: &State, env: EnvId, base: u32, context: &Context) -> Result<Deci
         decision.done.env = Some(env);
         return Ok(decision);
     }
+
     let names: BTreeSet<SecretKey> = current.values.keys().cloned().collect();
     check_required(state, env, &names)?;
-    Ok(carried(state, env, base, &names, Vec::new(), context))
+    Ok(roll_out(state, env, base, &names, Vec::new(), context))
 }
 
-/// Checks the limits of a bundle.
-fn bounded(sizes: &BTreeMap<&SecretKey, usize>) -> Result<(), Rejection> {
-    let plain = |size: &usize| size.saturating_sub(SECRET_SEAL_OVERHEAD_BYTES);
+fn sealed_sizes(values: &BTreeMap<SecretKey, SecretValue>) -> BTreeMap<&SecretKey, usize> {
+    values.iter().map(|(name, value)| (name, value.sealed.as_bytes().len())).collect()
+}
+
+/// Checks the limits of a bundle, given the sealed size of each value.
+fn check_sizes(sizes: &BTreeMap<&SecretKey, usize>) -> Result<(), Rejection> {
     at_most("secrets of one environment", sizes.len(), limits::SECRETS)?;
-    for (name, size) in sizes {
-        at_most(format!("bytes of the secret {name}"), plain(size), limits::SECRET_VALUE_BYTES)?;
+
+    let mut total_bytes = 0;
+    for (name, sealed_bytes) in sizes {
+        let bytes = sealed_bytes.saturating_sub(SECRET_SEAL_OVERHEAD_BYTES);
+        at_most(format!("bytes of the secret {name}"), bytes, limits::SECRET_VALUE_BYTES)?;
+        total_bytes += bytes;
     }
-    let bytes = sizes.values().map(plain).sum();
-    at_most("bytes of the secrets of one environment", bytes, limits::SECRETS_BYTES)
+    at_most("bytes of the secrets of one environment", total_bytes, limits::SECRETS_BYTES)
 }
 
 /// Rejects a version that lacks a secret which the running release needs to start instances.
 fn check_required(state: &State, env: EnvId, names: &BTreeSet<SecretKey>) -> Result<(), Rejection> {
-    let found = find_env(state, env)?;
-    let release = state.placed_for(found).and_then(|id| release_of(state, id));
+    let record = find_env(state, env)?;
+    let release = state.placed_for(record).and_then(|id| release_of(state, id));
     let Some((_, release)) = release else { return Ok(()) };
     let lost: Vec<SecretKey> = release.manifest.needed_secrets().difference(names).cloned().collect();
     if lost.is_empty() {
@@ -226,7 +252,7 @@ fn release_of(state: &State, deploy: DeployId) -> Option<(ReleaseId, &Arc<Releas
 }
 
 /// Rolls a new version out, with the deploy that waited for it or with a new one.
-fn carried(
+fn roll_out(
     state: &State,
     env: EnvId,
     version: u32,
@@ -234,91 +260,98 @@ fn carried(
     mut events: Vec<Event>,
     context: &Context,
 ) -> Decision {
-    let found = state.envs.get(&env);
-    let scheduled = |deploy| secrets_event(SecretEvent::RolloutScheduled { env, version, deploy });
-    let waits = |id: &DeployId| state.deploys.get(id).is_some_and(|deploy| state.awaits_secrets(deploy));
-    let waiting = found.and_then(|found| found.rolling).filter(waits);
-    let runs = found.and_then(|found| state.placed_for(found)).and_then(|id| release_of(state, id));
-    let (deploy, outcome) = match (waiting, runs) {
-        (Some(waiting), _) => {
-            let lacks =
-                release_of(state, waiting).map(|(_, release)| &release.manifest.needed_secrets() - names);
-            match lacks.filter(|lacks| !lacks.is_empty()) {
-                Some(lacks) => (None, format!("a deploy still waits for {}", SecretKey::list(&lacks))),
-                None => {
-                    events.push(scheduled(waiting));
-                    (Some(waiting), "the waiting deploy continues".to_owned())
-                }
-            }
+    let record = state.envs.get(&env);
+    let waiting = record.and_then(|record| state.deploy_awaiting_secrets(record));
+    let running = record.and_then(|record| state.placed_for(record)).and_then(|id| release_of(state, id));
+
+    let mut deploy = None;
+    let outcome = if let Some(waiting) = waiting {
+        let needed = release_of(state, waiting).map(|(_, release)| release.manifest.needed_secrets());
+        let still_missing = &needed.unwrap_or_default() - names;
+        if still_missing.is_empty() {
+            deploy = Some(waiting);
+            "the waiting deploy continues".to_owned()
+        } else {
+            format!("a deploy still waits for {}", SecretKey::list(&still_missing))
         }
-        (None, Some((id, release))) => {
-            let kind = DeployKind::Secrets;
-            let started = start(state, env, id, &release.manifest, kind, &mut events, context);
-            events.push(scheduled(started));
-            (Some(started), format!("rolling it out to the instances of release {}", release.number))
-        }
-        (None, None) => (None, "the next deploy will use it".to_owned()),
+    } else if let Some((id, release)) = running {
+        deploy = Some(start(state, env, id, &release.manifest, DeployKind::Secrets, &mut events, context));
+        format!("rolling it out to the instances of release {}", release.number)
+    } else {
+        "the next deploy will use it".to_owned()
     };
+    if let Some(deploy) = deploy {
+        events.push(secrets_event(SecretEvent::RolloutScheduled { env, version, deploy }));
+    }
+
     let summary = format!("version {version} of the secrets of {}: {outcome}", state.env_label(env));
-    let app = found.map(|found| found.app);
+    let app = record.map(|record| record.app);
     Decision { events, done: Done { summary, app, env: Some(env), deploy, ..Done::default() } }
 }
 
+/// Makes a new version with the values of an earlier one, and rolls it out.
 fn roll_back(state: &State, env: EnvId, to: Option<u32>, context: &Context) -> Result<Decision, Rejection> {
     find_env(state, env)?;
-    let none = || Rejection::from(SecretRefusal::NoEarlier { env: state.env_label(env) });
-    let bundle = state.secrets.bundles.get(&env).ok_or_else(none)?;
-    let to = to.or_else(|| before(state, env, bundle)).ok_or_else(none)?;
-    let nothing = BTreeMap::new();
-    let earlier = match bundle.versions.get(&to) {
+    let Some(bundle) = state.secrets.bundles.get(&env) else {
+        return Err(SecretRefusal::NoEarlier { env: state.env_label(env) }.into());
+    };
+    let Some(to) = to.or_else(|| default_rollback_target(state, env, bundle)) else {
+        return Err(SecretRefusal::NoEarlier { env: state.env_label(env) }.into());
+    };
+
+    // Version 0 is not stored. It stands for the time before there were secrets.
+    let no_values = BTreeMap::new();
+    let values = match bundle.versions.get(&to) {
         Some(version) => &version.values,
-        None if to == 0 => &nothing,
+        None if to == 0 => &no_values,
         None => return Err(missing(format!("version {to} of the secrets of {}", state.env_label(env)))),
     };
-    if bundle.current().is_some_and(|current| current.values == *earlier || current.back_to == Some(to)) {
+    if bundle.current().is_some_and(|current| current.values == *values || current.back_to == Some(to)) {
         let mut decision = done(Vec::new(), format!("the secrets are already those of version {to}"));
         decision.done.env = Some(env);
         return Ok(decision);
     }
-    let names: BTreeSet<SecretKey> = earlier.keys().cloned().collect();
+
+    let names: BTreeSet<SecretKey> = values.keys().cloned().collect();
     check_required(state, env, &names)?;
-    restored_authors::check(state, env, earlier)?;
+    restored_authors::check(state, env, values)?;
+
     let version = bundle.newest() + 1;
-    let set = BTreeMap::new();
-    let unset = BTreeSet::new();
-    let made = SecretEvent::VersionMade {
+    let event = SecretEvent::VersionMade {
         env,
         version,
-        set,
-        unset,
+        set: BTreeMap::new(),
+        unset: BTreeSet::new(),
         back_to: Some(to),
         details: VersionDetails::default(),
     };
-    Ok(carried(state, env, version, &names, vec![secrets_event(made)], context))
+    Ok(roll_out(state, env, version, &names, vec![secrets_event(event)], context))
 }
 
 /// The default target of a rollback: the serving version if the newest is being rolled out or has failed; otherwise the
 /// previous one, or further back after a rollback. Instances placed before there were secrets have the empty version 0.
-fn before(state: &State, env: EnvId, bundle: &Bundle) -> Option<u32> {
+fn default_rollback_target(state: &State, env: EnvId, bundle: &Bundle) -> Option<u32> {
     let newest = bundle.newest();
     let serving = state.envs.get(&env)?.serving.and_then(|id| state.deploys.get(&id));
-    let serving = serving.map(|deploy| deploy.secrets.unwrap_or(0)).filter(|serving| *serving != newest);
-    let from = bundle.current()?.back_to.unwrap_or(newest);
-    serving.or_else(|| from.checked_sub(1).filter(|to| *to > 0))
+    let current_source = bundle.current()?.back_to.unwrap_or(newest);
+
+    match serving.map(|deploy| deploy.secrets.unwrap_or(0)) {
+        Some(serving_version) if serving_version != newest => Some(serving_version),
+        _ if current_source > 1 => Some(current_source - 1),
+        _ => None,
+    }
 }
 
 /// The version is the one that was decrypted: there may be a newer one.
 fn reveal(state: &State, env: EnvId, version: u32, name: &SecretKey) -> Result<Decision, Rejection> {
-    let found = find_env(state, env)?;
+    let app = find_env(state, env)?.app;
     let opened = state.secrets.bundles.get(&env).and_then(|bundle| bundle.versions.get(&version));
     if !opened.is_some_and(|opened| opened.values.contains_key(name)) {
         return Err(missing(format!("secret {name} of {}", state.env_label(env))));
     }
-    let shown = secrets_event(SecretEvent::Revealed { env, version, name: name.clone() });
-    let mut decision = done(vec![shown], format!("revealed {name} of {}", state.env_label(env)));
-    decision.done.app = Some(found.app);
-    decision.done.env = Some(env);
-    Ok(decision)
+
+    let event = secrets_event(SecretEvent::Revealed { env, version, name: name.clone() });
+    Ok(done(vec![event], format!("revealed {name} of {}", state.env_label(env))).with_env(app, env))
 }
 
 fn make_key(state: &State, key: &Wrapped, context: &Context) -> Decision {

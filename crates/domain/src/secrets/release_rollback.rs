@@ -34,7 +34,7 @@ pub struct Undo {
 }
 
 impl Undo {
-    /// What a rollback of an environment to a release does.
+    /// Works out which values the rollback of an environment to a release restores, removes and keeps.
     ///
     /// # Errors
     /// The environment does not exist, or the values to restore are no longer stored.
@@ -44,52 +44,52 @@ impl Undo {
         release: ReleaseId,
         values: EarlierValues,
     ) -> Result<Self, Rejection> {
-        let found = find_env(state, env)?;
+        let record = find_env(state, env)?;
         let mut undo = Self::default();
         let Some(bundle) = state.secrets.bundles.get(&env) else { return Ok(undo) };
-        let serving = found.serving.and_then(|id| state.deploys.get(&id));
-        let served = match serving.filter(|deploy| deploy.release == release) {
-            Some(deploy) => Some(deploy.secrets.unwrap_or(0)),
-            None => bundle.served.get(&release).copied().or(found.promoted.contains(&release).then_some(0)),
-        };
-        let stored = served.filter(|number| *number == 0 || bundle.versions.contains_key(number));
-        if values == EarlierValues::Restore && stored.is_none() {
-            return Err(missing("the version of the secrets with which that release served".to_owned()));
-        }
-        let attempt = Attempt::of(state, found);
-        let releases = [state.releases.get(&release), state.release_of(found.serving)];
-        let needed: BTreeSet<SecretKey> =
-            releases.into_iter().flatten().flat_map(|it| it.manifest.needed_secrets()).collect();
-        let names: BTreeSet<&SecretKey> = bundle.versions.values().flat_map(|it| it.values.keys()).collect();
-        let newest = bundle.newest();
-        for name in names.into_iter().filter(|name| !state.is_database_login(env, name)) {
-            let from = match (values, stored, &attempt) {
-                (EarlierValues::Restore, Some(number), _) => number,
-                (_, _, Some(attempt)) => attempt.version_before(bundle, name),
-                _ => newest,
-            };
-            let current = value_in(bundle, newest, name);
-            let mut next = current;
-            match value_in(bundle, from, name) {
-                Some(earlier) if since(current) != Some(earlier.since) => {
-                    undo.restored.insert(name.clone(), from);
-                    next = Some(earlier);
-                }
-                None if current.is_some_and(|it| it.variable.is_some()) && !needed.contains(name) => {
-                    undo.removed.insert(name.clone());
-                    next = None;
-                }
-                _ => {}
+
+        let served_version = last_served_version(state, record, bundle, release);
+        let restored_version = match (values, served_version) {
+            (EarlierValues::Leave, _) => None,
+            (EarlierValues::Restore, Some(number)) if is_stored(bundle, number) => Some(number),
+            (EarlierValues::Restore, _) => {
+                return Err(missing("the version of the secrets with which that release served".to_owned()));
             }
-            let has_changed = match stored {
-                Some(number) => {
-                    let had = value_in(bundle, number, name);
-                    since(had) != since(next)
-                        && (had.is_some() || next.is_some_and(|it| it.variable.is_some()))
-                }
-                None => served.is_some_and(|number| since(next) > Some(number)),
+        };
+
+        let mut needed = BTreeSet::new();
+        if let Some(target) = state.releases.get(&release) {
+            needed.extend(target.manifest.needed_secrets());
+        }
+        if let Some(serving) = state.release_of(record.serving) {
+            needed.extend(serving.manifest.needed_secrets());
+        }
+
+        let attempt = Attempt::of(state, record);
+        let newest = bundle.newest();
+        let names: BTreeSet<&SecretKey> =
+            bundle.versions.values().flat_map(|version| version.values.keys()).collect();
+        for name in names.into_iter().filter(|name| !state.is_database_login(env, name)) {
+            let source_version = match (restored_version, &attempt) {
+                (Some(number), _) => number,
+                (None, Some(attempt)) => attempt.version_before(bundle, name),
+                (None, None) => newest,
             };
-            if has_changed {
+
+            let current = value_in(bundle, newest, name);
+            let after_rollback = match value_in(bundle, source_version, name) {
+                Some(earlier) if since(current) != Some(earlier.since) => {
+                    undo.restored.insert(name.clone(), source_version);
+                    Some(earlier)
+                }
+                None if is_variable(current) && !needed.contains(name) => {
+                    undo.removed.insert(name.clone());
+                    None
+                }
+                _ => current,
+            };
+
+            if served_version.is_some_and(|number| has_changed_since(bundle, number, name, after_rollback)) {
                 undo.kept.insert(name.clone());
             }
         }
@@ -102,6 +102,41 @@ impl Undo {
     }
 }
 
+/// The version of the secrets with which a release last served. It is zero if the release served without secrets.
+fn last_served_version(state: &State, env: &Environment, bundle: &Bundle, release: ReleaseId) -> Option<u32> {
+    if let Some(serving) = env.serving.and_then(|id| state.deploys.get(&id))
+        && serving.release == release
+    {
+        return Some(serving.secrets.unwrap_or(0));
+    }
+    match bundle.served.get(&release) {
+        Some(number) => Some(*number),
+        None if env.promoted.contains(&release) => Some(0),
+        None => None,
+    }
+}
+
+/// Whether the values of a version are still known. Version 0 has none.
+fn is_stored(bundle: &Bundle, version: u32) -> bool {
+    version == 0 || bundle.versions.contains_key(&version)
+}
+
+/// Whether `value` differs from what a name had in a version. If that version is stored, a secret that was only added since
+/// does not count, unless it is a variable.
+fn has_changed_since(bundle: &Bundle, version: u32, name: &SecretKey, value: Option<&SecretValue>) -> bool {
+    if !is_stored(bundle, version) {
+        return value.is_some_and(|value| value.since > version);
+    }
+    match value_in(bundle, version, name) {
+        Some(earlier) => since(value) != Some(earlier.since),
+        None => is_variable(value),
+    }
+}
+
+fn is_variable(value: Option<&SecretValue>) -> bool {
+    value.is_some_and(|value| value.variable.is_some())
+}
+
 /// The deploys since the one that serves, of which none has succeeded.
 struct Attempt {
     /// The version of the deploy that serves; zero if it has none.
@@ -112,25 +147,36 @@ struct Attempt {
 
 impl Attempt {
     fn of(state: &State, env: &Environment) -> Option<Self> {
-        let serving = state.deploys.get(&env.serving?).filter(|_| env.is_unsettled())?;
+        if !env.is_unsettled() {
+            return None;
+        }
+        let serving = state.deploys.get(&env.serving?)?;
         let latest = env.latest.and_then(|id| state.deploys.get(&id));
-        let failed = latest.filter(|it| it.kind == DeployKind::Secrets && it.state == DeployState::Failed);
-        Some(Self { serving: serving.secrets.unwrap_or(0), failed: failed.and_then(|it| it.secrets) })
+        let failed =
+            latest.filter(|deploy| deploy.kind == DeployKind::Secrets && deploy.state == DeployState::Failed);
+        Some(Self { serving: serving.secrets.unwrap_or(0), failed: failed.and_then(|deploy| deploy.secrets) })
     }
 
     /// The newest version whose value of this name did not come with these deploys. A secret that a user set meanwhile
     /// came with them only if its own rollout was the last, and failed.
     fn version_before(&self, bundle: &Bundle, name: &SecretKey) -> u32 {
         let was_plain = value_in(bundle, self.serving, name).is_some_and(SecretValue::is_plain);
-        let came_with_them = |number: u32| match value_in(bundle, number, name) {
-            Some(value) => {
-                value.since > self.serving
-                    && (value.origin == Origin::Apply || value.is_plain() || Some(value.since) == self.failed)
+
+        for number in bundle.versions.keys().rev().copied().take_while(|number| *number > self.serving) {
+            let came_with_attempt = match value_in(bundle, number, name) {
+                Some(value) => self.has_brought(value),
+                None => was_plain || Some(number) == self.failed,
+            };
+            if !came_with_attempt {
+                return number;
             }
-            None => was_plain || Some(number) == self.failed,
-        };
-        let mut newer = bundle.versions.keys().rev().copied().take_while(|number| *number > self.serving);
-        newer.find(|number| !came_with_them(*number)).unwrap_or(self.serving)
+        }
+        self.serving
+    }
+
+    fn has_brought(&self, value: &SecretValue) -> bool {
+        value.since > self.serving
+            && (value.origin == Origin::Apply || value.is_plain() || Some(value.since) == self.failed)
     }
 }
 

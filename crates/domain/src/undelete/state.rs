@@ -101,7 +101,9 @@ impl State {
     }
 
     pub(crate) fn apply_undelete(&mut self, envelope: &Envelope, event: &UndeleteEvent) {
-        self.count_event(event.describe().1, envelope.sequence);
+        let (_, subject) = event.describe();
+        self.count_event(subject, envelope.sequence);
+
         match event {
             UndeleteEvent::EnvKept { env, left, with_app } => {
                 let Some(mut kept) = self.capture_env(*env) else { return };

@@ -46,42 +46,51 @@ pub(crate) fn decide(
     let running = state.upgrades.running();
     match command {
         UpgradeCommand::Start { plan, confirmed } => {
-            check(state, plan.to, confirmed)?;
+            check_may_change_version(state, plan.to, confirmed)?;
             let event = UpgradeEvent::Started { plan: Arc::new(plan.clone()), confirmed: confirmed.clone() };
             Ok(done(vec![Event::Upgrade(event)], format!("started to install Holdfast {}", plan.to)))
         }
         UpgradeCommand::Keep { version } => Ok(done(Vec::new(), Obstacle::UpToDate(*version).to_string())),
         UpgradeCommand::Progress { after, step } => {
-            if context.actor != Actor::System || running.is_none_or(|upgrade| upgrade.changed != *after) {
+            let is_up_to_date = running.is_some_and(|upgrade| upgrade.changed == *after);
+            if context.actor != Actor::System || !is_up_to_date {
                 return Ok(Decision::default());
             }
-            Ok(done(
-                vec![Event::Upgrade(UpgradeEvent::Progressed(step.clone()))],
-                "recorded a step of the upgrade",
-            ))
+
+            let event = UpgradeEvent::Progressed(step.clone());
+            Ok(done(vec![Event::Upgrade(event)], "recorded a step of the upgrade"))
         }
         UpgradeCommand::Stop => {
             let Some(upgrade) = running else { return Ok(done(Vec::new(), "no upgrade is running")) };
-            let end = End::Stopped { why: "An operator has stopped it.".to_owned() };
-            let summary = match upgrade.turn.and_then(|host| upgrade.plan.hosts.get(host)) {
+            let current_host = upgrade.turn.and_then(|index| upgrade.plan.hosts.get(index));
+            let summary = match current_host {
                 Some(host) => {
                     format!("stopped the upgrade; if {} has begun to install, it finishes", host.name)
                 }
                 None => "stopped the upgrade".to_owned(),
             };
+
+            let end = End::Stopped { why: "An operator has stopped it.".to_owned() };
             Ok(done(vec![Event::Upgrade(UpgradeEvent::Progressed(Step::Ended(end)))], summary))
         }
         UpgradeCommand::Finalise { version, format, confirmed } => {
-            check(state, *version, confirmed)?;
+            check_may_change_version(state, *version, confirmed)?;
+
             let finalised = UpgradeEvent::Finalised { version: *version, confirmed: confirmed.clone() };
             let mut events = vec![Event::Upgrade(finalised)];
-            events.extend((*format > state.format).then_some(Event::FormatRaised { format: *format }));
+            if *format > state.format {
+                events.push(Event::FormatRaised { format: *format });
+            }
             Ok(done(events, format!("finalised Holdfast {version}")))
         }
     }
 }
 
-fn check(state: &State, version: ProgramVersion, confirmed: &Confirmed) -> Result<(), Rejection> {
+fn check_may_change_version(
+    state: &State,
+    version: ProgramVersion,
+    confirmed: &Confirmed,
+) -> Result<(), Rejection> {
     if let Some(upgrade) = state.upgrades.running() {
         return Err(conflict(
             format!("the upgrade to {}", upgrade.plan.to),

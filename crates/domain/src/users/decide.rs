@@ -63,20 +63,23 @@ fn set(
         let is = "holding several roles (change one with holdfast users grant NAME --role ROLE)";
         return Err(conflict(format!("user {}", person.name), is, "get one in place of all"));
     }
+
     let role = role.filter(|role| *role != person.role);
     check_role(role.unwrap_or(person.role))?;
     check_hash(hash.unwrap_or(&person.hash))?;
-    if let Some(role) = role {
-        keeps_owners(state, Actor::Person(id), &person.with_role(role), context.now)?;
-    }
+
     let mut events = Vec::new();
-    events.extend(role.map(|role| Event::UserRoleChanged { person: id, role }));
     if let Some(role) = role {
-        let ended = end_outgrown(state, id, person, &person.with_role(role), context)?;
+        let new_roles = person.with_role(role);
+        keeps_owners(state, Actor::Person(id), &new_roles, context.now)?;
+        events.push(Event::UserRoleChanged { person: id, role });
+
         // A new password replaces the old one and all tokens, so only the link is left to end.
-        events.extend(
-            ended.into_iter().filter(|event| hash.is_none() || matches!(event, Event::UserUnlinked { .. })),
-        );
+        let mut endings = end_outgrown(state, id, person, &new_roles, context)?;
+        if hash.is_some() {
+            endings.retain(|event| matches!(event, Event::UserUnlinked { .. }));
+        }
+        events.extend(endings);
     }
     if let Some(hash) = hash {
         events.push(Event::UserPasswordChanged { person: id, hash: hash.to_owned() });
@@ -98,29 +101,31 @@ fn remove(state: &State, id: PersonId, context: &Context) -> Result<Decision, Re
 fn link(state: &State, id: PersonId, identity: &Identity, context: &Context) -> Result<Decision, Rejection> {
     let person = find_user(state, id)?;
     check_user_unchanged(person, context)?;
-    let is_invalid = |text: &str, max_bytes: usize| text.is_empty() || text.len() > max_bytes;
-    if is_invalid(&identity.issuer, limits::OIDC_ISSUER_BYTES)
-        || is_invalid(&identity.subject, limits::OIDC_SUBJECT_BYTES)
-    {
+
+    let is_issuer_valid = (1..=limits::OIDC_ISSUER_BYTES).contains(&identity.issuer.len());
+    let is_subject_valid = (1..=limits::OIDC_SUBJECT_BYTES).contains(&identity.subject.len());
+    if !is_issuer_valid || !is_subject_valid {
         let what = "the identity".to_owned();
         return Err(Rejection::Invalid { what, why: "has an empty part or one that is too long" });
     }
-    match state.identities.get(identity) {
-        Some(linked) if *linked == id => {
+
+    if let Some(linked_id) = state.identities.get(identity) {
+        if *linked_id == id {
             return Ok(done(Vec::new(), format!("user {} is already linked to it", person.name)));
         }
-        Some(linked) => {
-            // An admin of the cluster learns who has claimed the identity in another org, and can unlink that user.
-            let sees_all =
-                state.has_role(context.actor, &[Role::Owner, Role::Admin], Some(RoleScope::Cluster));
-            let linked = state.people.get(linked).filter(|linked| sees_all || linked.org == person.org);
-            let elsewhere = "in use in another org (an admin of the cluster can unlink it there)";
-            let what = format!("this identity of {}", identity.issuer);
-            let is = linked.map_or(elsewhere.to_owned(), |linked| format!("linked to user {}", linked.name));
-            return Err(conflict(what, is, "be linked to another"));
-        }
-        None => {}
+
+        // An admin of the cluster learns who has claimed the identity in another org, and can unlink that user.
+        let sees_all_orgs =
+            state.has_role(context.actor, &[Role::Owner, Role::Admin], Some(RoleScope::Cluster));
+        let usage = match state.people.get(linked_id) {
+            Some(linked) if sees_all_orgs || linked.org == person.org => {
+                format!("linked to user {}", linked.name)
+            }
+            _ => "in use in another org (an admin of the cluster can unlink it there)".to_owned(),
+        };
+        return Err(conflict(format!("this identity of {}", identity.issuer), usage, "be linked to another"));
     }
+
     let mut events = vec![Event::UserLinked { person: id, identity: identity.clone() }];
     if person.link.is_some() {
         events.extend(revoke_tokens(state, id, context));

@@ -132,9 +132,6 @@ impl FromStr for Scope {
     type Err = ParseError;
 
     fn from_str(text: &str) -> Result<Self, ParseError> {
-        let is_word = |word: &str| {
-            !word.is_empty() && word.chars().all(|letter| letter.is_ascii_lowercase() || letter == '-')
-        };
         let act = text.strip_prefix("confirm:").and_then(|act| act.split_once('.'));
         match act {
             None if text == REVEAL => Ok(Self(text.to_owned())),
@@ -150,6 +147,10 @@ impl FromStr for Scope {
     }
 }
 
+fn is_word(text: &str) -> bool {
+    !text.is_empty() && text.chars().all(|letter| letter.is_ascii_lowercase() || letter == '-')
+}
+
 /// The user or program that a token belongs to.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
@@ -162,6 +163,7 @@ pub enum Holder {
 
 impl State {
     pub(crate) fn apply_person(&mut self, envelope: &Envelope, id: PersonId) {
+        // The origin of a password or a link that the event sets. It depends on the user's credentials before the event.
         let origin = match &envelope.event {
             Event::UserAdded { hash, .. } | Event::UserPasswordChanged { hash, .. } if !hash.is_empty() => {
                 self.origin_of(envelope.actor, Some(id))
@@ -169,44 +171,43 @@ impl State {
             Event::UserLinked { .. } => self.origin_of(envelope.actor, Some(id)),
             _ => Origin::default(),
         };
+
         if let Event::UserAdded { org, name, role, hash, .. } = envelope.event.clone() {
             self.person_names.insert(name.clone(), id);
-            let password = envelope.id;
-            let changed = envelope.id;
-            let sequence = envelope.sequence;
-            let link = None;
-            let removed = None;
-            let granted = Granted::new(self.default_roles(org, role), envelope.id);
-            let made = Person {
+            let person = Person {
                 org,
                 name,
                 role,
-                granted,
+                granted: Granted::new(self.default_roles(org, role), envelope.id),
                 hash,
-                password,
+                password: envelope.id,
                 password_origin: origin,
                 second_factor: None,
-                link,
+                link: None,
                 logins_revoked: EventId::ZERO,
-                changed,
+                changed: envelope.id,
                 changed_at: envelope.at,
-                removed,
-                sequence,
+                removed: None,
+                sequence: envelope.sequence,
             };
-            self.people.insert(id, made);
+            self.people.insert(id, person);
             return;
         }
+
         let Some(person) = self.people.get_mut(&id) else { return };
         person.changed = envelope.id;
         person.changed_at = envelope.at;
         person.sequence = envelope.sequence;
+
         match envelope.event.clone() {
             Event::UserRoleChanged { role, .. } => {
                 person.granted.set(person.with_role(role), envelope.id);
                 person.role = role;
             }
             Event::RolesSet { roles, .. } => {
-                person.role = person.granted.set(roles, envelope.id).unwrap_or(person.role);
+                if let Some(highest_role) = person.granted.set(roles, envelope.id) {
+                    person.role = highest_role;
+                }
             }
             Event::UserPasswordChanged { hash, .. } => {
                 person.hash = hash;
@@ -216,34 +217,38 @@ impl State {
             }
             Event::UserLinked { identity, .. } => {
                 let link = Link { identity: identity.clone(), event: envelope.id, origin };
-                if let Some(before) = person.link.replace(link) {
+                if let Some(old_link) = person.link.replace(link) {
                     person.logins_revoked = envelope.id;
-                    self.identities.remove(&before.identity);
+                    self.identities.remove(&old_link.identity);
                 }
                 self.identities.insert(identity, id);
             }
             Event::UserUnlinked { .. } => {
                 person.logins_revoked = envelope.id;
-                let before = person.link.take();
-                before.map(|before| self.identities.remove(&before.identity));
+                if let Some(link) = person.link.take() {
+                    self.identities.remove(&link.identity);
+                }
             }
             Event::UserRemoved { .. } => {
                 person.removed = Some(envelope.id);
                 person.hash.clear();
                 person.second_factor = None;
-                let link = person.link.take();
                 self.person_names.remove(&person.name);
-                link.map(|link| self.identities.remove(&link.identity));
-                let holder = Some(Holder::Person(id));
-                let own: Vec<TokenId> = self
-                    .tokens
-                    .iter()
-                    .filter(|(_, token)| token.holder == holder)
-                    .map(|(id, _)| *id)
-                    .collect();
-                own.into_iter().for_each(|token| self.kill_token(token));
+                if let Some(link) = person.link.take() {
+                    self.identities.remove(&link.identity);
+                }
+                self.kill_tokens_of(id);
             }
             _ => {}
+        }
+    }
+
+    fn kill_tokens_of(&mut self, person: PersonId) {
+        let holder = Some(Holder::Person(person));
+        let tokens: Vec<TokenId> =
+            self.tokens.iter().filter(|(_, token)| token.holder == holder).map(|(id, _)| *id).collect();
+        for token in tokens {
+            self.kill_token(token);
         }
     }
 }

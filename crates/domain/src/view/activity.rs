@@ -108,17 +108,29 @@ impl ActivityIndex {
             }
             _ => class.is_notable,
         };
-        let topic = is_listed.then(|| topic(envelope))??;
-        let first = self.request.filter(|(open, _)| Some(*open) == *request).map_or(*id, |(_, first)| first);
-        self.request = request.map(|request| (request, first));
+        if !is_listed {
+            return None;
+        }
+        let topic = topic(envelope)?;
+
+        let first_of_request = match self.request {
+            Some((last_request, first)) if Some(last_request) == *request => first,
+            _ => *id,
+        };
+        self.request = request.map(|request| (request, first_of_request));
+
+        // A request has one entry in a topic: its first event, unless that is minor and a later one is not.
         let events = &mut Arc::make_mut(self.topics.entry(topic).or_default()).events;
         let is_minor = class.rank == Rank::Minor;
-        if let Some(earlier) = events.get_max().copied().filter(|earlier| *earlier >= first) {
+        if let Some(earlier) = events.get_max().copied()
+            && earlier >= first_of_request
+        {
             if earlier != self.minor || is_minor {
                 return None;
             }
             events.remove(&earlier);
         }
+
         events.insert(*id);
         if events.len() > ACTIVITY_KEPT {
             events.remove_min();

@@ -180,6 +180,10 @@ impl NamespaceRow {
         self.releases.get((out.release as usize).checked_sub(1)?)
     }
 
+    fn current_parent(&self) -> Option<NamespaceId> {
+        self.parents.last().and_then(|(_, parent)| *parent)
+    }
+
     /// What it inherited from when an event was the newest.
     pub fn parent_at(&self, event: EventId) -> Option<NamespaceId> {
         self.parents.iter().rev().find(|(since, _)| *since <= event).and_then(|(_, parent)| *parent)
@@ -284,16 +288,23 @@ impl Configs {
 
     /// The review rules that apply to a namespace now.
     fn rules(&self, id: NamespaceId) -> Rules {
-        let parent = |row: &NamespaceRow| row.parents.last().and_then(|(_, parent)| *parent);
         let mut chain: Vec<&Settings> = Vec::new();
         let mut next = self.namespaces.get(&id);
-        let from = next.and_then(|row| parent(row));
+        let parent = next.and_then(|row| row.current_parent());
+
         while let Some(row) = next {
             chain.push(&row.settings);
-            let above = parent(row).filter(|_| chain.len() < limits::CONFIG_INHERITANCE_DEPTH_MAX);
-            next = above.and_then(|above| self.namespaces.get(&above));
+            if chain.len() >= limits::CONFIG_INHERITANCE_DEPTH_MAX {
+                break;
+            }
+            next = row.current_parent().and_then(|parent| self.namespaces.get(&parent));
         }
-        Rules::of(from, &chain)
+        Rules::of(parent, &chain)
+    }
+
+    fn namespace_mut(&mut self, id: NamespaceId, envelope: &Envelope) -> Result<&mut NamespaceRow, Fault> {
+        let row = self.namespaces.get_mut(&id).ok_or_else(|| missing(envelope, id))?;
+        Ok(Arc::make_mut(row))
     }
 
     fn publish(
@@ -303,20 +314,25 @@ impl Configs {
         mut row: Publication,
         envelope: &Envelope,
     ) -> Result<(), Fault> {
-        let found = self.namespaces.get_mut(&id).ok_or_else(|| missing(envelope, id))?;
-        let found = Arc::make_mut(found);
+        let namespace = self.namespace_mut(id, envelope)?;
+
         let mut touched = Vec::new();
         for (key, ProposedRow { base, became, held }) in edits {
-            let release = row.release;
-            let published = row.published;
-            let by = row.by;
-            let version = VersionRow { version: base + 1, release, became, held, published, by };
+            let version = VersionRow {
+                version: base + 1,
+                release: row.release,
+                became,
+                held,
+                published: row.published,
+                by: row.by,
+            };
             touched.push(key.clone());
-            found.keys.entry(key).or_default().push_back(version);
+            namespace.keys.entry(key).or_default().push_back(version);
             row.keys += 1;
         }
         row.touched = touched.into();
-        found.releases.push_back(row);
+
+        namespace.releases.push_back(row);
         self.moved.push_back((envelope.id, id));
         Ok(())
     }
@@ -328,11 +344,13 @@ impl Configs {
         if !self.namespaces.contains_key(namespace) {
             return Err(missing(envelope, namespace));
         }
+
         let why = break_glass.as_ref().map_or("", |confirmed| confirmed.reason.as_str());
         let what = if break_glass.is_some() { ChangeStepKind::BreakGlass } else { ChangeStepKind::Published };
         let row = self.step(*change, what, envelope, Some(*by), why)?;
         row.stage = Stage::Published;
         row.release = Some(*release);
+
         let edits = row.edits.clone();
         let note = row.title.clone();
         let publication = Publication {
@@ -349,23 +367,23 @@ impl Configs {
     /// Applies a rollout's advance to more or all readers.
     fn apply_outgoing(&mut self, event: &ConfigEvent, envelope: &Envelope) -> Result<(), Fault> {
         let id = event.namespace();
-        let found = self.namespaces.get_mut(&id).ok_or_else(|| missing(envelope, id))?;
-        let found = Arc::make_mut(found);
+        let namespace = self.namespace_mut(id, envelope)?;
         match event {
             ConfigEvent::RolloutStarted { release, stages, .. } => {
                 let moves = Vector::unit((envelope.id, 0));
-                let out = RolloutHistory { release: *release, stages: stages.clone(), moves, ended: None };
-                found.outgoing.push_back(out);
+                let rollout =
+                    RolloutHistory { release: *release, stages: stages.clone(), moves, ended: None };
+                namespace.outgoing.push_back(rollout);
             }
             ConfigEvent::RolloutAdvanced { stage, .. } => {
-                if let Some(out) = found.outgoing.back_mut() {
-                    out.moves.push_back((envelope.id, *stage));
+                if let Some(rollout) = namespace.outgoing.back_mut() {
+                    rollout.moves.push_back((envelope.id, *stage));
                 }
                 self.moved.push_back((envelope.id, id));
             }
             ConfigEvent::RolloutFinished { .. } => {
-                if let Some(out) = found.outgoing.back_mut() {
-                    out.ended = Some(envelope.id);
+                if let Some(rollout) = namespace.outgoing.back_mut() {
+                    rollout.ended = Some(envelope.id);
                 }
                 self.moved.push_back((envelope.id, id));
             }
@@ -377,28 +395,32 @@ impl Configs {
     /// Applies an abort: each key of the rollout returns to its previous version.
     fn apply_aborted(&mut self, event: &ConfigEvent, envelope: &Envelope) -> Result<(), Fault> {
         let ConfigEvent::RolloutAborted { namespace, by, release, keys, why } = event else { return Ok(()) };
-        let found = self.namespaces.get(namespace).ok_or_else(|| missing(envelope, namespace))?;
-        let restored = keys.iter().map(|key| {
-            let versions = found.keys.get(key);
-            let base = versions.map_or(0, |versions| versions.len());
-            let before = versions.and_then(|versions| versions.get(base.checked_sub(2)?));
-            let (became, held) =
-                before.map_or((VersionEffect::Inherited, envelope.id), |row| (row.became, row.held));
-            (key.clone(), ProposedRow { base: base as u32, became, held })
-        });
-        let restored: Vec<_> = restored.collect();
-        if let Some(found) = self.namespaces.get_mut(namespace)
-            && let Some(out) = Arc::make_mut(found).outgoing.back_mut()
-        {
-            out.ended = Some(envelope.id);
+        let row = self.namespace_mut(*namespace, envelope)?;
+
+        let mut restored = Vec::new();
+        for key in keys {
+            let versions = row.keys.get(key);
+            let count = versions.map_or(0, Vector::len);
+            let base = count as u32;
+            // The newest version is that of the rollout. A key that had no version before inherits its value again.
+            let edit = match versions.and_then(|versions| versions.get(count.checked_sub(2)?)) {
+                Some(previous) => ProposedRow { base, became: previous.became, held: previous.held },
+                None => ProposedRow { base, became: VersionEffect::Inherited, held: envelope.id },
+            };
+            restored.push((key.clone(), edit));
         }
+
+        if let Some(rollout) = row.outgoing.back_mut() {
+            rollout.ended = Some(envelope.id);
+        }
+
         let why = if why.is_empty() { String::new() } else { format!(": {why}") };
         let note = format!("release {} was aborted{why}", release.saturating_sub(1));
         let publication = Publication::new(*release, *by, note.into(), envelope);
         self.publish(*namespace, restored.into_iter(), publication, envelope)
     }
 
-    /// A change, with one more step.
+    /// Adds a step to the history of a change, and returns the change for further edits.
     fn step(
         &mut self,
         id: ChangeId,
@@ -416,7 +438,7 @@ impl Configs {
     fn apply_namespace(&mut self, event: &ConfigEvent, envelope: &Envelope) -> Result<(), Fault> {
         match event {
             ConfigEvent::NamespaceCreated { namespace, org, path, parent, settings, .. } => {
-                let made = NamespaceRow {
+                let row = NamespaceRow {
                     org: *org,
                     path: path.clone(),
                     keys: OrdMap::new(),
@@ -427,43 +449,32 @@ impl Configs {
                     created: Mark::of(envelope),
                     deleted: None,
                 };
-                self.namespaces.insert(*namespace, Arc::new(made));
+                self.namespaces.insert(*namespace, Arc::new(row));
             }
             ConfigEvent::NamespaceSet { namespace, parent, settings, .. } => {
-                let before = self.rules(*namespace);
-                let found = self.namespaces.get_mut(namespace);
-                let found = Arc::make_mut(found.ok_or_else(|| missing(envelope, namespace))?);
-                found.settings = settings.clone();
-                if found.parents.last().is_none_or(|(_, before)| before != parent) {
-                    found.parents.push_back((envelope.id, *parent));
+                let old_rules = self.rules(*namespace);
+
+                let row = self.namespace_mut(*namespace, envelope)?;
+                row.settings = settings.clone();
+                if row.parents.last().is_none_or(|(_, old_parent)| old_parent != parent) {
+                    row.parents.push_back((envelope.id, *parent));
                     self.moved.push_back((envelope.id, *namespace));
                 }
-                if self.rules(*namespace).are_looser_than(&before) {
+
+                if self.rules(*namespace).are_looser_than(&old_rules) {
                     self.lowered.note(envelope);
                 }
             }
             ConfigEvent::NamespaceDeleted { namespace, .. } => {
-                let was_reviewed = !self.rules(*namespace).direct;
-                let found = self.namespaces.get_mut(namespace);
-                let found = found.ok_or_else(|| missing(envelope, namespace))?;
-                Arc::make_mut(found).deleted = Some(Mark::of(envelope));
-                // Another that is made in its place begins without rules.
-                if was_reviewed {
+                let required_reviews = !self.rules(*namespace).direct;
+                self.namespace_mut(*namespace, envelope)?.deleted = Some(Mark::of(envelope));
+
+                // A deletion can bypass reviews, because a new namespace at the same path begins without rules.
+                if required_reviews {
                     self.lowered.note(envelope);
                 }
                 self.moved.push_back((envelope.id, *namespace));
-                let is_open = |row: &ChangeRow| !matches!(row.stage, Stage::Published | Stage::Withdrawn);
-                let open = self.changes_of(*namespace).filter(|(_, row)| is_open(row));
-                for id in open.map(|(id, _)| id).collect::<Vec<_>>() {
-                    let row = self.step(
-                        id,
-                        ChangeStepKind::NamespaceDeleted,
-                        envelope,
-                        None,
-                        "the namespace was deleted",
-                    )?;
-                    row.stage = Stage::Withdrawn;
-                }
+                self.withdraw_open_changes(*namespace, envelope)?;
             }
             ConfigEvent::Written { namespace, by, release, edits, note } => {
                 let publication = Publication::new(*release, *by, note.clone(), envelope);
@@ -475,10 +486,24 @@ impl Configs {
         Ok(())
     }
 
+    fn withdraw_open_changes(&mut self, namespace: NamespaceId, envelope: &Envelope) -> Result<(), Fault> {
+        let open: Vec<ChangeId> = self
+            .changes_of(namespace)
+            .filter(|(_, row)| !matches!(row.stage, Stage::Published | Stage::Withdrawn))
+            .map(|(id, _)| id)
+            .collect();
+        for id in open {
+            let row =
+                self.step(id, ChangeStepKind::NamespaceDeleted, envelope, None, "the namespace was deleted")?;
+            row.stage = Stage::Withdrawn;
+        }
+        Ok(())
+    }
+
     fn apply_change(&mut self, event: &ConfigEvent, envelope: &Envelope) -> Result<(), Fault> {
         match event {
             ConfigEvent::Drafted { change, namespace, by, title, edits } => {
-                let made = ChangeRow {
+                let row = ChangeRow {
                     namespace: *namespace,
                     title: title.clone(),
                     author: *by,
@@ -492,14 +517,17 @@ impl Configs {
                     drafted: Mark::of(envelope),
                     changed: Mark::of(envelope),
                 };
-                self.changes.insert(*change, Arc::new(made));
+                self.changes.insert(*change, Arc::new(row));
                 self.of_namespace.insert((*namespace, *change));
                 self.step(*change, ChangeStepKind::Drafted, envelope, Some(*by), "")?;
             }
             ConfigEvent::Edited { change, by, title, edits, dropped, rebased, .. } => {
                 let row = self.step(*change, ChangeStepKind::Edited, envelope, Some(*by), "")?;
                 row.returns_to(Stage::Draft);
-                row.title = title.clone().unwrap_or_else(|| row.title.clone());
+                if let Some(title) = title {
+                    row.title = title.clone();
+                }
+
                 for key in dropped {
                     row.edits.remove(key);
                 }
@@ -511,25 +539,15 @@ impl Configs {
                 row.edits.extend(edits.iter().map(|edit| (edit.key.clone(), proposed(edit, envelope))));
             }
             ConfigEvent::Submitted { change, by, revision, hash, stage, .. } => {
-                let row = self.step(
-                    *change,
-                    ChangeStepKind::Submitted,
-                    envelope,
-                    Some(*by),
-                    &format!("revision {revision}"),
-                )?;
+                let text = format!("revision {revision}");
+                let row = self.step(*change, ChangeStepKind::Submitted, envelope, Some(*by), &text)?;
                 row.returns_to(*stage);
                 row.revision = *revision;
                 row.hash = *hash;
             }
             ConfigEvent::Approved { change, by, revision, stage, .. } => {
-                let row = self.step(
-                    *change,
-                    ChangeStepKind::Approved,
-                    envelope,
-                    Some(*by),
-                    &format!("revision {revision}"),
-                )?;
+                let text = format!("revision {revision}");
+                let row = self.step(*change, ChangeStepKind::Approved, envelope, Some(*by), &text)?;
                 row.stage = *stage;
                 row.approvals += 1;
             }
@@ -537,20 +555,21 @@ impl Configs {
                 self.step(*change, ChangeStepKind::Commented, envelope, Some(*by), text)?;
             }
             ConfigEvent::Rejected { change, by, reason, .. } => {
-                self.step(*change, ChangeStepKind::Rejected, envelope, Some(*by), reason)?
-                    .returns_to(Stage::Rejected);
+                let row = self.step(*change, ChangeStepKind::Rejected, envelope, Some(*by), reason)?;
+                row.returns_to(Stage::Rejected);
             }
             ConfigEvent::Withdrawn { change, by, reason, .. } => {
-                self.step(*change, ChangeStepKind::Withdrawn, envelope, Some(*by), reason)?.stage =
-                    Stage::Withdrawn;
+                let row = self.step(*change, ChangeStepKind::Withdrawn, envelope, Some(*by), reason)?;
+                row.stage = Stage::Withdrawn;
             }
             ConfigEvent::Reopened { change, release, keys, .. } => {
                 let keys: Vec<&str> = keys.iter().map(ConfigKey::as_str).collect();
                 let text = format!("release {release} moved {}: approvals are void", keys.join(", "));
-                self.step(*change, ChangeStepKind::Reopened, envelope, None, &text)?.returns_to(Stage::Draft);
+                let row = self.step(*change, ChangeStepKind::Reopened, envelope, None, &text)?;
+                row.returns_to(Stage::Draft);
             }
             ConfigEvent::Scheduled { change, by, at, .. } => {
-                let text = at.map_or("not any more".to_owned(), |at: Timestamp| at.to_string());
+                let text = at.as_ref().map_or("not any more".to_owned(), Timestamp::to_string);
                 self.step(*change, ChangeStepKind::Scheduled, envelope, Some(*by), &text)?;
             }
             ConfigEvent::Suspended { change, why, .. } => {

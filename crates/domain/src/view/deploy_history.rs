@@ -69,51 +69,51 @@ impl View for DeployHistory {
             self.follow_instance(envelope, instance);
         }
         self.activity.apply(envelope);
-        let (id, state) = match &envelope.event {
-            Event::DeployStarted { .. } => {
-                self.start(envelope);
-                return Ok(());
-            }
+
+        match &envelope.event {
+            Event::DeployStarted { .. } => self.start(envelope),
+            Event::DeployRolling { deploy } => self.add_step(envelope, *deploy, DeployState::Rolling)?,
+            Event::DeployCutOver { deploy } => self.add_step(envelope, *deploy, DeployState::Cutover)?,
+            Event::DeploySucceeded { deploy } => self.add_step(envelope, *deploy, DeployState::Succeeded)?,
+            Event::DeployFailed { deploy, .. } => self.add_step(envelope, *deploy, DeployState::Failed)?,
             Event::Undelete(UndeleteEvent::EnvKept { env, .. }) => {
                 self.kept.insert(*env);
-                return Ok(());
             }
             Event::Undelete(UndeleteEvent::EnvUndeleted { env, .. }) => {
                 self.kept.remove(env);
-                return Ok(());
             }
-            Event::EnvironmentDeleted { env, .. } if self.kept.contains(env) => return Ok(()),
+            // An environment that can be brought back keeps its deploys until it is purged.
+            Event::EnvironmentDeleted { env, .. } if self.kept.contains(env) => {}
             Event::EnvironmentDeleted { env, .. }
             | Event::Undelete(UndeleteEvent::Purged { id: KeptId::Env(env), .. }) => {
                 self.kept.remove(env);
                 for deploy in self.envs.remove(env).unwrap_or_default() {
                     self.deploys.remove(&deploy);
                 }
-                return Ok(());
             }
-            // The instances of a removed node are never collected.
+            // No report will ever remove the instances of a removed node, so they are dropped here.
             Event::NodeRemoved { node, .. } => {
                 let others = self.placed.iter().filter(|(_, placed)| placed.node != *node);
                 self.placed = others.map(|(id, placed)| (*id, Arc::clone(placed))).collect();
-                return Ok(());
             }
-            Event::DeployRolling { deploy } => (*deploy, DeployState::Rolling),
-            Event::DeployCutOver { deploy } => (*deploy, DeployState::Cutover),
-            Event::DeploySucceeded { deploy } => (*deploy, DeployState::Succeeded),
-            Event::DeployFailed { deploy, .. } => (*deploy, DeployState::Failed),
-            _ => return Ok(()),
-        };
-        let deploy = Arc::make_mut(self.deploys.get_mut(&id).ok_or_else(|| missing(envelope, id))?);
-        deploy.state = state;
-        deploy.steps.push(DeployStep { state, mark: Mark::of(envelope) });
-        if let Event::DeployFailed { failure, .. } = &envelope.event {
-            deploy.failure = Some(failure.clone());
+            _ => {}
         }
         Ok(())
     }
 }
 
 impl DeployHistory {
+    fn add_step(&mut self, envelope: &Envelope, id: DeployId, state: DeployState) -> Result<(), Fault> {
+        let row = self.deploys.get_mut(&id).ok_or_else(|| missing(envelope, id))?;
+        let row = Arc::make_mut(row);
+        row.state = state;
+        row.steps.push(DeployStep { state, mark: Mark::of(envelope) });
+        if let Event::DeployFailed { failure, .. } = &envelope.event {
+            row.failure = Some(failure.clone());
+        }
+        Ok(())
+    }
+
     fn start(&mut self, envelope: &Envelope) {
         let Event::DeployStarted { deploy, env, release, kind, deadline, attempts, .. } = envelope.event
         else {
@@ -123,9 +123,10 @@ impl DeployHistory {
         let steps = vec![DeployStep { state, mark: Mark::of(envelope) }];
         let by = envelope.actor;
         let timeline = Timeline::default();
-        let made =
+        let row =
             DeployRow { env, release, kind, by, state, deadline, attempts, failure: None, steps, timeline };
-        self.deploys.insert(deploy, Arc::new(made));
+        self.deploys.insert(deploy, Arc::new(row));
+
         let all = self.envs.entry(env).or_default();
         all.push(deploy);
         if let Some(old) = all.iter().rev().nth(TIMELINES_KEPT)

@@ -61,6 +61,13 @@ pub struct Bar {
     pub reason: Option<String>,
 }
 
+impl Bar {
+    fn last_entered(&self, phase: Phase) -> Option<Timestamp> {
+        let (_, since) = self.phases.iter().rfind(|(entered, _)| *entered == phase)?;
+        Some(*since)
+    }
+}
+
 /// The instances and runs that a deploy has placed or drained, in that order.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Timeline {
@@ -73,20 +80,25 @@ pub struct Timeline {
 impl Timeline {
     /// The new instance that failed last; if none did, one that waited or was never ready.
     pub fn suspect(&self) -> Option<InstanceId> {
-        let last = |bar: &Bar, phase: Phase| bar.phases.iter().rfind(|it| it.0 == phase).map(|it| it.1);
-        let rank =
-            |bar: &&Bar| (last(bar, Phase::Failed), last(bar, Phase::Ready).is_none(), bar.reason.is_some());
-        self.bars.iter().filter(|bar| !bar.is_old).max_by_key(rank).map(|bar| bar.instance)
+        let new_bars = self.bars.iter().filter(|bar| !bar.is_old);
+        let suspect = new_bars.max_by_key(|bar| {
+            let last_failure = bar.last_entered(Phase::Failed);
+            let was_never_ready = bar.last_entered(Phase::Ready).is_none();
+            (last_failure, was_never_ready, bar.reason.is_some())
+        })?;
+        Some(suspect.instance)
     }
 
-    fn advance(&mut self, index: usize, (phase, reason): (Phase, Option<String>), at: Timestamp) {
+    fn advance(&mut self, index: usize, phase: Phase, reason: Option<String>, at: Timestamp) {
         let bar = &mut self.bars[index];
         let last = bar.phases.last().map(|(last, _)| *last);
         // Reports can follow the order to drain, and do not undo it.
         if last == Some(Phase::Ended) || (last == Some(Phase::Draining) && phase != Phase::Ended) {
             return;
         }
-        bar.reason = reason.or(bar.reason.take());
+        if reason.is_some() {
+            bar.reason = reason;
+        }
         if last == Some(phase) {
             return;
         }
@@ -100,9 +112,40 @@ impl Timeline {
 
 impl DeployHistory {
     /// Records an event of an instance in the deploy that is under way in its environment.
-    pub(super) fn follow_instance(&mut self, envelope: &Envelope, instance: InstanceId) -> Option<()> {
-        let (placed, placed_by) = match &envelope.event {
-            Event::InstanceAllocated { env, process, release, deploy, node, .. } => {
+    pub(super) fn follow_instance(&mut self, envelope: &Envelope, instance: InstanceId) {
+        let Some(placed) = self.track_placement(&envelope.event, instance) else { return };
+        let Some((phase, reason)) = phase_of(&envelope.event) else { return };
+        let Some(&newest_id) = self.envs.get(&placed.env).and_then(|deploys| deploys.last()) else { return };
+        let Some(deploy) = self.deploys.get_mut(&newest_id) else { return };
+        if !deploy.state.is_active() {
+            return;
+        }
+
+        if let Some(index) = deploy.timeline.bars.iter().position(|bar| bar.instance == instance) {
+            Arc::make_mut(deploy).timeline.advance(index, phase, reason, envelope.at);
+            return;
+        }
+
+        // An instance gets a bar when this deploy places it or drains it.
+        let is_new = matches!(envelope.event, Event::InstanceAllocated { deploy, .. } if deploy == newest_id);
+        let is_old = phase == Phase::Draining;
+        if !is_new && !is_old {
+            return;
+        }
+
+        let timeline = &mut Arc::make_mut(deploy).timeline;
+        if timeline.bars.len() == BARS_MAX {
+            timeline.is_partial = true;
+        } else {
+            let phases = vec![(phase, envelope.at)];
+            timeline.bars.push(Bar { instance, placed, is_old, phases, reason: None });
+        }
+    }
+
+    /// Returns the placement of an instance, which is remembered from its allocation until it is collected.
+    fn track_placement(&mut self, event: &Event, instance: InstanceId) -> Option<Arc<InstancePlacement>> {
+        match event {
+            Event::InstanceAllocated { env, process, release, node, .. } => {
                 let placed = Arc::new(InstancePlacement {
                     env: *env,
                     process: process.clone(),
@@ -110,43 +153,20 @@ impl DeployHistory {
                     node: *node,
                 });
                 self.placed.insert(instance, Arc::clone(&placed));
-                (placed, Some(*deploy))
+                Some(placed)
             }
-            Event::InstanceChanged { change: Change::Collected, .. } => {
-                (self.placed.remove(&instance)?, None)
-            }
-            _ => (Arc::clone(self.placed.get(&instance)?), None),
-        };
-        let id = *self.envs.get(&placed.env)?.last()?;
-        let deploy = self.deploys.get(&id).filter(|deploy| deploy.state.is_active())?;
-        let step = phase_of(&envelope.event)?;
-        let index = deploy.timeline.bars.iter().position(|bar| bar.instance == instance);
-        let is_old = step.0 == Phase::Draining;
-        if index.is_none() && !is_old && placed_by != Some(id) {
-            return None;
+            Event::InstanceChanged { change: Change::Collected, .. } => self.placed.remove(&instance),
+            _ => self.placed.get(&instance).cloned(),
         }
-        let timeline = &mut Arc::make_mut(self.deploys.get_mut(&id)?).timeline;
-        match index {
-            Some(index) => timeline.advance(index, step, envelope.at),
-            None if timeline.bars.len() == BARS_MAX => timeline.is_partial = true,
-            None => {
-                let phases = vec![(step.0, envelope.at)];
-                timeline.bars.push(Bar { instance, placed, is_old, phases, reason: None });
-            }
-        }
-        Some(())
     }
 }
 
-/// The phase that an event begins, and why.
+/// Returns the phase that an event begins, with the reason if the instance waits or has failed.
 fn phase_of(event: &Event) -> Option<(Phase, Option<String>)> {
-    let because = |reason: &Reason, detail: &str| {
-        Some(if detail.is_empty() { reason.to_string() } else { format!("{reason}: {detail}") })
-    };
-    Some(match event {
+    let phase_and_reason = match event {
         Event::InstanceAllocated { .. } => (Phase::Waiting, None),
         Event::InstanceDraining { .. } => (Phase::Draining, None),
-        Event::InstanceLost { .. } => (Phase::Failed, because(&Reason::NodeLost, "")),
+        Event::InstanceLost { .. } => (Phase::Failed, Some(Reason::NodeLost.to_string())),
         Event::InstanceChanged { change: Change::Ended(end), .. }
         | Event::Run(RunEvent::Judged { end, .. }) => match end.outcome {
             Outcome::Succeeded => (Phase::Ended, None),
@@ -158,17 +178,22 @@ fn phase_of(event: &Event) -> Option<(Phase, Option<String>)> {
             Change::Booting | Change::Restarting => (Phase::Starting, None),
             Change::Finished => (Phase::Ended, None),
             Change::Ready => (Phase::Ready, None),
-            // The instance's program goes on running.
-            Change::Waiting { reason: reason @ Reason::HealthTimeout, detail } => {
-                (Phase::Starting, because(reason, detail))
+            // An instance whose health check has timed out is still starting, because its program goes on running.
+            Change::Waiting { reason: Reason::HealthTimeout, detail } => {
+                (Phase::Starting, Some(reason_text(Reason::HealthTimeout, detail)))
             }
-            Change::Waiting { reason, detail } => (Phase::Waiting, because(reason, detail)),
-            Change::Unready { detail } => (Phase::Failed, because(&Reason::HealthLost, detail)),
+            Change::Waiting { reason, detail } => (Phase::Waiting, Some(reason_text(*reason, detail))),
+            Change::Unready { detail } => (Phase::Failed, Some(reason_text(Reason::HealthLost, detail))),
             Change::Crashed { reason, detail, .. } | Change::Failed { reason, detail } => {
-                (Phase::Failed, because(reason, detail))
+                (Phase::Failed, Some(reason_text(*reason, detail)))
             }
             Change::Stopped | Change::Collected | Change::Ended(_) => (Phase::Ended, None),
         },
         _ => return None,
-    })
+    };
+    Some(phase_and_reason)
+}
+
+fn reason_text(reason: Reason, detail: &str) -> String {
+    if detail.is_empty() { reason.to_string() } else { format!("{reason}: {detail}") }
 }

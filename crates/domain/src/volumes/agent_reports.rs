@@ -14,8 +14,8 @@ use holdfast_types::{
 };
 use std::collections::{BTreeMap, BTreeSet};
 
-/// Applies what an agent reports. A report about an unknown volume, or one of another node, is ignored: a log that was
-/// restored may not know it.
+/// Turns an agent's report about a volume into events. A report about an unknown volume, or about one of another node, is
+/// ignored, because a restored log may not know that volume.
 pub(super) fn decide(
     state: &State,
     node: NodeId,
@@ -25,29 +25,36 @@ pub(super) fn decide(
     let Some(volume) = state.volumes.get(id).filter(|volume| volume.node == node && !volume.is_gone()) else {
         return Ok(Decision::default());
     };
-    let mut report = bounded(report)?;
-    // The agent of a fenced volume does not know what another has pruned.
-    let is_known = |backup: &Backup| volume.report.backups.iter().any(|it| it.id == backup.id);
-    report.backups.retain(|backup| Some(backup.at) > volume.pruned_until || is_known(backup));
+
+    let mut report = truncated(report)?;
+    // The agent of a fenced volume may still list backups that another agent has pruned. They must not come back.
+    report.backups.retain(|backup| {
+        let is_recorded = volume.report.backups.iter().any(|recorded| recorded.id == backup.id);
+        is_recorded || volume.pruned_until.is_none_or(|pruned| backup.at > pruned)
+    });
     if !state.supports(Feature::V1_1) {
         report.damage = Damage::default();
         report.replayed = None;
     }
-    let changes = match &report.condition {
-        _ if report.sequence > volume.report.sequence => differences(volume, &report),
-        // An agent that lost its record counts anew. That the data is gone holds whenever it is said.
-        gone @ (Condition::Damaged(_) | Condition::Deleted)
-            if volume.report.condition == Condition::Ready || volume.desired == DesiredVolume::Deleted =>
-        {
-            condition(volume, gone).into_iter().collect()
-        }
-        _ => Vec::new(),
+
+    // An agent that has lost its record restarts its sequence. So a report of lost data counts even if it seems old.
+    let reports_loss = matches!(report.condition, Condition::Damaged(_) | Condition::Deleted);
+    let accepts_loss =
+        volume.report.condition == Condition::Ready || volume.desired == DesiredVolume::Deleted;
+    let changes = if report.sequence > volume.report.sequence {
+        differences(volume, &report)
+    } else if reports_loss && accepts_loss {
+        Vec::from_iter(condition_change(volume, &report.condition))
+    } else {
+        Vec::new()
     };
-    let is_restored = volume.is_pending && changes.contains(&VolumeChange::Condition(Condition::Ready));
-    let changed =
-        |change| Event::Volume(VolumeEvent::Changed { volume: id, report: report.sequence, change });
-    let mut events: Vec<Event> = changes.into_iter().map(changed).collect();
-    if let Some(old) = volume.replaces.filter(|_| is_restored) {
+    let finishes_restore = volume.is_pending && changes.contains(&VolumeChange::Condition(Condition::Ready));
+
+    let mut events = Vec::new();
+    for change in changes {
+        events.push(Event::Volume(VolumeEvent::Changed { volume: id, report: report.sequence, change }));
+    }
+    if finishes_restore && let Some(old) = volume.replaces {
         events.extend(fence(state, old, id));
     }
     events.extend(backup_history::forgotten(state, id, &report.forgotten));
@@ -58,138 +65,240 @@ pub(super) fn decide(
 fn fence(state: &State, old: VolumeId, by: VolumeId) -> Vec<Event> {
     let mut events = vec![Event::Volume(VolumeEvent::Fenced { volume: old, by })];
     for &instance in state.volumes.get(old).into_iter().flat_map(|old| &old.instances) {
-        let Some(found) = state.instances.get(&instance).filter(|found| !found.released) else { continue };
-        events
-            .extend((found.state != InstanceState::Draining).then_some(Event::InstanceDraining { instance }));
+        let Some(record) = state.instances.get(&instance).filter(|record| !record.released) else { continue };
+        if record.state != InstanceState::Draining {
+            events.push(Event::InstanceDraining { instance });
+        }
         events.push(Event::InstanceReleased { instance, forced: true });
     }
     events
 }
 
-/// The report with its texts and lists cut.
-fn bounded(report: &VolumeReport) -> Result<VolumeReport, Rejection> {
-    // An agent whose pruning fails, or is not done yet, has more than it is to keep.
-    let max = 2 * limits::VOLUME_BACKUPS as usize;
+/// Returns a copy of a report without duplicates, and with its lists and texts cut to their limits. Rejects a report whose
+/// other parts are too large.
+fn truncated(report: &VolumeReport) -> Result<VolumeReport, Rejection> {
     at_most("snapshots in a report", report.snapshots.len(), 4 * limits::VOLUME_SNAPSHOTS)?;
     let mut report = report.clone();
     report.snapshots.sort_by_key(|snapshot| snapshot.number);
     report.snapshots.dedup_by_key(|snapshot| snapshot.number);
-    let mut ids = BTreeSet::new();
-    report.backups.retain(|backup| ids.insert(backup.id.clone()));
-    let proven = report.backups.iter().rposition(|backup| backup.proof.is_some());
-    let oldest = report.backups.len().saturating_sub(max);
-    let mut indexes = 0..;
-    report.backups.retain(|_| indexes.next().is_some_and(|index| index >= oldest || Some(index) == proven));
+
+    // An agent has more backups than it should keep while its pruning fails or is not done yet.
+    let max_backups = 2 * limits::VOLUME_BACKUPS as usize;
+    report.backups = newest_backups(report.backups, max_backups);
     for Backup { id, repository, .. } in &report.backups {
         at_most("bytes of a backup's id", id.len(), 64)?;
         at_most("bytes of a repository's URL", repository.len(), 2 * BACKUP_STORE_URL_BYTES)?;
     }
-    at_most("damaged backups in a report", report.damage.backups.len(), 2 * max)?;
+
+    at_most("damaged backups in a report", report.damage.backups.len(), 2 * max_backups)?;
     at_most("breaks of WAL in a report", report.damage.wal.len(), Damage::BREAKS_MAX)?;
     for id in &report.damage.backups {
         at_most("bytes of a backup's id", id.len(), 64)?;
     }
+
     while report.results.len() > 4 * limits::VOLUME_TASKS {
         report.results.pop_first();
     }
     while report.archive.ends.len() > holdfast_types::database::SERIES_MAX {
         report.archive.ends.pop_first();
     }
-    let others =
-        [&mut report.grow_error, &mut report.archive.failure, &mut report.archive.gap].into_iter().flatten();
-    let condition = match &mut report.condition {
-        Condition::Failed(text) | Condition::Damaged(text) => Some(text),
-        _ => None,
-    };
-    let failures = [&mut report.backup_failure, &mut report.verify_failure].into_iter().flatten();
-    let results = report.results.values_mut().filter_map(|result| match result {
-        TaskResult::Backup(text) | TaskResult::Failed(text) => Some(text),
-        TaskResult::Snapshot(_) => None,
-    });
-    for text in failures.map(|it| &mut it.error).chain(results).chain(condition).chain(others) {
+
+    for text in free_texts(&mut report) {
         text.truncate(text.floor_char_boundary(limits::VOLUME_ERROR_BYTES));
     }
     Ok(report)
 }
 
-/// A volume that was ready is never being created again.
-fn condition(volume: &Volume, reported: &Condition) -> Option<VolumeChange> {
-    let goes_back = volume.ready.is_some() && *reported == Condition::Creating;
-    (*reported != volume.report.condition && !goes_back).then(|| VolumeChange::Condition(reported.clone()))
+/// Keeps the last `count` distinct backups, and the last proven one even if it is older.
+fn newest_backups(mut backups: Vec<Backup>, count: usize) -> Vec<Backup> {
+    let mut ids = BTreeSet::new();
+    backups.retain(|backup| ids.insert(backup.id.clone()));
+
+    let last_proven = backups.iter().rposition(|backup| backup.proof.is_some());
+    let first_kept = backups.len().saturating_sub(count);
+    backups
+        .into_iter()
+        .enumerate()
+        .filter(|(index, _)| *index >= first_kept || Some(*index) == last_proven)
+        .map(|(_, backup)| backup)
+        .collect()
 }
 
-/// What has changed, in the order in which it usually happens. The result of a task follows what the task made.
+/// The error messages and task results in a report, whose length the agent chooses.
+fn free_texts(report: &mut VolumeReport) -> Vec<&mut String> {
+    let mut texts = Vec::new();
+    texts.extend(report.grow_error.as_mut());
+    texts.extend(report.archive.failure.as_mut());
+    texts.extend(report.archive.gap.as_mut());
+    texts.extend(report.backup_failure.as_mut().map(|failure| &mut failure.error));
+    texts.extend(report.verify_failure.as_mut().map(|failure| &mut failure.error));
+
+    if let Condition::Failed(text) | Condition::Damaged(text) = &mut report.condition {
+        texts.push(text);
+    }
+    for result in report.results.values_mut() {
+        match result {
+            TaskResult::Backup(text) | TaskResult::Failed(text) => texts.push(text),
+            TaskResult::Snapshot(_) => {}
+        }
+    }
+    texts
+}
+
+/// The change to a reported condition, if that is new. A volume that was ready never goes back to being created.
+fn condition_change(volume: &Volume, reported: &Condition) -> Option<VolumeChange> {
+    let goes_back = volume.ready.is_some() && *reported == Condition::Creating;
+    if goes_back || *reported == volume.report.condition {
+        return None;
+    }
+    Some(VolumeChange::Condition(reported.clone()))
+}
+
+/// Lists what a new report changes about a volume, in the order in which such changes usually happen. The result of a task
+/// comes after the snapshot or backup that the task made.
 fn differences(volume: &Volume, new: &VolumeReport) -> Vec<VolumeChange> {
     let old = &volume.report;
-    let mut changes: Vec<_> = condition(volume, &new.condition).into_iter().collect();
-    // A removed volume has nothing to tell, and its backups stay.
+    let mut changes = Vec::from_iter(condition_change(volume, &new.condition));
+    // The rest of the report about a removed volume is ignored, so that the log keeps its backups.
     if new.condition == Condition::Deleted {
         return changes;
     }
-    let mut add = |differs: bool, change| changes.extend(differs.then_some(change));
-    // The first size is the planned one, unless the report says otherwise.
-    let size = if volume.ready.is_some() { old.size } else { volume.size };
-    let has_grown =
-        new.condition == Condition::Ready && (size, &old.grow_error) != (new.size, &new.grow_error);
-    add(has_grown, VolumeChange::Size(new.size, new.grow_error.clone()));
-    let gone: Vec<u32> =
-        old.snapshots.iter().filter(|it| !new.snapshots.contains(it)).map(|it| it.number).collect();
-    let taken: Vec<_> = new.snapshots.iter().filter(|it| !old.snapshots.contains(it)).cloned().collect();
-    add(!gone.is_empty(), VolumeChange::SnapshotsRemoved(gone));
-    add(!taken.is_empty(), VolumeChange::SnapshotsTaken(taken));
-    if let Some(handover) = new.handover {
-        add(old.handover != new.handover, VolumeChange::HandedOver(handover));
+
+    // Until a volume has been ready, it counts as having its planned size.
+    let old_size = if volume.ready.is_some() { old.size } else { volume.size };
+    if new.condition == Condition::Ready && (new.size != old_size || new.grow_error != old.grow_error) {
+        changes.push(VolumeChange::Size(new.size, new.grow_error.clone()));
     }
-    backups(old, new, &mut add);
-    add(old.archive != new.archive, VolumeChange::Archive(new.archive.clone()));
-    add(old.damage != new.damage, VolumeChange::Damage(new.damage.clone()));
-    if let Some(end) = new.replayed {
-        add(old.replayed != new.replayed, VolumeChange::Replayed(end));
+
+    changes.extend(snapshot_changes(old, new));
+    if new.handover != old.handover
+        && let Some(handover) = new.handover
+    {
+        changes.push(VolumeChange::HandedOver(handover));
     }
-    // An attempt that fails as the last one did is no news.
-    let differs = |old: &Option<Failure>, new: &Option<Failure>| {
-        old.as_ref().map(|it| &it.error) != new.as_ref().map(|it| &it.error)
-    };
-    let backup = new.backup_failure.clone();
-    let verify = new.verify_failure.clone();
-    add(differs(&old.backup_failure, &backup), VolumeChange::BackupFailure(backup));
-    add(differs(&old.verify_failure, &verify), VolumeChange::VerifyFailure(verify));
-    // Results above the last task are of tasks that a restored log has forgotten: their numbers are not used again.
-    let is_new = |number: &u64| volume.tasks.contains_key(number) || *number > volume.last_task;
-    let mut ended = new.results.clone();
-    ended.retain(|number, _| is_new(number));
-    add(!ended.is_empty(), VolumeChange::TasksEnded(ended));
+
+    changes.extend(backup_changes(old, new));
+    if new.archive != old.archive {
+        changes.push(VolumeChange::Archive(new.archive.clone()));
+    }
+    if new.damage != old.damage {
+        changes.push(VolumeChange::Damage(new.damage.clone()));
+    }
+    if new.replayed != old.replayed
+        && let Some(end) = new.replayed
+    {
+        changes.push(VolumeChange::Replayed(end));
+    }
+
+    // A failure with the same error as the last one is not recorded again.
+    if error_of(new.backup_failure.as_ref()) != error_of(old.backup_failure.as_ref()) {
+        changes.push(VolumeChange::BackupFailure(new.backup_failure.clone()));
+    }
+    if error_of(new.verify_failure.as_ref()) != error_of(old.verify_failure.as_ref()) {
+        changes.push(VolumeChange::VerifyFailure(new.verify_failure.clone()));
+    }
+
+    // A restored log may have forgotten its last tasks. Their results are recorded too, so that no number is used twice.
+    let mut results = new.results.clone();
+    results.retain(|number, _| volume.tasks.contains_key(number) || *number > volume.last_task);
+    if !results.is_empty() {
+        changes.push(VolumeChange::TasksEnded(results));
+    }
     changes
 }
 
-fn backups(old: &VolumeReport, new: &VolumeReport, add: &mut impl FnMut(bool, VolumeChange)) {
-    let [mut known, listed] = [old, new].map(|report| {
-        report.backups.iter().map(|backup| (backup.id.as_str(), backup.proof)).collect::<BTreeMap<_, _>>()
-    });
-    // After a store was moved, the same backups are at another URL.
-    let urls: BTreeMap<_, _> = new.backups.iter().map(|backup| (&backup.id, &backup.repository)).collect();
-    let moved = old.backups.iter().filter(|it| urls.get(&it.id).is_some_and(|url| **url != it.repository));
-    let moved: Vec<String> = moved.map(|backup| backup.id.clone()).collect();
-    known.retain(|id, _| !moved.iter().any(|other| other.as_str() == *id));
-    add(!moved.is_empty(), VolumeChange::BackupsRemoved(moved));
-    // An agent keeps its last proven backup unless a verification fails. One that has neither has lost its record, and
-    // the log's proofs are all that is left.
-    let remembers = new.verify_failure.is_some() || listed.values().any(Option::is_some);
-    let made = new.backups.iter().filter(|backup| !known.contains_key(backup.id.as_str()));
-    let made: Vec<Backup> = made.map(|backup| Backup { proof: None, ..backup.clone() }).collect();
-    add(!made.is_empty(), VolumeChange::BackedUp(made));
-    let proven = listed.iter().filter(|(id, proof)| known.get(*id) != Some(proof));
-    let proven: BTreeMap<_, _> =
-        proven.filter_map(|(id, proof)| Some(((*id).to_owned(), (*proof)?))).collect();
-    add(!proven.is_empty(), VolumeChange::Verified(proven));
-    let bad =
-        known.iter().filter(|(id, proof)| remembers && proof.is_some() && listed.get(*id) == Some(&None));
-    let bad: Vec<String> = bad.map(|(id, _)| (*id).to_owned()).collect();
-    add(!bad.is_empty(), VolumeChange::ProofsWithdrawn(bad));
-    let may_go = |proof: &Option<_>| remembers || (proof.is_none() && !listed.is_empty());
-    let gone = known.iter().filter(|(id, proof)| !listed.contains_key(*id) && may_go(proof));
-    let gone: Vec<String> = gone.map(|(id, _)| (*id).to_owned()).collect();
-    add(!gone.is_empty(), VolumeChange::BackupsRemoved(gone));
+fn error_of(failure: Option<&Failure>) -> Option<&String> {
+    failure.map(|failure| &failure.error)
+}
+
+fn snapshot_changes(old: &VolumeReport, new: &VolumeReport) -> Vec<VolumeChange> {
+    let removed: Vec<u32> = old
+        .snapshots
+        .iter()
+        .filter(|snapshot| !new.snapshots.contains(snapshot))
+        .map(|snapshot| snapshot.number)
+        .collect();
+    let taken: Vec<_> =
+        new.snapshots.iter().filter(|snapshot| !old.snapshots.contains(snapshot)).cloned().collect();
+
+    let mut changes = Vec::new();
+    if !removed.is_empty() {
+        changes.push(VolumeChange::SnapshotsRemoved(removed));
+    }
+    if !taken.is_empty() {
+        changes.push(VolumeChange::SnapshotsTaken(taken));
+    }
+    changes
+}
+
+/// Lists the backups and proofs that a new report adds or takes away.
+fn backup_changes(old: &VolumeReport, new: &VolumeReport) -> Vec<VolumeChange> {
+    let mut recorded: BTreeMap<&String, &Backup> =
+        old.backups.iter().map(|backup| (&backup.id, backup)).collect();
+    let reported: BTreeMap<&String, &Backup> =
+        new.backups.iter().map(|backup| (&backup.id, backup)).collect();
+    let mut changes = Vec::new();
+
+    // After a store was moved, the same backups are at another URL. They are removed, and then added as new ones.
+    let mut moved = Vec::new();
+    for backup in &old.backups {
+        if reported.get(&backup.id).is_some_and(|reported| reported.repository != backup.repository) {
+            recorded.remove(&backup.id);
+            moved.push(backup.id.clone());
+        }
+    }
+    if !moved.is_empty() {
+        changes.push(VolumeChange::BackupsRemoved(moved));
+    }
+
+    let added: Vec<Backup> = new
+        .backups
+        .iter()
+        .filter(|backup| !recorded.contains_key(&backup.id))
+        .map(|backup| Backup { proof: None, ..backup.clone() })
+        .collect();
+    if !added.is_empty() {
+        changes.push(VolumeChange::BackedUp(added));
+    }
+
+    let mut new_proofs = BTreeMap::new();
+    for backup in reported.values() {
+        let recorded_proof = recorded.get(&backup.id).and_then(|recorded| recorded.proof);
+        if let Some(proof) = backup.proof
+            && recorded_proof != Some(proof)
+        {
+            new_proofs.insert(backup.id.clone(), proof);
+        }
+    }
+    if !new_proofs.is_empty() {
+        changes.push(VolumeChange::Verified(new_proofs));
+    }
+
+    // An agent keeps its last proven backup unless a verification fails. If it reports neither a proof nor a failure, it
+    // has lost its record, and the proofs in the log must stay.
+    let agent_has_record =
+        new.verify_failure.is_some() || reported.values().any(|backup| backup.proof.is_some());
+    let mut withdrawn = Vec::new();
+    let mut removed = Vec::new();
+    for backup in recorded.values() {
+        let was_proven = backup.proof.is_some();
+        match reported.get(&backup.id) {
+            Some(reported) if agent_has_record && was_proven && reported.proof.is_none() => {
+                withdrawn.push(backup.id.clone())
+            }
+            None if agent_has_record || (!was_proven && !reported.is_empty()) => {
+                removed.push(backup.id.clone())
+            }
+            _ => {}
+        }
+    }
+    if !withdrawn.is_empty() {
+        changes.push(VolumeChange::ProofsWithdrawn(withdrawn));
+    }
+    if !removed.is_empty() {
+        changes.push(VolumeChange::BackupsRemoved(removed));
+    }
+    changes
 }
 
 impl Volume {
@@ -222,14 +331,15 @@ impl Volume {
         self.last_snapshot.number
     }
 
-    /// Applies one change of a report.
-    pub(super) fn note(&mut self, sequence: u64, change: VolumeChange, at: Timestamp) {
+    /// Applies one change from the agent's report with this sequence number.
+    pub(super) fn note(&mut self, sequence: u64, change: VolumeChange, now: Timestamp) {
         let report = &mut self.report;
         report.sequence = report.sequence.max(sequence);
+
         match change {
             VolumeChange::Condition(condition) => {
                 if condition == Condition::Ready && self.ready.is_none() {
-                    self.ready = Some(at);
+                    self.ready = Some(now);
                     report.size = self.size;
                 }
                 if condition == Condition::Deleted {
@@ -245,25 +355,33 @@ impl Volume {
             VolumeChange::SnapshotsTaken(taken) => {
                 report.snapshots.extend(taken);
                 report.snapshots.sort_by_key(|snapshot| snapshot.number);
-                let number = report.snapshots.last().map_or(0, |snapshot| snapshot.number);
+                let newest = report.snapshots.last().map_or(0, |snapshot| snapshot.number);
                 self.last_snapshot =
-                    LastSnapshot { number: number.max(self.last_snapshot.number), report: sequence };
+                    LastSnapshot { number: newest.max(self.last_snapshot.number), report: sequence };
             }
-            VolumeChange::SnapshotsRemoved(gone) => report.snapshots.retain(|it| !gone.contains(&it.number)),
-            // In the agent's order: its clock may have jumped.
-            VolumeChange::BackedUp(made) => self.add_backups(made, sequence),
-            VolumeChange::BackupsRemoved(gone) => {
+            VolumeChange::SnapshotsRemoved(numbers) => {
+                report.snapshots.retain(|snapshot| !numbers.contains(&snapshot.number))
+            }
+            // Backups are not sorted by time, because the agent's clock may have jumped.
+            VolumeChange::BackedUp(backups) => self.add_backups(backups, sequence),
+            VolumeChange::BackupsRemoved(ids) => {
                 if self.desired != DesiredVolume::Active {
-                    let times = report.backups.iter().filter(|it| gone.contains(&it.id)).map(|it| it.at);
-                    self.pruned_until = self.pruned_until.max(times.max());
+                    let removed = report.backups.iter().filter(|backup| ids.contains(&backup.id));
+                    self.pruned_until = self.pruned_until.max(removed.map(|backup| backup.at).max());
                 }
-                report.backups.retain(|backup| !gone.contains(&backup.id));
+                report.backups.retain(|backup| !ids.contains(&backup.id));
             }
             VolumeChange::Verified(proofs) => {
-                report.backups.iter_mut().for_each(|it| it.proof = proofs.get(&it.id).copied().or(it.proof));
+                for backup in &mut report.backups {
+                    if let Some(proof) = proofs.get(&backup.id) {
+                        backup.proof = Some(*proof);
+                    }
+                }
             }
-            VolumeChange::ProofsWithdrawn(bad) => {
-                report.backups.iter_mut().filter(|it| bad.contains(&it.id)).for_each(|it| it.proof = None);
+            VolumeChange::ProofsWithdrawn(ids) => {
+                for backup in report.backups.iter_mut().filter(|backup| ids.contains(&backup.id)) {
+                    backup.proof = None;
+                }
             }
             VolumeChange::BackupFailure(failure) => report.backup_failure = failure,
             VolumeChange::VerifyFailure(failure) => report.verify_failure = failure,
@@ -271,22 +389,30 @@ impl Volume {
             VolumeChange::Damage(damage) => report.damage = damage,
             VolumeChange::Replayed(end) => report.replayed = Some(end),
             VolumeChange::HandedOver(handover) => report.handover = Some(handover),
-            VolumeChange::TasksEnded(ended) => {
-                // Not when a backup is removed: one of a store that was moved comes back.
-                self.manual.retain(|id| report.backups.iter().any(|it| it.id == *id));
-                for (number, result) in &ended {
-                    if let (Some(Task::Backup), TaskResult::Backup(id)) = (self.tasks.get(number), result) {
-                        self.manual
-                            .extend(report.backups.iter().map(|it| &it.id).find(|it| *it == id).cloned());
-                    }
-                }
-                self.tasks.retain(|number, _| !ended.contains_key(number));
-                self.last_task = ended.keys().copied().fold(self.last_task, u64::max);
-                report.results.extend(ended);
-                while report.results.len() > 2 * limits::VOLUME_TASKS {
-                    report.results.pop_first();
-                }
+            VolumeChange::TasksEnded(results) => self.end_tasks(results),
+        }
+    }
+
+    /// Records the results of tasks, and remembers the backups that such tasks have made as manual ones.
+    fn end_tasks(&mut self, results: BTreeMap<u64, TaskResult>) {
+        // Stale ids are dropped here and not when a backup is removed, because the backups of a moved store come back.
+        let backup_ids: BTreeSet<&String> = self.report.backups.iter().map(|backup| &backup.id).collect();
+        self.manual.retain(|id| backup_ids.contains(id));
+
+        for (number, result) in &results {
+            let task = self.tasks.remove(number);
+            if task == Some(Task::Backup)
+                && let TaskResult::Backup(id) = result
+                && backup_ids.contains(id)
+            {
+                self.manual.insert(id.clone());
             }
+            self.last_task = self.last_task.max(*number);
+        }
+
+        self.report.results.extend(results);
+        while self.report.results.len() > 2 * limits::VOLUME_TASKS {
+            self.report.results.pop_first();
         }
     }
 }

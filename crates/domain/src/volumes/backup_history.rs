@@ -30,17 +30,22 @@ type VolumeBackup<'a> = (VolumeId, &'a Backup);
 impl State {
     /// The volumes that had the name of this one, newest first.
     pub(super) fn predecessors(&self, id: VolumeId) -> Vec<(VolumeId, &Volume)> {
-        let before = |volume: &Volume| {
-            let id = volume.replaces.or_else(|| match &volume.origin {
-                Origin::Backup { repository, .. } => Some(RepositoryName::of(repository)?.volume),
-                _ => None,
-            })?;
-            let old = &**self.volumes.get(id)?;
-            let is_same = (old.env, &old.name, old.replica) == (volume.env, &volume.name, volume.replica);
-            (is_same && old.desired != DesiredVolume::Active).then_some((id, old))
+        let first = self.volumes.get(id).and_then(|volume| self.direct_predecessor(volume));
+        std::iter::successors(first, |(_, volume)| self.direct_predecessor(volume))
+            .take(RESTORES_MAX)
+            .collect()
+    }
+
+    /// The volume that had the name of this one before a restore.
+    fn direct_predecessor(&self, volume: &Volume) -> Option<(VolumeId, &Volume)> {
+        let id = match (volume.replaces, &volume.origin) {
+            (Some(id), _) => id,
+            (None, Origin::Backup { repository, .. }) => RepositoryName::of(repository)?.volume,
+            (None, _) => return None,
         };
-        let first = self.volumes.get(id).and_then(|volume| before(volume));
-        std::iter::successors(first, |(_, volume)| before(volume)).take(RESTORES_MAX).collect()
+        let old = self.volumes.get(id)?.as_ref();
+        let has_same_name = old.env == volume.env && old.name == volume.name && old.replica == volume.replica;
+        if has_same_name && old.desired != DesiredVolume::Active { Some((id, old)) } else { None }
     }
 
     /// The backups of the volumes that had the name of this one before restores, oldest first.
@@ -54,41 +59,57 @@ impl State {
         self.earlier_backups(id).into_iter().chain(own.map(|backup| (id, backup))).collect()
     }
 
-    /// The earlier backups that its policy does not keep. There are none until it has a proven backup of its own. The
-    /// last proven copy of a volume that is not deleted never expires, nor does a backup that is being restored.
+    /// Lists the backups of a volume's predecessors that the volume's policy does not keep. None expire until the volume has
+    /// a proven backup of its own. The last proven copy of a volume that is not deleted never expires, nor does a backup that
+    /// is being restored.
     pub fn expired_earlier_backups(&self, id: VolumeId) -> Vec<VolumeBackup<'_>> {
-        let is_proven = |it: &Volume| it.report.backups.iter().any(|backup| backup.proof.is_some());
+        let Some(volume) = self.volumes.get(id) else { return Vec::new() };
         let predecessors = self.predecessors(id);
-        let volume =
-            self.volumes.get(id).filter(|it| it.is_current() && is_proven(it) && !predecessors.is_empty());
-        // Without a manifest its policy may be the cluster's default, which keeps less than the earlier volumes' did.
-        let volume = volume.filter(|it| self.declared_volume(it.env, &it.name).is_some());
-        let Some(volume) = volume else { return Vec::new() };
+        let has_proven_backup = volume.report.backups.iter().any(|backup| backup.proof.is_some());
+        if !volume.is_current() || !has_proven_backup || predecessors.is_empty() {
+            return Vec::new();
+        }
+        // An undeclared volume may have the cluster's default policy, which keeps less than the earlier policies did.
+        if self.declared_volume(volume.env, &volume.name).is_none() {
+            return Vec::new();
+        }
+
         let mut earlier = backups_of(&predecessors);
-        let all: Vec<&Backup> =
-            earlier.iter().map(|(_, backup)| *backup).chain(&volume.report.backups).collect();
-        let manual: BTreeSet<String> =
-            predecessors.iter().flat_map(|(_, it)| &it.manual).chain(&volume.manual).cloned().collect();
-        let expired = expired_backups(&all, volume.backup.as_ref(), &manual);
-        let mut expired: BTreeSet<&str> = expired.into_iter().map(|backup| backup.id.as_str()).collect();
+        let mut history: Vec<&Backup> = earlier.iter().map(|(_, backup)| *backup).collect();
+        history.extend(&volume.report.backups);
+
+        let mut manual = volume.manual.clone();
+        for (_, predecessor) in &predecessors {
+            manual.extend(predecessor.manual.iter().cloned());
+        }
+
+        let expired_by_policy = expired_backups(&history, volume.backup.as_ref(), &manual);
+        let mut expired: BTreeSet<&str> =
+            expired_by_policy.into_iter().map(|backup| backup.id.as_str()).collect();
+
         // The manual backups of a deleted volume would otherwise stay until users have made many more by hand.
         if has_full_history(volume) {
-            let deleted = predecessors.iter().filter(|(_, it)| it.desired == DesiredVolume::Deleted);
-            expired.extend(deleted.flat_map(|(_, it)| &it.manual).map(String::as_str));
+            for (_, predecessor) in &predecessors {
+                if predecessor.desired == DesiredVolume::Deleted {
+                    expired.extend(predecessor.manual.iter().map(String::as_str));
+                }
+            }
         }
-        for other in self
-            .volumes
-            .all
-            .values()
-            .filter(|it| it.org == volume.org && it.desired != DesiredVolume::Deleted)
-        {
+
+        // Backups that any volume of the org still depends on are kept.
+        for other in self.volumes.all.values() {
+            if other.org != volume.org || other.desired == DesiredVolume::Deleted {
+                continue;
+            }
             if let Some(proven) = other.last_proven() {
                 expired.remove(proven.id.as_str());
             }
-            if let (Origin::Backup { id: prefix, .. }, None) = (&other.origin, other.ready) {
-                expired.retain(|id| !id.starts_with(prefix.as_str()));
+            let is_being_restored = other.ready.is_none();
+            if is_being_restored && let Origin::Backup { id: id_prefix, .. } = &other.origin {
+                expired.retain(|id| !id.starts_with(id_prefix.as_str()));
             }
         }
+
         earlier.retain(|(_, backup)| expired.contains(backup.id.as_str()));
         earlier
     }
@@ -100,13 +121,14 @@ impl State {
     pub fn backup_to_read(&self, id: VolumeId, prefix: &str) -> Result<(VolumeId, &Backup), Rejection> {
         let volume = find(self, id)?;
         let what = format!("backup {prefix:.64} of volume {}", volume.short_name());
-        let is_meant =
-            |it: &VolumeBackup<'_>| prefix == LATEST || (!prefix.is_empty() && it.1.id.starts_with(prefix));
-        let mut matching = self.backup_history(id).into_iter().rev().filter(is_meant);
+        let newest_first = self.backup_history(id).into_iter().rev();
+        let mut matching = newest_first
+            .filter(|(_, backup)| prefix == LATEST || (!prefix.is_empty() && backup.id.starts_with(prefix)));
         let (owner, backup) = matching.next().ok_or_else(|| missing(&what))?;
         if prefix != LATEST && matching.next().is_some() {
             return Err(Rejection::Invalid { what, why: "matches several; give more digits" });
         }
+
         let from = VolumeSource::Backup(backup.id.clone());
         let restore =
             format!("restore it with {}", Advice::RestoreVolume { volume: id.to_string(), from, to: None });
@@ -114,9 +136,13 @@ impl State {
         if self.is_revoked(find(self, owner)?.node) {
             return Err(busy(volume, "was on a revoked node when that backup was made", restore));
         }
-        let reader = self.volumes.named(volume.env, &volume.name, volume.replica).map(|(reader, _)| reader);
-        let reader = reader.filter(|reader| self.backup_history(*reader).contains(&(owner, backup)));
-        reader.map(|reader| (reader, backup)).ok_or_else(|| busy(volume, "is deleted", restore))
+
+        match self.volumes.named(volume.env, &volume.name, volume.replica) {
+            Some((reader, _)) if self.backup_history(reader).contains(&(owner, backup)) => {
+                Ok((reader, backup))
+            }
+            _ => Err(busy(volume, "is deleted", restore)),
+        }
     }
 }
 
@@ -132,9 +158,11 @@ fn has_full_history(volume: &Volume) -> bool {
 
 /// The backups of volumes that are given newest first, oldest first.
 fn backups_of<'a>(volumes: &[(VolumeId, &'a Volume)]) -> Vec<VolumeBackup<'a>> {
-    let own =
-        |&(id, volume): &(VolumeId, &'a Volume)| volume.report.backups.iter().map(move |backup| (id, backup));
-    volumes.iter().rev().flat_map(own).collect()
+    let mut backups = Vec::new();
+    for &(id, volume) in volumes.iter().rev() {
+        backups.extend(volume.report.backups.iter().map(|backup| (id, backup)));
+    }
+    backups
 }
 
 /// The events for earlier backups that the agent of a volume has removed. Its word counts only for expired ones.
@@ -144,9 +172,15 @@ pub(super) fn forgotten(state: &State, id: VolumeId, ids: &[String]) -> Vec<Even
     for (owner, backup) in expired.into_iter().filter(|(_, backup)| ids.contains(&backup.id)) {
         removed.entry(owner).or_default().push(backup.id.clone());
     }
-    let event = |(volume, ids)| {
-        let report = state.volumes.get(volume).map_or(0, |it| it.report.sequence);
-        Event::Volume(VolumeEvent::Changed { volume, report, change: VolumeChange::BackupsRemoved(ids) })
-    };
-    removed.into_iter().map(event).collect()
+
+    let mut events = Vec::new();
+    for (volume, ids) in removed {
+        let report = state.volumes.get(volume).map_or(0, |owner| owner.report.sequence);
+        events.push(Event::Volume(VolumeEvent::Changed {
+            volume,
+            report,
+            change: VolumeChange::BackupsRemoved(ids),
+        }));
+    }
+    events
 }

@@ -3,7 +3,7 @@
 use super::VolumeRefusal;
 use crate::{
     decide::{Rejection, missing},
-    observed::{Observed, RoleStatus},
+    observed::Observed,
     short_list::distinct_obstacles,
     state::{Node, State},
 };
@@ -39,11 +39,13 @@ struct DiskReport {
 impl Rooms {
     /// Computes the room of each node from the newest leases.
     pub fn of(observed: &Observed) -> Self {
-        let seen = |agent: &RoleStatus| DiskReport {
-            volumes: agent.volumes.clone(),
-            has_disk_pressure: agent.pressure == Some(Reason::DiskFull),
-        };
-        Self(observed.nodes.iter().filter_map(|(id, it)| Some((*id, seen(it.agent.as_ref()?)))).collect())
+        let mut disks = BTreeMap::new();
+        for (id, reports) in &observed.nodes {
+            let Some(agent) = &reports.agent else { continue };
+            let has_disk_pressure = agent.pressure == Some(Reason::DiskFull);
+            disks.insert(*id, DiskReport { volumes: agent.volumes.clone(), has_disk_pressure });
+        }
+        Self(disks)
     }
 
     /// How full a volume on this node is.
@@ -130,18 +132,27 @@ impl Rooms {
         let mut fitting = Vec::new();
         let mut refusals = Vec::new();
         for (id, _) in state.nodes.iter().filter(|(_, node)| node.roles.contains(&NodeRole::Agent)) {
-            let has = |is_same: bool| {
-                let mut own = state.volumes.of_env(env).filter(|(_, it)| it.is_current() && it.node == *id);
-                own.any(|(_, it)| (it.replica == replica) == is_same)
-            };
             match self.takes(state, *id, wanted) {
-                Ok(room) => fitting.push((has(true), !has(false), room, *id)),
+                Ok(room) => {
+                    let replicas_on_node: Vec<u32> = state
+                        .volumes
+                        .of_env(env)
+                        .filter(|(_, volume)| volume.is_current() && volume.node == *id)
+                        .map(|(_, volume)| volume.replica)
+                        .collect();
+                    let has_same_replica = replicas_on_node.contains(&replica);
+                    let has_no_other_replica = replicas_on_node.iter().all(|other| *other == replica);
+                    fitting.push((has_same_replica, has_no_other_replica, room, *id));
+                }
                 Err(refusal) => refusals.push(Self::obstacle(&refusal)),
             }
         }
+        if let Some((.., best)) = fitting.into_iter().max() {
+            return Ok(best);
+        }
+
         let refusals = distinct_obstacles(refusals);
         let why = if refusals.is_empty() { "no node has an agent".to_owned() } else { refusals.join(". ") };
-        let best = fitting.into_iter().max().map(|(.., id)| id);
-        best.ok_or_else(|| VolumeRefusal::NoNode { wanted, why }.into())
+        Err(VolumeRefusal::NoNode { wanted, why }.into())
     }
 }

@@ -3,24 +3,24 @@
 //! Invariant: once a volume has data, its major version never changes. An upgrade makes a new volume.
 
 use super::{
-    PassedOver, Restoration, Restore, Restored, Rooms, VolumeEvent,
+    PassedOver, Restoration, Restore, Restored, Rooms, Volume, VolumeEvent,
     decide::{database_refusal, may_create},
 };
 use crate::{
     decide::{Command, Context, Decision, Rejection, applied, dispatch, missing},
     event::{DeployKind, Envelope, Event},
     feature_gates::Feature,
-    state::State,
+    state::{Release, State},
 };
 use holdfast_types::{
     DeployId, EnvId, InstanceId, Name, StopSignal, Timestamp, VolumeId,
     advice::{Advice, DatabaseSource},
     database::script,
-    manifest::{Database, Manifest},
+    manifest::{Database, Manifest, Process},
     plan::{Change, InstanceSpec},
     volume::{Condition, Origin},
 };
-use std::{cmp::Ordering, collections::BTreeMap};
+use std::{cmp::Ordering, collections::BTreeMap, sync::Arc};
 
 /// Where the random bits of new volumes begin, after those of an apply and its routes.
 const FIRST_VOLUME_BITS: u64 = 1 << 16;
@@ -37,11 +37,13 @@ pub(crate) fn complete(state: &State, decision: &mut Decision, context: &Context
         _ => None,
     });
     let Some((env, release, kind)) = started else { return Ok(()) };
+
     let created = decision.events.iter().find_map(|event| match event {
         Event::ReleaseCreated { manifest, .. } => Some(manifest),
         _ => None,
     });
-    let Some(manifest) = created.or(state.releases.get(&release).map(|it| &it.manifest)) else {
+    let stored = state.releases.get(&release).map(|release| &release.manifest);
+    let Some(manifest) = created.or(stored) else {
         return Ok(());
     };
     if manifest.volumes.is_empty() {
@@ -58,8 +60,10 @@ pub(crate) fn complete(state: &State, decision: &mut Decision, context: &Context
 
     let mut copies = Vec::new();
     for ((name, database), nth) in manifest.databases().zip(FIRST_VOLUME_BITS..) {
-        if let (Some(from), None) = (&database.copy_from, after.volumes.named(env, name, 0)) {
-            let restore = Box::new(copy(&after, env, (name, database), from, context.now)?);
+        if let Some(from) = &database.copy_from
+            && after.volumes.named(env, name, 0).is_none()
+        {
+            let restore = Box::new(plan_copy(&after, env, (name, database), from, context.now)?);
             let volume = VolumeId::from_parts(context.now, context.random_bits(nth));
             copies.push(Event::Volume(VolumeEvent::CopyStarted { volume, restore }));
         }
@@ -72,37 +76,35 @@ pub(crate) fn complete(state: &State, decision: &mut Decision, context: &Context
 fn check_deploy(state: &State, env: EnvId, manifest: &Manifest, kind: DeployKind) -> Result<(), Rejection> {
     const MOVE: &str = "give the new database another name, and move the data with holdfast db import FILE";
     let serving = state.envs.get(&env).and_then(|env| state.release_of(env.serving));
+
     for name in manifest.volumes.iter().map(|volume| &volume.name) {
-        let wanted = manifest.processes.get(name).and_then(|process| process.database.as_ref());
-        let volume = state.volumes.named(env, name, 0).map(|(_, volume)| volume);
-        let has_other_volume = || serving.is_some_and(|it| it.manifest.mounts_of(name).next().is_some());
-        let (is, instead) = match (wanted, volume.map(|it| (it.database.as_ref(), it.has_database_files))) {
-            (Some(_), None) if has_other_volume() => (
-                "would start empty, in the place of a process that has its data in another volume".into(),
-                MOVE.into(),
-            ),
-            (Some(_), Some((None, _))) => {
-                ("has the name of a volume that holds other files".into(), MOVE.into())
+        let process = manifest.processes.get(name);
+        let declared = process.and_then(|process| process.database.as_ref());
+        let Some((_, volume)) = state.volumes.named(env, name, 0) else {
+            let has_other_volume =
+                serving.is_some_and(|release| release.manifest.mounts_of(name).next().is_some());
+            if declared.is_some() && has_other_volume {
+                let problem =
+                    "would start empty, in the place of a process that has its data in another volume";
+                return Err(database_refusal(name, problem, MOVE));
             }
-            (None, Some((Some(_), _))) => (
-                "has a volume that no other process can mount".into(),
-                "give your volume another name".into(),
-            ),
-            (Some(wanted), Some((Some(server), true))) => {
-                let has = server.database.version;
-                let wanted = wanted.version;
-                let instead = match wanted.cmp(&has) {
+            continue;
+        };
+
+        match (declared, &volume.database) {
+            (Some(_), None) => {
+                return Err(database_refusal(name, "has the name of a volume that holds other files", MOVE));
+            }
+            (None, Some(_)) => {
+                let problem = "has a volume that no other process can mount";
+                return Err(database_refusal(name, problem, "give your volume another name"));
+            }
+            (Some(declared), Some(stored)) if volume.has_database_files => {
+                let has = stored.database.version;
+                let wanted = declared.version;
+                let remedy = match wanted.cmp(&has) {
                     Ordering::Equal => continue,
-                    Ordering::Greater => {
-                        let image = manifest.processes[name]
-                            .image
-                            .as_ref()
-                            .filter(|it| **it != Database::default_image(wanted));
-                        let image = image.map(|image| format!(" --image {image}")).unwrap_or_default();
-                        let declared = serving.and_then(|release| release.declared_volume(name));
-                        let name = declared.map_or(name, |declared| &declared.name);
-                        format!("first upgrade it with: holdfast db upgrade {name} --to {wanted}{image}")
-                    }
+                    Ordering::Greater => upgrade_advice(serving, name, &manifest.processes[name], declared),
                     Ordering::Less if kind == DeployKind::Rollback => {
                         format!(
                             "no rollback crosses an upgrade, so apply the earlier app with version = {has}"
@@ -110,57 +112,68 @@ fn check_deploy(state: &State, env: EnvId, manifest: &Manifest, kind: DeployKind
                     }
                     Ordering::Less => format!("a database cannot go back, so write version = {has}"),
                 };
-                (format!("has the data of PostgreSQL {has}, and this release has version {wanted}"), instead)
+                let problem =
+                    format!("has the data of PostgreSQL {has}, and this release has version {wanted}");
+                return Err(database_refusal(name, problem, remedy));
             }
-            _ => continue,
-        };
-        return Err(database_refusal(name, is, instead));
+            _ => {}
+        }
     }
     Ok(())
 }
 
-/// The copy that a preview starts with. Only the source's own releases can allow it.
-fn copy(
+/// Says how to upgrade a database to its declared version. The command has the name that the serving release uses.
+fn upgrade_advice(
+    serving: Option<&Arc<Release>>,
+    name: &Name,
+    process: &Process,
+    declared: &Database,
+) -> String {
+    let wanted = declared.version;
+    let image = match &process.image {
+        Some(image) if *image != Database::default_image(wanted) => format!(" --image {image}"),
+        _ => String::new(),
+    };
+    let serving_volume = serving.and_then(|release| release.declared_volume(name));
+    let name = serving_volume.map_or(name, |volume| &volume.name);
+    format!("first upgrade it with: holdfast db upgrade {name} --to {wanted}{image}")
+}
+
+/// Plans the volume of a preview's database as a copy of that database in the environment `from`. The releases of that
+/// environment must allow the copy.
+fn plan_copy(
     state: &State,
     env: EnvId,
     (name, wanted): (&Name, &Database),
     from: &Name,
     now: Timestamp,
 ) -> Result<Restored, Rejection> {
-    let refusal = |instead: &str| database_refusal(name, format!("cannot be copied from {from}"), instead);
+    let problem = format!("cannot be copied from {from}");
     if !state.is_preview(env) {
-        return Err(refusal("only a preview can have copy_from, so move it to [environments.preview]"));
+        let remedy = "only a preview can have copy_from, so move it to [environments.preview]";
+        return Err(database_refusal(name, problem, remedy));
     }
-    let source = state.env_names.get(&(state.envs[&env].app, from.clone())).copied();
-    let source_name = source.and_then(|source| name_in_source(state, env, source, name)).unwrap_or(name);
-    let allows = |source: &EnvId| {
-        let source_env = &state.envs[source];
-        let server = |deploy| {
-            let release = state.release_of(deploy)?;
-            release.database_server(&release.declared_volume(source_name)?.name)
-        };
-        !state.is_preview(*source)
-            && [source_env.serving, source_env.target()]
-                .map(server)
-                .iter()
-                .all(|it| it.as_ref().is_some_and(|it| it.database.copy_to_previews))
-    };
-    let source = source.filter(allows);
-    let Some((id, source)) = source.and_then(|source| state.volumes.named(source, source_name, 0)) else {
-        return Err(refusal(&format!(
+
+    let Some((id, source)) = copyable_volume(state, env, name, from) else {
+        let remedy = format!(
             "{from} has to allow that: deploy it with databases.{name}.copy_to_previews = true in [environments.{from}]"
-        )));
+        );
+        return Err(database_refusal(name, problem, remedy));
     };
+
     let version = source.database.as_ref().map_or(0, |server| server.database.version);
     if version != wanted.version {
-        return Err(refusal(&format!(
-            "it has PostgreSQL {version} there, so the preview needs version = {version}"
-        )));
+        let remedy = format!("it has PostgreSQL {version} there, so the preview needs version = {version}");
+        return Err(database_refusal(name, problem, remedy));
     }
-    if source.offline.is_some() || source.report.condition != Condition::Ready || !source.has_database_files {
-        return Err(refusal("it is not available there now, so try again later"));
+
+    let is_available =
+        source.offline.is_none() && source.report.condition == Condition::Ready && source.has_database_files;
+    if !is_available {
+        return Err(database_refusal(name, problem, "it is not available there now, so try again later"));
     }
     may_create(state, env, source.size)?;
+
     Ok(Restored {
         env,
         name: name.clone(),
@@ -173,6 +186,31 @@ fn copy(
         replaces: None,
         database: None,
     })
+}
+
+/// The volume that the environment `from` has for a database of a preview, if that environment allows copies of it.
+fn copyable_volume<'a>(
+    state: &'a State,
+    preview: EnvId,
+    name: &Name,
+    from: &Name,
+) -> Option<(VolumeId, &'a Arc<Volume>)> {
+    let source = *state.env_names.get(&(state.envs[&preview].app, from.clone()))?;
+    if state.is_preview(source) {
+        return None;
+    }
+    let source_name = name_in_source(state, preview, source, name).unwrap_or(name);
+
+    // Both the release that serves and the one that is being deployed must allow the copy.
+    let source_env = &state.envs[&source];
+    for deploy in [source_env.serving, source_env.target()] {
+        let release = state.release_of(deploy)?;
+        let server = release.database_server(&release.declared_volume(source_name)?.name)?;
+        if !server.database.copy_to_previews {
+            return None;
+        }
+    }
+    state.volumes.named(source, source_name, 0)
 }
 
 /// The other name under which `source` has a database of a preview, if only one of the two has renamed it yet.
@@ -234,10 +272,10 @@ impl State {
     pub(crate) fn specify_database(&self, instance: InstanceId, spec: &mut InstanceSpec) {
         let Some(database) = &mut spec.database else { return };
         // After an upgrade, the release that serves still names the old version.
-        let mut volumes = self.volumes.of_instance(instance).filter(|(_, it)| it.origin != Origin::Empty);
-        if let Some(server) = volumes
-            .find_map(|(_, it)| it.database.as_ref())
-            .filter(|it| it.database.version != database.version)
+        let mut filled_volumes =
+            self.volumes.of_instance(instance).filter(|(_, volume)| volume.origin != Origin::Empty);
+        if let Some(server) = filled_volumes.find_map(|(_, volume)| volume.database.as_ref())
+            && server.database.version != database.version
         {
             database.version = server.database.version;
             spec.image = server.image.clone();
@@ -261,14 +299,17 @@ impl State {
         let Event::InstanceChanged { instance, change: Change::Ready, .. } = envelope.event else {
             return None;
         };
-        let found = self.instances.get(&instance).filter(|it| !it.is_run)?;
-        let server = self.releases.get(&found.release)?.database_server(&found.process)?;
-        let id = self.volumes.of_instance(instance).next()?.0;
+        let record = self.instances.get(&instance).filter(|record| !record.is_run)?;
+        let server = self.releases.get(&record.release)?.database_server(&record.process)?;
+        let (id, _) = self.volumes.of_instance(instance).next()?;
         let volume = self.volumes.edit(id)?;
-        let known = volume.database.as_mut()?;
-        let had_files = std::mem::replace(&mut volume.has_database_files, true);
-        if **known != server && (!had_files || known.database.version == server.database.version) {
-            **known = server;
+        let recorded = volume.database.as_mut()?;
+
+        // Once a volume has data, its major version never changes.
+        let may_change = !volume.has_database_files || recorded.database.version == server.database.version;
+        volume.has_database_files = true;
+        if may_change && **recorded != server {
+            **recorded = server;
             let node = volume.node;
             self.touch_node(envelope, node);
         }
@@ -286,12 +327,14 @@ impl State {
 
     /// How to undo what the migration of a failed deploy has done to each database.
     pub(crate) fn restore_offers(&self, deploy: DeployId) -> Option<String> {
-        let deploy =
-            self.deploys.get(&deploy).filter(|it| it.kind == DeployKind::Apply && it.failure.is_some())?;
-        let release = self
-            .releases
-            .get(&deploy.release)
-            .filter(|_| !self.envs[&deploy.env].promoted.contains(&deploy.release))?;
+        let deploy = self.deploys.get(&deploy)?;
+        if deploy.kind != DeployKind::Apply || deploy.failure.is_none() {
+            return None;
+        }
+        let release = self.releases.get(&deploy.release)?;
+        if self.envs[&deploy.env].promoted.contains(&deploy.release) {
+            return None;
+        }
         let point = *self.restore_points(deploy.env).get(&release.number)?;
 
         let mut offers = String::new();

@@ -10,15 +10,16 @@ use crate::{
     environments::{Target, find_env, resolve_target},
     event::Event,
     quotas::shares::Tenant,
+    requests::Done,
     state::State,
 };
 use holdfast_types::{
-    ByteSize, EnvId, InstanceId, Name, NodeId, VolumeId,
+    ByteSize, DeployId, EnvId, Name, NodeId, VolumeId,
     advice::{ANY_NODE, Advice},
     limits,
     volume::{Condition, DesiredVolume, Origin, Task},
 };
-use std::sync::Arc;
+use std::{collections::BTreeMap, sync::Arc};
 
 /// Volumes of one environment that are not deleted.
 const ENV_VOLUMES: usize = 4096;
@@ -41,12 +42,13 @@ pub(crate) fn decide(
             let Target { app, env, mut events } =
                 resolve_target(state, *org, (&label.app, &label.env), new_env, context)?;
             Tenant { org: *org, app, env }.check_environments(state, &events)?;
+
             let new = NewVolume { env, name, replica: 0, size: *size, node: *node };
-            let Decision { events: created, mut done } =
-                create(&applied(state, &events, context), new, rooms, context)?;
-            events.extend(created);
-            done.summary = format!("{}, in the new environment {label}", done.summary);
-            Ok(Decision { events, done })
+            let creation = create(&applied(state, &events, context), new, rooms, context)?;
+            events.extend(creation.events);
+
+            let summary = format!("{}, in the new environment {label}", creation.done.summary);
+            Ok(Decision { events, done: Done { summary, ..creation.done } })
         }
         VolumeCommand::Grow { volume, size, rooms } => grow(state, *volume, *size, rooms),
         VolumeCommand::Request { volume, task } => request(state, *volume, *task),
@@ -81,6 +83,7 @@ pub(crate) fn decide(
         }
         VolumeCommand::ExpireBackups { volume } => preview_backups::expire(state, *volume, context),
         VolumeCommand::RecordRemoval { volume, was_gone } => {
+            // The event must not be written for a volume that is forgotten.
             find(state, *volume)?;
             let event = VolumeEvent::RepositoriesRemoved { volume: *volume, was_gone: *was_gone };
             Ok(done(vec![Event::Volume(event)], "noted"))
@@ -88,9 +91,10 @@ pub(crate) fn decide(
         VolumeCommand::Alert { volume, alert, text } => {
             let volume = *volume;
             let alert = *alert;
-            let event = match (text, find(state, volume)?.alerts.contains_key(&alert)) {
-                (Some(text), false) => VolumeEvent::AlertRaised { volume, alert, text: text.clone() },
-                (None, true) => VolumeEvent::AlertCleared { volume, alert },
+            let is_raised = find(state, volume)?.alerts.contains_key(&alert);
+            let event = match text {
+                Some(text) if !is_raised => VolumeEvent::AlertRaised { volume, alert, text: text.clone() },
+                None if is_raised => VolumeEvent::AlertCleared { volume, alert },
                 _ => return Ok(Decision::default()),
             };
             Ok(done(vec![Event::Volume(event)], "noted"))
@@ -170,8 +174,13 @@ fn create(
     if state.volumes.named(env, name, replica).is_some() {
         return Err(Rejection::NameTaken { what: "volume", name: name.clone() });
     }
-    let node = node.map_or_else(|| rooms.choose(state, env, replica, size), Ok)?;
+
+    let node = match node {
+        Some(node) => node,
+        None => rooms.choose(state, env, replica, size)?,
+    };
     rooms.takes(state, node, size)?;
+
     let volume = VolumeId::from_parts(context.now, context.random_bits(0));
     let short = replica_name(name, replica);
     let on = state.node_name(node);
@@ -209,25 +218,32 @@ fn grow(state: &State, id: VolumeId, size: ByteSize, rooms: &Rooms) -> Result<De
     Ok(decided(state, volume.env, vec![resized], format!("volume {name} grows to {size}")))
 }
 
-/// The restore that still reads a snapshot of a volume: that with this number, or any.
-fn reader(state: &State, id: VolumeId, snapshot: Option<u32>) -> Option<VolumeId> {
-    let reads = |other: &Volume| match other.origin {
-        Origin::Snapshot { volume, number } => {
-            volume == id && snapshot.is_none_or(|requested| requested == number)
+/// Finds an unfinished restore that reads from a volume: from the snapshot with this number, or else from any part of it.
+fn restore_reading(state: &State, id: VolumeId, snapshot: Option<u32>) -> Option<VolumeId> {
+    let node = state.volumes.get(id)?.node;
+    for (other_id, other) in state.volumes.on_node(node) {
+        let reads_volume = match other.origin {
+            Origin::Snapshot { volume, number } => {
+                volume == id && snapshot.is_none_or(|requested| requested == number)
+            }
+            Origin::Copy { volume } => volume == id && snapshot.is_none(),
+            _ => false,
+        };
+        let is_being_filled = other.planned() == DesiredVolume::Active && other.ready.is_none();
+        if reads_volume && is_being_filled {
+            return Some(other_id);
         }
-        Origin::Copy { volume } => volume == id && snapshot.is_none(),
-        _ => false,
-    };
-    let mut others = state.volumes.on_node(state.volumes.get(id)?.node);
-    others
-        .find(|(_, it)| it.planned() == DesiredVolume::Active && it.ready.is_none() && reads(it))
-        .map(|it| it.0)
+    }
+    None
 }
 
+/// Queues a task, such as a snapshot or a backup, for the agent of a volume.
 fn request(state: &State, id: VolumeId, task: Task) -> Result<Decision, Rejection> {
     let volume = find(state, id)?;
-    // The backups of a damaged volume are what is left of it, and its snapshots take the room that a restore needs.
-    if !(volume.is_current() && matches!(task, Task::Verify | Task::DeleteSnapshot(_))) {
+
+    // A damaged volume may still have its backups verified, and its snapshots deleted to make room for a restore.
+    let is_allowed_if_damaged = volume.is_current() && matches!(task, Task::Verify | Task::DeleteSnapshot(_));
+    if !is_allowed_if_damaged {
         usable(state, id, "do this")?;
     }
     if volume.offline.is_some() {
@@ -235,20 +251,21 @@ fn request(state: &State, id: VolumeId, task: Task) -> Result<Decision, Rejectio
         return Err(busy(volume, is, "try again when the node is back"));
     }
     at_most("tasks that wait for one volume", volume.tasks.len() + 1, limits::VOLUME_TASKS)?;
-    let waiting = |kind: Task| volume.tasks.values().filter(|task| **task == kind).count();
+
     let name = volume.short_name();
     let report = &volume.report;
     let what = match task {
         Task::Snapshot => {
             let taken = report.snapshots.iter().filter(|snapshot| snapshot.before_release.is_none()).count();
-            at_most("snapshots of one volume", taken + waiting(task) + 1, limits::VOLUME_SNAPSHOTS)?;
+            let waiting = volume.tasks.values().filter(|task| **task == Task::Snapshot).count();
+            at_most("snapshots of one volume", taken + waiting + 1, limits::VOLUME_SNAPSHOTS)?;
             "a snapshot".to_owned()
         }
         Task::DeleteSnapshot(number) => {
             if !report.snapshots.iter().any(|snapshot| snapshot.number == number) {
                 return Err(missing(format!("snapshot {number} of volume {name}")));
             }
-            if let Some(restore) = reader(state, id, Some(number)) {
+            if let Some(restore) = restore_reading(state, id, Some(number)) {
                 return Err(restoring(volume, restore));
             }
             format!("the deletion of snapshot {number}")
@@ -257,15 +274,19 @@ fn request(state: &State, id: VolumeId, task: Task) -> Result<Decision, Rejectio
             return Err(VolumeRefusal::NoStore.into());
         }
         Task::Backup => "a backup".to_owned(),
-        Task::Verify if report.backups.is_empty() && waiting(Task::Backup) == 0 => {
-            return Err(busy(
-                volume,
-                "has no backup",
-                format!("make one with holdfast volumes backup {name}"),
-            ));
+        Task::Verify => {
+            let awaits_backup = volume.tasks.values().any(|task| *task == Task::Backup);
+            if report.backups.is_empty() && !awaits_backup {
+                return Err(busy(
+                    volume,
+                    "has no backup",
+                    format!("make one with holdfast volumes backup {name}"),
+                ));
+            }
+            "a verification".to_owned()
         }
-        Task::Verify => "a verification".to_owned(),
     };
+
     let requested =
         VolumeEvent::TaskRequested { volume: id, number: volume.last_task.saturating_add(1), task };
     Ok(decided(state, volume.env, vec![requested], format!("requested {what} of volume {name}")))
@@ -278,22 +299,38 @@ pub(super) fn restoring(volume: &Volume, restore: VolumeId) -> Rejection {
 
 /// The process that has a volume, or would get an empty one in its place.
 fn attached_to<'a>(state: &'a State, volume: &Volume) -> Option<&'a Name> {
-    let env = state.envs.get(&volume.env).filter(|_| volume.is_current());
-    let mut deploys = env.into_iter().flat_map(|env| [(env.serving, Some(&env.scale)), (env.rolling, None)]);
-    let declared = deploys.find_map(|(deploy, scale)| {
-        let declared = state.release_of(deploy)?.declared_volume(&volume.name)?;
-        let scale = scale.or_else(|| Some(&state.deploys.get(&deploy?)?.scale))?;
-        declared.users().next().map(|(user, _)| user).filter(|_| volume.replica < declared.count(scale))
-    });
+    if volume.is_current()
+        && let Some(env) = state.envs.get(&volume.env)
+    {
+        if let Some(process) = declared_user(state, volume, env.serving, &env.scale) {
+            return Some(process);
+        }
+        if let Some(rolling) = env.rolling.and_then(|id| state.deploys.get(&id))
+            && let Some(process) = declared_user(state, volume, env.rolling, &rolling.scale)
+        {
+            return Some(process);
+        }
+    }
+
     // An instance that is told to stop on an offline node stops before its agent removes the volume.
-    let runs = |id: &InstanceId| {
-        let instance = state.instances.get(id)?;
-        (instance.is_live() || volume.offline.is_none()).then_some(&instance.process)
-    };
-    declared.or_else(|| volume.instances.iter().find_map(runs))
+    let mut instances = volume.instances.iter().filter_map(|id| state.instances.get(id));
+    let instance = instances.find(|instance| instance.is_live() || volume.offline.is_none())?;
+    Some(&instance.process)
 }
 
-/// What is lost if a volume is deleted: all that was written since its last proven backup.
+/// The first process that mounts a volume in the release of a deploy, if this scale includes the volume's replica.
+fn declared_user<'a>(
+    state: &'a State,
+    volume: &Volume,
+    deploy: Option<DeployId>,
+    scale: &BTreeMap<Name, u32>,
+) -> Option<&'a Name> {
+    let declared = state.release_of(deploy)?.declared_volume(&volume.name)?;
+    let (user, _) = declared.users().next()?;
+    if volume.replica < declared.count(scale) { Some(user) } else { None }
+}
+
+/// Checks that a volume may be deleted, and returns what would be lost: all that was written since its last proven backup.
 ///
 /// # Errors
 /// It is attached, a restore needs it, or it has no proven backup and `force` is not set.
@@ -303,6 +340,7 @@ pub fn deletion(state: &State, id: VolumeId, force: bool) -> Result<Loss, Reject
     if volume.desired == DesiredVolume::Deleted {
         return Err(conflict(format!("volume {name}"), "deleted", "be deleted again"));
     }
+
     if let Some(process) = attached_to(state, volume) {
         let instead = if volume.is_current() && volume.database.is_some() {
             format!("remove [databases.{name}] from the manifest and apply it, which keeps the data")
@@ -316,9 +354,14 @@ pub fn deletion(state: &State, id: VolumeId, force: bool) -> Result<Loss, Reject
         };
         return Err(busy(volume, format!("is attached to process {process}"), instead));
     }
-    if let Some(restore) = state.volumes.replacement(id).map(|it| it.0).or_else(|| reader(state, id, None)) {
+
+    if let Some((restore, _)) = state.volumes.replacement(id) {
         return Err(restoring(volume, restore));
     }
+    if let Some(restore) = restore_reading(state, id, None) {
+        return Err(restoring(volume, restore));
+    }
+
     if volume.lacks_proven_copy() && !force {
         let instead = if volume.is_current() && state.volumes.store_of(volume.org).is_none() {
             "the org has no backup store. To keep a backup, first run holdfast volumes store set URL; to lose its \
@@ -398,12 +441,14 @@ impl State {
     /// # Errors
     /// One of its volumes is not deleted, or is kept for an undelete.
     pub fn node_has_no_volumes(&self, node: NodeId) -> Result<(), Rejection> {
-        let kept = self.volumes.on_node(node);
-        let kept = kept.filter(|(_, it)| it.desired == DesiredVolume::Active || it.offline.is_none());
+        let blocking = self
+            .volumes
+            .on_node(node)
+            .filter(|(_, volume)| volume.desired == DesiredVolume::Active || volume.offline.is_none());
         let steps = Advice::in_order(&Advice::move_volume("NAME", None, ANY_NODE));
         let instead = format!("delete them, or move each with {steps}");
         let what = format!("node {}", self.node_name(node));
-        remaining(what.clone(), kept, instead)?;
+        remaining(what.clone(), blocking, instead)?;
 
         let mut deleted = Vec::new();
         for (id, volume) in self.volumes.on_node(node) {

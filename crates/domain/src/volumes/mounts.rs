@@ -9,7 +9,7 @@ use holdfast_types::{
     ByteSize, EnvId, InstanceId, Name, NodeId, VolumeId,
     manifest::Manifest,
     quota::Resource,
-    volume::{DesiredVolume, Mount, Origin, Sharing, VolumePlan},
+    volume::{DesiredVolume, Mount, Sharing, VolumePlan},
 };
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -19,20 +19,21 @@ impl State {
         let volume = self.volumes.get(id).filter(|volume| !volume.is_gone())?;
         let desired = volume.planned();
         let is_active = desired == DesiredVolume::Active;
-        let origin: Option<&Origin> = (is_active && volume.ready.is_none()).then_some(&volume.origin);
-        let backup = volume.backup.clone().filter(|_| is_active && !self.volumes.is_rehearsal);
+        let is_being_filled = is_active && volume.ready.is_none();
+        let is_backed_up = is_active && !self.volumes.is_rehearsal;
+
         Some(VolumePlan {
             env: volume.env,
             label: format!("{}/{}", self.orgs.get(&volume.org)?.name, volume.label),
             desired,
             size: volume.size,
-            origin: origin.cloned(),
+            origin: if is_being_filled { Some(volume.origin.clone()) } else { None },
             writer: volume.writer,
             sharers: volume.sharers.clone(),
             snapshot: volume.snapshot.clone(),
-            backup,
+            backup: if is_backed_up { volume.backup.clone() } else { None },
             tasks: volume.tasks.clone(),
-            microvm: self.required_microvm(volume.env).filter(|_| desired != DesiredVolume::Deleted),
+            microvm: if desired == DesiredVolume::Deleted { None } else { self.required_microvm(volume.env) },
             is_trusted: volume.is_trusted,
             database: volume.database.clone(),
             is_disposable: volume.is_disposable,
@@ -97,16 +98,19 @@ pub(crate) fn planned(state: &State, node: NodeId) -> BTreeMap<VolumeId, VolumeP
 
 /// The volumes of an instance, where its own release mounts them, in order of path.
 pub(crate) fn mounts(state: &State, instance: InstanceId, manifest: &Manifest) -> Vec<Mount> {
-    let Some(found) = state.instances.get(&instance) else { return Vec::new() };
-    let release = state.releases.get(&found.release);
-    let own = mounted(manifest, &found.process).into_iter().filter_map(
-        |(path, MountedVolume { name, owner, sharing })| {
-            let name = release.map_or(name, |release| release.volume_names.present(name));
-            let (volume, _) = state.volumes.of_instance(instance).find(|(_, volume)| volume.name == *name)?;
-            Some(Mount { volume, path: path.to_owned(), owner: owner.map(str::to_owned), sharing })
-        },
-    );
-    own.collect()
+    let Some(record) = state.instances.get(&instance) else { return Vec::new() };
+    let release = state.releases.get(&record.release);
+
+    let mut mounts = Vec::new();
+    for (path, MountedVolume { name, owner, sharing }) in mounted(manifest, &record.process) {
+        let present_name = release.map_or(name, |release| release.volume_names.present(name));
+        if let Some((volume, _)) =
+            state.volumes.of_instance(instance).find(|(_, volume)| volume.name == *present_name)
+        {
+            mounts.push(Mount { volume, path: path.to_owned(), owner: owner.map(str::to_owned), sharing });
+        }
+    }
+    mounts
 }
 
 /// A volume as one process mounts it.

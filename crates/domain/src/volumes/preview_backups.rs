@@ -49,21 +49,27 @@ impl State {
     /// It leaves out those that a volume of another environment was restored from and still needs. A rehearsal removes
     /// nothing, because the backups belong to the cluster that it is a copy of.
     pub fn volumes_with_expired_backups(&self) -> Vec<(VolumeId, &Volume)> {
-        let is_due = |volume: &Volume| match volume.repositories {
-            Repositories::Present => volume.desired == DesiredVolume::Deleted,
-            Repositories::Removed => volume.is_gone(),
-            Repositories::RemovedForGood => false,
-        };
-        let all = || self.volumes.all.iter().map(|(id, volume)| (*id, &**volume));
-        let mut due: Vec<(VolumeId, &Volume)> = all()
-            .filter(|(_, volume)| is_due(volume) && self.is_of_deleted_preview(volume))
-            .filter(|(_, volume)| !self.volumes.is_rehearsal && self.volumes.store_of(volume.org).is_some())
-            .collect();
+        if self.volumes.is_rehearsal {
+            return Vec::new();
+        }
+
+        let mut due: Vec<(VolumeId, &Volume)> = Vec::new();
+        for (id, volume) in &self.volumes.all {
+            let is_due = match volume.repositories {
+                Repositories::Present => volume.desired == DesiredVolume::Deleted,
+                Repositories::Removed => volume.is_gone(),
+                Repositories::RemovedForGood => false,
+            };
+            if is_due && self.is_of_deleted_preview(volume) && self.volumes.store_of(volume.org).is_some() {
+                due.push((*id, volume));
+            }
+        }
         if due.is_empty() {
             return due;
         }
+
         let mut needed = BTreeSet::<(OrgId, VolumeId)>::new();
-        for (_, other) in all().filter(|(_, other)| !self.is_of_deleted_preview(other)) {
+        for other in self.volumes.all.values().filter(|other| !self.is_of_deleted_preview(other)) {
             needed.extend(other.needed_sources().into_iter().map(|source| (other.org, source)));
         }
         due.retain(|(id, volume)| !needed.contains(&(volume.org, *id)));

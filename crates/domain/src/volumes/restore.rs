@@ -253,17 +253,31 @@ impl Restore {
         confirmed.check()?;
         let Restoration { new, must_declare_off, abandons, content, .. } = self.plan(state, rooms)?;
         content.unchanged_since(shown)?;
+
         let name = replica_name(&self.name, self.replica);
-        if must_declare_off && !confirmed.acknowledged.iter().any(|it| it == PARTIAL_VIEW_REMOVES_NOTHING) {
+        let is_declared_off =
+            confirmed.acknowledged.iter().any(|invariant| invariant == PARTIAL_VIEW_REMOVES_NOTHING);
+        if must_declare_off && !is_declared_off {
             let cannot = "be replaced until you confirm that the node is off";
             return Err(conflict(format!("volume {name}"), "on an offline node", cannot));
         }
+
         let node = new.node;
         let volume = VolumeId::from_parts(context.now, context.random_bits(0));
-        let deleted = |volume| VolumeEvent::Deleted { volume, forced: false, confirmed: confirmed.clone() };
-        let started =
-            VolumeEvent::RestoreStarted { volume, restore: Box::new(new), confirmed: confirmed.clone() };
-        let events = abandons.map(deleted).into_iter().chain([started]).collect();
+        let mut events = Vec::new();
+        if let Some(abandoned) = abandons {
+            events.push(VolumeEvent::Deleted {
+                volume: abandoned,
+                forced: false,
+                confirmed: confirmed.clone(),
+            });
+        }
+        events.push(VolumeEvent::RestoreStarted {
+            volume,
+            restore: Box::new(new),
+            confirmed: confirmed.clone(),
+        });
+
         let verb = if matches!(self.from, Source::Upgrade(_)) { "upgrading" } else { "restoring" };
         let summary = format!("{verb} volume {name} on {} as {volume}", state.node_name(node));
         Ok(decided(state, self.env, events, summary).with_node(node))
@@ -290,6 +304,7 @@ impl Restore {
             (None, None, Some(old)) => old.node,
             (None, None, None) => rooms.choose(state, self.env, self.replica, size)?,
         };
-        rooms.takes(state, node, size).map(|_| node)
+        rooms.takes(state, node, size)?;
+        Ok(node)
     }
 }

@@ -47,15 +47,20 @@ impl State {
         let awaits_removal = volume.is_of_preview
             && volume.repositories != Repositories::RemovedForGood
             && self.volumes.store_of(volume.org).is_some();
-        // An instance that has stopped is still in the plan of its node, with its volumes.
-        let is_in_plan = |instance| self.volumes.of_instance(instance).any(|(other, _)| other == id);
         volume.is_gone()
             && volume.kept_as.is_none()
             && volume.report.backups.is_empty()
             && volume.alerts.is_empty()
             && !awaits_removal
             && self.declared_volume(volume.env, &volume.name).is_none()
-            && !self.instances_of(volume.env).map(|(instance, _)| instance).any(is_in_plan)
+            && !self.is_in_plan_of_instance(id, volume.env)
+    }
+
+    /// Whether an instance has a volume. One that has stopped is still in the plan of its node, with its volumes.
+    fn is_in_plan_of_instance(&self, id: VolumeId, env: EnvId) -> bool {
+        self.instances_of(env)
+            .flat_map(|(instance, _)| self.volumes.of_instance(instance))
+            .any(|(other, _)| other == id)
     }
 
     /// If a volume was restored from the backup of another node, notes with the owner that its password was lent.

@@ -265,13 +265,27 @@ impl Volumes {
         index.range(range).filter_map(|(_, id)| Some((*id, self.get(*id)?)))
     }
 
+    /// Notes with the volume that has made a backup that `heir` is restored from that backup.
+    fn add_heir(&mut self, source: &Backup, heir: VolumeId) {
+        let owner = self
+            .all
+            .iter()
+            .find(|(_, volume)| volume.report.backups.iter().any(|backup| backup.id == source.id));
+        if let Some((&owner_id, _)) = owner
+            && let Some(owner) = self.edit(owner_id)
+        {
+            owner.heirs.push(heir);
+        }
+    }
+
     /// Keeps the `source` of restored volumes true: that backup may be pruned, or found bad.
     fn follow_sources(&mut self, owner: VolumeId) {
         let Some(owner) = self.get(owner).cloned() else { return };
         for id in &owner.heirs {
             let Some(heir) = self.edit(*id) else { continue };
-            let same = |source: Backup| owner.report.backups.iter().find(|own| own.id == source.id).cloned();
-            heir.source = heir.source.take().and_then(same);
+            if let Some(source) = heir.source.take() {
+                heir.source = owner.report.backups.iter().find(|backup| backup.id == source.id).cloned();
+            }
         }
     }
 
@@ -351,15 +365,21 @@ impl State {
             self.start_rehearsal(envelope);
         }
         if let VolumeEvent::StoreSet { org, url, sealed } = event {
-            let Some(found) = self.orgs.get_mut(org) else { return };
-            found.sequence = envelope.sequence;
+            let Some(record) = self.orgs.get_mut(org) else { return };
+            record.sequence = envelope.sequence;
             let store =
                 Store { url: url.clone(), sealed: sealed.clone(), by: envelope.actor, at: envelope.at };
             self.volumes.stores.insert(*org, store);
         }
-        let Subject::Volume(id) = event.describe().1 else { return };
-        let before = self.volume_plan(id);
-        self.change_volume(envelope, id, event);
+
+        let (_, Subject::Volume(id)) = event.describe() else { return };
+        let old_plan = self.volume_plan(id);
+        if self.volumes.get(id).is_some() {
+            self.change_volume(envelope, id, event);
+        } else {
+            self.create_volume(envelope, id, event);
+        }
+
         let Some(volume) = self.volumes.edit(id) else { return };
         volume.sequence = envelope.sequence;
         let env = volume.env;
@@ -368,44 +388,48 @@ impl State {
             self.volumes.by_node.remove(&(node, id));
         }
         self.choose_writers(id);
-        if self.volume_plan(id) != before {
+        if self.volume_plan(id) != old_plan {
             self.touch_node(envelope, node);
         }
         self.touch_env(env, envelope);
     }
 
-    fn change_volume(&mut self, envelope: &Envelope, id: VolumeId, event: &VolumeEvent) {
-        match (event.clone(), self.volumes.edit(id)) {
-            (VolumeEvent::Created { env, name, replica, node, size, .. }, None) => {
-                let origin = Origin::Empty;
-                let as_of = None;
-                let source = None;
-                let replaces = None;
-                let new = Restored {
-                    env,
-                    name,
-                    replica,
-                    node,
-                    size,
-                    origin,
-                    as_of,
-                    source,
-                    replaces,
-                    database: None,
-                };
-                self.add_volume(envelope, id, new, false);
-            }
-            (VolumeEvent::CopyStarted { restore, .. }, None) => {
-                self.add_volume(envelope, id, *restore, false)
-            }
-            (VolumeEvent::RestoreStarted { restore, confirmed, .. }, None) => {
-                let is_off = confirmed.acknowledged.iter().any(|name| name == PARTIAL_VIEW_REMOVES_NOTHING);
-                // That word says nothing of a node that goes offline only later.
+    /// Applies an event about a volume that the state does not have yet.
+    fn create_volume(&mut self, envelope: &Envelope, id: VolumeId, event: &VolumeEvent) {
+        let mut is_declared_off = false;
+        let new = match event.clone() {
+            VolumeEvent::Created { env, name, replica, node, size, .. } => Restored {
+                env,
+                name,
+                replica,
+                node,
+                size,
+                origin: Origin::Empty,
+                as_of: None,
+                source: None,
+                replaces: None,
+                database: None,
+            },
+            VolumeEvent::CopyStarted { restore, .. } => *restore,
+            VolumeEvent::RestoreStarted { restore, confirmed, .. } => {
+                // The confirmation that the old node is off counts only if that node is offline now.
+                let is_confirmed =
+                    confirmed.acknowledged.iter().any(|name| name == PARTIAL_VIEW_REMOVES_NOTHING);
                 let old = restore.replaces.and_then(|old| self.volumes.get(old));
-                let is_off = is_off && old.is_some_and(|old| old.offline.is_some());
-                self.add_volume(envelope, id, *restore, is_off);
+                is_declared_off = is_confirmed && old.is_some_and(|old| old.offline.is_some());
+                *restore
             }
-            (VolumeEvent::Attached { instance, .. }, Some(volume)) => {
+            _ => return,
+        };
+        self.add_volume(envelope, id, new, is_declared_off);
+    }
+
+    /// Applies an event about an existing volume.
+    fn change_volume(&mut self, envelope: &Envelope, id: VolumeId, event: &VolumeEvent) {
+        let Some(volume) = self.volumes.edit(id) else { return };
+
+        match event.clone() {
+            VolumeEvent::Attached { instance, .. } => {
                 volume.instances.push(instance);
                 volume.detached = None;
                 let node = volume.node;
@@ -414,66 +438,82 @@ impl State {
                     self.touch_node(envelope, node);
                 }
             }
-            (VolumeEvent::Queued { instance, predecessors, .. }, Some(_)) => {
+            VolumeEvent::Queued { instance, predecessors, .. } => {
                 self.predecessors.insert(instance, predecessors);
             }
-            (VolumeEvent::Trusted { .. }, Some(volume)) => volume.is_trusted = true,
-            (VolumeEvent::Resized { size, .. }, Some(volume)) => volume.size = volume.size.max(size),
-            (VolumeEvent::TaskRequested { number, task, .. }, Some(volume)) => {
+            VolumeEvent::Trusted { .. } => volume.is_trusted = true,
+            VolumeEvent::Resized { size, .. } => volume.size = volume.size.max(size),
+            VolumeEvent::TaskRequested { number, task, .. } => {
                 volume.tasks.insert(number, task);
                 volume.last_task = number;
-                volume.task_requests.extend(envelope.request.map(|request| (number, request)));
+                if let Some(request) = envelope.request {
+                    volume.task_requests.insert(number, request);
+                }
                 if volume.task_requests.len() > 2 * limits::VOLUME_TASKS {
                     volume.task_requests.pop_first();
                 }
             }
-            (VolumeEvent::Changed { report, change, .. }, Some(volume)) => {
+            VolumeEvent::Changed { report, change, .. } => {
                 volume.note(report, change, envelope.at);
-                volume.was_born_damaged |= !volume.has_served && volume.report.condition.is_corrupt();
-                volume.best_proven = volume.best_proven.max(volume.last_proven().map(|backup| backup.at));
+                if !volume.has_served && volume.report.condition.is_corrupt() {
+                    volume.was_born_damaged = true;
+                }
+                let last_proven = volume.last_proven().map(|backup| backup.at);
+                volume.best_proven = volume.best_proven.max(last_proven);
                 self.volumes.follow_sources(id);
             }
-            (VolumeEvent::Fenced { by, .. }, Some(volume)) => {
-                volume.replaced_by = Some(by);
-                let key = (volume.env, volume.name.clone(), volume.replica);
+            VolumeEvent::Fenced { by: successor_id, .. } => {
+                volume.replaced_by = Some(successor_id);
+                let name_key = (volume.env, volume.name.clone(), volume.replica);
                 self.end_volume(envelope, id, DesiredVolume::Fenced);
-                let Some(new) = self.volumes.edit(by) else { return };
-                new.is_pending = false;
-                self.volumes.names.insert(key, by);
+
+                // The restored volume takes over the name.
+                let Some(successor) = self.volumes.edit(successor_id) else { return };
+                successor.is_pending = false;
+                self.volumes.names.insert(name_key, successor_id);
             }
-            (VolumeEvent::Deleted { .. }, Some(_)) => self.end_volume(envelope, id, DesiredVolume::Deleted),
-            (VolumeEvent::RepositoriesRemoved { was_gone, .. }, Some(volume)) => {
+            VolumeEvent::Deleted { .. } => self.end_volume(envelope, id, DesiredVolume::Deleted),
+            VolumeEvent::RepositoriesRemoved { was_gone, .. } => {
                 volume.repositories =
                     if was_gone { Repositories::RemovedForGood } else { Repositories::Removed };
             }
-            (VolumeEvent::AlertRaised { alert, text, .. }, Some(volume)) => {
+            VolumeEvent::AlertRaised { alert, text, .. } => {
                 volume.alerts.insert(alert, RaisedAlert { at: envelope.at, text });
             }
-            (VolumeEvent::AlertCleared { alert, .. }, Some(volume)) => drop(volume.alerts.remove(&alert)),
+            VolumeEvent::AlertCleared { alert, .. } => {
+                volume.alerts.remove(&alert);
+            }
             _ => {}
         }
     }
 
+    /// Adds the record of a new volume. `is_declared_off` says that an operator has confirmed that the node of the volume
+    /// which it replaces is off.
     fn add_volume(&mut self, envelope: &Envelope, id: VolumeId, new: Restored, is_declared_off: bool) {
-        let guest_since = self.is_guest_written(&new).then_some(Timestamp::ZERO);
+        let guest_since = if self.is_guest_written(&new) { Some(Timestamp::ZERO) } else { None };
         let Restored { env, name, replica, node, size, origin, as_of, source, replaces, database } = new;
         let Some(org) = self.org_of(env) else { return };
-        let declared = self.declared_volume(env, &name).map(|it| (it.snapshot.clone(), it.backup.clone()));
-        let old = replaces.and_then(|old| self.volumes.get(old));
-        let inherited = old.map(|old| (old.snapshot.clone(), old.backup.clone()));
-        let (snapshot, backup) = declared.or(inherited).unwrap_or_default();
+
+        // The policies come from the manifest or, if that does not declare the volume, from the volume that is replaced.
+        let declared = self.declared_volume(env, &name);
+        let replaced = replaces.and_then(|old| self.volumes.get(old));
+        let (snapshot, backup) = match (declared, replaced) {
+            (Some(declared), _) => (declared.snapshot.clone(), declared.backup.clone()),
+            (None, Some(replaced)) => (replaced.snapshot.clone(), replaced.backup.clone()),
+            (None, None) => (manifest::SnapshotPolicy::default(), None),
+        };
         let backup = backup.or_else(|| self.default_backup(env, &name));
         let database = database.or_else(|| self.declared_database(env, &name));
-        let has = |it: &Volume, source: &Backup| it.report.backups.iter().any(|own| own.id == source.id);
-        let owner =
-            source.as_ref().and_then(|source| self.volumes.all.iter().find(|(_, it)| has(it, source)));
-        if let Some(owner) = owner.map(|(owner, _)| *owner).and_then(|owner| self.volumes.edit(owner)) {
-            owner.heirs.push(id);
+        let is_disposable = declared.is_some_and(|declared| declared.disposable);
+
+        if let Some(source) = &source {
+            self.volumes.add_heir(source, id);
         }
+        // A restore gets the name only when it is ready, and the old volume is fenced.
         if replaces.is_none() {
             self.volumes.names.insert((env, name.clone(), replica), id);
         }
-        let is_disposable = self.declared_volume(env, &name).is_some_and(|declared| declared.disposable);
+
         let volume = Volume {
             org,
             env,
@@ -490,7 +530,7 @@ impl State {
             size,
             origin,
             as_of,
-            best_proven: source.as_ref().filter(|it| it.proof.is_some()).map(|it| it.at),
+            best_proven: source.as_ref().filter(|backup| backup.proof.is_some()).map(|backup| backup.at),
             source,
             heirs: Vec::new(),
             forgotten_loans: 0,
@@ -527,6 +567,7 @@ impl State {
             alerts: BTreeMap::new(),
             sequence: envelope.sequence,
         };
+
         self.volumes.all.insert(id, Arc::new(volume));
         self.volumes.by_env.insert((env, id));
         self.volumes.by_node.insert((node, id));
@@ -562,62 +603,90 @@ impl State {
     /// Decides which instances may run with a volume. Returns whether that has changed.
     pub(super) fn choose_writers(&mut self, id: VolumeId) -> bool {
         let Some(volume) = self.volumes.get(id) else { return false };
-        let instance = |id: &InstanceId| self.instances.get(id);
-        let keeps = |id: &InstanceId| {
-            instance(id)
-                .is_some_and(|it| it.is_live() || (it.state == InstanceState::Draining && !it.released))
-        };
-        let next = || volume.instances.iter().copied().find(|id| instance(id).is_some_and(|it| it.is_live()));
-        let writer = volume
-            .writer
-            .filter(keeps)
-            .or_else(|| next().filter(|id| !self.shares(*id, volume) && self.may_start(*id)))
-            .filter(|_| volume.is_current());
-        let may_share = |id: &InstanceId| keeps(id) && self.shares(*id, volume) && self.may_start(*id);
-        let sharers = volume.instances.iter().copied().filter(|_| volume.is_current() && writer.is_none());
-        let sharers: Vec<InstanceId> = sharers.filter(may_share).collect();
-        let is_changed = (writer, &sharers) != (volume.writer, &volume.sharers);
-        let is_guest = writer.as_ref().and_then(instance).is_some_and(|it| it.microvm.is_some());
-        if is_changed && let Some(volume) = self.volumes.edit(id) {
-            volume.is_trusted &= !is_guest;
+        let mut writer = None;
+        let mut sharers = Vec::new();
+        if volume.is_current() {
+            writer = self.next_writer(volume);
+            if writer.is_none() {
+                sharers = volume
+                    .instances
+                    .iter()
+                    .copied()
+                    .filter(|id| self.keeps_volumes(*id) && self.shares(*id, volume) && self.may_start(*id))
+                    .collect();
+            }
+        }
+        if writer == volume.writer && sharers == volume.sharers {
+            return false;
+        }
+
+        let is_microvm =
+            writer.and_then(|id| self.instances.get(&id)).is_some_and(|writer| writer.microvm.is_some());
+        if let Some(volume) = self.volumes.edit(id) {
+            if is_microvm {
+                volume.is_trusted = false;
+            }
             volume.writer = writer;
             volume.sharers = sharers;
         }
-        is_changed
+        true
     }
 
-    /// Notes what another event means to volumes. Called after the event is applied.
+    /// The instance that gets a volume to itself: its writer while that still runs, or else its oldest live instance.
+    fn next_writer(&self, volume: &Volume) -> Option<InstanceId> {
+        if let Some(writer) = volume.writer
+            && self.keeps_volumes(writer)
+        {
+            return Some(writer);
+        }
+
+        let oldest_live = *volume
+            .instances
+            .iter()
+            .find(|id| self.instances.get(*id).is_some_and(|instance| instance.is_live()))?;
+        if !self.shares(oldest_live, volume) && self.may_start(oldest_live) {
+            Some(oldest_live)
+        } else {
+            None
+        }
+    }
+
+    /// Whether an instance is live, or drains and is not released yet.
+    fn keeps_volumes(&self, id: InstanceId) -> bool {
+        let Some(instance) = self.instances.get(&id) else { return false };
+        instance.is_live() || (instance.state == InstanceState::Draining && !instance.released)
+    }
+
+    /// Updates volumes after an event about an instance, a deploy, an environment or a node was applied.
     pub(crate) fn follow_volumes(&mut self, envelope: &Envelope) {
         if self.volumes.all.is_empty() {
             return;
         }
         self.note_start(envelope);
         self.note_database(envelope);
-        match (&envelope.event, envelope.event.subject()) {
-            (_, Subject::Instance(instance)) => self.follow_instance(envelope, instance),
-            (Event::DeploySucceeded { deploy }, _) => {
+
+        if let Subject::Instance(instance) = envelope.event.subject() {
+            self.follow_instance(envelope, instance);
+            return;
+        }
+
+        match &envelope.event {
+            Event::DeploySucceeded { deploy } => {
                 if let Some(env) = self.deploys.get(deploy).map(|deploy| deploy.env) {
                     self.take_policies(envelope, env);
                 }
             }
-            (Event::EnvironmentDeleted { env, .. }, _) => {
+            Event::EnvironmentDeleted { env, .. } => {
                 for id in ids(self.volumes.of_env(*env)) {
                     self.discard_volume(envelope, id);
                 }
             }
-            (Event::NodeHealthChanged { node, health }, _) => {
+            Event::NodeHealthChanged { node, health } => {
                 for id in ids(self.volumes.on_node(*node)) {
-                    let Some(volume) = self.volumes.edit(id) else { continue };
-                    volume.offline = (*health == NodeHealth::Offline).then_some(envelope.at);
-                    // A node that has returned is not off, whatever was declared before.
-                    let by = volume.replaced_by.or_else(|| self.volumes.replacement(id).map(|(by, _)| by));
-                    if let Some(by) = by.and_then(|by| self.volumes.edit(by)) {
-                        by.is_declared_off &= *health == NodeHealth::Offline;
-                    }
-                    self.discard_volume(envelope, id);
+                    self.follow_node_health(envelope, id, *health);
                 }
             }
-            (Event::NodeRemoved { node, .. }, _) => {
+            Event::NodeRemoved { node, .. } => {
                 for id in ids(self.volumes.on_node(*node)) {
                     self.end_volume(envelope, id, DesiredVolume::Deleted);
                     self.volumes.by_node.remove(&(*node, id));
@@ -630,21 +699,43 @@ impl State {
         }
     }
 
+    /// Notes that the node of a volume has gone offline or has returned.
+    fn follow_node_health(&mut self, envelope: &Envelope, id: VolumeId, health: NodeHealth) {
+        let Some(volume) = self.volumes.edit(id) else { return };
+        if health == NodeHealth::Offline {
+            volume.offline = Some(envelope.at);
+        } else {
+            volume.offline = None;
+
+            // A node that has returned is not off, whatever the restore that replaces the volume has declared.
+            let successor =
+                volume.replaced_by.or_else(|| self.volumes.replacement(id).map(|(successor, _)| successor));
+            if let Some(successor) = successor.and_then(|successor| self.volumes.edit(successor)) {
+                successor.is_declared_off = false;
+            }
+        }
+        self.discard_volume(envelope, id);
+    }
+
     /// Passes the volumes of an instance on, if it has ended. Also called when it is forgotten.
     pub(crate) fn follow_instance(&mut self, envelope: &Envelope, instance: InstanceId) {
-        let has_stopped = self.instances.get(&instance).is_none_or(|it| !it.holds_memory());
+        let has_stopped = self.instances.get(&instance).is_none_or(|record| !record.holds_memory());
         for id in ids(self.volumes.of_instance(instance)) {
             if has_stopped && let Some(volume) = self.volumes.edit(id) {
                 volume.instances.retain(|other| *other != instance);
-                volume.detached = volume.instances.is_empty().then(|| volume.detached.unwrap_or(envelope.at));
+                if volume.instances.is_empty() {
+                    volume.detached.get_or_insert(envelope.at);
+                } else {
+                    volume.detached = None;
+                }
             }
             if !self.instances.contains_key(&instance) {
                 self.volumes.by_instance.remove(&(instance, id));
             }
             self.discard_volume(envelope, id);
-            if self.choose_writers(id)
-                && let Some(node) = self.volumes.get(id).map(|it| it.node)
-            {
+
+            let has_new_writers = self.choose_writers(id);
+            if has_new_writers && let Some(node) = self.volumes.get(id).map(|volume| volume.node) {
                 self.touch_node(envelope, node);
             }
         }
@@ -653,14 +744,17 @@ impl State {
     /// Policies follow the release that serves: a deploy that fails prunes no backup. A volume that it does not declare
     /// keeps what it had.
     fn take_policies(&mut self, envelope: &Envelope, env: EnvId) {
-        for id in ids(self.volumes.of_env(env).filter(|(_, it)| it.desired == DesiredVolume::Active)) {
+        for id in ids(self.volumes.of_env(env).filter(|(_, volume)| volume.desired == DesiredVolume::Active))
+        {
             let declared = self.volumes.get(id).and_then(|volume| self.declared_volume(env, &volume.name));
             let Some(mut declared) = declared.cloned() else { continue };
             declared.backup = declared.backup.or_else(|| self.default_backup(env, &declared.name));
             let Some(volume) = self.volumes.edit(id) else { continue };
-            if (&volume.snapshot, &volume.backup, volume.is_disposable)
-                != (&declared.snapshot, &declared.backup, declared.disposable)
-            {
+
+            let has_changed = volume.snapshot != declared.snapshot
+                || volume.backup != declared.backup
+                || volume.is_disposable != declared.disposable;
+            if has_changed {
                 volume.is_disposable = declared.disposable;
                 volume.was_always_disposable &= declared.disposable;
                 if volume.backup.is_none() {

@@ -57,7 +57,7 @@ impl EnvFault {
         word.to_owned()
     }
 
-    /// The actual state.
+    /// Describes the actual state of the subject in a few words.
     pub fn actual(&self) -> String {
         let word = match self {
             Self::Deploy { state, .. } => match state {
@@ -97,7 +97,7 @@ impl EnvFault {
         word.to_owned()
     }
 
-    /// What has happened to the app; none if [`Self::why`] is a whole sentence that names its subject.
+    /// Says in one sentence what has happened. Returns `None` if [`Self::why`] is already a sentence that names its subject.
     fn headline(&self) -> Option<String> {
         let subject = self.subject();
         Some(match self {
@@ -149,7 +149,7 @@ impl EnvFault {
         })
     }
 
-    /// Why the two states differ. It may be empty.
+    /// Explains why the actual state differs from the desired one. The text may be empty.
     pub fn why(&self) -> String {
         let text = match self {
             Self::Deploy { detail, .. }

@@ -134,7 +134,9 @@ impl Pins {
 
     /// The image of each process and task; empty if all run the app's.
     pub fn by_workload(&self, manifest: &Manifest) -> BTreeMap<Name, PinnedImage> {
-        let names = manifest.workloads().map(|(name, _)| name).filter(|_| !self.is_single());
-        names.map(|name| (name.clone(), self.of(name).clone())).collect()
+        if self.is_single() {
+            return BTreeMap::new();
+        }
+        manifest.workloads().map(|(name, _)| (name.clone(), self.of(name).clone())).collect()
     }
 }

@@ -3,7 +3,7 @@
 use super::{
     Health, HealthKind, HttpOptions, Manifest, Process, ProxyProtocol, Route, RouteMode, SCHEMA, Scheme, Task,
 };
-use crate::{DurationMs, Name, NamespacePath, limits};
+use crate::{Name, NamespacePath, limits};
 use std::collections::BTreeSet;
 
 /// Processes in a manifest.
@@ -56,10 +56,13 @@ impl Manifest {
     /// # Errors
     /// The first broken rule, with its place.
     pub fn check(&self) -> Result<(), ValidationError> {
-        self.errors().into_iter().next().map_or(Ok(()), Err)
+        match self.errors().into_iter().next() {
+            Some(error) => Err(error),
+            None => Ok(()),
+        }
     }
 
-    /// Every rule that the manifest alone breaks.
+    /// Lists every rule that the manifest breaks, as far as that can be told without other data.
     pub fn errors(&self) -> Vec<ValidationError> {
         let mut errors = Errors::default();
         if self.schema != SCHEMA {
@@ -74,52 +77,70 @@ impl Manifest {
         if self.tasks.len() > TASKS {
             errors.add("tasks", format!("expected at most {TASKS} tasks"));
         }
-        // These two limits bound the work and the depth of the other checks.
+
+        // The other checks are skipped beyond these two limits, which bound their work and their recursion.
         if self.processes.len() > PROCESSES || self.tasks.len() > TASKS {
             return errors.0;
         }
+
         errors.keep(self.check_images());
         for (name, process) in &self.processes {
             process.check(&format!("processes.{name}"), &mut errors);
             process.check_replicas(name, &mut errors);
         }
-        self.workloads().for_each(|(name, _)| errors.keep(self.check_dependencies(name)));
+        for (name, _) in self.workloads() {
+            errors.keep(self.check_dependencies(name));
+        }
         self.check_task_processes(&mut errors);
         self.check_aliases(&mut errors);
-        self.tasks.iter().for_each(|(name, task)| task.check(name, &mut errors));
+        for (name, task) in &self.tasks {
+            task.check(name, &mut errors);
+        }
+
         self.check_routes(&mut errors);
         self.check_route_references(&mut errors);
+
         self.check_volumes(&mut errors);
         self.check_borrowed_volumes(&mut errors);
         self.check_tmpfs_over_volumes(&mut errors);
         self.check_databases(&mut errors);
+
         self.check_files(&mut errors);
         self.check_secrets(&mut errors);
         self.check_sleep(&mut errors);
-        let named: BTreeSet<&NamespacePath> = self.config.namespaces.iter().collect();
-        if named.len() < self.config.namespaces.len() || named.len() > NAMESPACES {
+
+        let namespaces: BTreeSet<&NamespacePath> = self.config.namespaces.iter().collect();
+        let has_duplicates = namespaces.len() < self.config.namespaces.len();
+        if has_duplicates || namespaces.len() > NAMESPACES {
             let problem = format!("expected at most {} namespaces, each once", NAMESPACES);
             errors.add("config.namespaces", problem);
         }
-        if !(1000..=86_400_000).contains(&self.deploy.deadline.as_ms()) {
-            errors.add("deploy.deadline", "expected 1s to 1d");
-        }
-        if !(1..=64).contains(&self.deploy.keep_images) {
-            errors.add("deploy.keep_images", "expected 1 to 64");
-        }
-        if !(1..=100).contains(&self.deploy.attempts) {
-            errors.add("deploy.attempts", "expected 1 to 100");
-        }
-        if self.deploy.settling() >= self.deploy.deadline && self.deploy.deadline.as_ms() > 0 {
-            let problem =
-                format!("is {}, and the whole deploy may take {}", self.deploy.stable, self.deploy.deadline);
-            errors.add("deploy.stable", problem);
-        }
+
+        self.check_deploy_policy(&mut errors);
         if self.network.allow_from.len() > ALLOWED_ENVS {
             let problem = format!("expected at most {} environments", ALLOWED_ENVS);
             errors.add("network.allow_from", problem);
         }
         errors.0
+    }
+
+    fn check_deploy_policy(&self, errors: &mut Errors) {
+        let policy = &self.deploy;
+        if !(1000..=86_400_000).contains(&policy.deadline.as_ms()) {
+            errors.add("deploy.deadline", "expected 1s to 1d");
+        }
+        if !(1..=64).contains(&policy.keep_images) {
+            errors.add("deploy.keep_images", "expected 1 to 64");
+        }
+        if !(1..=100).contains(&policy.attempts) {
+            errors.add("deploy.attempts", "expected 1 to 100");
+        }
+
+        // A deadline of zero is reported above, and only there.
+        if policy.settling() >= policy.deadline && policy.deadline.as_ms() > 0 {
+            let problem = format!("is {}, and the whole deploy may take {}", policy.stable, policy.deadline);
+            errors.add("deploy.stable", problem);
+        }
     }
 
     /// Checks what tasks share with processes.
@@ -129,14 +150,15 @@ impl Manifest {
             if self.processes.contains_key(name) {
                 errors.add(&path, format!("a process is named {name} too; choose another name"));
             }
-            let of_processes = [
+
+            let process_only_keys = [
                 ("replicas", process.replicas != 1),
                 ("ports", !process.ports.is_empty()),
                 ("health", process.health.is_some()),
                 ("unique", process.unique),
                 ("aliases", !process.aliases.is_empty()),
             ];
-            for (key, _) in of_processes.into_iter().filter(|(_, is_set)| *is_set) {
+            for (key, _) in process_only_keys.into_iter().filter(|(_, is_set)| *is_set) {
                 errors.add(format!("{path}.{key}"), format!("only a process has `{key}`; remove it"));
             }
             Process { ports: Vec::new(), health: None, ..process.clone() }.check(&path, errors);
@@ -198,33 +220,41 @@ impl Manifest {
 }
 
 impl Route {
+    /// Checks that a route has the keys that its mode needs, and none that belong to another mode.
     fn check(&self, path: &str) -> Result<(), ValidationError> {
-        let at = |key: &str| format!("{path}.{key}");
         let mode = self.mode();
-        match (mode, &self.host, self.listen) {
-            (RouteMode::Tcp | RouteMode::Udp, _, None | Some(0)) => {
-                return invalid(at("listen"), "a tcp or udp route needs the port to listen on");
+        let sends_proxy_header = self.proxy_protocol != ProxyProtocol::Off;
+
+        if matches!(mode, RouteMode::Tcp | RouteMode::Udp) {
+            if matches!(self.listen, None | Some(0)) {
+                return invalid(format!("{path}.listen"), "a tcp or udp route needs the port to listen on");
             }
-            (RouteMode::Tcp | RouteMode::Udp, Some(_), _) => {
-                return invalid(at("host"), "a tcp or udp route has no host name; remove it");
+            if self.host.is_some() {
+                return invalid(format!("{path}.host"), "a tcp or udp route has no host name; remove it");
             }
-            (RouteMode::Udp, None, _) if self.proxy_protocol != ProxyProtocol::Off => {
-                return invalid(at("proxy_protocol"), "a udp route sends no PROXY header; remove it");
+            if mode == RouteMode::Udp && sends_proxy_header {
+                return invalid(
+                    format!("{path}.proxy_protocol"),
+                    "a udp route sends no PROXY header; remove it",
+                );
             }
-            (RouteMode::Tcp | RouteMode::Udp, None, _) => {}
-            (RouteMode::Tls, None, _) => {
-                return invalid(at("host"), "a tls route requires a host name");
-            }
-            (_, _, Some(_)) => return invalid(at("listen"), "only a tcp or udp route has a port of its own"),
-            (_, _, None) => {}
+        } else if mode == RouteMode::Tls && self.host.is_none() {
+            return invalid(format!("{path}.host"), "a tls route requires a host name");
+        } else if self.listen.is_some() {
+            return invalid(format!("{path}.listen"), "only a tcp or udp route has a port of its own");
         }
-        if mode == RouteMode::Http {
-            if self.proxy_protocol != ProxyProtocol::Off {
-                let problem = "an http route sends the client's address in X-Forwarded-For; leave this out";
-                return invalid(at("proxy_protocol"), problem);
-            }
-            return self.http.check(&at("http"));
+
+        if mode != RouteMode::Http {
+            return self.check_has_no_http_keys(path);
         }
+        if sends_proxy_header {
+            let problem = "an http route sends the client's address in X-Forwarded-For; leave this out";
+            return invalid(format!("{path}.proxy_protocol"), problem);
+        }
+        self.http.check(&format!("{path}.http"))
+    }
+
+    fn check_has_no_http_keys(&self, path: &str) -> Result<(), ValidationError> {
         let http_only = [
             ("host", "a wildcard", self.host.as_ref().is_some_and(|host| host.exact().is_none())),
             ("path", "a path", !self.path.is_root()),
@@ -233,7 +263,9 @@ impl Route {
             ("http", "these options", self.http != HttpOptions::default()),
         ];
         match http_only.into_iter().find(|(_, _, is_set)| *is_set) {
-            Some((key, what, _)) => invalid(at(key), format!("only a route with mode = \"http\" has {what}")),
+            Some((key, what, _)) => {
+                invalid(format!("{path}.{key}"), format!("only a route with mode = \"http\" has {what}"))
+            }
             None => Ok(()),
         }
     }
@@ -246,10 +278,12 @@ impl HttpOptions {
             ("client_timeout", self.client_timeout),
             ("idle_timeout", self.idle_timeout),
         ];
-        let is_invalid = |(_, wait): &(_, DurationMs)| !(100..=7 * 86_400_000).contains(&wait.as_ms());
-        if let Some((key, _)) = waits.into_iter().find(is_invalid) {
-            return invalid(format!("{path}.{key}"), "expected 100ms to 7d");
+        for (key, wait) in waits {
+            if !(100..=7 * 86_400_000).contains(&wait.as_ms()) {
+                return invalid(format!("{path}.{key}"), "expected 100ms to 7d");
+            }
         }
+
         if self.max_connections == 0 {
             return invalid(format!("{path}.max_connections"), "expected at least 1");
         }
@@ -276,61 +310,72 @@ impl Process {
 
     /// Checks a process or a task; `path` is `processes.NAME` or `tasks.NAME`.
     fn check(&self, path: &str, errors: &mut Errors) {
-        let at = |key: &str| format!("{path}.{key}");
         if !(limits::MEMORY_MIN..=limits::MEMORY_MAX).contains(&self.cap()) {
-            errors.add(
-                at(if self.memory.is_some() { "memory" } else { "default_memory" }),
-                format!("is {}; expected {} to {}", self.cap(), limits::MEMORY_MIN, limits::MEMORY_MAX),
-            );
+            let key = if self.memory.is_some() { "memory" } else { "default_memory" };
+            let problem =
+                format!("is {}; expected {} to {}", self.cap(), limits::MEMORY_MIN, limits::MEMORY_MAX);
+            errors.add(format!("{path}.{key}"), problem);
         }
-        if self.command.len() + self.args.len() > limits::ARGUMENTS || self.env.len() > limits::ARGUMENTS {
-            errors.add(
-                at("command"),
-                format!("expected at most {} arguments and as many variables", limits::ARGUMENTS),
-            );
-        }
-        let has_nul = |text: &String| text.contains('\0');
-        let nul = [
-            ("command", self.command.iter().any(has_nul)),
-            ("args", self.args.iter().any(has_nul)),
-            ("env", self.env.iter().any(|(key, value)| has_nul(key) || has_nul(value))),
-        ];
-        if let Some((key, _)) = nul.into_iter().find(|(_, has_one)| *has_one) {
-            errors.add(at(key), "a NUL character cannot be passed to a program");
-        }
-        if let Some(key) = self.env.keys().find(|key| key.is_empty() || key.contains('=')) {
-            errors.add(at("env"), format!("{key:?} cannot be the name of a variable"));
-        }
+        self.check_command_and_variables(path, errors);
+
         if self.ports.len() > PORTS {
-            errors.add(at("ports"), format!("expected at most {} ports", PORTS));
+            errors.add(format!("{path}.ports"), format!("expected at most {} ports", PORTS));
         }
-        let mut names = BTreeSet::new();
+        let mut port_names = BTreeSet::new();
         for (index, port) in self.ports.iter().enumerate() {
-            if !names.insert(&port.name) || port.port == 0 {
-                errors
-                    .add(at(&format!("ports[{index}]")), "expected a port from 1 to 65535 and a unique name");
+            let is_new_name = port_names.insert(&port.name);
+            if !is_new_name || port.port == 0 {
+                errors.add(
+                    format!("{path}.ports[{index}]"),
+                    "expected a port from 1 to 65535 and a unique name",
+                );
             }
         }
+
         if let Some(health) = &self.health {
-            health.check(&at("health"), &names, errors);
+            health.check(&format!("{path}.health"), &port_names, errors);
         }
-        errors.keep(self.placement.check(&at("placement")));
+        errors.keep(self.placement.check(&format!("{path}.placement")));
         self.check_runtime(path, errors);
+
         if self.stop_grace.as_ms() > 3_600_000 {
-            errors.add(at("stop_grace"), "expected at most 1h");
+            errors.add(format!("{path}.stop_grace"), "expected at most 1h");
         }
         if self.open_files.is_some_and(|count| !(64..=limits::OPEN_FILES_MAX).contains(&count)) {
-            errors.add(at("open_files"), format!("expected 64 to {}", limits::OPEN_FILES_MAX));
+            errors.add(format!("{path}.open_files"), format!("expected 64 to {}", limits::OPEN_FILES_MAX));
         }
         if !(limits::INSTANCE_PIDS_MIN..=PIDS_MAX).contains(&self.pids_limit) {
-            errors.add(at("pids_limit"), format!("expected {} to {PIDS_MAX}", limits::INSTANCE_PIDS_MIN));
+            errors.add(
+                format!("{path}.pids_limit"),
+                format!("expected {} to {PIDS_MAX}", limits::INSTANCE_PIDS_MIN),
+            );
+        }
+    }
+
+    fn check_command_and_variables(&self, path: &str, errors: &mut Errors) {
+        if self.command.len() + self.args.len() > limits::ARGUMENTS || self.env.len() > limits::ARGUMENTS {
+            let problem = format!("expected at most {} arguments and as many variables", limits::ARGUMENTS);
+            errors.add(format!("{path}.command"), problem);
+        }
+
+        let keys_with_nul = [
+            ("command", self.command.iter().any(|word| word.contains('\0'))),
+            ("args", self.args.iter().any(|word| word.contains('\0'))),
+            ("env", self.env.iter().any(|(name, value)| name.contains('\0') || value.contains('\0'))),
+        ];
+        if let Some((key, _)) = keys_with_nul.into_iter().find(|(_, has_nul)| *has_nul) {
+            errors.add(format!("{path}.{key}"), "a NUL character cannot be passed to a program");
+        }
+
+        if let Some(key) = self.env.keys().find(|key| key.is_empty() || key.contains('=')) {
+            errors.add(format!("{path}.env"), format!("{key:?} cannot be the name of a variable"));
         }
     }
 }
 
 impl Health {
+    /// Checks a probe. `ports` has the names of the ports of its process.
     fn check(&self, path: &str, ports: &BTreeSet<&Name>, errors: &mut Errors) {
-        let at = |key: &str| format!("{path}.{key}");
         if self.kind == HealthKind::None {
             if *self != Self::new(HealthKind::None, None) {
                 errors.add(path, "type = \"none\" has no other keys; remove them");
@@ -338,59 +383,74 @@ impl Health {
             return;
         }
         if self.retries.is_some_and(|retries| !(1..=HEALTH_RETRIES_MAX).contains(&retries)) {
-            errors.add(at("retries"), format!("expected 1 to {HEALTH_RETRIES_MAX}"));
+            errors.add(format!("{path}.retries"), format!("expected 1 to {HEALTH_RETRIES_MAX}"));
         }
-        match (&self.port, self.kind) {
-            (Some(_), HealthKind::Exec) => {
-                errors.add(at("port"), "an exec probe has no port; remove it");
+
+        let is_exec = self.kind == HealthKind::Exec;
+        match &self.port {
+            Some(_) if is_exec => errors.add(format!("{path}.port"), "an exec probe has no port; remove it"),
+            Some(port) if !ports.contains(port) => {
+                errors.add(
+                    format!("{path}.port"),
+                    format!("the process has no port {port:?}; add it to `ports`"),
+                );
             }
-            (None, HealthKind::Exec) => {}
-            (None, _) => errors.add(path, "expected the name of the port to probe: port = \"http\""),
-            (Some(port), _) if !ports.contains(port) => {
-                errors.add(at("port"), format!("the process has no port {port:?}; add it to `ports`"));
-            }
-            (Some(_), _) => {}
-        }
-        let is_http = self.kind == HealthKind::Http;
-        match (&self.path, is_http) {
-            (Some(path), true) if path.starts_with('/') && !path.contains(char::is_whitespace) => {}
-            (_, true) => errors.add(at("path"), "an http probe needs a path that begins with /"),
-            (Some(_), false) => errors.add(at("path"), "only an http probe has a path"),
-            (None, false) => {}
-        }
-        let http_only = [
-            ("host", self.host.is_some()),
-            ("headers", !self.headers.is_empty()),
-            ("scheme", self.scheme != Scheme::Http),
-            ("status", self.status != Default::default()),
-        ];
-        for (key, _) in http_only.into_iter().filter(|(_, is_set)| *is_set && !is_http) {
-            errors.add(at(key), format!("only an http probe has a {key}"));
-        }
-        if let Some((name, _)) = self.headers.iter().find(|(name, value)| !is_header(name, value)) {
-            errors.add(at(&format!("headers.{name}")), "cannot be sent as an HTTP header");
-        }
-        if self.host.as_deref().is_some_and(|host| host.is_empty() || !is_header("host", host)) {
-            errors.add(at("host"), "expected a host name with an optional port");
-        }
-        match (self.command.is_empty(), self.kind == HealthKind::Exec) {
-            (true, true) => {
-                errors.add(path, "an exec probe needs the program to run: command = [\"/bin/check\"]");
-            }
-            (false, false) => errors.add(at("command"), "only an exec probe has a command"),
+            None if !is_exec => errors.add(path, "expected the name of the port to probe: port = \"http\""),
             _ => {}
         }
+
+        self.check_http_keys(path, errors);
+
+        let has_command = !self.command.is_empty();
+        if is_exec && !has_command {
+            errors.add(path, "an exec probe needs the program to run: command = [\"/bin/check\"]");
+        } else if !is_exec && has_command {
+            errors.add(format!("{path}.command"), "only an exec probe has a command");
+        }
+
         if self.interval.as_ms() < 100 || self.timeout.as_ms() < 10 {
             errors.add(path, "expected an interval of at least 100ms and a timeout of at least 10ms");
         }
         if self.grace.as_ms() == 0 {
-            errors.add(at("grace"), "expected the time allowed to become ready, as in \"10s\"");
+            errors.add(format!("{path}.grace"), "expected the time allowed to become ready, as in \"10s\"");
+        }
+    }
+
+    /// Checks the keys that only an HTTP probe may have.
+    fn check_http_keys(&self, path: &str, errors: &mut Errors) {
+        if self.kind == HealthKind::Http {
+            let has_valid_path = self
+                .path
+                .as_ref()
+                .is_some_and(|url_path| url_path.starts_with('/') && !url_path.contains(char::is_whitespace));
+            if !has_valid_path {
+                errors.add(format!("{path}.path"), "an http probe needs a path that begins with /");
+            }
+        } else {
+            let http_only = [
+                ("path", self.path.is_some()),
+                ("host", self.host.is_some()),
+                ("headers", !self.headers.is_empty()),
+                ("scheme", self.scheme != Scheme::Http),
+                ("status", self.status != Default::default()),
+            ];
+            for (key, _) in http_only.into_iter().filter(|(_, is_set)| *is_set) {
+                errors.add(format!("{path}.{key}"), format!("only an http probe has a {key}"));
+            }
+        }
+
+        if let Some((name, _)) = self.headers.iter().find(|(name, value)| !is_header(name, value)) {
+            errors.add(format!("{path}.headers.{name}"), "cannot be sent as an HTTP header");
+        }
+        if self.host.as_deref().is_some_and(|host| host.is_empty() || !is_header("host", host)) {
+            errors.add(format!("{path}.host"), "expected a host name with an optional port");
         }
     }
 }
 
 /// Whether a header can be sent as it is: a token (RFC 9110, 5.6.2), and visible characters or spaces.
 fn is_header(name: &str, value: &str) -> bool {
-    let is_token = |byte: u8| byte.is_ascii_alphanumeric() || b"!#$%&'*+-.^_`|~".contains(&byte);
-    !name.is_empty() && name.bytes().all(is_token) && value.bytes().all(|byte| (b' '..=b'~').contains(&byte))
+    let is_token = !name.is_empty()
+        && name.bytes().all(|byte| byte.is_ascii_alphanumeric() || b"!#$%&'*+-.^_`|~".contains(&byte));
+    is_token && value.bytes().all(|byte| (b' '..=b'~').contains(&byte))
 }

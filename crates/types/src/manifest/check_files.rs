@@ -1,7 +1,7 @@
 //! Checks of `files`.
 
-use super::{File, Manifest, Volume, check::Errors};
-use crate::secret_file;
+use super::{File, Manifest, Process, Volume, check::Errors};
+use crate::{Name, secret_file};
 
 /// Files of a process.
 const FILES: usize = 32;
@@ -12,6 +12,7 @@ impl Manifest {
     pub(super) fn check_files(&self, errors: &mut Errors) {
         for (name, process) in self.workloads() {
             self.check_folders(name, process, errors);
+
             let path = format!("{}.files", self.workload_path(name));
             let files = &process.files;
             if files.len() > FILES {
@@ -24,31 +25,44 @@ impl Manifest {
                     format!("too large: {bytes} bytes (maximum {FILES_BYTES}); put large files in the image");
                 errors.add(&path, problem);
             }
-            for (index, file) in files.iter().enumerate() {
-                let overlaps = |other: &str| Volume::overlap(other, &file.path);
-                let problem = File::path_problem(&file.path).or_else(|| {
-                    let earlier = files[..index].iter().find(|other| overlaps(&other.path))?;
-                    Some(format!("an earlier file is at {}; choose another path", earlier.path))
-                });
-                // Such a file is not mounted: it is copied into the empty volume.
-                let fills = |at: &str| {
-                    let folder = process.folders.iter().find(|folder| folder.path == at);
-                    folder.is_some_and(|folder| folder.source.is_none() && folder.below(&file.path).is_some())
-                };
-                let problem = problem.or_else(|| {
-                    let (_, at) = self.mounts_of(name).find(|(_, at)| overlaps(at) && !fills(at))?;
-                    Some(format!("a volume is at {at}, and a file cannot be in one; choose a path beside it"))
-                });
-                if let Some(problem) = problem {
+
+            for index in 0..files.len() {
+                if let Some(problem) = self.file_problem(name, process, index) {
                     errors.add(format!("{path}[{index}].path"), problem);
                 }
             }
         }
     }
+
+    /// Says why the file with this index cannot be at its path, if it cannot.
+    fn file_problem(&self, name: &Name, process: &Process, index: usize) -> Option<String> {
+        let file = &process.files[index];
+        if let Some(problem) = File::path_problem(&file.path) {
+            return Some(problem);
+        }
+        if let Some(earlier) =
+            process.files[..index].iter().find(|other| Volume::overlap(&other.path, &file.path))
+        {
+            return Some(format!("an earlier file is at {}; choose another path", earlier.path));
+        }
+
+        for (_, mount_path) in self.mounts_of(name) {
+            // A file in a folder that fills a volume is not mounted. It is copied into the empty volume.
+            let folder = process.folders.iter().find(|folder| folder.path == mount_path);
+            let is_copied =
+                folder.is_some_and(|folder| folder.source.is_none() && folder.below(&file.path).is_some());
+            if Volume::overlap(mount_path, &file.path) && !is_copied {
+                return Some(format!(
+                    "a volume is at {mount_path}, and a file cannot be in one; choose a path beside it"
+                ));
+            }
+        }
+        None
+    }
 }
 
 impl File {
-    /// Why no file can be at this path, with the way on; none if one can.
+    /// Says why no file can be at this path, and what to do instead. Returns `None` for a valid path.
     pub fn path_problem(path: &str) -> Option<String> {
         if !path.starts_with('/') || path == "/" {
             return Some("expected the absolute path of a file, as in \"/etc/app.ini\"".to_owned());

@@ -22,10 +22,13 @@ impl Manifest {
     pub(super) fn check_tmpfs_over_volumes(&self, errors: &mut Errors) {
         for (name, process) in self.workloads() {
             for (volume, path) in self.mounts_of(name) {
-                let is_inside = |tmpfs: &String| tmpfs.len() > path.len() && Volume::overlap(tmpfs, path);
+                let has_tmpfs_inside = process
+                    .tmpfs
+                    .keys()
+                    .any(|tmpfs| tmpfs.len() > path.len() && Volume::overlap(tmpfs, path));
                 let problem = if process.tmpfs.contains_key(path) {
                     format!("{path:?} would hide the volume {}; remove one of them", volume.name)
-                } else if volume.is_shared() && process.tmpfs.keys().any(is_inside) {
+                } else if volume.is_shared() && has_tmpfs_inside {
                     format!("the shared volume {} is at {path}, and a tmpfs cannot be in it", volume.name)
                 } else {
                     continue;
@@ -39,33 +42,35 @@ impl Manifest {
 impl Process {
     /// Checks `user`, `working_dir`, `hostname`, `extra_hosts` and `tmpfs`.
     pub(super) fn check_runtime(&self, path: &str, errors: &mut Errors) {
-        let at = |key: &str| format!("{path}.{key}");
         if let Some(problem) = self.user.as_deref().and_then(Volume::owner_problem) {
-            errors.add(at("user"), problem);
+            errors.add(format!("{path}.user"), problem);
         }
         if self.working_dir.as_deref().is_some_and(|dir| !is_directory(dir)) {
             errors.add(
-                at("working_dir"),
+                format!("{path}.working_dir"),
                 format!("expected an absolute path of at most {PATH_BYTES} bytes, as in \"/app\""),
             );
         }
-        let expected = |bytes| format!("expected at most {bytes} letters, digits, -, _ and dots");
+
         if self.hostname.as_deref().is_some_and(|name| !is_host_name(name, HOSTNAME_BYTES)) {
-            errors.add(at("hostname"), expected(HOSTNAME_BYTES));
+            errors.add(format!("{path}.hostname"), expected_host_name(HOSTNAME_BYTES));
         }
         for name in self.extra_hosts.keys().filter(|name| !is_host_name(name, DOMAIN_BYTES)) {
-            errors.add(at("extra_hosts"), format!("{name:?} is not a host name; {}", expected(DOMAIN_BYTES)));
+            errors.add(
+                format!("{path}.extra_hosts"),
+                format!("{name:?} is not a host name; {}", expected_host_name(DOMAIN_BYTES)),
+            );
         }
-        for (key, count, max) in
-            [("extra_hosts", self.extra_hosts.len(), EXTRA_HOSTS), ("tmpfs", self.tmpfs.len(), TMPFS_MOUNTS)]
-        {
-            if count > max {
-                errors.add(at(key), format!("expected at most {max} entries"));
-            }
+        if self.extra_hosts.len() > EXTRA_HOSTS {
+            errors.add(format!("{path}.extra_hosts"), format!("expected at most {EXTRA_HOSTS} entries"));
+        }
+
+        if self.tmpfs.len() > TMPFS_MOUNTS {
+            errors.add(format!("{path}.tmpfs"), format!("expected at most {TMPFS_MOUNTS} entries"));
         }
         for (dir, size) in &self.tmpfs {
             if let Some(problem) = tmpfs_problem(dir, *size) {
-                errors.add(at("tmpfs"), format!("{dir:?}: {problem}"));
+                errors.add(format!("{path}.tmpfs"), format!("{dir:?}: {problem}"));
             }
         }
     }
@@ -82,8 +87,10 @@ fn tmpfs_problem(dir: &str, size: ByteSize) -> Option<String> {
     if let Some(taken) = RESERVED.into_iter().find(|taken| Path::new(dir).starts_with(taken)) {
         return Some(format!("Holdfast mounts {taken} in instances; choose a path beside it"));
     }
-    let is_valid = (TMPFS_MIN..=limits::MEMORY_MAX).contains(&size);
-    (!is_valid).then(|| format!("expected a size from {TMPFS_MIN} to {}", limits::MEMORY_MAX))
+    if !(TMPFS_MIN..=limits::MEMORY_MAX).contains(&size) {
+        return Some(format!("expected a size from {TMPFS_MIN} to {}", limits::MEMORY_MAX));
+    }
+    None
 }
 
 fn is_directory(path: &str) -> bool {
@@ -91,8 +98,16 @@ fn is_directory(path: &str) -> bool {
 }
 
 fn is_host_name(name: &str, max_bytes: usize) -> bool {
-    let is_allowed = |byte: u8| byte.is_ascii_alphanumeric() || b"-_".contains(&byte);
-    name.len() <= max_bytes && name.split('.').all(|label| !label.is_empty() && label.bytes().all(is_allowed))
+    name.len() <= max_bytes && name.split('.').all(is_host_label)
+}
+
+/// Whether a text may stand between the dots of a host name, whatever its length.
+pub(super) fn is_host_label(label: &str) -> bool {
+    !label.is_empty() && label.bytes().all(|byte| byte.is_ascii_alphanumeric() || b"-_".contains(&byte))
+}
+
+fn expected_host_name(bytes: usize) -> String {
+    format!("expected at most {bytes} letters, digits, -, _ and dots")
 }
 
 #[cfg(test)]

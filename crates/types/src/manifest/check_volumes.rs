@@ -51,7 +51,8 @@ impl Manifest {
 
     /// Whether a task gets this volume by a hand-over from its process.
     pub fn borrows(&self, task: &Name, volume: &Volume) -> bool {
-        volume.process.is_some() && self.tasks.get(task).is_some_and(|it| it.volumes_from == volume.process)
+        volume.process.is_some()
+            && self.tasks.get(task).is_some_and(|task| task.volumes_from == volume.process)
     }
 
     /// The volumes of either kind that a process or a task mounts or borrows, each with its path there.
@@ -64,33 +65,47 @@ impl Manifest {
 
     pub(super) fn check_volumes(&self, errors: &mut Errors) {
         let mut names = BTreeSet::new();
+        // For each process or task, the names and mount paths of the volumes that were checked so far.
         let mut mounted = BTreeMap::<&Name, Vec<(&Name, &str)>>::new();
+
         for (index, volume) in self.volumes.iter().enumerate() {
-            let at = format!("volumes[{index}]");
-            errors.keep(volume.check_users(&at));
-            volume.check(&at, errors);
+            let volume_key = format!("volumes[{index}]");
+            errors.keep(volume.check_users(&volume_key));
+            volume.check(&volume_key, errors);
             errors.keep(self.check_renamed_from(index));
-            if !names.insert(&volume.name) {
+
+            let is_new_name = names.insert(&volume.name);
+            if !is_new_name {
                 let problem = format!(
                     "an earlier volume is named {}; choose another name, or share it: declare it once, with mounts = \
                      [{{ process = \"…\", path = \"…\" }}, …] instead of process and path",
                     volume.name
                 );
-                errors.add(format!("{at}.name"), problem);
+                errors.add(format!("{volume_key}.name"), problem);
             }
+
             let has_commands = !volume.snapshot.before.is_empty() || !volume.snapshot.after.is_empty();
-            if has_commands
-                && volume.mounts.first().is_some_and(|first| self.tasks.contains_key(&first.process))
-            {
+            let is_task_first =
+                volume.mounts.first().is_some_and(|first| self.tasks.contains_key(&first.process));
+            if has_commands && is_task_first {
                 let problem = "snapshot commands run in the first of the mounts; put a process first";
-                errors.add(format!("{at}.mounts[0].process"), problem);
+                errors.add(format!("{volume_key}.mounts[0].process"), problem);
             }
-            for (nth, (user, path)) in volume.users().enumerate() {
-                let at = if volume.process.is_some() { at.clone() } else { format!("{at}.mounts[{nth}]") };
+
+            for (nth, (user, mount_path)) in volume.users().enumerate() {
+                let mount_key = if volume.process.is_some() {
+                    volume_key.clone()
+                } else {
+                    format!("{volume_key}.mounts[{nth}]")
+                };
                 let earlier = mounted.entry(user).or_default();
-                errors.keep(self.check_user(&at, volume, user).and_then(|()| check_path(&at, path, earlier)));
+                let result = self
+                    .check_user(&mount_key, volume, user)
+                    .and_then(|()| check_path(&mount_key, mount_path, earlier));
+                errors.keep(result);
+
                 if earlier.len() < limits::PROCESS_VOLUMES {
-                    earlier.push((&volume.name, path));
+                    earlier.push((&volume.name, mount_path));
                 }
             }
         }
@@ -127,10 +142,12 @@ impl Manifest {
 
     /// Why a task cannot get the volumes of `holder`; none if it can.
     fn borrowing_problem(&self, name: &Name, task: &Process, holder: &Name) -> Option<String> {
-        let Some(process) = self.processes.get(holder).filter(|_| self.volumes_of(holder).next().is_some())
-        else {
-            return Some(format!("there is no process {holder} with a volume of its own"));
+        let has_own_volume = self.volumes_of(holder).next().is_some();
+        let process = match self.processes.get(holder) {
+            Some(process) if has_own_volume => process,
+            _ => return Some(format!("there is no process {holder} with a volume of its own")),
         };
+
         if process.replicas > 1 {
             return Some(format!(
                 "each replica of {holder} has its own volumes, and {name} could change only those of one"
@@ -144,6 +161,7 @@ impl Manifest {
         if task.runtime != process.runtime {
             return Some(format!("{name} gets the volumes of {holder}, so both need the same runtime"));
         }
+
         let mut shared = self.mounts_of(name).filter(|(volume, _)| volume.is_shared());
         let (volume, path) = shared.find(|(_, path)| {
             self.volumes_of(holder).flat_map(Volume::users).any(|(_, own)| Volume::overlap(own, path))
@@ -154,73 +172,96 @@ impl Manifest {
         ))
     }
 
-    fn check_user(&self, at: &str, volume: &Volume, user: &Name) -> Result<(), ValidationError> {
+    fn check_user(&self, mount_key: &str, volume: &Volume, user: &Name) -> Result<(), ValidationError> {
         let problem = match self.workload(user) {
             None => {
-                let known = self.workloads().map(|(name, _)| name);
-                let known = known.filter(|name| volume.is_shared() || self.processes.contains_key(*name));
-                format!(
-                    "no process {user:?}; available: {}",
-                    known.map(Name::as_str).collect::<Vec<_>>().join(", ")
-                )
+                let candidates = self
+                    .workloads()
+                    .map(|(name, _)| name)
+                    .filter(|name| volume.is_shared() || self.processes.contains_key(*name));
+                let names: Vec<&str> = candidates.map(Name::as_str).collect();
+                format!("no process {user:?}; available: {}", names.join(", "))
             }
             Some(_) if !volume.is_shared() && !self.processes.contains_key(user) => {
                 format!(
                     "{user} is a task, which mounts only shared volumes; use mounts instead of process and path"
                 )
             }
-            Some(it) if volume.is_shared() && it.runtime == Runtime::Microvm => {
+            Some(workload) if volume.is_shared() && workload.runtime == Runtime::Microvm => {
                 format!(
                     "{user} runs in a microVM, which cannot share a volume; give it a volume of its own with process \
                      and path, or set its runtime to \"container\""
                 )
             }
-            Some(it) if volume.is_shared() && (it.placement.one_per_host || it.placement.spare_host) => {
+            Some(workload)
+                if volume.is_shared()
+                    && (workload.placement.one_per_host || workload.placement.spare_host) =>
+            {
                 format!(
                     "all instances of {user} run on the node of this volume; remove its one_per_host and spare_host"
                 )
             }
             Some(_) => return Ok(()),
         };
-        invalid(format!("{at}.process"), problem)
+        invalid(format!("{mount_key}.process"), problem)
     }
 }
 
 /// Checks the path of a mount. `earlier` has the other volumes of its process, with their paths.
-fn check_path(at: &str, path: &str, earlier: &[(&Name, &str)]) -> Result<(), ValidationError> {
+fn check_path(mount_key: &str, path: &str, earlier: &[(&Name, &str)]) -> Result<(), ValidationError> {
     if earlier.len() >= limits::PROCESS_VOLUMES {
-        return invalid(
-            format!("{at}.process"),
-            format!("a process has at most {} volumes", limits::PROCESS_VOLUMES),
-        );
+        let problem = format!("a process has at most {} volumes", limits::PROCESS_VOLUMES);
+        return invalid(format!("{mount_key}.process"), problem);
     }
-    let problem = Volume::path_problem(path).or_else(|| {
-        let (name, path) = earlier.iter().find(|(_, other)| Volume::overlap(other, path))?;
-        Some(format!(
+    if let Some(problem) = Volume::path_problem(path) {
+        return invalid(format!("{mount_key}.path"), problem);
+    }
+    if let Some((name, path)) = earlier.iter().find(|(_, other)| Volume::overlap(other, path)) {
+        let problem = format!(
             "volume {name} is at {path}, and one volume cannot be in another; choose a path beside it"
-        ))
-    });
-    problem.map_or(Ok(()), |problem| invalid(format!("{at}.path"), problem))
+        );
+        return invalid(format!("{mount_key}.path"), problem);
+    }
+    Ok(())
+}
+
+/// Whether a path is `outer`, or is below it.
+fn is_within(path: &str, outer: &str) -> bool {
+    path.strip_prefix(outer).is_some_and(|rest| rest.is_empty() || rest.starts_with('/'))
+}
+
+/// Whether a relative path has no `.`, `..` or empty segment.
+fn is_normalized(path: &str) -> bool {
+    path.split('/').all(|segment| !matches!(segment, "" | "." | ".."))
+}
+
+fn is_valid_subdir(subdir: &str) -> bool {
+    subdir.len() <= PATH_BYTES && !subdir.contains(char::is_control) && is_normalized(subdir)
+}
+
+/// Whether a text is the number or the name of a user or a group.
+fn is_user_or_group(text: &str) -> bool {
+    if text.bytes().all(|byte| byte.is_ascii_digit()) {
+        // The largest number means "unchanged" to chown.
+        return text.parse::<u32>().is_ok_and(|id| id < u32::MAX);
+    }
+    let has_valid_characters =
+        text.bytes().all(|byte| byte.is_ascii_alphanumeric() || b"_.-".contains(&byte));
+    has_valid_characters && text.len() <= OWNER_BYTES && !text.starts_with('-')
 }
 
 impl Volume {
     /// Whether two mount paths are the same, or one is below the other.
     pub fn overlap(one: &str, other: &str) -> bool {
-        let is_in = |inner: &str, outer: &str| {
-            inner.strip_prefix(outer).is_some_and(|rest| rest.is_empty() || rest.starts_with('/'))
-        };
-        is_in(one, other) || is_in(other, one)
+        is_within(one, other) || is_within(other, one)
     }
 
-    /// Why no volume can be mounted at this path, with the way on; none if one can.
+    /// Says why no volume can be mounted at this path, and what to do instead. Returns `None` for a valid path.
     pub fn path_problem(path: &str) -> Option<String> {
-        let is_unclean = |part: &str| matches!(part, "" | "." | "..");
         let problem = match path.strip_prefix('/') {
             None => "expected an absolute path, as in \"/data\"",
             Some("") => "a volume cannot replace the whole image; choose a directory, as in \"/data\"",
-            Some(rest) if rest.split('/').any(is_unclean) => {
-                "expected a path without ., .., // or a trailing /"
-            }
+            Some(rest) if !is_normalized(rest) => "expected a path without ., .., // or a trailing /",
             Some(_) if path.contains(char::is_control) => "expected a path without control characters",
             Some(_) if path.len() > PATH_BYTES => {
                 return Some(format!("expected at most {PATH_BYTES} bytes"));
@@ -235,18 +276,12 @@ impl Volume {
 
     /// Why this is no owner of a volume; none if it is one.
     pub fn owner_problem(owner: &str) -> Option<String> {
-        let is_valid = |part: &str| {
-            if part.bytes().all(|byte| byte.is_ascii_digit()) {
-                // The largest number means "unchanged" to chown.
-                part.parse::<u32>().is_ok_and(|id| id < u32::MAX)
-            } else {
-                let is_allowed = |byte: u8| byte.is_ascii_alphanumeric() || b"_.-".contains(&byte);
-                part.len() <= OWNER_BYTES && !part.starts_with('-') && part.bytes().all(is_allowed)
-            }
-        };
+        if owner.splitn(2, ':').all(is_user_or_group) {
+            return None;
+        }
         let problem =
             "expected USER or USER:GROUP, as numbers or as names of the image: \"999:999\", \"postgres\"";
-        (!owner.splitn(2, ':').all(is_valid)).then(|| problem.to_owned())
+        Some(problem.to_owned())
     }
 
     fn check_users(&self, path: &str) -> Result<(), ValidationError> {
@@ -259,13 +294,12 @@ impl Volume {
                 return invalid(path, "expected process and path, or mounts for a shared volume");
             }
         }
-        let is_clean = |subdir: &String| {
-            let mut parts = subdir.split('/');
-            subdir.len() <= PATH_BYTES
-                && !subdir.contains(char::is_control)
-                && parts.all(|part| !matches!(part, "" | "." | ".."))
-        };
-        let Some(nth) = self.mounts.iter().position(|mount| !mount.subdir.iter().all(is_clean)) else {
+
+        let Some(nth) = self
+            .mounts
+            .iter()
+            .position(|mount| mount.subdir.as_deref().is_some_and(|subdir| !is_valid_subdir(subdir)))
+        else {
             return Ok(());
         };
         let problem = format!(
@@ -275,22 +309,26 @@ impl Volume {
     }
 
     fn check(&self, path: &str, errors: &mut Errors) {
-        let at = |key: &str| format!("{path}.{key}");
         if !(limits::VOLUME_MIN..=limits::VOLUME_MAX).contains(&self.size) {
             let problem =
                 format!("is {}; expected {} to {}", self.size, limits::VOLUME_MIN, limits::VOLUME_MAX);
-            errors.add(at("size"), problem);
+            errors.add(format!("{path}.size"), problem);
         }
         if let Some(problem) = self.owner.as_deref().and_then(Self::owner_problem) {
-            errors.add(at("owner"), problem);
+            errors.add(format!("{path}.owner"), problem);
         }
-        errors.keep(check_command(at("snapshot.before"), &self.snapshot.before));
-        errors.keep(check_command(at("snapshot.after"), &self.snapshot.after));
-        errors.keep(check_timeout(at("snapshot.timeout"), self.snapshot.timeout));
+
+        errors.keep(check_command(format!("{path}.snapshot.before"), &self.snapshot.before));
+        errors.keep(check_command(format!("{path}.snapshot.after"), &self.snapshot.after));
+        errors.keep(check_timeout(format!("{path}.snapshot.timeout"), self.snapshot.timeout));
+
         if let Some(policy) = &self.backup {
-            policy.check(&at("backup"), errors);
+            policy.check(&format!("{path}.backup"), errors);
             if self.disposable {
-                errors.add(at("disposable"), "a disposable volume is not backed up; remove this or `backup`");
+                errors.add(
+                    format!("{path}.disposable"),
+                    "a disposable volume is not backed up; remove this or `backup`",
+                );
             }
         }
     }
@@ -298,31 +336,40 @@ impl Volume {
 
 impl BackupPolicy {
     fn check(&self, path: &str, errors: &mut Errors) {
-        let at = |key: &str| format!("{path}.{key}");
         for (key, interval) in [("every", Some(self.every)), ("verify_every", self.verify_every)] {
-            if interval.is_some_and(|it| !(VOLUME_BACKUP_INTERVAL_MIN..=INTERVAL_MAX).contains(&it)) {
-                errors.add(at(key), format!("expected {} to {INTERVAL_MAX}", VOLUME_BACKUP_INTERVAL_MIN));
+            if interval
+                .is_some_and(|interval| !(VOLUME_BACKUP_INTERVAL_MIN..=INTERVAL_MAX).contains(&interval))
+            {
+                errors.add(
+                    format!("{path}.{key}"),
+                    format!("expected {} to {INTERVAL_MAX}", VOLUME_BACKUP_INTERVAL_MIN),
+                );
             }
         }
+
         let kept: u64 = self.counts().into_iter().map(u64::from).sum();
         if !(1..=u64::from(limits::VOLUME_BACKUPS)).contains(&kept) {
             let problem = format!(
                 "is {kept}; expected 1 to {}, together with keep_daily, keep_weekly and keep_monthly",
                 limits::VOLUME_BACKUPS
             );
-            errors.add(at("keep"), problem);
+            errors.add(format!("{path}.keep"), problem);
         }
+
         if self.rate.is_some_and(|rate| rate < RATE_MIN) {
-            errors.add(at("rate"), format!("expected at least {RATE_MIN}; leave it out for no limit"));
+            errors.add(
+                format!("{path}.rate"),
+                format!("expected at least {RATE_MIN}; leave it out for no limit"),
+            );
         }
-        errors.keep(check_command(at("verify"), &self.verify));
-        errors.keep(check_timeout(at("verify_timeout"), self.verify_timeout));
+        errors.keep(check_command(format!("{path}.verify"), &self.verify));
+        errors.keep(check_timeout(format!("{path}.verify_timeout"), self.verify_timeout));
     }
 }
 
 fn check_timeout(path: String, timeout: Option<DurationMs>) -> Result<(), ValidationError> {
     let (least, most) = COMMAND_TIMEOUT;
-    if timeout.is_some_and(|it| !(least..=most).contains(&it)) {
+    if timeout.is_some_and(|timeout| !(least..=most).contains(&timeout)) {
         return invalid(path, format!("expected {least} to {most}"));
     }
     Ok(())

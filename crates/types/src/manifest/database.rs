@@ -1,6 +1,6 @@
 //! What remains of `[databases.NAME]` once it is a process, a volume and two secrets.
 
-use super::{Health, HealthKind, Manifest, Process, Volume, check::Errors, is_default};
+use super::{Health, HealthKind, Manifest, Process, check::Errors, is_default};
 use crate::{ByteSize, DurationMs, Name};
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
@@ -77,38 +77,48 @@ impl Database {
             let problem = format!("expected a major version from {} on, as in 18", Self::VERSIONS.start());
             errors.add(format!("{path}.version"), problem);
         }
-        if self.extensions.len() > EXTENSIONS_MAX || !self.extensions.iter().all(|it| is_identifier(it, '-'))
-        {
+
+        let are_names_valid = self.extensions.iter().all(|name| is_identifier(name, '-'));
+        if self.extensions.len() > EXTENSIONS_MAX || !are_names_valid {
             let problem = format!("expected at most {EXTENSIONS_MAX} names, as in [\"pg_trgm\", \"vector\"]");
             errors.add(format!("{path}.extensions"), problem);
         }
+
         if self.settings.len() > SETTINGS_MAX {
-            return errors.add(format!("{path}.settings"), format!("expected at most {SETTINGS_MAX}"));
+            errors.add(format!("{path}.settings"), format!("expected at most {SETTINGS_MAX}"));
+            return;
         }
         for (name, value) in &self.settings {
-            let lower = name.to_ascii_lowercase();
-            let problem = match (lower.as_str(), value.as_str()) {
-                _ if !is_identifier(name, '.') => "expected the name of a setting, as in max_connections",
-                _ if value.len() > VALUE_BYTES_MAX || value.contains(char::is_control) => {
-                    "expected a short value on one line"
-                }
-                _ if crate::secret_reference::is_special(value) => "secrets are not replaced here",
-                ("wal_level", "minimal") | ("max_replication_slots", "0") => {
-                    "the WAL cannot be archived with this value; remove it"
-                }
-                _ if FIXED_SETTINGS.split_whitespace().any(|fixed| lower.starts_with(fixed)) => {
-                    "Holdfast sets this, because connections or restores depend on it; remove it"
-                }
-                _ => continue,
-            };
-            errors.add(format!("{path}.settings.{name}"), problem);
+            if let Some(problem) = setting_problem(name, value) {
+                errors.add(format!("{path}.settings.{name}"), problem);
+            }
         }
+    }
+}
+
+fn setting_problem(name: &str, value: &str) -> Option<&'static str> {
+    let lowercase_name = name.to_ascii_lowercase();
+    if !is_identifier(name, '.') {
+        Some("expected the name of a setting, as in max_connections")
+    } else if value.len() > VALUE_BYTES_MAX || value.contains(char::is_control) {
+        Some("expected a short value on one line")
+    } else if crate::secret_reference::is_special(value) {
+        Some("secrets are not replaced here")
+    } else if matches!(
+        (lowercase_name.as_str(), value),
+        ("wal_level", "minimal") | ("max_replication_slots", "0")
+    ) {
+        Some("the WAL cannot be archived with this value; remove it")
+    } else if FIXED_SETTINGS.split_whitespace().any(|fixed| lowercase_name.starts_with(fixed)) {
+        Some("Holdfast sets this, because connections or restores depend on it; remove it")
+    } else {
+        None
     }
 }
 
 fn is_identifier(text: &str, also: char) -> bool {
     (1..=NAME_BYTES_MAX).contains(&text.len())
-        && text.chars().all(|it| it.is_ascii_alphanumeric() || it == '_' || it == also)
+        && text.chars().all(|letter| letter.is_ascii_alphanumeric() || letter == '_' || letter == also)
 }
 
 impl Manifest {
@@ -126,6 +136,7 @@ impl Manifest {
         for (name, database) in self.databases() {
             let path = format!("processes.{name}");
             database.check(&format!("{path}.database"), errors);
+
             let process = &self.processes[name];
             if process.cap() < MEMORY_MIN {
                 errors.add(format!("{path}.memory"), format!("a database needs at least {MEMORY_MIN}"));
@@ -133,30 +144,42 @@ impl Manifest {
             if process.replicas > 1 {
                 errors.add(format!("{path}.replicas"), "a database has one instance");
             }
-            let is_own = |volume: &Volume| volume.name == *name && volume.process.as_ref() == Some(name);
-            match self.volumes.iter().position(is_own).filter(|_| self.mounts_of(name).count() == 1) {
-                None => errors.add(path, format!("the database {name} needs its own volume, and no other")),
-                Some(index) if self.volumes[index].size < SIZE_MIN => {
-                    errors.add(
-                        format!("volumes[{index}].size"),
-                        format!("a database needs at least {SIZE_MIN}"),
-                    );
-                }
-                Some(index)
-                    if self.volumes[index].backup.as_ref().is_some_and(|it| !it.verify.is_empty()) =>
-                {
-                    let problem = "the backups of a database are checked with pg_amcheck; remove this";
-                    errors.add(format!("volumes[{index}].backup.verify"), problem);
-                }
-                Some(_) => {}
-            }
+            self.check_database_volume(name, errors);
         }
+
         for (name, task) in &self.tasks {
-            let borrows = self.databases().any(|(other, _)| task.volumes_from.as_ref() == Some(other));
-            if borrows || task.process.database.is_some() {
+            let borrows_database =
+                self.databases().any(|(database, _)| task.volumes_from.as_ref() == Some(database));
+            if borrows_database || task.process.database.is_some() {
                 let problem = "a task cannot have the files of a database; connect to it with DATABASE_URL";
                 errors.add(format!("tasks.{name}"), problem);
             }
+        }
+    }
+
+    /// Checks that a database has exactly one volume, which has the database's name.
+    fn check_database_volume(&self, name: &Name, errors: &mut Errors) {
+        let own_index = self
+            .volumes
+            .iter()
+            .position(|volume| volume.name == *name && volume.process.as_ref() == Some(name));
+        let index = match own_index {
+            Some(index) if self.mounts_of(name).count() == 1 => index,
+            _ => {
+                errors.add(
+                    format!("processes.{name}"),
+                    format!("the database {name} needs its own volume, and no other"),
+                );
+                return;
+            }
+        };
+
+        let volume = &self.volumes[index];
+        if volume.size < SIZE_MIN {
+            errors.add(format!("volumes[{index}].size"), format!("a database needs at least {SIZE_MIN}"));
+        } else if volume.backup.as_ref().is_some_and(|policy| !policy.verify.is_empty()) {
+            let problem = "the backups of a database are checked with pg_amcheck; remove this";
+            errors.add(format!("volumes[{index}].backup.verify"), problem);
         }
     }
 }

@@ -31,39 +31,59 @@ impl Manifest {
 
     /// Checks the `depends_on` of one process or task.
     pub(super) fn check_dependencies(&self, name: &Name) -> Result<(), ValidationError> {
-        let table = if self.processes.contains_key(name) { "processes" } else { "tasks" };
-        let path = format!("{table}.{name}.depends_on");
-        let is_deployed = |other: &Name| {
-            self.processes.contains_key(other)
-                || self.tasks.get(other).is_some_and(|task| task.when == Some(When::Deploy))
-        };
-        for other in self.workload(name).into_iter().flat_map(|workload| &workload.depends_on) {
-            let problem = if other == name {
-                format!("{name} cannot depend on itself")
-            } else if is_deployed(other) {
-                continue;
-            } else if self.tasks.contains_key(other) {
-                format!("task {other} does not run in deploys; remove it here, or give it when = \"deploy\"")
-            } else {
-                let known = self.workloads().map(|(it, _)| it).filter(|it| *it != name && is_deployed(it));
-                let known = known.map(Name::as_str).collect::<Vec<_>>().join(", ");
-                format!("no process {other:?}; available: {}", if known.is_empty() { "none" } else { &known })
-            };
-            return invalid(path, problem);
+        let Some(workload) = self.workload(name) else { return Ok(()) };
+        let workload_key = self.workload_path(name);
+        let path = format!("{workload_key}.depends_on");
+
+        for dependency in &workload.depends_on {
+            if let Some(problem) = self.dependency_problem(name, dependency) {
+                return invalid(path, problem);
+            }
         }
-        let stray =
-            self.workload(name).and_then(|it| it.needs_only_started.difference(&it.depends_on).next());
-        if let Some(stray) = stray {
+
+        if let Some(stray) = workload.needs_only_started.difference(&workload.depends_on).next() {
             let problem = format!("{stray} is not in depends_on; add it there, or remove it here");
-            return invalid(format!("{table}.{name}.needs_only_started"), problem);
+            return invalid(format!("{workload_key}.needs_only_started"), problem);
         }
+
+        // A cycle is reported only once, for the name in it that sorts first.
         let mut cycle = vec![name];
-        // A cycle is reported once, at the first of its names.
-        if self.find_cycle(&mut cycle, &mut BTreeSet::new()) && cycle.iter().all(|other| *other >= name) {
-            let names = cycle.iter().map(|it| it.as_str()).collect::<Vec<_>>().join(" -> ");
+        let has_cycle = self.find_cycle(&mut cycle, &mut BTreeSet::new());
+        if has_cycle && cycle.iter().min() == Some(&name) {
+            let names = cycle.into_iter().map(Name::as_str).collect::<Vec<_>>().join(" -> ");
             return invalid(path, format!("dependency cycle: {names} -> {name}; remove one of these"));
         }
         Ok(())
+    }
+
+    /// Says why `name` cannot depend on `other`, if it cannot.
+    fn dependency_problem(&self, name: &Name, other: &Name) -> Option<String> {
+        if other == name {
+            return Some(format!("{name} cannot depend on itself"));
+        }
+        if self.runs_in_deploys(other) {
+            return None;
+        }
+        if self.tasks.contains_key(other) {
+            return Some(format!(
+                "task {other} does not run in deploys; remove it here, or give it when = \"deploy\""
+            ));
+        }
+
+        let candidates: Vec<&str> = self
+            .workloads()
+            .map(|(candidate, _)| candidate)
+            .filter(|candidate| *candidate != name && self.runs_in_deploys(candidate))
+            .map(Name::as_str)
+            .collect();
+        let available = if candidates.is_empty() { "none".to_owned() } else { candidates.join(", ") };
+        Some(format!("no process {other:?}; available: {available}"))
+    }
+
+    /// Whether a name is that of a process, or of a task with `when = "deploy"`.
+    fn runs_in_deploys(&self, name: &Name) -> bool {
+        self.processes.contains_key(name)
+            || self.tasks.get(name).is_some_and(|task| task.when == Some(When::Deploy))
     }
 
     /// Extends a path of dependencies until it leads back to its start, if it can.

@@ -79,12 +79,16 @@ impl Manifest {
 }
 
 fn content_problem(process: &Process, folder: &Folder) -> Option<String> {
-    let is_inside = |path: &String| folder.below(path).is_some() && Volume::path_problem(path).is_none();
-    if folder.directories.len() > DIRECTORIES_MAX || !folder.directories.iter().all(is_inside) {
+    let are_all_inside = folder
+        .directories
+        .iter()
+        .all(|path| folder.below(path).is_some() && Volume::path_problem(path).is_none());
+    if folder.directories.len() > DIRECTORIES_MAX || !are_all_inside {
         return Some(format!(
             "expected at most {DIRECTORIES_MAX} `directories`, with absolute paths in the folder"
         ));
     }
+
     let source = folder.source.as_ref()?;
     if !(1..=SOURCE_BYTES_MAX).contains(&source.len()) {
         Some(format!("expected a `source` of 1 to {SOURCE_BYTES_MAX} characters"))

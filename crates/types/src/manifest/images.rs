@@ -33,8 +33,10 @@ impl Manifest {
     }
 
     pub(super) fn check_images(&self) -> Result<(), ValidationError> {
-        let without = self.workloads().find(|(_, workload)| workload.image.is_none());
-        if let Some((name, _)) = without.filter(|_| self.image.reference.is_empty()) {
+        let without_image = self.workloads().find(|(_, workload)| workload.image.is_none());
+        if self.image.reference.is_empty()
+            && let Some((name, _)) = without_image
+        {
             let problem =
                 format!("{name} has no image: set its `image`, or `ref` in [image] for the whole app");
             return invalid(self.image_path(Some(name)), problem);

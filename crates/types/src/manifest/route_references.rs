@@ -17,11 +17,10 @@ impl Manifest {
         self.templates().flat_map(|(path, text)| {
             text.split(OPEN).skip(1).filter_map(move |rest| {
                 let (name, key) = rest.split_once('.')?;
-                let name = name
-                    .parse::<Name>()
-                    .ok()
-                    .filter(|_| key.starts_with("url}") || key.starts_with("host}"))?;
-                Some((path.clone(), name))
+                if !key.starts_with("url}") && !key.starts_with("host}") {
+                    return None;
+                }
+                Some((path.clone(), name.parse().ok()?))
             })
         })
     }
@@ -35,9 +34,12 @@ impl Manifest {
                 values.push((format!("{OPEN}{name}.host}}"), host.to_string()));
             }
         }
-        let fill =
-            |text: &str| values.iter().fold(text.to_owned(), |text, (from, to)| text.replace(from, to));
-        self.workloads_mut().for_each(|(_, process)| process.rewrite(fill));
+
+        for (_, process) in self.workloads_mut() {
+            process.rewrite(|text| {
+                values.iter().fold(text.to_owned(), |text, (from, to)| text.replace(from, to))
+            });
+        }
     }
 
     /// The first HTTP route of a process that is no wildcard.

@@ -55,13 +55,13 @@ impl RouteRules {
     pub fn admits(&self, client: IpAddr, kind: impl FnOnce() -> ClientKind) -> bool {
         let Some(ranges) = &self.allow_from else { return true };
         let client = client.to_canonical();
-        let matching = || ranges.iter().map(|range| range.0).filter(|range| range.contains(client));
-        match matching().map(IpPrefix::length).min() {
+        let mut matching = ranges.iter().map(|range| range.0).filter(|range| range.contains(client));
+        match matching.clone().map(IpPrefix::length).min() {
             None => false,
             Some(0) => true,
             Some(_) => match kind() {
                 ClientKind::Ordinary => true,
-                ClientKind::SharedHost => matching().any(|range| range == IpPrefix::from(client)),
+                ClientKind::SharedHost => matching.any(|range| range == IpPrefix::from(client)),
                 ClientKind::ForeignInstance => false,
             },
         }
@@ -117,24 +117,27 @@ pub struct RedirectTarget {
 impl FromStr for RedirectTarget {
     type Err = ParseError;
     fn from_str(text: &str) -> Result<Self, ParseError> {
-        let parse = || {
-            let (scheme, rest) = match text.split_once("://") {
-                None => (None, text),
-                Some(("http", rest)) => (Some(Scheme::Http), rest),
-                Some(("https", rest)) => (Some(Scheme::Https), rest),
-                Some(_) => return None,
-            };
-            let (authority, path) = rest.split_at(rest.find('/').unwrap_or(rest.len()));
-            let (host, port) = match authority.split_once(':') {
-                Some((host, port)) => (host, Some(port.parse::<NonZeroU16>().ok()?)),
-                None => (authority, None),
-            };
-            let path = format!("/{}", path.trim_matches('/')).parse::<PathPrefix>().ok()?;
-            Some(Self { scheme, host: HostName::from_input(host).ok()?, port, path })
-        };
         let why = "expected a host or a URL without a query, as in shop.example or https://shop.example/docs";
-        parse().ok_or_else(|| ParseError::new("target", text, why))
+        parse_redirect_target(text).ok_or_else(|| ParseError::new("target", text, why))
     }
+}
+
+fn parse_redirect_target(text: &str) -> Option<RedirectTarget> {
+    let (scheme, rest) = match text.split_once("://") {
+        None => (None, text),
+        Some(("http", rest)) => (Some(Scheme::Http), rest),
+        Some(("https", rest)) => (Some(Scheme::Https), rest),
+        Some(_) => return None,
+    };
+
+    let (authority, path) = rest.split_at(rest.find('/').unwrap_or(rest.len()));
+    let (host, port) = match authority.split_once(':') {
+        Some((host, port)) => (host, Some(port.parse::<NonZeroU16>().ok()?)),
+        None => (authority, None),
+    };
+
+    let path = format!("/{}", path.trim_matches('/')).parse::<PathPrefix>().ok()?;
+    Some(RedirectTarget { scheme, host: HostName::from_input(host).ok()?, port, path })
 }
 
 impl fmt::Display for RedirectTarget {
@@ -155,31 +158,36 @@ plain_schema!(RedirectTarget, "host or URL", "string");
 impl Route {
     /// Checks the keys of ranges, passwords, redirects and stripping. `path` is `routes[N]`.
     pub(super) fn check_rules(&self, path: &str) -> Result<(), ValidationError> {
-        let at = |key: &str| format!("{path}.{key}");
         if self.allow_from.as_ref().is_some_and(|ranges| !(1..=RANGES_MAX).contains(&ranges.len())) {
             let problem = format!("expected 1 to {RANGES_MAX} ranges; leave it out to serve all clients");
-            return invalid(at("allow_from"), problem);
+            return invalid(format!("{path}.allow_from"), problem);
         }
         if let Some(basic_auth) = &self.basic_auth {
-            basic_auth.check(&at("basic_auth"))?;
+            basic_auth.check(&format!("{path}.basic_auth"))?;
             if self.redirect_to.is_some() {
                 return invalid(
-                    at("basic_auth"),
+                    format!("{path}.basic_auth"),
                     "a redirect has no password; put it on the route of the target",
                 );
             }
         }
         if self.http.strip_path && self.path.is_root() {
-            return invalid(at("http.strip_path"), "there is nothing to strip: set `path`, as in \"/api\"");
+            return invalid(
+                format!("{path}.http.strip_path"),
+                "there is nothing to strip: set `path`, as in \"/api\"",
+            );
         }
+
         match (&self.redirect_to, &self.process) {
-            (None, None) => invalid(at("process"), "a route needs `process` or `redirect_to`"),
-            (Some(_), Some(_)) => invalid(at("process"), "a redirect has no process; remove one of the two"),
+            (None, None) => invalid(format!("{path}.process"), "a route needs `process` or `redirect_to`"),
+            (Some(_), Some(_)) => {
+                invalid(format!("{path}.process"), "a redirect has no process; remove one of the two")
+            }
             (Some(_), None) if self.port.is_some() => {
-                invalid(at("port"), "a redirect has no port; remove it")
+                invalid(format!("{path}.port"), "a redirect has no port; remove it")
             }
             (Some(_), None) if self.host.is_none() => {
-                invalid(at("host"), "a redirect needs the host that clients ask for")
+                invalid(format!("{path}.host"), "a redirect needs the host that clients ask for")
             }
             _ => Ok(()),
         }
@@ -200,11 +208,11 @@ impl Manifest {
     /// The route that serves the target of a redirect.
     fn redirected_to(&self, from: &Route) -> Option<&Route> {
         let target = from.redirect_to.as_ref().filter(|target| target.port.is_none())?;
-        let serves = |route: &&Route| {
-            route.host.as_ref().is_some_and(|host| host.as_str() == target.host.as_str())
-                && route.path.matches(target.path.as_str())
-        };
-        self.routes.iter().filter(serves).max_by_key(|route| route.path.as_str().len())
+        self.routes
+            .iter()
+            .filter(|route| route.host.as_ref().is_some_and(|host| host.as_str() == target.host.as_str()))
+            .filter(|route| route.path.matches(target.path.as_str()))
+            .max_by_key(|route| route.path.as_str().len())
     }
 }
 

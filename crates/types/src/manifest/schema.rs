@@ -8,9 +8,11 @@ use std::sync::LazyLock;
 /// The keys that a task has and a process has not.
 pub static TASK_KEYS: LazyLock<Vec<String>> = LazyLock::new(|| {
     let schema = json_schema();
-    let of = |table: &str| &schema["properties"][table]["additionalProperties"]["properties"];
-    let all = of("tasks").as_object().into_iter().flat_map(|keys| keys.keys());
-    all.filter(|key| of("processes").get(key).is_none()).cloned().collect()
+    let process_keys = &schema["properties"]["processes"]["additionalProperties"]["properties"];
+    let task_keys = &schema["properties"]["tasks"]["additionalProperties"]["properties"];
+
+    let names = task_keys.as_object().into_iter().flat_map(|keys| keys.keys());
+    names.filter(|key| process_keys.get(key).is_none()).cloned().collect()
 });
 
 /// Whether a key is one of [`TASK_KEYS`].

@@ -59,28 +59,38 @@ impl Manifest {
                 errors.add(path, "the name of the program cannot hold a secret, because errors show it");
             }
         }
+
         if self.needed_secrets().len() > limits::SECRETS {
             errors.add("secrets", format!("expected at most {} names", limits::SECRETS));
         }
         for name in self.secrets.formats.keys().filter(|name| !self.secrets.generate.contains(*name)) {
             errors.add(format!("secrets.formats.{name}"), "is not generated; add it to `generate`");
         }
-        // These change without a new instance, which alone gets other secrets.
+
+        self.check_unreplaced_references(errors);
+    }
+
+    /// Rejects references to secrets in the commands of volumes and in the headers of probes, where they are not replaced.
+    fn check_unreplaced_references(&self, errors: &mut Errors) {
+        // The commands of a volume can change while its instance keeps running, and only a new instance gets other secrets.
         for (index, volume) in self.volumes.iter().enumerate() {
             let commands = [
                 ("snapshot.before", &volume.snapshot.before[..]),
                 ("snapshot.after", &volume.snapshot.after),
                 ("backup.verify", volume.backup.as_ref().map_or(&[], |backup| &backup.verify)),
             ];
-            for (key, _) in commands.iter().filter(|(_, words)| words.iter().any(|word| has_reference(word)))
-            {
-                let problem = "secrets are not replaced here; the command has the variables of its process, \
-                               so put the secret in env and read it from there";
-                errors.add(format!("volumes[{index}].{key}"), problem);
+            for (key, words) in commands {
+                if words.iter().any(|word| has_reference(word)) {
+                    let problem = "secrets are not replaced here; the command has the variables of its process, \
+                                   so put the secret in env and read it from there";
+                    errors.add(format!("volumes[{index}].{key}"), problem);
+                }
             }
         }
+
         for (name, process) in &self.processes {
-            if process.health.iter().flat_map(|health| health.headers.values()).any(|it| has_reference(it)) {
+            let Some(health) = &process.health else { continue };
+            if health.headers.values().any(|value| has_reference(value)) {
                 let problem = "secrets are not replaced here; use a check with type = \"exec\"";
                 errors.add(format!("processes.{name}.health.headers"), problem);
             }
@@ -101,8 +111,9 @@ impl Process {
             return Cow::Borrowed(self);
         }
         let mut literal = self.clone();
-        let expand = |text: &str| secret_reference::expand(text, &BTreeMap::new(), &mut 0);
-        literal.rewrite(|text| expand(text).expect("it names no secret"));
+        literal.rewrite(|text| {
+            secret_reference::expand(text, &BTreeMap::new(), &mut 0).expect("it names no secret")
+        });
         Cow::Owned(literal)
     }
 

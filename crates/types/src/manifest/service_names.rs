@@ -1,6 +1,6 @@
 //! The names by which instances reach processes.
 
-use super::{Manifest, check::Errors};
+use super::{Manifest, check::Errors, check_runtime::is_host_label};
 use crate::Name;
 
 /// Aliases of a process.
@@ -25,12 +25,12 @@ impl Manifest {
                 return errors.add(path, format!("expected at most {ALIASES} aliases"));
             }
             for alias in &process.aliases {
-                let is_taken =
-                    |(text, other): &(String, Name)| other != name && text.eq_ignore_ascii_case(alias);
                 if !is_alias(alias) {
                     let expected = "letters, digits, `-` and `_`, at most 63 between dots, as in \"my_db\"";
                     errors.add(&path, format!("{alias:?} is not a host name; expected {expected}"));
-                } else if let Some((_, other)) = self.names().find(is_taken) {
+                } else if let Some((_, other)) =
+                    self.names().find(|(text, other)| other != name && text.eq_ignore_ascii_case(alias))
+                {
                     errors.add(&path, format!("{alias:?} is a name of the process {other} too; remove one"));
                 }
             }
@@ -39,7 +39,5 @@ impl Manifest {
 }
 
 fn is_alias(text: &str) -> bool {
-    let is_allowed = |byte: u8| byte.is_ascii_alphanumeric() || b"-_".contains(&byte);
-    text.len() <= 253
-        && text.split('.').all(|label| (1..=63).contains(&label.len()) && label.bytes().all(is_allowed))
+    text.len() <= 253 && text.split('.').all(|label| label.len() <= 63 && is_host_label(label))
 }

@@ -76,19 +76,22 @@ impl Manifest {
             };
             return vec![format!("sleep_after has no effect, because {why}")];
         }
-        let is_called = |name: &Name| {
-            self.routes.iter().any(|route| route.leads_to(name))
-                || self.workloads().any(|(_, other)| other.depends_on.contains(name))
-        };
-        let has_awake = sleeping.len() < self.processes.len();
-        let warning = |name: &Name| {
-            let callers =
-                if has_awake { ", or name it in depends_on of the process that needs it" } else { "" };
-            format!(
-                "{name} stops while the app sleeps. If it must keep working, give it keep_awake = true{callers}"
-            )
-        };
-        sleeping.into_iter().filter(|name| !is_called(name)).map(warning).collect()
+
+        let has_awake_process = sleeping.len() < self.processes.len();
+        let callers =
+            if has_awake_process { ", or name it in depends_on of the process that needs it" } else { "" };
+
+        let mut warnings = Vec::new();
+        for name in sleeping {
+            let is_routed = self.routes.iter().any(|route| route.leads_to(name));
+            let is_dependency = self.workloads().any(|(_, other)| other.depends_on.contains(name));
+            if !is_routed && !is_dependency {
+                warnings.push(format!(
+                    "{name} stops while the app sleeps. If it must keep working, give it keep_awake = true{callers}"
+                ));
+            }
+        }
+        warnings
     }
 
     pub(super) fn check_sleep(&self, errors: &mut Errors) {

@@ -18,15 +18,14 @@ pub struct EnvLabel {
 impl FromStr for EnvLabel {
     type Err = ParseError;
     fn from_str(text: &str) -> Result<Self, ParseError> {
-        let refused = |_| {
-            ParseError::new(
-                "environment",
-                text,
-                "expected the names of an app and its environment, as in \"shop/prod\"",
-            )
-        };
-        let (app, env) = text.split_once('/').unwrap_or((text, ""));
-        Ok(Self { app: app.parse().map_err(refused)?, env: env.parse().map_err(refused)? })
+        if let Some((app, env)) = text.split_once('/')
+            && let Ok(app) = app.parse()
+            && let Ok(env) = env.parse()
+        {
+            return Ok(Self { app, env });
+        }
+        let why = "expected the names of an app and its environment, as in \"shop/prod\"";
+        Err(ParseError::new("environment", text, why))
     }
 }
 
@@ -56,21 +55,23 @@ impl Default for StatusCodes {
 impl FromStr for StatusCodes {
     type Err = ParseError;
     fn from_str(text: &str) -> Result<Self, ParseError> {
-        let one = |part: &str| -> Option<(u16, u16)> {
-            let (first, last) = part.split_once('-').unwrap_or((part, part));
-            let first = first.trim().parse().ok()?;
-            let last = last.trim().parse().ok()?;
-            (100 <= first && first <= last && last <= 599).then_some((first, last))
-        };
-        let all: Option<Vec<_>> = text.split(',').map(one).collect();
-        all.filter(|all| all.len() <= 16).map(Self).ok_or_else(|| {
-            ParseError::new(
-                "list of status codes",
-                text,
-                "expected codes and ranges from 100 to 599, as in \"200-299,401\"",
-            )
-        })
+        let ranges: Option<Vec<_>> = text.split(',').map(parse_status_range).collect();
+        match ranges {
+            Some(ranges) if ranges.len() <= 16 => Ok(Self(ranges)),
+            _ => {
+                let why = "expected codes and ranges from 100 to 599, as in \"200-299,401\"";
+                Err(ParseError::new("list of status codes", text, why))
+            }
+        }
     }
+}
+
+/// Parses `204` or `200-299` into the first and the last code.
+fn parse_status_range(text: &str) -> Option<(u16, u16)> {
+    let (first, last) = text.split_once('-').unwrap_or((text, text));
+    let first = first.trim().parse().ok()?;
+    let last = last.trim().parse().ok()?;
+    (100 <= first && first <= last && last <= 599).then_some((first, last))
 }
 
 impl fmt::Display for StatusCodes {
