@@ -151,7 +151,8 @@ fn gained(before: &Roles, after: &Roles) -> Roles {
     roles
 }
 
-/// The events that end the credentials of a user which must not have the roles `after`.
+/// Returns the events that end each password, link and token of a user whose setters could not have granted the new
+/// roles in `after`.
 ///
 /// # Errors
 /// A credential would end, and the caller could not set a new one: a grant must not lock out a user of a higher rank.
@@ -167,30 +168,30 @@ pub(crate) fn end_outgrown(
     let mut events = Vec::new();
     if !person.hash.is_empty() && !person.password_origin.allows(state, &new_roles, context.now) {
         events.push(Event::UserPasswordChanged { person: id, hash: String::new() });
-        // A thief of the password may have set up the factor too.
+        // Anyone who knew the password may also have set up the second factor.
         if person.second_factor.is_some() {
             events.push(Event::SecondFactor(SecondFactorEvent::Reset { person: id }));
         }
     }
+
     if let Some(link) = &person.link
         && !link.origin.allows(state, &new_roles, context.now)
     {
         events.push(Event::UserUnlinked { person: id });
     }
+
     let holder = Some(Holder::Person(id));
-    for (token, record) in &state.tokens {
-        if record.holder == holder
-            && record.lives(context.now)
-            && !record.origin.allows(state, &new_roles, context.now)
-        {
-            events.push(Event::TokenRevoked { token: *token });
+    for (token_id, token) in &state.tokens {
+        let is_valid_token_of_user = token.holder == holder && token.lives(context.now);
+        if is_valid_token_of_user && !token.origin.allows(state, &new_roles, context.now) {
+            events.push(Event::TokenRevoked { token: *token_id });
         }
     }
 
     if !events.is_empty() && !can_manage(state, context, after) {
-        let is = "logging in with a password, link or token that this grant would end, and you could not set a new one \
-                  (ask an admin or owner who could grant all of the user's roles)";
-        return Err(conflict(format!("user {}", person.name), is, "get this role from you"));
+        let situation = "logging in with a password, link or token that this grant would end, and you could not set \
+                         a new one (ask an admin or owner who could grant all of the user's roles)";
+        return Err(conflict(format!("user {}", person.name), situation, "get this role from you"));
     }
     Ok(events)
 }
@@ -244,22 +245,24 @@ pub fn ended_by_grant(state: &State, events: &[&Event]) -> Vec<String> {
             )),
             Event::UserPasswordChanged { .. } => has_new_password = true,
             Event::SecondFactor(_) => {
-                warnings.push(format!("The second factor of {name} has ended with that password. Ask {name} to set up a new one."));
+                warnings.push(format!(
+                    "The second factor of {name} has ended with that password. Ask {name} to set up a new one."
+                ));
             }
             Event::UserUnlinked { .. } => warnings.push(format!(
                 "The link of {name} to a login provider and its sessions have ended, because the link {why}. Ask \
                  {name} to log in at the provider: the refusal shows the command that links the right identity."
             )),
-Event::TokenRevoked { token } => {
-if let Some(token) = state.tokens.get(token) {
-revoked_tokens.push(token.name.as_str());
-}
-}
-_ => {}
+            Event::TokenRevoked { token } => {
+                if let Some(token) = state.tokens.get(token) {
+                    revoked_tokens.push(token.name.as_str());
+                }
+            }
+            _ => {}
         }
     }
 
-    // A new password revokes all tokens, whoever made them.
+    // A new password revokes all tokens, no matter who made them.
     if !revoked_tokens.is_empty() && !has_new_password {
         warnings.push(format!(
             "These tokens of {name} were revoked, because someone who could not grant the new role may have made \

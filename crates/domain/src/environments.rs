@@ -22,6 +22,12 @@ pub(crate) fn find_env(state: &State, id: EnvId) -> Result<&Arc<Environment>, Re
     }
 }
 
+/// Rejects an environment that does not exist or is deleted.
+pub(crate) fn check_env_exists(state: &State, id: EnvId) -> Result<(), Rejection> {
+    find_env(state, id)?;
+    Ok(())
+}
+
 /// A new environment gets the id `new_env`.
 pub(crate) fn resolve_target(
     state: &State,

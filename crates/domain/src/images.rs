@@ -243,8 +243,8 @@ pub(crate) fn decide(
             let mut digests = stored.images[digest].children.clone();
             digests.push(digest.clone());
 
-            // Images that are only kept for rollbacks may be removed.
-            let in_use = state.needed_images(repository, |_| 0);
+            // An image that is only kept for rollbacks may be removed, so no earlier release counts here.
+            let in_use = state.needed_images(repository, |_env| 0);
             if let Some(env) = digests.iter().find_map(|digest| in_use.get(digest)?.first()) {
                 return Err(conflict(format!("image {name}"), format!("in use by {env}"), "be removed"));
             }
@@ -308,16 +308,16 @@ fn covers_production(scope: &RoleScope) -> bool {
     }
 }
 
-/// Rejects a deploy of pushed images that its environment may not run, or that are gone.
+/// Rejects a deploy if one of its pushed images belongs to another app, was removed, or has a tag that is out of scope.
 pub(crate) fn check_deploy(before: &State, events: &[Event], context: &Context) -> Result<(), Rejection> {
     let started = events.iter().find_map(|event| match event {
         Event::DeployStarted { env, release, .. } => Some((*env, *release)),
         _ => None,
     });
-    let Some((env, release)) = started else { return Ok(()) };
+    let Some((env, release_id)) = started else { return Ok(()) };
 
     let after = applied(before, events, context);
-    let Some(release) = after.releases.get(&release) else { return Ok(()) };
+    let Some(release) = after.releases.get(&release_id) else { return Ok(()) };
     let Some(env_scope) = after.env_scope(env) else { return Ok(()) };
     let (RoleScope::Env(org, app, _) | RoleScope::Preview(org, app, _)) = &env_scope else {
         return Ok(());
@@ -337,10 +337,15 @@ pub(crate) fn check_deploy(before: &State, events: &[Event], context: &Context) 
             return Err(ImageRefusal::Removed { reference }.into());
         };
 
-        // An image that an earlier release of the environment has stays allowed, even if its tag is out of scope.
         let Some(tag) = stored.tags.get(name) else { continue };
         let is_in_scope = tag.scopes.iter().any(|scope| scope.contains(&env_scope));
-        if !is_in_scope && !before.images_of_env(env).any(|earlier| earlier == pinned) {
+        if is_in_scope {
+            continue;
+        }
+
+        // An image stays allowed if an earlier release of the environment already has it.
+        let is_new_image = before.images_of_env(env).all(|earlier| earlier != pinned);
+        if is_new_image {
             return Err(ImageRefusal::TagOutOfScope {
                 tag: name.to_owned(),
                 scopes: tag.scopes_text(),
@@ -512,21 +517,22 @@ impl State {
         releases
     }
 
-    /// The images of an app that no release needs, that have none of its newest tags, and that were not pushed lately.
+    /// Lists the images of an app that may be removed: no release needs them, none of the newest tags names them, and
+    /// they were not pushed recently.
     pub fn expired_images(&self, repository: &Repository, now: Timestamp) -> Vec<Digest> {
         let Some(stored) = self.images.get(repository) else { return Vec::new() };
-        let keep_of_envs = self.envs_of_repository(repository).map(|env| self.images_kept(env)).max();
-        let has_envs = keep_of_envs.is_some();
-        let keep = keep_of_envs.unwrap_or(DeployPolicy::default().keep_images as usize);
-
         let mut pending: Vec<&Digest> = self.released_images(repository).into_keys().collect();
 
-        // Counted for each scope, so that previews do not displace the tags of production.
+        let largest_keep_images = self.envs_of_repository(repository).map(|env| self.images_kept(env)).max();
+        let has_envs = largest_keep_images.is_some();
+        let tags_per_scope = largest_keep_images.unwrap_or(DeployPolicy::default().keep_images as usize);
+
+        // The newest tags are kept for each scope separately, so that previews do not displace the tags of production.
         let mut tags: Vec<&Tag> = stored.tags.values().collect();
         tags.retain(|tag| has_envs || now.since(tag.at) < TAGS_WITHOUT_APP);
         tags.sort_by_key(|tag| (&tag.scopes, std::cmp::Reverse(tag.at)));
         for scope_tags in tags.chunk_by(|a, b| a.scopes == b.scopes) {
-            pending.extend(scope_tags.iter().take(keep).map(|tag| &tag.digest));
+            pending.extend(scope_tags.iter().take(tags_per_scope).map(|tag| &tag.digest));
         }
 
         for (digest, image) in &stored.images {
@@ -535,7 +541,7 @@ impl State {
             }
         }
 
-        // An index that stays needs its manifests.
+        // The manifests that a needed index lists are needed too.
         let mut needed = BTreeSet::new();
         while let Some(digest) = pending.pop() {
             if needed.insert(digest)

@@ -24,7 +24,7 @@ use std::{
 /// Releases of an environment whose images its nodes keep, the one that serves among them.
 const IMAGES_KEPT: usize = 4;
 
-/// The plan of a node; `None` for an unknown node. `identity` is that of this log.
+/// Builds the plan of a node, or returns `None` for an unknown node. `identity` identifies this cluster's log.
 pub fn node_plan(state: &State, identity: &str, id: NodeId) -> Option<NodePlan> {
     let generation = state.plan_generation(id)?;
 
@@ -37,7 +37,7 @@ pub fn node_plan(state: &State, identity: &str, id: NodeId) -> Option<NodePlan> 
         instances.insert(instance_id, InstancePlan { desired, spec });
     }
 
-    let PlanVersion { cluster, epoch, generation, .. } = name(state, identity, generation);
+    let version = name(state, identity, generation);
 
     // Remote instances and service names add their own grants to those within the node.
     let mut allowed = allowed(state, id);
@@ -46,9 +46,9 @@ pub fn node_plan(state: &State, identity: &str, id: NodeId) -> Option<NodePlan> 
 
     Some(NodePlan {
         node: id,
-        cluster,
-        epoch,
-        generation,
+        cluster: version.cluster,
+        epoch: version.epoch,
+        generation: version.generation,
         adoption: state.adoption(),
         instances,
         allowed,
@@ -176,7 +176,7 @@ fn specification(
     }
 }
 
-/// The part of a specification that needs no release.
+/// Builds the specification of an instance from its process alone. The fields that depend on a release are left empty.
 fn process_spec(names: EnvNames, instance: &Instance, process: &Process, image: PinnedImage) -> InstanceSpec {
     let EnvNames { org, app, env } = names;
     let hostname = process.hostname.as_ref().or(instance.host_name.as_ref());
@@ -269,11 +269,12 @@ fn would_shadow(state: &State, route: &Route) -> bool {
         && state.route_keys.keys().any(|other| *other != route.matches && other.covers(&route.matches))
 }
 
-/// What every edge is to route, by the log of this identity.
+/// Builds the plan that all edges share. `identity` identifies this cluster's log.
 pub fn edge_plan(state: &State, identity: &str) -> EdgePlan {
     let mut routes = BTreeMap::new();
     for (id, route) in &state.routes {
         let backends = ready_backends(state, route);
+        // A new route without backends is held back, so that it takes no requests from a route that serves them.
         if backends.is_empty() && would_shadow(state, route) {
             continue;
         }
@@ -286,7 +287,7 @@ pub fn edge_plan(state: &State, identity: &str) -> EdgePlan {
             (Some(env), Some(process)) => env.stopped.contains(process),
             _ => false,
         };
-        let wakes = state
+        let prefixes_to_wake = state
             .instances_of(route.env)
             .filter(|(_, instance)| instance.is_woken_by_edges() && route.leads_to(&instance.process))
             .filter_map(|(_, instance)| state.nodes.get(&instance.node))
@@ -303,7 +304,7 @@ pub fn edge_plan(state: &State, identity: &str) -> EdgePlan {
             own_instances,
             password: None,
             is_stopped,
-            wakes,
+            wakes: prefixes_to_wake,
         };
         routes.insert(*id, edge_route);
     }

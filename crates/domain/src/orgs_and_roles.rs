@@ -125,15 +125,16 @@ fn create_org(state: &State, name: &Name, context: &Context) -> Result<Decision,
     Ok(done(events, format!("created org {name}")))
 }
 
+/// Gives a user or a token a role on some scopes. If `role` is `None`, it takes the roles on these scopes away.
 fn grant(
     state: &State,
     holder: Actor,
     role: Option<Role>,
-    on: &[RoleScope],
+    scopes: &[RoleScope],
     context: &Context,
 ) -> Result<Decision, Rejection> {
-    at_most("scopes in one request", on.len(), ROLES_MAX)?;
-    let (holder_text, before) = match holder {
+    at_most("scopes in one request", scopes.len(), ROLES_MAX)?;
+    let (holder_text, old_roles) = match holder {
         Actor::Person(id) => {
             let person = find_user(state, id)?;
             check_user_unchanged(person, context)?;
@@ -149,8 +150,8 @@ fn grant(
         _ => return Err(missing(format!("valid token {holder} with roles of its own"))),
     };
 
-    let mut roles = before.clone();
-    for scope in on {
+    let mut roles = old_roles.clone();
+    for scope in scopes {
         if let Some(role) = role {
             roles.insert(scope.clone(), role);
         } else if roles.remove(scope).is_none() {
@@ -161,9 +162,11 @@ fn grant(
     keeps_owners(state, holder, &roles, context.now)?;
 
     let mut events = Vec::new();
-    if roles != *before {
+    if roles != *old_roles {
         events.push(Event::RolesSet { holder, roles: roles.clone() });
     }
+
+    // A credential must not gain roles that its setter could not have granted.
     match holder {
         Actor::Person(id) => {
             let person = find_user(state, id)?;
@@ -173,10 +176,10 @@ fn grant(
         Actor::System | Actor::Node(_) => {}
     }
 
-    let scopes = on.iter().map(ToString::to_string).collect::<Vec<_>>().join(", ");
+    let scope_list = scopes.iter().map(ToString::to_string).collect::<Vec<_>>().join(", ");
     let summary = match role {
-        Some(role) => format!("{holder_text} has the role {role} on {scopes}"),
-        None => format!("{holder_text} has no role on {scopes}"),
+        Some(role) => format!("{holder_text} has the role {role} on {scope_list}"),
+        None => format!("{holder_text} has no role on {scope_list}"),
     };
     Ok(done(events, summary))
 }

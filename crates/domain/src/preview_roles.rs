@@ -28,16 +28,19 @@ struct Affected {
     is_preview: bool,
 }
 
-/// Rejects a decision that only a role on previews allows, if it changes another environment than a preview, or gives a
-/// preview something of other environments: a name, a host name, a port, their connections or their images.
+/// Checks a decision that the actor may make only by a role on previews.
+///
+/// Such a decision may change only a preview. It must not give that preview the name, host names, ports, connections or
+/// images of other environments.
 pub(crate) fn check(before: &State, decision: &Decision, context: &Context) -> Result<(), PreviewRefusal> {
     let actor = context.actor;
     let events = &decision.events;
-    if !before.roles_of(actor).any(|(scope, _)| matches!(scope, RoleScope::Previews(..))) {
+    let has_previews_role = before.roles_of(actor).any(|(scope, _)| matches!(scope, RoleScope::Previews(..)));
+    if !has_previews_role {
         return Ok(());
     }
 
-    // What an operator does to nodes and keys affects every environment, but it deploys nothing.
+    // An operator's work on nodes and keys affects every environment, and is allowed as long as it deploys nothing.
     let deploys = events
         .iter()
         .any(|event| matches!(event, Event::EnvironmentCreated { .. } | Event::DeployStarted { .. }));
@@ -47,19 +50,22 @@ pub(crate) fn check(before: &State, decision: &Decision, context: &Context) -> R
 
     let after = applied(before, events, context);
     let envs = affected([before, &after], decision, actor);
-    let is_by_previews = envs
+    let is_allowed_by_previews_role = envs
         .iter()
         .any(|env| before.has_role(actor, &WRITERS, before.previews_scope(env.org, &env.label.app)));
-    let is_by_name = envs.iter().any(|env| {
+    let is_allowed_by_other_role = envs.iter().any(|env| {
         let scope = before.named_env_scope(env.org, &env.label.app, &env.label.env);
         before.has_role(actor, &WRITERS, scope)
     });
-    if !is_by_previews || is_by_name {
+    let relies_on_previews_role = is_allowed_by_previews_role && !is_allowed_by_other_role;
+    if !relies_on_previews_role {
         return Ok(());
     }
 
-    // Only the withdrawal of a grant reaches a second environment: it removes routes there.
-    if envs.len() > 1 || events.iter().any(|event| matches!(event, Event::Grant(GrantEvent::Given(_)))) {
+    // The only decision that affects two environments is the withdrawal of a grant, which removes the other's routes.
+    let withdraws_grant = envs.len() > 1;
+    let gives_grant = events.iter().any(|event| matches!(event, Event::Grant(GrantEvent::Given(_))));
+    if withdraws_grant || gives_grant {
         return Err(PreviewRefusal::Grant);
     }
 
@@ -84,8 +90,8 @@ pub(crate) fn check(before: &State, decision: &Decision, context: &Context) -> R
     check_images(before, &after, events, actor)
 }
 
-/// Rejects a decision that gives the preview of a fork anything of other environments. The grants that other pull
-/// requests have got do not count for it.
+/// Rejects a decision that gives the preview of a fork anything that belongs to other environments. Grants that were
+/// given to other pull requests do not apply to a fork.
 pub(crate) fn check_fork(
     before: &State,
     decision: &Decision,
@@ -97,7 +103,7 @@ pub(crate) fn check_fork(
     if check_name(before, &env, context.now).is_err() {
         return Err(PreviewRefusal::Fork("a name that a role or another environment's allow_from refers to"));
     }
-    if check_routes(&after, env.id, &decision.events, |_| false).is_err() {
+    if check_routes(&after, env.id, &decision.events, /* is_granted */ |_| false).is_err() {
         return Err(PreviewRefusal::Fork("a host name or a port of its own"));
     }
     if !after.allows(env.id).is_empty() {
@@ -120,11 +126,12 @@ pub(crate) fn check_fork(
     if images.iter().any(|image| before.is_granted(context.actor, &Privilege::of_image(image))) {
         return Err(PreviewRefusal::Fork("an image that a person has granted to other pull requests"));
     }
-    // What the app itself runs from a registry, such as its database, is no secret to those who read its repository.
-    if images
+
+    // An image that the app already serves, such as its database, is no secret to the readers of its repository.
+    let has_new_private_image = images
         .iter()
-        .any(|image| needs_login(before, env.org, image) && !is_served_by_app(before, record.app, image))
-    {
+        .any(|image| needs_login(before, env.org, image) && !is_served_by_app(before, record.app, image));
+    if has_new_private_image {
         return Err(PreviewRefusal::Fork("a new image from a registry at which the org is logged in"));
     }
     Ok(())

@@ -88,7 +88,8 @@ impl VersionDetails {
         Some(Variable { is_plain: false, ..variable })
     }
 
-    /// Applies the authors, confirmations and restored values that it names to the values of a new version.
+    /// Adjusts the values of a new version for their source. Copied and reused values keep their authors, confirmed
+    /// ones count as brought by this apply too, and restored ones are taken from earlier versions.
     fn complete(&self, values: &mut BTreeMap<SecretKey, SecretValue>, bundle: &Bundle, actor: Actor) {
         match self {
             Self::User { .. } => {}
@@ -299,8 +300,8 @@ impl Release {
         self.manifest.databases().any(|(database, _)| login_secrets(database).contains(name))
     }
 
-    /// Whether a value is in the file with all secrets. A variable for other processes stays out of that file, unless the
-    /// manifest asks for it.
+    /// Whether a value is in the file with all secrets. A variable for other processes stays out of that file, unless
+    /// the manifest asks for it.
     fn lists_among_all_secrets(&self, name: &SecretKey, value: &SecretValue) -> bool {
         let Some(variable) = &value.variable else { return true };
         let Recipients::App(own_image) = &variable.recipients else { return false };
@@ -347,7 +348,7 @@ impl State {
             return Delivery { names: referenced, variables: BTreeSet::new() };
         };
 
-        // Without variables and route passwords, the references in the manifest decide alone.
+        // If the version has neither variables nor route passwords, only the references in the manifest matter.
         let passwords = release.manifest.route_passwords();
         let has_variables = version.values.values().any(|value| value.variable.is_some());
         let has_passwords = version.values.keys().any(|name| passwords.contains(name));
@@ -544,7 +545,7 @@ impl State {
                 let new = NewVersion { number: *version, set, unset, back_to: *back_to, details };
                 self.make_version(envelope, *env, new);
 
-                // Edges follow the password of a route at once, whatever becomes of the rollout.
+                // Edges get a new route password at once, even if the rollout later fails.
                 if self.routes_of(*env).any(|(_, route)| route.rules.basic_auth.is_some()) {
                     self.edge_generation = self.generation_of(envelope.id);
                 }
@@ -610,7 +611,8 @@ impl State {
         self.touch_env(env, envelope);
     }
 
-    /// The values of an earlier version, as a rollback restores them. The logins of databases keep their current values.
+    /// The values of an earlier version, as a rollback restores them. The logins of databases keep their current
+    /// values.
     fn restored_values(&self, env: EnvId, bundle: &Bundle, earlier: u32) -> BTreeMap<SecretKey, SecretValue> {
         let mut values =
             bundle.versions.get(&earlier).map(|version| version.values.clone()).unwrap_or_default();

@@ -267,8 +267,8 @@ impl State {
         }
     }
 
-    /// The host of an environment with this manifest. None if nothing of it sleeps, if no host is chosen yet, or if its
-    /// volumes are on several hosts.
+    /// Finds the one host of an environment that may sleep. Returns `None` if this manifest does not sleep, if no host
+    /// is chosen yet, or if the volumes are on several hosts.
     pub(crate) fn home(&self, env: EnvId, manifest: &Manifest) -> Option<Home> {
         if !manifest.sleeps() {
             return None;
@@ -277,6 +277,7 @@ impl State {
 
         let mut volume_nodes = BTreeSet::new();
         for (_, volume) in self.volumes.of_env(env).filter(|(_, volume)| volume.is_current()) {
+            // The volume of the first replica counts even while its process is scaled to 0.
             let is_mounted = manifest.volumes.iter().any(|declared| {
                 declared.name == volume.name && volume.replica < declared.count(&counts).max(1)
             });
@@ -288,15 +289,12 @@ impl State {
             return if volume_nodes.len() == 1 { Some(Home::Fixed(*node)) } else { None };
         }
 
-        // Replicas are ordered by id, so the last one is the newest.
+        // Without volumes, the home is the node of the newest replica. Replicas are listed oldest first.
         let rules = manifest.common_placement();
         let mut home = None;
         for (_, replica) in self.replicas_of(env).filter(|(_, replica)| replica.is_live()) {
-            if self
-                .nodes
-                .get(&replica.node)
-                .is_some_and(|node| node.takes_instances() && rules.allows(&node.labels))
-            {
+            let Some(node) = self.nodes.get(&replica.node) else { continue };
+            if node.takes_instances() && rules.allows(&node.labels) {
                 home = Some(Home::Current(replica.node));
             }
         }

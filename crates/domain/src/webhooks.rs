@@ -453,7 +453,7 @@ impl State {
                 let Some(alert) = cap.alert() else { return };
                 (alert, self.org_of(*env))
             }
-            // Nodes and backups serve all orgs.
+            // Alerts about nodes and about backups of the log concern all orgs.
             Event::NodeHealthChanged { health: NodeHealth::Offline, .. } => ("node.offline", None),
             Event::Scheduler(SchedulerEvent::AlertRaised { alert, .. }) => (alert.name(), None),
             Event::BackupStepRecorded { note: BackupNote::Failed { .. } } => ("backup.failed", None),

@@ -42,6 +42,7 @@ pub(super) fn correct(
 }
 
 impl State {
+    /// Sets the log's time back to `to`, together with every stored time that a wait is measured from.
     pub(crate) fn apply_corrected(
         &mut self,
         envelope: &Envelope,
@@ -52,6 +53,7 @@ impl State {
         self.cluster_sequence = envelope.sequence;
         self.at = to;
 
+        // The horizon is set back past these forgotten requests, so they are voided to keep them from running again.
         for request in spent {
             let decided = Decided {
                 principal: Actor::System,
@@ -64,7 +66,7 @@ impl State {
         }
         self.requests.set_horizon_back(horizon);
 
-        // A deploy keeps the time that it has until its deadline.
+        // A deploy keeps the length of time between its start and its deadline.
         correct_late(
             &mut self.deploys,
             |deploy: &Deploy| deploy.started > to,
@@ -75,14 +77,14 @@ impl State {
         );
         correct_late(&mut self.envs, |env: &Environment| env.last_failed > to, |env| env.last_failed = to);
 
-        // An instance has been in its current state since the corrected time at the latest.
+        // No time of an instance may lie after the corrected time.
         correct_late(
             &mut self.instances,
             |instance: &Instance| instance.since > to,
             |instance| {
                 instance.since = to;
                 instance.allocated = instance.allocated.min(to);
-                instance.fell = instance.fell.min(Some(to));
+                instance.fell = instance.fell.map(|fell| fell.min(to));
             },
         );
 

@@ -107,12 +107,13 @@ pub enum Handled {
     Rejected(Rejection),
 }
 
-/// Decides a command and, for a request, its one verdict.
+/// Decides a command. If the command came as a request, its verdict is recorded, and a repetition gets the same
+/// verdict.
 ///
 /// A token may have been revoked or expired between authentication and this decision. Then earlier verdicts
 /// are still returned, but nothing new is decided.
 pub fn handle(state: &State, command: &Command, context: &Context) -> Handled {
-    let Some((request, body)) = context.request else {
+    let Some((request, body_hash)) = context.request else {
         if let Err(rejection) = check_actor(state, command, context) {
             return Handled::Rejected(rejection);
         }
@@ -126,7 +127,7 @@ pub fn handle(state: &State, command: &Command, context: &Context) -> Handled {
         if matches!(decided.verdict, Verdict::Voided) {
             return Handled::Rejected(Rejection::Voided(request));
         }
-        if decided.body != body || decided.principal != context.actor {
+        if decided.body != body_hash || decided.principal != context.actor {
             return Handled::Rejected(Rejection::RequestReused(request));
         }
         return Handled::Repeated(decided);
@@ -141,9 +142,9 @@ pub fn handle(state: &State, command: &Command, context: &Context) -> Handled {
 
     let (mut events, outcome) = match decide(state, command, context) {
         Ok(Decision { events, done }) => (events, Ok(done)),
-        // The same request may come again.
+        // No verdict is recorded, so that the client can send the same request again later.
         Err(undecided) if undecided.is_undecided() => return Handled::Rejected(undecided),
-        // A verdict would let a tenant who has used up an allowance go on filling the log.
+        // Recording a verdict would let a tenant without an allowance go on filling the log.
         Err(exhausted @ Rejection::Exhausted(_)) => return Handled::Rejected(exhausted),
         Err(rejection) => (Vec::new(), Err(rejection)),
     };
@@ -159,7 +160,7 @@ pub fn handle(state: &State, command: &Command, context: &Context) -> Handled {
     events.push(Event::RequestDecided {
         request,
         principal: context.actor,
-        body,
+        body: body_hash,
         verdict: verdict.bounded(),
     });
     Handled::Decided { events, outcome }

@@ -11,9 +11,10 @@ use std::sync::Arc;
 const DEPLOY_CRASH_REPORT_WINDOW: DurationMs = DurationMs::from_secs(600);
 
 impl State {
-    /// A failing instance counts against its deploy until the deploy has succeeded, even if it was stable; otherwise a
-    /// release that dies after a while would replace all serving instances. A new one also increases the backoff. A
-    /// crash soon after the success is part of the deploy's result.
+    /// Counts the failure of an instance against its deploy, and lengthens the backoff if the instance was never ready.
+    ///
+    /// Until a deploy has succeeded, even a stable instance counts. Otherwise a release that dies after a while would
+    /// replace all serving instances. Soon after the success, failures are counted as crashes for the deploy's result.
     pub(crate) fn count_failure(
         &mut self,
         envelope: &Envelope,
@@ -23,20 +24,20 @@ impl State {
     ) {
         let Some(instance) = self.instances.get(&id).cloned() else { return };
         let had_lost_health = matches!(instance.reason, Some((Reason::HealthLost, _)));
-        // The instance was already counted when it stopped responding.
-        let is_counted =
+        // An instance that is still unhealthy was counted when it first stopped responding.
+        let is_repetition =
             instance.state == InstanceState::Booting && had_lost_health && reason == Reason::HealthLost;
 
         if let Some(deploy) = self.deploys.get_mut(&instance.deploy) {
             let deploy = Arc::make_mut(deploy);
-            let is_watched =
+            let has_just_ended =
                 deploy.ended.is_some_and(|end| envelope.at < end.plus(DEPLOY_CRASH_REPORT_WINDOW));
             let counter = match deploy.state {
-                DeployState::Succeeded if is_watched => Some(&mut deploy.crashes),
+                DeployState::Succeeded if has_just_ended => Some(&mut deploy.crashes),
                 DeployState::Succeeded | DeployState::Failed => None,
                 _ => Some(&mut deploy.failures),
             };
-            if !is_counted && let Some(counter) = counter {
+            if !is_repetition && let Some(counter) = counter {
                 *counter = counter.saturating_add(1);
                 let process = instance.process.clone();
                 deploy.last_failure =
@@ -47,7 +48,8 @@ impl State {
         let target = self.envs.get(&instance.env).and_then(|env| env.target());
         let serving = self.serving_meanwhile(instance.env, &instance.process).map(|(deploy, _)| deploy);
         let is_wanted = target == Some(instance.deploy) || serving == Some(instance.deploy);
-        if !instance.was_ready && instance.is_live() && is_wanted {
+        let is_starting = instance.is_live() && !instance.was_ready;
+        if is_wanted && is_starting {
             self.with_env(instance.env, envelope, |env| {
                 env.failed_in_a_row = env.failed_in_a_row.saturating_add(1);
                 env.last_failed = envelope.at;

@@ -62,7 +62,7 @@ struct ApplyRequest<'a> {
     ports: &'a Ports,
 }
 
-/// Brings an environment to a manifest.
+/// Deploys a manifest to an environment. The app, the environment and the release are created if they are new.
 fn apply(state: &State, request: ApplyRequest<'_>, context: &Context) -> Result<Decision, Rejection> {
     let ApplyRequest { org, env_name, draft, ports } = request;
     let manifest = &draft.manifest;
@@ -81,8 +81,9 @@ fn apply(state: &State, request: ApplyRequest<'_>, context: &Context) -> Result<
     if let Some(existing) = existing {
         counts = existing.stopped.limit(counts);
     }
-    // Only an environment that exists has its requirement of microVMs, and so their overhead.
-    spare_host::check(&applied(state, &events, context), env, Demand { manifest, counts })?;
+    // The check needs a state in which the environment exists, to include the overhead of required microVMs.
+    let state_with_env = applied(state, &events, context);
+    spare_host::check(&state_with_env, env, Demand { manifest, counts })?;
 
     let (release, number) = find_or_create_release(state, env, draft, &mut events, context);
 
@@ -106,7 +107,7 @@ fn apply(state: &State, request: ApplyRequest<'_>, context: &Context) -> Result<
             };
             return Ok(Decision { events, done });
         }
-        requirements::room(state, env, existing, draft.spec(), DeployKind::Apply, None)?;
+        requirements::room(state, env, existing, draft.spec(), DeployKind::Apply, /* only */ None)?;
     }
     deploy_tasks::check(state, env, (release, manifest), DeployKind::Apply)?;
     stops::check_tasks(state, env, release, manifest)?;
@@ -213,7 +214,7 @@ pub(crate) fn check_process(manifest: Option<&Manifest>, process: &Name) -> Resu
     Err(Rejection::NoSuchProcess { process: process.clone(), known })
 }
 
-/// Another number of instances of one process.
+/// Sets the number of instances of one process.
 fn scale(state: &State, id: EnvId, process: &Name, replicas: u32) -> Result<Decision, Rejection> {
     let env = find_env(state, id)?;
     let manifest = state.release_of(env.target()).map(|release| release.manifest.as_ref());
@@ -227,21 +228,23 @@ fn scale(state: &State, id: EnvId, process: &Name, replicas: u32) -> Result<Deci
         return Err(conflict(format!("process {process}"), "a database", "have more than one instance"));
     }
 
-    let mut before = 0;
+    let mut old_count = 0;
     if let Some(manifest) = manifest {
         let mut counts = state.replicas(Some(env), manifest);
-        before = counts.insert(process.clone(), replicas).unwrap_or_default();
+        old_count = counts.get(process).copied().unwrap_or(0);
+        counts.insert(process.clone(), replicas);
         spare_host::check(state, id, Demand { manifest, counts: env.stopped.limit(counts) })?;
     }
 
-    let is_same_scale = env.scale.get(process).is_none_or(|count| *count == replicas);
-    let is_unchanged = is_same_scale && state.scale_of(env).get(process) == Some(&replicas);
-    let decision = if is_unchanged {
+    // The serving release and a deploy under way each have their own scale, and both must match.
+    let matches_serving = env.scale.get(process).is_none_or(|count| *count == replicas);
+    let matches_target = state.scale_of(env).get(process) == Some(&replicas);
+    let decision = if matches_serving && matches_target {
         done(Vec::new(), format!("{process} is already at {replicas}"))
     } else {
-        let set = Event::ScaleSet { env: id, process: process.clone(), replicas };
-        let mut decision = done(vec![set], format!("scaled {process} {before} → {replicas}"));
-        decision.done.scaled_from = Some(before);
+        let event = Event::ScaleSet { env: id, process: process.clone(), replicas };
+        let mut decision = done(vec![event], format!("scaled {process} {old_count} → {replicas}"));
+        decision.done.scaled_from = Some(old_count);
         decision
     };
     Ok(decision.with_env(env.app, id))
@@ -377,6 +380,7 @@ struct Redeploy<'a> {
     only: Option<&'a Name>,
 }
 
+/// Starts a deploy of an existing release, for a restart or a rollback.
 fn redeploy(
     state: &State,
     request: Redeploy<'_>,
@@ -388,7 +392,7 @@ fn redeploy(
     let manifest = &record.manifest;
 
     if let Some(app) = state.apps.get(&env.app) {
-        // A restart binds nothing that is not bound now.
+        // A restart binds no new namespace, so the caller needs no right to read those that are bound.
         let author = if kind == DeployKind::Rollback { context.actor } else { Actor::System };
         requirements::config(state, app.org, manifest, author)?;
     }

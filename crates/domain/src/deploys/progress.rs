@@ -94,7 +94,10 @@ impl State {
         releases.flat_map(|release| &release.manifest.network.allow_from).collect()
     }
 
+    /// Applies an event of a deploy, and updates the names and network grants that depend on the environment's
+    /// releases.
     pub(crate) fn apply_deploy(&mut self, envelope: &Envelope) {
+        // Only the start and the end of a deploy change the releases of an environment.
         let env = match &envelope.event {
             Event::DeployStarted { env, .. } => Some(*env),
             Event::DeploySucceeded { deploy } | Event::DeployFailed { deploy, .. } => {
@@ -119,7 +122,7 @@ impl State {
         }
         self.note_volumes_of_deploy(envelope);
 
-        // Nodes get new plans even if no instance changes.
+        // The plans of nodes list the allowed peers, so they change even if no instance does.
         let new_allowed: BTreeSet<EnvLabel> = self.allows(env).into_iter().cloned().collect();
         if new_allowed != old_allowed {
             self.change_grants(envelope, env, &old_allowed, &new_allowed);
@@ -152,6 +155,7 @@ impl State {
         }
     }
 
+    /// Updates the record of a deploy, and which deploys its environment serves and rolls out.
     fn step_environment(&mut self, envelope: &Envelope) {
         match &envelope.event {
             Event::DeployStarted { deploy, env, release, kind, deadline, attempts, only } => {
@@ -175,6 +179,7 @@ impl State {
                 };
                 self.deploys.insert(*deploy, Arc::new(record));
 
+                // Only an operator's own deploy allows private registries. A push that acts as that operator does not.
                 let is_push = envelope.request.is_none() && self.has_push_of_maker(*env);
                 if self.operates_cluster(envelope.actor) && !is_push {
                     self.name_registries(*release);
@@ -203,8 +208,7 @@ impl State {
                     self.with_env(env, envelope, |env| {
                         if env.rolling == Some(*deploy) {
                             env.rolling = None;
-                            // The failures do not count against the release that serves, which may have to
-                            // start again.
+                            // The serving release may have to start instances again, and must not inherit this backoff.
                             env.failed_in_a_row = 0;
                         }
                     });

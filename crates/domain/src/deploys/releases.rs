@@ -176,10 +176,13 @@ impl State {
             return;
         };
 
+        // The declared manifest is stored separately only if the images have added something to it.
         let (manifest, declared) = match declared.with_image_defaults(&images) {
             Ok(completed) if completed != *declared => (Box::new(completed), Some(declared)),
             _ => (declared, None),
         };
+
+        // No operator has chosen the images of a push, so all of them are restricted.
         let is_push = envelope.request.is_none() && self.has_push_of_maker(env);
         let restricted = if is_push {
             images.all().map(|image| image.pinned.clone()).collect()

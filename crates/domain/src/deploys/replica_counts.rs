@@ -98,7 +98,12 @@ impl State {
         self.demands_by_release(env).into_iter().map(|(_, demand)| demand).collect()
     }
 
-    /// The same, each with its release.
+    /// The demand of the deploy under way or, without one, of the deploy that serves.
+    pub(crate) fn newest_demand(&self, env: EnvId) -> Option<Demand<'_>> {
+        self.demands(env).pop()
+    }
+
+    /// The [`Self::demands`] of an environment, each with its release.
     pub(crate) fn demands_by_release(&self, env: EnvId) -> Vec<(&Release, Demand<'_>)> {
         let Some(env) = self.envs.get(&env) else { return Vec::new() };
         let rolling = env.rolling.and_then(|id| self.deploys.get(&id));

@@ -10,14 +10,16 @@ use crate::{
     state::{Environment, Instance, Node, State},
 };
 use holdfast_types::{
-    EnvId, Name, NamespacePath, NodeId, OrgId, SecretKey,
+    ByteSize, EnvId, Name, NamespacePath, NodeId, OrgId, SecretKey,
     manifest::{Manifest, Process, Secrets, Strategy, ValidationError},
     secret_reference,
 };
 use std::collections::BTreeSet;
 
-/// Rejects a rolling deploy whose new instances fit only in place of the old ones: it would wait for ever. If
-/// they fit nowhere, the deploy waits for a node. `only` is the process of a restart that does not replace all.
+/// Rejects a rolling deploy whose new instances fit only in place of the old ones, because it would wait for ever.
+///
+/// A deploy whose instances fit nowhere is accepted, and waits for a new node. `only` names the process of a restart
+/// that leaves the other processes alone.
 pub(crate) fn room(
     state: &State,
     id: EnvId,
@@ -27,8 +29,9 @@ pub(crate) fn room(
     only: Option<&Name>,
 ) -> Result<(), Rejection> {
     let manifest = spec.manifest;
-    let recreates = kind != DeployKind::Apply && state.strategy(env) == Strategy::Recreate;
-    if recreates || manifest.deploy.strategy == Strategy::Recreate {
+    // Restarts and rollbacks also follow the strategy of the environment's newest release.
+    let inherits_recreate = kind != DeployKind::Apply && state.strategy(env) == Strategy::Recreate;
+    if inherits_recreate || manifest.deploy.strategy == Strategy::Recreate {
         return Ok(());
     }
 
@@ -41,38 +44,47 @@ pub(crate) fn room(
         }
 
         let is_restarted = kind == DeployKind::Restart && only.is_none_or(|only| only == name);
-        let source = MemorySource::of_replica(manifest, name);
-        let mut fits_beside = false;
-        let mut fits_instead = false;
+        let new = NewInstance { env: id, memory, source: MemorySource::of_replica(manifest, name) };
+        let mut fits_beside_old = false;
+        let mut fits_instead_of_old = false;
         for (node_id, node) in nodes {
-            // The new instance is counted first, once with the old instances and once without them.
-            let mut pool_beside = Pool::default();
-            let mut pool_instead = Pool::default();
-            let mut bytes_beside = pool_beside.take(state, id, memory, source).bytes();
-            let mut bytes_instead = pool_instead.take(state, id, memory, source).bytes();
+            let mut others: Vec<&Instance> =
+                state.instances_on(node_id).map(|(_, other)| other.as_ref()).collect();
+            others.retain(|other| remains(state, id, env, other));
+            fits_beside_old |= new.fits(state, node, &others);
 
-            for (_, other) in state.instances_on(node_id).filter(|(_, other)| remains(state, id, env, other))
-            {
-                bytes_beside +=
-                    pool_beside.take(state, other.env, other.memory, other.memory_source()).bytes();
-
+            others.retain(|other| {
                 let is_same_process = other.env == id && other.process == *name;
                 let is_replaced = is_same_process && (is_restarted || !runs_spec(state, other, spec));
-                if !is_replaced {
-                    bytes_instead +=
-                        pool_instead.take(state, other.env, other.memory, other.memory_source()).bytes();
-                }
-            }
-
-            fits_beside |= bytes_beside <= node.capacity.memory.bytes();
-            fits_instead |= bytes_instead <= node.capacity.memory.bytes();
+                !is_replaced
+            });
+            fits_instead_of_old |= new.fits(state, node, &others);
         }
 
-        if !fits_beside && fits_instead {
+        if fits_instead_of_old && !fits_beside_old {
             return Err(Rejection::NoRoomBeside { process: name.clone(), wanted: memory });
         }
     }
     Ok(())
+}
+
+/// The memory that a new instance of a deploy needs.
+struct NewInstance {
+    env: EnvId,
+    memory: ByteSize,
+    source: MemorySource,
+}
+
+impl NewInstance {
+    /// Whether a node has the memory for this instance and some others.
+    fn fits(&self, state: &State, node: &Node, others: &[&Instance]) -> bool {
+        let mut pool = Pool::default();
+        let mut needed = pool.take(state, self.env, self.memory, self.source).bytes();
+        for other in others {
+            needed += pool.take(state, other.env, other.memory, other.memory_source()).bytes();
+        }
+        needed <= node.capacity.memory.bytes()
+    }
 }
 
 /// The nodes that can get a new instance of a process: the node of its volumes, or else all that it may be placed on.

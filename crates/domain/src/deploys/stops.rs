@@ -189,7 +189,7 @@ pub(super) fn stop(state: &State, id: EnvId, processes: &BTreeSet<Name>) -> Resu
     Ok(decision.with_env(env.app, id))
 }
 
-/// Starts processes, or everything if none is named.
+/// Starts stopped processes. If none is named, it starts the whole environment.
 pub(super) fn start(
     state: &State,
     id: EnvId,
@@ -200,24 +200,27 @@ pub(super) fn start(
     let manifest = manifest_of(state, id, env, "start")?;
     check_processes(manifest, processes)?;
 
-    let mut after = env.stopped.clone();
-    after.start(processes);
-    let mut started = processes.clone();
-    // The start of the last stopped process ends the stop of the environment, so that its schedules fire again.
-    if !manifest.processes.keys().any(|name| after.contains(name)) {
-        after = Stopped::default();
+    let mut still_stopped = env.stopped.clone();
+    still_stopped.start(processes);
+
+    // Starting the last stopped process ends the stop of the whole environment, so that its schedules fire again.
+    // An event without names stands for the whole environment.
+    let mut names_in_event = processes.clone();
+    let are_all_started = manifest.processes.keys().all(|name| !still_stopped.contains(name));
+    if are_all_started {
+        still_stopped = Stopped::default();
         if matches!(env.stopped, Stopped::Environment { .. }) {
-            started.clear();
+            names_in_event.clear();
         }
     }
 
     let mut events = Vec::new();
-    if after != env.stopped {
-        events.push(Event::Stop(StopEvent::Started { env: id, processes: started }));
+    if still_stopped != env.stopped {
+        events.push(Event::Stop(StopEvent::Started { env: id, processes: names_in_event }));
     }
 
-    // A process that was scaled to 0 has no earlier scale, so it gets that of its manifest. The start of an environment
-    // leaves such a process alone, unless nothing would run otherwise.
+    // A named process that is scaled to 0 gets the scale of its manifest back. Starting the whole environment does
+    // that only if every process is at 0.
     let scale = state.scale_of(env);
     let has_no_instances = scale.values().all(|count| *count == 0);
     for (name, process) in &manifest.processes {
@@ -233,7 +236,7 @@ pub(super) fn start(
     }
 
     let new_state = applied(state, &events, context);
-    if let Some(Demand { counts, .. }) = new_state.demands(id).pop() {
+    if let Some(Demand { counts, .. }) = new_state.newest_demand(id) {
         spare_host::check(state, id, Demand { manifest, counts })?;
     }
     Ok(done(events, format!("started {subject}")).with_env(env.app, id))

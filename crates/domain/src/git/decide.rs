@@ -54,6 +54,8 @@ pub(crate) fn decide(state: &State, command: &GitCommand, context: &Context) -> 
     }
 }
 
+/// Connects an environment to a branch, or changes its connection. The app and the environment are created if they are
+/// new.
 fn connect(
     state: &State,
     org: OrgId,
@@ -74,14 +76,17 @@ fn connect(
     if !state_with_env.may_deploy_pushes(context.actor, env, settings.widest_kind()) {
         return Err(conflict("your role", "not on the whole app", "create previews"));
     }
-    let acts_as_maker = !state.supports(Feature::V1_1);
-    if acts_as_maker && state.role_of(context.actor) != state.role_of(state.holder_of(context.actor)) {
+
+    // In version 1.0 a connection has no tokens of its own, and its pushes act as the user who made it.
+    let pushes_act_as_user = !state.supports(Feature::V1_1);
+    let is_limited_token = state.role_of(context.actor) != state.role_of(state.holder_of(context.actor));
+    if pushes_act_as_user && is_limited_token {
         let cannot = "connect a repository, whose pushes would get the user's rights";
         return Err(conflict("this token", "limited to a lower role than its user has", cannot));
     }
     check_count(state, org, env)?;
 
-    // Other code gets other tokens, and so neither the grants nor the build cache of the code before it.
+    // A connection keeps its tokens only if it deploys the same code, because grants and the build cache go with them.
     let mut identity = Identity::Ended;
     if let Some(connection) = state.git.get(&env) {
         if connection.settings.has_same_code(settings) {
@@ -96,10 +101,8 @@ fn connect(
         if !connection.settings.deploys_like(settings) {
             target.events.extend(old.cancel(None, "the connection was changed")?);
         }
-        if !settings.source.previews
-            || has_other_forge
-            || connection.settings.source.url != settings.source.url
-        {
+        let has_other_url = connection.settings.source.url != settings.source.url;
+        if has_other_forge || has_other_url || !settings.source.previews {
             target.events.extend(old.forget_pull_requests()?);
         }
     }
@@ -116,7 +119,7 @@ fn connect(
         target.events.push(Event::Git(GitEvent { env, change }));
     }
 
-    if !acts_as_maker {
+    if !pushes_act_as_user {
         let tokens = identify(&applied(state, &target.events, context), env, identity, context);
         target.events.extend(tokens);
         let granted = grants::grant_what_serves(&applied(state, &target.events, context), env, context.now);
@@ -144,7 +147,7 @@ struct Connected<'a> {
 type Events = Result<Vec<Event>, Rejection>;
 
 impl Connected<'_> {
-    /// The events of a step, and its summary.
+    /// Decides one step of a connection. Returns its events and its summary.
     fn step(&self, step: &GitStep) -> Result<(Vec<Event>, &'static str), Rejection> {
         let mut summary = "noted";
         let events = match step.clone() {
@@ -171,20 +174,21 @@ impl Connected<'_> {
                 self.revoke_grant(grant)?
             }
             GitStep::Identify => self.identify(),
+            // A commit that was seen with earlier settings of the connection is ignored.
             GitStep::See { since, .. } if since != self.connection.since => Vec::new(),
             GitStep::See { commit, pull, .. } => self.see(commit, pull)?,
             GitStep::Close { pull } => self.close(pull)?,
             GitStep::Build { push } => self.build(push)?,
             GitStep::Fetched { push, commit, files } => self.fetched(push, &commit, files)?,
             GitStep::Built { push, sealed } => {
-                self.push_in(push, PushState::Building)?;
+                self.check_push_is(push, PushState::Building)?;
                 vec![self.event(GitChange::Built { push, sealed })]
             }
             GitStep::Hold { push, questions, privileges } => self.hold(push, questions, privileges)?,
             GitStep::Requeue { push, why } => self.requeue(push, &why)?,
             GitStep::Apply { push, apply, notes } => self.apply(push, *apply, &notes)?,
             GitStep::End { push, from, state, why } => {
-                self.push_in(push, from)?;
+                self.check_push_is(push, from)?;
                 self.end(push, state, &why)?
             }
         };
@@ -213,6 +217,11 @@ impl Connected<'_> {
             return Err(conflict(format!("commit {}", push.commit.short()), push.state.as_str(), "go on"));
         }
         Ok(push)
+    }
+
+    fn check_push_is(&self, number: u64, state: PushState) -> Result<(), Rejection> {
+        self.push_in(number, state)?;
+        Ok(())
     }
 
     /// A role on the connected environment alone gives no say about previews.

@@ -167,7 +167,8 @@ impl State {
         closed
     }
 
-    /// What an actor lacks to deploy a manifest to `env`, apart from images, whose registries have to be asked.
+    /// Lists the privileges that an actor lacks to deploy a manifest to `env`. Images are left out, because their
+    /// registries have to be asked.
     pub fn missing_privileges(
         &self,
         actor: Actor,
@@ -195,14 +196,18 @@ impl State {
             let needs_developer = is_preview && !self.is_generated_route(&route);
             let privilege = Privilege::Route(route);
             let lender = self.lender(actor, &privilege);
-            if (needs_operator && !self.operates_cluster(lender)) || (needs_developer && lender == actor) {
+            let lacks_operator = needs_operator && !self.operates_cluster(lender);
+            // Without a grant, the lender is the actor itself.
+            let lacks_grant = needs_developer && lender == actor;
+            if lacks_operator || lacks_grant {
                 missing.insert(privilege);
             }
         }
 
         for peer in &manifest.network.allow_from {
             let privilege = Privilege::Peer(peer.clone());
-            if is_preview && !self.allows(env).contains(&peer) && !self.is_granted(actor, &privilege) {
+            let is_new_peer = !self.allows(env).contains(&peer);
+            if is_preview && is_new_peer && !self.is_granted(actor, &privilege) {
                 missing.insert(privilege);
             }
         }

@@ -88,16 +88,17 @@ pub(super) fn identify(state: &State, env: EnvId, kept: Identity, context: &Cont
     events
 }
 
-/// The token that `kept` has for pushes of this kind if that still works, or else a new one.
+/// Returns the token for pushes of this kind: that of `old_identity` if it still works, or else a new one, whose events
+/// are added to `events`.
 fn token_for(
     state: &State,
     env: EnvId,
     kind: PushKind,
-    kept: Identity,
+    old_identity: Identity,
     context: &Context,
     events: &mut Vec<Event>,
 ) -> TokenId {
-    if let Some(token) = kept.token(kind)
+    if let Some(token) = old_identity.token(kind)
         && state.has_push_role(token, env, kind, context.now)
     {
         return token;
@@ -110,7 +111,7 @@ fn token_for(
     };
     let token = TokenId::from_parts(context.now, context.random_bits(first_bits));
 
-    // The hash is that of no secret, so the token opens no request.
+    // The hash is made up and belongs to no secret, so no request can authenticate with this token.
     let mut hash = [0; 32];
     hash[..16].copy_from_slice(&context.random_bits(first_bits + 1).to_be_bytes());
     hash[16..].copy_from_slice(&token.as_u128().to_be_bytes());

@@ -174,7 +174,8 @@ impl Connection {
             .insert(self.last_grant, PushGrant { to, privilege: privilege.clone(), by, at: envelope.at });
     }
 
-    /// `release` is the number of the release that a push was applied as.
+    /// Applies a change to the connection. For [`GitChange::Applied`], `release` is the number of the resulting
+    /// release.
     fn apply(&mut self, change: &GitChange, envelope: &Envelope, release: Option<u32>) {
         match change {
             GitChange::Connected(_) | GitChange::Disconnected | GitChange::Identified { .. } => {}
@@ -332,42 +333,47 @@ impl State {
         }
     }
 
-    /// New settings keep the history. The branch is deployed anew if they change what its commit means, or if that
-    /// commit has failed before its deploy.
+    /// Creates a connection, or gives an existing one new settings and keeps its history.
     fn connect(&mut self, envelope: &Envelope, env: EnvId, settings: &Settings) {
-        let mut maker = Grantor::of(envelope);
-        if !self.supports(Feature::V1_1) {
+        let maker = if self.supports(Feature::V1_1) {
+            Grantor::of(envelope)
+        } else {
             // Version 1.0 remembers the user, and not the credential.
-            maker = Grantor { actor: self.holder_of(envelope.actor), since: None };
-        }
-
-        let since = envelope.id;
-        let mut new = Connection {
-            settings: settings.clone(),
-            since,
-            maker,
-            identity: Identity::Maker,
-            grants: BTreeMap::new(),
-            last_grant: 0,
-            submodules: BTreeSet::new(),
-            is_paused: false,
-            pushes: OrdMap::new(),
-            heads: BTreeMap::new(),
-            previews: BTreeMap::new(),
-            deployed_files: None,
+            Grantor { actor: self.holder_of(envelope.actor), since: None }
         };
 
-        if let Some(old) = self.git.get(&env) {
-            new = Connection { settings: new.settings, since, maker, ..Connection::clone(old) };
-            let has_failed = old
-                .head(None)
-                .is_some_and(|(_, push)| push.state == PushState::Failed && push.deploy.is_none());
-            if has_failed || !old.settings.deploys_like(settings) {
-                new.heads.remove(&None);
-                new.deployed_files = None;
-            }
+        let Some(old) = self.git.get(&env) else {
+            let connection = Connection {
+                settings: settings.clone(),
+                since: envelope.id,
+                maker,
+                identity: Identity::Maker,
+                grants: BTreeMap::new(),
+                last_grant: 0,
+                submodules: BTreeSet::new(),
+                is_paused: false,
+                pushes: OrdMap::new(),
+                heads: BTreeMap::new(),
+                previews: BTreeMap::new(),
+                deployed_files: None,
+            };
+            self.git.insert(env, Arc::new(connection));
+            return;
+        };
+        let mut connection =
+            Connection { settings: settings.clone(), since: envelope.id, maker, ..Connection::clone(old) };
+
+        // Forgetting the head of the branch makes its commit deploy again. That is needed if the new settings would
+        // make another release of it, or if it failed before its deploy.
+        let no_pull_request = None;
+        let has_failed = old
+            .head(no_pull_request)
+            .is_some_and(|(_, push)| push.state == PushState::Failed && push.deploy.is_none());
+        if has_failed || !old.settings.deploys_like(settings) {
+            connection.heads.remove(&no_pull_request);
+            connection.deployed_files = None;
         }
-        self.git.insert(env, Arc::new(new));
+        self.git.insert(env, Arc::new(connection));
     }
 
     /// Notes what another event means to connections.

@@ -139,22 +139,22 @@ pub(crate) struct Placement<'a> {
     pub(crate) node: NodeId,
 }
 
-/// The events that place an instance, if its node can take it.
+/// Returns the events that place an instance on a node, or rejects a node that cannot take it.
 pub(crate) fn place(state: &State, placement: Placement<'_>) -> Result<Vec<Event>, Rejection> {
     let Placement { instance, env, process, release, deploy, node: node_id } = placement;
-    let manifest =
-        &state.releases.get(&release).ok_or_else(|| missing(format!("release {release}")))?.manifest;
+    let record = state.releases.get(&release).ok_or_else(|| missing(format!("release {release}")))?;
+    let manifest = &record.manifest;
     let workload = manifest.workload(process).ok_or_else(|| missing(format!("process {process}")))?;
     let node = state.nodes.get(&node_id).ok_or_else(|| missing(format!("node {node_id}")))?;
 
     let sharer = Sharer { env, manifest, name: process };
     let mut events = sharer.attach(state, instance, node_id)?;
 
-    let is_at_home = state.home(env, manifest) == Some(Home::Fixed(node_id))
-        && state.is_reachable(node_id)
-        && !state.is_disabled(node_id);
-    // Volumes outweigh a drain and placement rules.
-    let is_bound = is_at_home || !events.is_empty();
+    // An instance whose volumes are on the node must run there, even if the node drains or lacks a required label.
+    let mounts_shared_volume = !events.is_empty();
+    let is_usable_node = state.is_reachable(node_id) && !state.is_disabled(node_id);
+    let is_fixed_home = is_usable_node && state.home(env, manifest) == Some(Home::Fixed(node_id));
+    let is_bound = mounts_shared_volume || is_fixed_home;
     if !is_bound && !node.takes_instances() {
         return Err(conflict(format!("node {}", node.name), "not active", "take instances"));
     }
@@ -206,9 +206,10 @@ fn check_transition(
     Err(conflict(format!("instance {id}"), is, cannot))
 }
 
-/// Rejects draining an instance while fewer others than wanted serve the routes that lead to it. The planner
-/// counts closer, by what edges have acknowledged; between its look and this decision others may have failed.
-/// Evicted, unique and recreated instances are not checked.
+/// Rejects draining an instance if too few others would be left to serve its routes.
+///
+/// The planner has checked this already, but other instances may have failed since. An instance is not checked if it is
+/// evicted, or if it has to stop before its replacement starts.
 fn check_not_needed(state: &State, id: InstanceId, instance: &Instance) -> Result<(), Rejection> {
     if instance.state != InstanceState::Ready || state.is_evicted(instance) {
         return Ok(());
@@ -218,7 +219,7 @@ fn check_not_needed(state: &State, id: InstanceId, instance: &Instance) -> Resul
         return Err(conflict(format!("instance {id}"), "needed: it has the volumes of its replica", "drain"));
     }
 
-    // No other instance serves the data of a replica that is not wanted any more.
+    // A surplus replica with volumes may always drain, because no other instance could serve its data anyway.
     let wanted_count = state.wanted(env).get(&instance.process).copied();
     if let Some(replica) = state.replica_of(id)
         && wanted_count.is_some_and(|count| replica >= count)
@@ -230,16 +231,17 @@ fn check_not_needed(state: &State, id: InstanceId, instance: &Instance) -> Resul
     let is_unique =
         state.is_unique(instance) || State::declares_unique(state.release_of(target), &instance.process);
     let stops_first = is_unique || state.strategy(env) == Strategy::Recreate;
-    if stops_first && !target.is_some_and(|target| stays(state, id, instance, target)) {
+    let is_being_replaced = target.is_none_or(|target| !stays(state, id, instance, target));
+    if stops_first && is_being_replaced {
         return Ok(());
     }
 
-    // What the target does not have is not wanted.
+    // A process that the target release no longer declares needs no instances.
     let wanted = wanted_count.unwrap_or(0) as usize;
     let left = ready_others(state, id, instance);
     if left < wanted {
-        let is = format!("needed: {wanted} are desired and only {left} others are ready");
-        return Err(conflict(format!("instance {id}"), is, "drain"));
+        let situation = format!("needed: {wanted} are desired and only {left} others are ready");
+        return Err(conflict(format!("instance {id}"), situation, "drain"));
     }
     Ok(())
 }

@@ -225,6 +225,8 @@ impl State {
                 if let Some(instance) = self.instances.get_mut(&id).map(Arc::make_mut) {
                     instance.report = *report;
                 }
+
+                // A report about a run goes to the run first, which says whether it also changes the instance.
                 let is_run = self.runs.get(id).is_some();
                 let changes_instance =
                     if is_run { self.apply_run_change(envelope, id, change) } else { true };
@@ -246,7 +248,7 @@ impl State {
                 }
             }
             Event::InstanceLost { .. } => {
-                // The instance's node stops it when it comes back; until then its memory there stays taken.
+                // The instance keeps its memory until its node comes back and stops it.
                 self.note_reason(id, Reason::NodeLost, "its node was lost");
                 self.step_instance(envelope, id, Failed);
             }
@@ -256,6 +258,7 @@ impl State {
         self.follow_successors(envelope, id);
     }
 
+    /// Adds a new instance to the state, and charges its node for it.
     fn apply_allocated(&mut self, envelope: &Envelope) {
         let Event::InstanceAllocated { instance: id, env, process, release, deploy, node, address } =
             envelope.event.clone()
@@ -263,20 +266,24 @@ impl State {
             return;
         };
         let manifest = self.releases.get(&release).map(|release| &release.manifest);
-        let build = self.build(id).map(|build| build.workload());
+        let build_workload = self.build(id).map(|build| build.workload());
+        let is_build = build_workload.is_some();
         let is_run = self.runs.get(id).is_some();
 
-        let secrets = match build {
-            Some(_) => self.secrets.bundles.get(&env).map(|bundle| bundle.newest()),
-            None => self.deploys.get(&deploy).and_then(|deploy| deploy.secrets),
+        // A build has no deploy, so it gets the newest secrets.
+        let secrets = if is_build {
+            self.secrets.bundles.get(&env).map(|bundle| bundle.newest())
+        } else {
+            self.deploys.get(&deploy).and_then(|deploy| deploy.secrets)
         };
 
-        let declared = manifest.and_then(|manifest| manifest.workload(&process));
-        let workload = declared.or(build.as_ref());
+        let declared_workload = manifest.and_then(|manifest| manifest.workload(&process));
+        let workload = declared_workload.or(build_workload.as_ref());
         let microvm = workload.and_then(|workload| workload.microvm(self.required_microvm(env)));
         let cap = workload.map(|workload| self.first_cap(id, env, &process, workload)).unwrap_or_default();
         let cpu = workload.map(|workload| workload.cpu).unwrap_or_default();
 
+        // In an environment that sleeps, every run takes its memory from the pool of sleeping instances.
         let when_idle = match manifest.map(|manifest| manifest.when_idle(&process)) {
             Some(WhenIdle::StaysAwake) if is_run => WhenIdle::Sleeps,
             Some(when_idle) => when_idle,
@@ -318,14 +325,14 @@ impl State {
         self.note_exposure(&instance);
         self.instances.insert(id, Arc::new(instance));
 
-        // The host name is derived from the stored instance.
+        // The host name is set last, because its lookup needs the instance to be in the state.
         let host_name = self.lasting_host_name(id);
         if let Some(instance) = self.instances.get_mut(&id).map(Arc::make_mut) {
             instance.host_name = host_name;
         }
 
         self.node_instances.insert((node, id));
-        if build.is_none() {
+        if !is_build {
             self.env_instances.insert((env, id));
             if when_idle == WhenIdle::Sleeps {
                 self.env_sleepers.insert((env, id));
@@ -358,9 +365,10 @@ impl State {
         Some(replica_name(&instance.process, replica))
     }
 
+    /// Applies a change that an agent has reported of an instance.
     fn apply_change(&mut self, envelope: &Envelope, id: InstanceId, change: &Change) {
-        // The time in which an instance proves itself starts again with its next state, so a crash that it has
-        // overcome must be forgotten before that.
+        // A crash that the instance has recovered from is forgotten now. After the next change of state it would look
+        // recent again, because recovery is measured from that change.
         if let Some(instance) = self.instances.get_mut(&id).map(Arc::make_mut)
             && instance.recent_crash(envelope.at).is_none()
         {
@@ -396,7 +404,7 @@ impl State {
             Change::Waiting { reason, detail } => {
                 self.note_reason(id, *reason, detail);
 
-                // The planner waits for this one.
+                // The planner starts the hand-over once the instance waits for its volume, so it has to look again.
                 if *reason == Reason::VolumeInUse
                     && let Some(instance) = self.instances.get(&id)
                 {
@@ -409,6 +417,7 @@ impl State {
                     self.step_instance(envelope, id, Booting);
                 }
             }
+            // An interruption is no fault of the release, so it is not counted as a failure.
             Change::Crashed { reason: Reason::Interrupted, detail, restarts } => {
                 self.note_reason(id, Reason::Interrupted, detail);
                 if let Some(instance) = self.instances.get_mut(&id).map(Arc::make_mut) {
@@ -508,24 +517,26 @@ impl State {
         let env = instance.env;
         let node = instance.node;
         let was_ready = instance.state == Ready;
-        let changes_readiness = was_ready != (to == Ready);
-        let changes_booting = !instance.is_run && (instance.state == Booting) != (to == Booting);
+        let changes_state = instance.state != to;
+        let changes_readiness = changes_state && (was_ready || to == Ready);
+        let changes_booting = changes_state && (instance.state == Booting || to == Booting);
+        let is_replica = !instance.is_run;
         let is_ending = matches!(to, Draining | Failed);
-        let last_live_form = if is_ending && instance.is_live() { Some(Arc::clone(instance)) } else { None };
+        let ending_instance = if is_ending && instance.is_live() { Some(Arc::clone(instance)) } else { None };
 
-        // Edges send only to ready instances. Other nodes also know which ones are booting.
+        // The plan of edges lists ready instances. The plans of other nodes also list replicas that are booting.
         if changes_readiness && self.is_routed(env, &instance.process) {
             self.edge_generation = self.generation_of(envelope.id);
         }
-        if changes_readiness || changes_booting {
+        if changes_readiness || (is_replica && changes_booting) {
             self.touch_remote(envelope, env, node);
         }
-        if let Some(instance) = last_live_form {
+        if let Some(instance) = ending_instance {
             self.note_liveness(envelope, &instance);
         }
 
         let Some(instance) = self.instances.get_mut(&id).map(Arc::make_mut) else { return };
-        if instance.state != to {
+        if changes_state {
             instance.since = envelope.at;
             if was_ready {
                 instance.fell = Some(envelope.at);

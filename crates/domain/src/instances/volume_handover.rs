@@ -440,43 +440,45 @@ pub(crate) fn last_attached(events: &[VolumeEvent]) -> Option<VolumeId> {
     }
 }
 
-/// Why the predecessors of an instance may not be stopped for it now; none if they may.
+/// Says why the predecessors of an instance must not be stopped for it yet. Returns `None` if the hand-over may begin.
 pub(crate) fn obstacle(state: &State, id: InstanceId, instance: &Instance) -> Option<String> {
     let env = state.envs.get(&instance.env)?;
     let has_own_volumes = state.replica_of(id).is_some();
-    let borrower = if has_own_volumes { state.runs.get(id) } else { None };
+    let borrowing_run = if has_own_volumes { state.runs.get(id) } else { None };
 
-    let is_wanted = match borrower {
+    let is_wanted = match borrowing_run {
         Some(run) => run.may_start(),
         None => state.placed_for(env).is_some_and(|target| state.is_as_of(instance, target)),
     };
     if !instance.is_live() || !is_wanted || state.has_outdated_cap(instance) {
         return Some("it is no longer wanted".to_owned());
     }
+
     let unready_volume =
         state.volumes.of_instance(id).find(|(_, volume)| volume.report.condition != Condition::Ready);
     if let Some((_, volume)) = unready_volume {
         return Some(format!("volume {} is not ready", volume.short_name()));
     }
-    if !matches!(instance.reason, Some((Reason::VolumeInUse, _))) {
+
+    // An agent reports `VolumeInUse` once it has prepared the instance and waits only for the volume.
+    let is_prepared = matches!(instance.reason, Some((Reason::VolumeInUse, _)));
+    if !is_prepared {
         return Some("it is not prepared".to_owned());
     }
 
-    // What has only shared volumes is no replica, and is rolled as any other instance.
-    // A run borrows only from a process with one replica.
-    if !has_own_volumes || borrower.is_some() {
-        return None;
-    }
-    if !has_ready_predecessor(state, id) {
+    // The rest makes sure that only one replica is down at a time. That does not concern an instance with only shared
+    // volumes, a run (whose process has one replica), or a hand-over that stops no ready instance.
+    let stops_ready_replica = has_own_volumes && borrowing_run.is_none() && has_ready_predecessor(state, id);
+    if !stops_ready_replica {
         return None;
     }
 
     let mut served_replicas = BTreeSet::new();
     for (other_id, other) in state.instances_of(instance.env) {
-        if other.process != instance.process || !other.is_live() || !state.is_reachable(other.node) {
-            continue;
-        }
-        if other.state == InstanceState::Ready || has_ready_predecessor(state, other_id) {
+        let is_running_sibling =
+            other.process == instance.process && other.is_live() && state.is_reachable(other.node);
+        let is_served = other.state == InstanceState::Ready || has_ready_predecessor(state, other_id);
+        if is_running_sibling && is_served {
             served_replicas.extend(state.replica_of(other_id));
         }
     }

@@ -38,12 +38,12 @@ pub(crate) fn decide(state: &State, command: &CapCommand, context: &Context) -> 
     }
 }
 
-/// Sets all of these caps, or none.
+/// Sets the memory caps of several processes, or rejects all of them. A size of `None` returns to the manifest's cap.
 fn set<'a>(
     state: &State,
     id: EnvId,
     sizes: impl Iterator<Item = (&'a Name, Option<ByteSize>)>,
-    to: CapState,
+    cap_state: CapState,
     context: &Context,
 ) -> Result<Decision, Rejection> {
     let env = find_env(state, id)?;
@@ -52,12 +52,12 @@ fn set<'a>(
     let mut events = Vec::new();
     let mut summaries = Vec::new();
     let mut raised = Vec::new();
-    for (name, size) in sizes {
+    for (name, requested_size) in sizes {
         check_process(manifest, name)?;
         let process = &manifest.expect("the manifest has the process").processes[name];
-        let cap = size.map(|size| Cap {
+        let cap = requested_size.map(|size| Cap {
             size,
-            state: to,
+            state: cap_state,
             since: context.now,
             replaces: process.cap(),
             replaces_declared: process.memory.is_some(),
@@ -66,7 +66,7 @@ fn set<'a>(
             check_cap(env, name, process, cap)?;
         }
 
-        let size = size.unwrap_or_else(|| process.cap());
+        let size = requested_size.unwrap_or_else(|| process.cap());
         let is_unchanged = match (env.own_cap(name, process), &cap) {
             (Some(old), Some(new)) => old.size == new.size && old.state == new.state,
             (None, None) => true,

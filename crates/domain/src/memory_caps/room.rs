@@ -44,14 +44,15 @@ pub fn shortage(state: &State, env: EnvId) -> Option<Shortage> {
     shortage_if_replacing(Room::without_builds_of(state, env), env, |_| true)
 }
 
-/// The [`shortage`] if only some processes need the extra instance of a rolling deploy.
+/// Finds the first instance of an environment that has no room once its present instances have stopped. The extra
+/// instance of a rolling deploy is tried only for the processes that `is_replaced` names.
 fn shortage_if_replacing(
     mut room: Room<'_>,
     env: EnvId,
     is_replaced: impl Fn(&Name) -> bool,
 ) -> Option<Shortage> {
     let state = room.state;
-    let demand = state.demands(env).pop()?;
+    let demand = state.newest_demand(env)?;
     for (id, _) in state.instances_of(env) {
         room.give_back(id);
     }
@@ -67,7 +68,7 @@ fn shortage_if_replacing(
         }
     }
 
-    // Replicas that have a node come first, and the largest first among those.
+    // Replicas that already have a node are placed first. Within each group, larger ones are placed first.
     slots.sort_by_cached_key(|(slot, home)| (home.is_none(), Reverse(memory(state, *slot))));
     for &(slot, home) in &slots {
         if !room.take(slot, home) {
@@ -75,9 +76,10 @@ fn shortage_if_replacing(
         }
     }
 
+    // A rolling deploy runs one extra instance at a time, so each process is tried once, in a copy of the room.
     for &(slot, _) in &slots {
         let needs_extra_instance = slot.replica == 0 && rolls(slot) && is_replaced(slot.process);
-        if needs_extra_instance && !room.clone().take(slot, None) {
+        if needs_extra_instance && !room.clone().take_anywhere(slot) {
             return Some(Shortage::of_slot(state, slot, ShortageKind::RollingDeploy));
         }
     }
@@ -162,37 +164,45 @@ pub fn run_waiting_for_room(state: &State, env: EnvId) -> Option<Shortage> {
     })
 }
 
-/// Whether there is room to replace, one by one, the instances of a process that lack its cap.
+/// Whether there is room to replace, one by one, the instances of a process that have an outdated cap.
 pub(super) fn can_replace_outdated(state: &State, env: EnvId, process: &Name) -> bool {
-    let Some(demand) = state.demands(env).pop() else { return true };
+    let Some(demand) = state.newest_demand(env) else { return true };
     let live =
         state.replicas_of(env).filter(|(_, instance)| instance.is_live() && instance.process == *process);
     let (outdated, current): (Vec<_>, Vec<_>) =
         live.partition(|(_, instance)| state.has_outdated_cap(instance));
+
+    // Each live instance beyond the wanted number is a replacement that is placed already.
     let wanted = demand.counts.get(process).copied().unwrap_or(0) as usize;
-    // The replacements of these are placed already.
-    let mut replaced = (outdated.len() + current.len()).saturating_sub(wanted);
+    let placed_replacements = (outdated.len() + current.len()).saturating_sub(wanted);
 
     let mut room = Room::of(state);
-    // Instances that are stopping, as in a hand-over, make way by themselves.
+    // Instances that are already stopping will free their memory.
     for (id, instance) in state.replicas_of(env) {
         if !instance.is_live() && instance.process == *process {
             room.give_back(id);
         }
     }
 
-    for (id, _) in outdated {
+    for (index, (id, _)) in outdated.into_iter().enumerate() {
+        if index < placed_replacements {
+            room.give_back(id);
+            continue;
+        }
+
         let replica = state.replica_of(id).unwrap_or(0);
         let slot = ReplicaSlot { env, manifest: demand.manifest, process, replica };
-        let starts_first = replaced == 0 && rolls(slot);
-        if starts_first && !room.take(slot, None) {
+        let fits;
+        if rolls(slot) {
+            fits = room.take_anywhere(slot);
+            room.give_back(id);
+        } else {
+            room.give_back(id);
+            fits = room.take_anywhere(slot);
+        }
+        if !fits {
             return false;
         }
-        room.give_back(id);
-        if replaced == 0 && !starts_first && !room.take(slot, None) {
-            return false;
-        }
-        replaced = replaced.saturating_sub(1);
     }
     true
 }
@@ -245,6 +255,11 @@ impl<'a> Room<'a> {
             freed = self.pool(instance.node).give_back(instance.env, freed);
         }
         *self.free.entry(instance.node).or_default() += freed.bytes();
+    }
+
+    /// Takes the memory of a replica on whichever node has the most left.
+    fn take_anywhere(&mut self, slot: ReplicaSlot<'_>) -> bool {
+        self.take(slot, None)
     }
 
     /// Takes the memory of a replica, at its `home` if it fits there. Returns false if it lacks nothing but memory.

@@ -283,14 +283,15 @@ fn hash_network(hasher: Sha256, network: IpPrefix) -> Sha256 {
     hasher.chain_update(format!("{network}\n"))
 }
 
-/// All addresses of hosts for the plan of a node, grouped by their open ports.
+/// Groups the addresses of all hosts by the ports that instances may reach there.
 pub(super) fn groups(state: &State) -> Vec<HostGroup> {
     if state.network.hosts.is_empty() {
         return Vec::new();
     }
     let has_http = http_routes(state).next().is_some();
 
-    // For each address, and each machine that reports it: whether an edge has it, and the ports of its listeners.
+    // Several machines may report the same address, and each has its own listeners there. A machine is identified by
+    // the addresses of its interfaces.
     let mut claims = BTreeMap::<IpAddr, BTreeMap<&BTreeSet<IpAddr>, Listeners>>::new();
     for host in state.network.hosts.values() {
         for address in host.addresses() {
@@ -298,7 +299,7 @@ pub(super) fn groups(state: &State) -> Vec<HostGroup> {
             let listeners = machines.entry(&host.own).or_default();
             listeners.is_edge |= host.is_edge();
             listeners.ports.extend(host.ports(address, host.tls, 443));
-            // Without an HTTP route, another program may have that port.
+            // Without an HTTP route the plain port stays closed, because another program may listen on it.
             if has_http {
                 listeners.ports.extend(host.ports(address, host.http, 80));
             }

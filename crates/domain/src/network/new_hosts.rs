@@ -15,35 +15,39 @@ use std::{
     sync::Arc,
 };
 
-/// The agents without instances that have a privileged address which an edge on another machine has not confirmed.
+/// Lists the agents that must not get their first instance yet. An edge on another machine does not know one of their
+/// addresses, and would trust it as a proxy or admit it to a restricted route.
+///
 /// Silent edges do not count, so that a lost machine does not hold up its replacement.
 pub(crate) fn unknown_to_edges(state: &State, observed: &Observed, now: Timestamp) -> BTreeSet<NodeId> {
     let edges = state.nodes.keys().filter_map(|id| observed.edge(*id)).filter(|edge| fresh(Some(edge), now));
-    // At rest all edges share one list, so each address is looked up once.
-    let mut by_list = BTreeMap::<_, Vec<&RoleStatus>>::new();
+
+    // Edges usually share one list of known addresses. They are grouped by it, so that each list is searched only once.
+    let mut edges_by_list = BTreeMap::<_, Vec<&RoleStatus>>::new();
     for edge in edges {
-        by_list.entry(edge.instance_sources.as_ref().map(Arc::as_ptr)).or_default().push(edge);
+        let list_pointer = edge.instance_sources.as_ref().map(Arc::as_ptr);
+        edges_by_list.entry(list_pointer).or_default().push(edge);
     }
 
     let mut unknown = BTreeSet::new();
     for (id, node) in &state.nodes {
-        if observed.agent(*id).is_none() || state.instances_on(*id).next().is_some() {
+        let has_instances = state.instances_on(*id).next().is_some();
+        if observed.agent(*id).is_none() || has_instances {
             continue;
         }
         let host = hosts::of_node(state, observed, *id, node, hosts::Host::default());
 
         for address in host.instance_sources() {
-            let mut unaware_edges = Vec::new();
-            for edges in by_list.values().filter(|edges| !knows(edges[0], address)) {
-                unaware_edges.extend(edges.iter().filter(|edge| !is_on_host(edge, &host)));
+            let mut unaware_edges: Vec<&RoleStatus> = Vec::new();
+            for group in edges_by_list.values().filter(|group| !knows(group[0], address)) {
+                unaware_edges.extend(group.iter().copied().filter(|edge| !is_on_host(edge, &host)));
             }
             if unaware_edges.is_empty() {
                 continue;
             }
 
-            if unaware_edges.into_iter().any(|edge: &&RoleStatus| trusts(edge, address))
-                || opens_route(state, address)
-            {
+            let is_trusted_as_proxy = unaware_edges.iter().any(|edge| trusts(edge, address));
+            if is_trusted_as_proxy || opens_route(state, address) {
                 unknown.insert(*id);
             }
         }

@@ -77,8 +77,8 @@ impl Addressing {
     }
 }
 
-/// The IPv6 prefix of a new node, and the event that records ranges and IPv4 prefixes if there are new ones. Agents
-/// get IPv4 prefixes once there are two of them.
+/// Chooses the IPv6 prefix of a new node. Also returns an event if the ranges change or agents get IPv4 prefixes, which
+/// they do once there are two of them.
 pub(crate) fn assign(
     state: &State,
     id: NodeId,
@@ -117,7 +117,7 @@ pub(crate) fn assign(
         }
     }
 
-    // A random one, so that clusters on one machine or network do not collide.
+    // The search starts at a random prefix, so that clusters on one machine or network do not collide.
     let range = ranges.ipv6.unwrap_or(IPV6_RANGE);
     let random_start = context.random_bits(2) >> 72;
     let first_free = free_prefixes(state, range, NODE_IPV6_BITS, random_start).next();

@@ -191,7 +191,8 @@ struct Grant {
     other: EnvId,
 }
 
-/// What a node has to know about other hosts. Adds the grants between its environments and remote ones to `allowed`.
+/// Builds the part of a node's plan that describes other hosts and their instances. It also adds to `allowed` the
+/// grants between the node's environments and remote ones.
 pub(crate) fn remote(state: &State, id: NodeId, allowed: &mut BTreeMap<EnvId, BTreeSet<EnvId>>) -> Remote {
     let mut relevant_envs = BTreeSet::new();
     let mut grants = Vec::new();
@@ -241,16 +242,16 @@ pub(crate) fn remote(state: &State, id: NodeId, allowed: &mut BTreeMap<EnvId, BT
     remote
 }
 
-/// The instances of an environment on nodes other than `here`; `None` if there are none.
+/// Describes the instances of an environment on nodes other than `here`. Returns `None` if there are none.
 fn remote_env(state: &State, id: EnvId, here: NodeId) -> Option<RemoteEnv> {
-    // Without an IPv4 prefix of its own, a node gets no answers over IPv4.
+    // A node without an IPv4 prefix cannot reach other nodes' instances over IPv4.
     let has_ipv4 = state.nodes.get(&here)?.ipv4.is_some();
     let is_in_overlay = state.overlay.announced(here).is_some();
 
     let mut instances = Vec::new();
     for (instance_id, instance) in state.instances_of(id).filter(|(_, instance)| instance.node != here) {
-        // Names resolve only to what can be reached. Nodes on one machine need no overlay; hosts with their own routing
-        // are told from them by having no IPv4 prefix.
+        // A name resolves only to instances that this node can reach. Two nodes outside the overlay reach each other if
+        // they share a machine, and then they have IPv4 prefixes. Hosts with their own routing have none.
         let is_other_in_overlay = state.overlay.announced(instance.node).is_some();
         let is_connected = match (is_in_overlay, is_other_in_overlay) {
             (true, true) => true,

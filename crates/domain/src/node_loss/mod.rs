@@ -125,7 +125,8 @@ impl State {
         blockers.max_by_key(|(_, other)| self.scheduler.offline.contains_key(&other.node)).map(|(id, _)| id)
     }
 
-    /// Notes what an event means to the scheduler. Called before the event is applied.
+    /// Tracks offline nodes, moved replicas and alerts. It is called before the event is applied to the rest of the
+    /// state.
     pub(crate) fn apply_scheduler(&mut self, envelope: &Envelope) {
         match &envelope.event {
             Event::NodeHealthChanged { node, health: NodeHealth::Offline } => {
@@ -135,17 +136,10 @@ impl State {
                 self.scheduler.offline.remove(node);
                 self.scheduler.lost.remove(node);
             }
-            Event::InstanceAllocated { instance, env, process, .. }
-                if !self.scheduler.offline.is_empty() && self.runs.get(*instance).is_none() =>
-            {
-                // A new replica is a move if its process has a live one on an offline node.
-                let last_loss = self
-                    .replicas_of(*env)
-                    .filter(|(_, replica)| replica.process == *process && replica.is_live())
-                    .filter_map(|(_, replica)| self.scheduler.offline.get(&replica.node).copied())
-                    .max();
-                if let Some(offline_event) = last_loss {
-                    self.scheduler.count_move(*env, offline_event, envelope.at);
+            Event::InstanceAllocated { instance, env, process, .. } => {
+                let is_replica = self.runs.get(*instance).is_none();
+                if is_replica {
+                    self.count_if_moved(*env, process, envelope.at);
                 }
             }
             Event::EnvironmentDeleted { env, .. } => {
@@ -164,6 +158,22 @@ impl State {
                 }
             }
             _ => {}
+        }
+    }
+
+    /// Counts a new replica as a move if its process has a live replica on an offline node.
+    fn count_if_moved(&mut self, env: EnvId, process: &Name, now: Timestamp) {
+        if self.scheduler.offline.is_empty() {
+            return;
+        }
+
+        let last_loss = self
+            .replicas_of(env)
+            .filter(|(_, replica)| replica.process == *process && replica.is_live())
+            .filter_map(|(_, replica)| self.scheduler.offline.get(&replica.node).copied())
+            .max();
+        if let Some(offline_event) = last_loss {
+            self.scheduler.count_move(env, offline_event, now);
         }
     }
 }

@@ -135,7 +135,7 @@ impl State {
             Event::NodeActivated { .. } => node.go(NodeState::Active),
             Event::NodeDraining { .. } => node.go(NodeState::Draining),
             Event::NodeConfigured { ref labels, drain_parallel, capacity, .. } => {
-                // The parts of the pool in its plan follow the free memory.
+                // The plan divides the free memory among sleeping environments, so it changes with the capacity.
                 if node.capacity != capacity {
                     node.generation = generation;
                 }
@@ -149,9 +149,10 @@ impl State {
             _ => {}
         }
 
-        // The edge of a disabled node routes nothing.
+        // The edge of a disabled node routes nothing, so disabling or enabling it changes the plan of edges.
         let is_disabled = node.state == NodeState::Disabled;
-        if node.roles.contains(&NodeRole::Edge) && is_disabled != was_disabled {
+        let is_toggled = is_disabled != was_disabled;
+        if is_toggled && node.roles.contains(&NodeRole::Edge) {
             self.edge_generation = generation;
         }
     }

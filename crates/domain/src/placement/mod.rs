@@ -253,7 +253,7 @@ pub struct Fleet {
 }
 
 impl Fleet {
-    /// The nodes as the log and the leases have them.
+    /// Collects the agents that take instances now, and the reason why each other agent does not.
     pub fn new(state: &State, observed: &Observed, now: Timestamp) -> Self {
         let mut fleet = Self::default();
         let unknown_nodes = unknown_to_edges(state, observed, now);
@@ -286,6 +286,7 @@ impl Fleet {
             // A node that drains or is under pressure still takes the instances whose volumes it has.
             let is_running = node.health == NodeHealth::Reachable && node.state != NodeState::Disabled;
             if is_running && has_reported && is_known_to_edges {
+                // Such a node is never ranked, so its zone does not matter.
                 let mut slot = Slot::new(*id, node, 0);
                 slot.set_agent(agent);
                 slot.free = node.free().bytes();
@@ -373,7 +374,8 @@ impl Fleet {
         (nodes, why.map(|why| format!("{} {why}", state.node_name(node))))
     }
 
-    /// The same, with a reason that does not name the node.
+    /// Places as many of the requested instances on one node as fit. Returns that node once for each of them, and the
+    /// reason why the rest do not fit.
     fn fill(&mut self, state: &State, ask: &Ask, node: NodeId) -> (Vec<NodeId>, Option<String>) {
         let Some(slot) = self.any_slot(node) else {
             let why = self.refusals.get(&node).map_or("has no agent", String::as_str);

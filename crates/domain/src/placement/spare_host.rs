@@ -45,7 +45,8 @@ pub(crate) fn check(state: &State, env: EnvId, demand: Demand<'_>) -> Result<(),
     compare(state, shortfalls(state, Some((env, demand))), env)
 }
 
-/// Whether a demand has a process that is new, needs more memory or instances than now, or has stricter placement rules.
+/// Whether a demand has a process that is new, needs more memory or instances than now, or has stricter placement
+/// rules.
 fn grows(state: &State, env: EnvId, demand: &Demand<'_>) -> bool {
     let present = demand_of(state, env);
     for (name, new) in &demand.manifest.processes {
@@ -114,12 +115,12 @@ fn demand_of(state: &State, env: EnvId) -> Option<Demand<'_>> {
     Some(Demand { manifest: &release.manifest, counts })
 }
 
-/// The processes with `spare_host` that lack the room, if one environment had another demand.
+/// Finds the processes with `spare_host` that would lack room after the loss of a host. `changed` replaces the present
+/// demand of one environment.
 pub(crate) fn shortfalls(
     state: &State,
     changed: Option<(EnvId, Demand<'_>)>,
 ) -> BTreeMap<(EnvId, Name), Shortfall> {
-    // The changed one comes last: its instances may need more than they have, and must not displace others.
     let changed_env = changed.as_ref().map(|(env, _)| *env);
     let mut demands = Vec::new();
     for &id in state.envs.keys() {
@@ -129,6 +130,7 @@ pub(crate) fn shortfalls(
             demands.push((id, demand));
         }
     }
+    // The changed environment is placed last, so that its new instances do not displace those of others.
     demands.extend(changed);
 
     let mut asks = Vec::new();
@@ -136,7 +138,7 @@ pub(crate) fn shortfalls(
         let sleeping = manifest.sleeping_processes();
         for (name, process) in manifest.processes.iter().filter(|(name, _)| !sleeping.contains(name)) {
             let count = counts.get(name).copied().unwrap_or(0);
-            // The log does not know which nodes run microVMs.
+            // The log does not know which nodes can run microVMs, so the runtime is ignored.
             asks.push(Ask { microvm: None, ..Ask::new(state, env, name, process, count) });
         }
     }
@@ -146,6 +148,7 @@ pub(crate) fn shortfalls(
         keep_running(state, &mut fleet, ask);
     }
 
+    // The missing instances are placed next, and the size of every instance is noted for its host.
     let mut sizes = vec![Vec::new(); fleet.slots.len()];
     for ask in &mut asks {
         let placed = fleet.place(state, ask).nodes;
@@ -221,8 +224,8 @@ struct Vacancies<'a> {
     max_per_host: u64,
     by_slot: Vec<u64>,
     total: u64,
-    /// The bytes that spoil the first vacancy of a host, with its slot, cheapest first. Each further vacancy costs a whole
-    /// instance.
+    /// The bytes that spoil the first vacancy of a host, with its slot, cheapest first. Each further vacancy costs a
+    /// whole instance.
     prices: Vec<(u64, usize)>,
 }
 
@@ -246,8 +249,8 @@ impl<'a> Vacancies<'a> {
         Self { ask, instance_bytes, max_per_host, by_slot, total, prices }
     }
 
-    /// The vacancies that are sure to be left when the host of a slot is lost and its other instances have moved. `sizes`
-    /// has the memory of all its instances, of which `own_count` are of the process.
+    /// The vacancies that are sure to be left when the host of a slot is lost and its other instances have moved.
+    /// `sizes` has the memory of all its instances, of which `own_count` are of the process.
     fn left_after_loss(&self, lost: usize, own_count: u64, sizes: &[u64]) -> u64 {
         let places: u64 =
             sizes.iter().map(|size| size.div_ceil(self.instance_bytes).min(self.max_per_host)).sum();

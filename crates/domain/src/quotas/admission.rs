@@ -58,12 +58,13 @@ fn check_room(after: &State, id: InstanceId) -> Result<(), QuotaRefusal> {
         return Ok(());
     };
 
-    // The limits of the app come first, then those of its org.
+    // The limits of the app are checked first. `None` then stands for the whole org.
     for app in [Some(&owner.name), None] {
         for (resource, limit) in after.limits(owner.org, app) {
             let holder = holder_text(after, owner.org, app);
 
-            if !matches!(resource, Resource::Memory | Resource::Instances) {
+            let is_summed = matches!(resource, Resource::Memory | Resource::Instances);
+            if !is_summed {
                 if let Some(declared) = further_run_above_ceiling(after, id, instance, resource, limit) {
                     let process = instance.process.clone();
                     return Err(QuotaRefusal::Ceiling { holder, resource, limit, process, declared });
@@ -72,10 +73,10 @@ fn check_room(after: &State, id: InstanceId) -> Result<(), QuotaRefusal> {
             }
 
             let cost = usage::cost_of(resource, instance.memory);
-            let counted = usage::total(after, owner.org, app, resource).counted;
-            // The total has every run except builds, but only those replicas that are declared.
-            let is_counted = instance.is_run && after.build(id).is_none();
-            let needed = if is_counted { counted } else { counted.saturating_add(cost) };
+            let total = usage::total(after, owner.org, app, resource).counted;
+            // The total already includes a run. It does not include a build or an undeclared replica.
+            let is_in_total = instance.is_run && after.build(id).is_none();
+            let needed = if is_in_total { total } else { total.saturating_add(cost) };
             if needed > limit {
                 let used = needed.saturating_sub(cost);
                 return Err(QuotaRefusal::Exceeded { holder, resource, limit, used, needed });

@@ -104,7 +104,7 @@ impl QuotaRefusal {
     }
 }
 
-/// Decides a change of limits. One below what is used is accepted: nothing stops for it.
+/// Changes the limits of an org or an app. A limit below the present use is accepted, and stops no instance.
 pub(crate) fn decide(
     state: &State,
     command: &QuotaCommand,
@@ -123,7 +123,7 @@ pub(crate) fn decide(
         return Err(QuotaRefusal::NotOperator { of: scope }.into());
     }
 
-    // An app may get its limits before its first deploy, so the summary has to show a misspelled name.
+    // An app may get limits before it exists. The summary says so, to reveal a misspelled name.
     let mut holder = holder_text(state, org, app);
     if app.is_some_and(|app| !state.app_names.contains_key(&(org, app.clone()))) {
         holder.push_str(", which does not exist yet");
@@ -149,7 +149,7 @@ pub(crate) fn decide(
     Ok(done(vec![event], format!("changed the limits of {holder}")))
 }
 
-/// Rejects events that take the org or the app of `env` over a limit, or further over it.
+/// Rejects events that make the app or the org of `env` exceed a limit, or exceed it further.
 pub(crate) fn check(
     before: &State,
     env: EnvId,
@@ -165,7 +165,7 @@ pub(crate) fn check(
     let adds_instances = events.iter().any(|event| adds_instances(before, event));
     let sets_caps = events.iter().any(|event| matches!(event, Event::CapSet { .. }));
 
-    // The limits of the app come first, then those of its org.
+    // The limits of the app are checked first. `None` then stands for the whole org.
     for app in [Some(&owner.name), None] {
         for (resource, limit) in before.limits(owner.org, app) {
             if resource == Resource::ImageSpace {
@@ -182,7 +182,8 @@ pub(crate) fn check(
 
             let old = usage::total(before, owner.org, app, resource);
             let new = usage::total(&after, owner.org, app, resource);
-            // A higher cap counts at once, and a lower one of the same request only when its host has applied it.
+            // A raised cap counts at once, but a lowered one only when its host has applied it. So a request with both
+            // can raise what is counted without raising what is declared.
             let grows = new.declared > old.declared || (sets_caps && new.counted > old.counted);
             if grows && new.counted > limit {
                 let used = old.counted;
@@ -197,6 +198,7 @@ pub(crate) fn check(
                 }
             }
 
+            // Instances of earlier deploys that are still stopping hold memory too, up to a multiple of the limit.
             let held_limit = limit.max(old.declared).saturating_mul(HELD_FACTOR);
             if (grows || adds_instances) && new.held > held_limit {
                 return Err(QuotaRefusal::StillHeld { holder, resource, limit, held: new.held }.into());

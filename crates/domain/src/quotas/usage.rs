@@ -78,6 +78,7 @@ fn envs_of(state: &State, org: OrgId) -> impl Iterator<Item = (&Name, EnvId, &En
     })
 }
 
+/// Computes how much of a resource one environment declares, is charged for, and holds.
 fn of_env(state: &State, id: EnvId, env: &Environment, resource: Resource) -> Usage {
     if resource == Resource::VolumeSpace {
         return volume_space(state, id);
@@ -85,10 +86,9 @@ fn of_env(state: &State, id: EnvId, env: &Environment, resource: Resource) -> Us
 
     let mut left_by_failures = 0;
     let mut held = 0;
-    // What instances reserve beyond the caps that they are about to get.
-    let mut unreturned = 0;
+    let mut above_new_caps = 0;
     for (instance_id, instance) in state.instances_of(id) {
-        // A lost node is not the tenant's doing, and a successor in a hand-over does not run yet.
+        // A tenant is not charged for instances on a lost node, or for those that still wait for a hand-over.
         let is_waiting = state.predecessors.contains_key(&instance_id);
         if !instance.holds_memory() || !state.is_reachable(instance.node) || is_waiting {
             continue;
@@ -96,24 +96,26 @@ fn of_env(state: &State, id: EnvId, env: &Environment, resource: Resource) -> Us
 
         let cost = cost_of(resource, instance.memory);
         held += cost;
-        unreturned += cost.saturating_sub(cost_of(resource, state.settled_memory(instance)));
+        // An instance whose cap was lowered holds the difference until its host has applied the new cap.
+        above_new_caps += cost.saturating_sub(cost_of(resource, state.settled_memory(instance)));
 
-        // Ready instances of a failed deploy keep running.
+        // After a failed deploy, the instances of both releases keep running.
         let is_live_replica = instance.is_live() && !instance.is_run;
-        if is_live_replica && env.is_unsettled() && Some(instance.deploy) != env.rolling {
+        let is_of_earlier_deploy = env.is_unsettled() && Some(instance.deploy) != env.rolling;
+        if is_live_replica && is_of_earlier_deploy {
             left_by_failures += cost;
         }
     }
 
-    // One of the two releases stays, and it is not known yet which.
+    // During a deploy only the larger of the two releases counts, because only one of them will stay.
     let replicas =
         state.demands(id).iter().map(|demand| demand_cost(state, id, demand, resource)).max().unwrap_or(0);
     let runs = run_costs(state, id, resource);
     let largest_task = largest_deploy_task(state, id, env).map_or(0, |memory| cost_of(resource, memory));
 
-    // The tasks of a deploy run one at a time, in the room that a deploy has for its extra instances.
+    // The tasks of a deploy run one at a time in the room for its extra instances, so they do not add to the replicas.
     let declared = replicas.max(runs.of_deploys).max(largest_task);
-    let counted = (declared + unreturned).max(left_by_failures);
+    let counted = (declared + above_new_caps).max(left_by_failures);
     Usage { declared: declared + runs.others, counted: counted + runs.others, held }
 }
 
@@ -173,8 +175,8 @@ fn largest_deploy_task(state: &State, id: EnvId, env: &Environment) -> Option<By
     tasks.filter_map(|name| Some(manifest.workload(name)?.host_memory(required))).max()
 }
 
-/// Volumes count from when a deploy declares them until they are deleted. A snapshot that a user took counts as much as
-/// its volume, since it can come to hold that much.
+/// Computes the volume space of an environment. A volume counts from when a deploy declares it until it is deleted. A
+/// user's snapshot counts as much as its volume, because it can grow to that size.
 fn volume_space(state: &State, env: EnvId) -> Usage {
     let mut planned = BTreeMap::<(&Name, u32), u64>::new();
     for (release, Demand { manifest, counts }) in state.demands_by_release(env) {
@@ -186,26 +188,38 @@ fn volume_space(state: &State, env: EnvId) -> Usage {
         }
     }
 
+    // A name has several copies while its volume is restored or moved.
     let mut copies = BTreeMap::<(&Name, u32), Vec<u64>>::new();
-    let mut snapshots = 0;
-    for (_, volume) in
-        state.volumes.of_env(env).filter(|(_, volume)| volume.desired != DesiredVolume::Deleted)
-    {
+    let mut snapshot_bytes = 0;
+    for (_, volume) in state.volumes.of_env(env) {
+        if volume.desired == DesiredVolume::Deleted {
+            continue;
+        }
+
         let key = (&volume.name, volume.replica);
-        let grows_to = if volume.is_current() { planned.remove(&key) } else { None };
-        let size = volume.size.bytes().max(grows_to.unwrap_or(0));
+        let mut size = volume.size.bytes();
+        if volume.is_current()
+            && let Some(planned_size) = planned.remove(&key)
+        {
+            size = size.max(planned_size);
+        }
+        copies.entry(key).or_default().push(size);
+
+        // The snapshots that Holdfast takes before a release are free.
         let taken =
             volume.report.snapshots.iter().filter(|snapshot| snapshot.before_release.is_none()).count();
         let waiting = volume.tasks.values().filter(|task| **task == Task::Snapshot).count();
-        snapshots = size.saturating_mul((taken + waiting) as u64).saturating_add(snapshots);
-        copies.entry(key).or_default().push(size);
+        snapshot_bytes = size.saturating_mul((taken + waiting) as u64).saturating_add(snapshot_bytes);
     }
+
+    // The planned volumes that are left do not exist yet.
     for (key, size) in planned {
         copies.entry(key).or_default().push(size);
     }
+    let counted = copies.values().flatten().copied().fold(snapshot_bytes, u64::saturating_add);
 
-    let counted = copies.values().flatten().copied().fold(snapshots, u64::saturating_add);
-    // One more copy of a name asks for nothing new, so that a volume can be restored or moved at the quota.
-    let spare = copies.values().filter(|sizes| sizes.len() > 1).filter_map(|sizes| sizes.iter().min());
-    Usage { declared: counted.saturating_sub(spare.sum::<u64>()), counted, held: 0 }
+    // The smallest extra copy of each name is not declared use, so that a volume can be restored or moved at the quota.
+    let extra_copies: u64 =
+        copies.values().filter(|sizes| sizes.len() > 1).filter_map(|sizes| sizes.iter().min()).sum();
+    Usage { declared: counted.saturating_sub(extra_copies), counted, held: 0 }
 }

@@ -22,6 +22,9 @@ use holdfast_types::{
 };
 use std::collections::BTreeMap;
 
+/// Where the random bits of new routes begin, after those of the other ids that an apply makes.
+const FIRST_ROUTE_BITS: u64 = 16;
+
 /// The routes that a deploy declares for an environment.
 pub(crate) struct RouteRequest<'a> {
     pub(crate) org: OrgId,
@@ -32,8 +35,10 @@ pub(crate) struct RouteRequest<'a> {
     pub(crate) kind: DeployKind,
 }
 
-/// Takes the names and ports of a manifest that its environment does not have yet. Those that it has are not checked
-/// again, and get new allowed ranges and passwords at once: no new instance is to serve a client that its release excludes.
+/// Returns the events that create the routes of a manifest which its environment does not have yet.
+///
+/// Existing routes are not checked again. They get new allowed ranges and passwords at once, so that no new instance
+/// serves a client that its release excludes.
 pub(crate) fn new_routes(
     state: &State,
     request: RouteRequest<'_>,
@@ -61,25 +66,26 @@ pub(crate) fn new_routes(
             continue;
         }
 
-        let mut allowed = names
+        let mut check_result = names
             .check(env, manifest, declared)
             .map_err(Rejection::from)
             .and_then(|()| check_free(state, org, env, &key))
             .and_then(|()| owners::check(state, org, env, &label, &key));
 
-        // An operator's way back is not barred: edges serve no port or name of Holdfast, and show the route as closed.
-        let is_checked = kind == DeployKind::Apply || !is_privileged(state, context.actor);
-        if is_checked && allowed.is_ok() {
-            allowed = check_reserved(state, ports, context, index, &key);
+        // An operator may roll back or restart with a reserved port or name. Edges then show that route as closed.
+        let may_use_reserved = kind != DeployKind::Apply && is_privileged(state, context.actor);
+        if check_result.is_ok() && !may_use_reserved {
+            check_result = check_reserved(state, ports, context, index, &key);
         }
 
-        // An environment that may no longer have a route can still be restarted or brought back, without that route.
-        if allowed.is_err() && kind == DeployKind::Restart {
-            continue;
+        match check_result {
+            Ok(()) => {}
+            // A restart or an undelete goes on without a route that the environment may no longer have.
+            Err(_) if kind == DeployKind::Restart => continue,
+            Err(rejection) => return Err(rejection),
         }
-        allowed?;
 
-        let route = RouteId::from_parts(context.now, context.random_bits(16 + index as u64));
+        let route = RouteId::from_parts(context.now, context.random_bits(FIRST_ROUTE_BITS + index as u64));
         events.extend(created(route, env, key, declared));
     }
     Ok(events)

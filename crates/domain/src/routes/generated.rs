@@ -65,7 +65,8 @@ impl<'a> KnownRoute<'a> {
         Some(Self { host, path, process: process? })
     }
 
-    /// Whether a manifest names its host and path. Such a host, as shop.example.com, may only look like a generated one.
+    /// Whether a manifest names its host and path. Such a host, as shop.example.com, may only look like a generated
+    /// one.
     fn is_written_in(&self, manifest: &Manifest) -> bool {
         manifest.routes.iter().any(|route| route.host.as_ref() == Some(&self.host) && route.path == self.path)
     }
@@ -137,19 +138,23 @@ impl<'a> Names<'a> {
         routes.filter_map(|route| KnownRoute::new(route.key()?, route.process.as_ref())).collect()
     }
 
-    /// The process that has the short name: the process that had it, for as long as the manifest has that process.
-    /// Otherwise it is `web` or the first process that needs a name, but never a process that has its long name.
+    /// Chooses the process that gets the short name.
+    ///
+    /// The process that had it keeps it for as long as the manifest has that process. Otherwise it goes to `web`, or to
+    /// the first process that needs a name. A process that already has its long name never gets it.
     fn first_process(&self, manifest: &Manifest) -> Option<String> {
+        // Only the first org has short names.
         if self.org.is_some() {
             return None;
         }
+
         let short_label = self.label(None, None);
         let short_host = self.host(&short_label);
-        if manifest
+        let is_taken_by_manifest = manifest
             .routes
             .iter()
-            .any(|route| route.host.as_ref() == Some(&short_host) && route.path.is_root())
-        {
+            .any(|route| route.host.as_ref() == Some(&short_host) && route.path.is_root());
+        if is_taken_by_manifest {
             return None;
         }
 
@@ -158,7 +163,7 @@ impl<'a> Names<'a> {
         current.retain(|route| !route.is_written_in(manifest));
         earlier.retain(|route| !route.is_written_in(manifest));
 
-        // Paths such as `/api` follow a site, so they count only if there is no site.
+        // A site is a route for a whole host. Routes for paths such as `/api` count only if there is no site.
         let has_site = hostless_routes(manifest).any(|route| route.path.is_root());
 
         // Among the routes that had the label, one below the present domain is preferred, and then a site.
@@ -226,16 +231,15 @@ impl<'a> Names<'a> {
         Ok(warnings)
     }
 
-    /// Of the routes to one path of a process, those to another port than the first get a name with that port. Those that
-    /// repeat an earlier one are left out. A process with only paths, such as `/api`, gets them beside the first site.
-    /// Returns a warning for each address that passes to another process.
+    /// Gives a generated host to each route that has none. Returns a warning for each address that passes to another
+    /// process.
     fn fill_hosts(&self, manifest: &mut Manifest, images: &Pins) -> Result<Vec<String>, Rejection> {
         let completed = manifest.with_image_defaults(images)?;
         let first_process = self.first_process(&completed);
         let first_process = first_process.as_deref();
 
         let sites: Vec<&Route> = hostless_routes(&completed).filter(|route| route.path.is_root()).collect();
-        // The paths that are in use on the host of each site.
+        // These paths are in use on the host of each site.
         let mut site_paths = BTreeSet::new();
         for route in hostless_routes(&completed).filter(|route| has_site(route, &sites)) {
             site_paths.insert((&route.process, &route.path));
@@ -245,33 +249,40 @@ impl<'a> Names<'a> {
         let mut first_ports = BTreeMap::new();
         let mut keys = BTreeSet::new();
         let declared_routes = std::mem::take(&mut manifest.routes);
-        for (mut route, with_port) in declared_routes.into_iter().zip(&completed.routes) {
+        for (mut route, completed_route) in declared_routes.into_iter().zip(&completed.routes) {
             if !route.needs_host() {
                 manifest.routes.push(route);
                 continue;
             }
 
-            let port = port_number(&completed, with_port);
-            let first_port = *first_ports.entry((&with_port.process, &with_port.path)).or_insert(port);
-            let further_port = if port == first_port { None } else { port };
-            route.host = Some(self.host_of(&route, first_process, further_port));
+            // If several routes have the same process and path, those to other ports than the first get the port in
+            // their name.
+            let port = port_number(&completed, completed_route);
+            let first_port =
+                *first_ports.entry((&completed_route.process, &completed_route.path)).or_insert(port);
+            let port_in_name = if port == first_port { None } else { port };
+            route.host = Some(self.host_of(&route, first_process, port_in_name));
 
+            // A process that has only paths, such as `/api`, gets them on the host of the first site.
             if !has_site(&route, &sites)
                 && let Some(site) = sites.first()
             {
-                let is_path_free = site_paths.insert((&site.process, &with_port.path));
+                let is_path_free = site_paths.insert((&site.process, &completed_route.path));
                 if is_path_free {
                     route.host = Some(self.host_of(site, first_process, None));
                 }
             }
 
             let key = route.key();
-            if keys.insert(key.clone()) {
+            let is_new_key = keys.insert(key.clone());
+            if is_new_key {
                 warnings.extend(self.handover_warning(&route));
                 manifest.routes.push(route);
             } else if let Some(first) = manifest.routes.iter_mut().find(|first| first.key() == key) {
-                // In a preview, routes of several hosts become one. It must not be open if one of them had a password.
-                first.basic_auth = first.basic_auth.take().or(route.basic_auth);
+                // A duplicate is left out, as when a preview merges the routes of several hosts. Its password is kept.
+                if first.basic_auth.is_none() {
+                    first.basic_auth = route.basic_auth;
+                }
             }
         }
         Ok(warnings)

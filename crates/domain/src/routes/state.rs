@@ -79,7 +79,10 @@ impl State {
     pub(crate) fn apply_route(&mut self, envelope: &Envelope, id: RouteId) {
         match envelope.event.clone() {
             Event::RouteRequested { env, matches, process, port, proxy_protocol, .. } => {
-                let target = process.zip(port).map(|(process, port)| (process, port, proxy_protocol));
+                let target = match (process, port) {
+                    (Some(process), Some(port)) => Some((process, port, proxy_protocol)),
+                    _ => None,
+                };
                 self.add_route(envelope, id, env, matches, target);
             }
             Event::RouteValidated { .. } => self.step_route(envelope, id, Validated),

@@ -175,8 +175,10 @@ pub(super) fn place(
     };
 
     let mut quota_refusal = None;
-    for memory in sizes(limits.memory.min(node.free())) {
-        if Process::new(memory).host_memory(state.required_microvm(env)) > node.free() {
+    let largest_cap = limits.memory.min(node.free());
+    for memory in sizes(largest_cap) {
+        let with_overhead = Process::new(memory).host_memory(state.required_microvm(env));
+        if with_overhead > node.free() {
             continue;
         }
 
@@ -188,7 +190,7 @@ pub(super) fn place(
         }
     }
 
-    // A build that fits the node but no quota is withdrawn, with the reason.
+    // If a quota has refused every size that fits the node, the build is withdrawn so that its user learns why.
     match quota_refusal {
         Some(refusal) => Ok(vec![super::withdrawn(id, &refusal.to_string())]),
         None => Err(Rejection::NoMemory {

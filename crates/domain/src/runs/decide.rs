@@ -6,7 +6,7 @@ use super::{
 };
 use crate::{
     decide::{Context, Decision, Rejection, at_most, check_quotas, conflict, done, missing},
-    environments::find_env,
+    environments::check_env_exists,
     event::Event,
     instances::decide::{Placement, place},
     state::{InstanceState, State},
@@ -124,14 +124,15 @@ fn find(state: &State, id: InstanceId) -> Result<&Run, Rejection> {
     state.runs.get(id).ok_or_else(|| missing(format!("run {id}")))
 }
 
-/// The first attempt at a task or a process, as the release that serves this cause declares it.
+/// Describes the first attempt at a run of a task or a process, and returns the task too if it is one. The cause
+/// decides which release declares it.
 fn first_attempt<'a>(
     state: &'a State,
     env: EnvId,
     name: &Name,
     cause: Cause,
 ) -> Result<(NewRun, Option<&'a Task>), Rejection> {
-    find_env(state, env)?;
+    check_env_exists(state, env)?;
     let deploy = state.deploy_for(env, cause).and_then(|id| state.deploys.get(&id));
     let Some(release) = deploy.map(|deploy| deploy.release) else {
         return Err(conflict(
@@ -183,6 +184,7 @@ struct StartOptions<'a> {
     volumes: Option<RunVolumes>,
 }
 
+/// Creates a run that a user has asked for: of a task, or of a command in the workload of a task or a process.
 fn start(
     state: &State,
     env: EnvId,
@@ -205,9 +207,10 @@ fn start(
         return Err(Rejection::Invalid { what: "the timeout".to_owned(), why: "must be 1s to 7d" });
     }
 
-    // With a command of its own, the run is not a run of the task, and may overlap with those.
+    // A run with its own command is exempt from the task's rule against overlapping runs.
     let has_command = !command.is_empty();
-    state.check_open_runs(env, name, if has_command { None } else { task })?;
+    let task_to_run = if has_command { None } else { task };
+    state.check_open_runs(env, name, task_to_run)?;
 
     new.attached = attached;
     new.timeout = timeout.unwrap_or(new.timeout);
@@ -217,11 +220,13 @@ fn start(
     }
 
     if let Some(loan) = Loan::of(&new, &state.releases[&new.release].manifest) {
-        // Stopping the process and losing what the command writes would both be a surprise.
+        // The user has to choose whether the command gets the volumes. With them the process stops, and without them
+        // what the command writes is lost.
         if has_command && volumes.is_none() {
             let process = loan.lender.process.clone();
             let record = &state.envs[&env];
-            if record.stopped.contains(&process) || state.scale_of(record).get(&process) == Some(&0) {
+            let is_scaled_to_zero = state.scale_of(record).get(&process) == Some(&0);
+            if record.stopped.contains(&process) || is_scaled_to_zero {
                 return Err(RunRefusal::VolumesOfStoppedUndecided { process }.into());
             }
             return Err(RunRefusal::VolumesUndecided { process }.into());
@@ -301,6 +306,8 @@ fn not_waiting_for(deploy: DeployId, task: &Name) -> Rejection {
     conflict(format!("deploy {deploy}"), format!("not waiting for {task}"), "run it")
 }
 
+/// Creates the scheduled run of a task that is due, or its retry. Instants that came too long ago are recorded as
+/// missed.
 fn schedule(state: &State, env: EnvId, name: &Name, context: &Context) -> Result<Vec<Event>, Rejection> {
     if let Some(failed) = state.retry_due(env, name) {
         let (new, _) = first_attempt(state, env, name, Cause::Schedule(context.now))?;

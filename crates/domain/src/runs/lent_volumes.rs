@@ -54,11 +54,14 @@ impl<'a> Loan<'a> {
         Ok(())
     }
 
-    /// The instances that stop for the run on this node. Rejects a node or a moment at which it cannot get the volumes.
+    /// Finds the instances that must stop for the run to get the volumes on this node. Rejects the node if the run
+    /// cannot get them there now.
     pub(crate) fn predecessors(self, state: &State, node: NodeId) -> Result<Predecessors, Rejection> {
         let ReplicaSlot { env, manifest, process, .. } = self.lender;
-        // The run has the old release, and the deploy may have changed the data for the new one.
-        if self.cause != Cause::Deploy && state.envs.get(&env).is_some_and(|env| env.rolling.is_some()) {
+
+        // During a deploy, any other run has the old release, while the data may already be migrated for the new one.
+        let is_deploying = state.envs.get(&env).is_some_and(|env| env.rolling.is_some());
+        if is_deploying && self.cause != Cause::Deploy {
             return Err(conflict(format!("process {process}"), "being deployed", "lend its volumes yet"));
         }
 
@@ -73,8 +76,12 @@ impl<'a> Loan<'a> {
         if let Some(shared_node) = self.sharer().node(state)?
             && shared_node != node
         {
-            let is = format!("not on the node of the volumes of {process}");
-            return Err(conflict(format!("a shared volume of {}", self.name), is, "be mounted with them"));
+            let situation = format!("not on the node of the volumes of {process}");
+            return Err(conflict(
+                format!("a shared volume of {}", self.name),
+                situation,
+                "be mounted with them",
+            ));
         }
 
         let mut blockers = self.lender.blockers(state)?;

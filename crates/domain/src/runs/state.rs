@@ -225,6 +225,7 @@ impl State {
     pub(crate) fn apply_run(&mut self, envelope: &Envelope, event: &RunEvent) {
         match event {
             RunEvent::Created { run, new } => {
+                // Earlier runs of the same task and kind of cause are not retried any more.
                 self.runs.replace(new.env, |earlier| earlier.is_like(new));
                 self.add_run(envelope, *run, new);
                 if let Cause::Schedule(instant) = new.cause
@@ -291,18 +292,24 @@ impl State {
         }
     }
 
-    /// Applies a report about a run. Returns whether it also counts as one about any instance: a run is never ready.
+    /// Applies an agent's report to a run. Returns whether the report is also to be applied to the run's instance.
     pub(crate) fn apply_run_change(&mut self, envelope: &Envelope, id: InstanceId, change: &Change) -> bool {
+        // An instance that has stopped has only its collection left to report.
+        let is_collected = *change == Change::Collected;
         let has_stopped = self.instances.get(&id).is_none_or(|instance| !instance.holds_memory());
         if has_stopped {
-            return *change == Change::Collected;
+            return is_collected;
         }
-        let Some(run) = self.runs.edit(id) else { return *change == Change::Collected };
+        let Some(run) = self.runs.edit(id) else { return is_collected };
 
         let end = match change {
             Change::Preparing | Change::Waiting { .. } => return true,
-            Change::Ready | Change::Unready { .. } | Change::Crashed { .. } => return false,
-            Change::Restarting | Change::Finished => return false,
+            // A run never becomes ready, and is never restarted.
+            Change::Ready
+            | Change::Unready { .. }
+            | Change::Crashed { .. }
+            | Change::Restarting
+            | Change::Finished => return false,
             Change::Booting => {
                 run.started.get_or_insert(envelope.at);
                 self.touch_run(envelope, id);
@@ -323,7 +330,7 @@ impl State {
 
         self.end_run(envelope, id, end);
         self.stop_instance(envelope, id);
-        *change == Change::Collected
+        is_collected
     }
 
     /// Notes that the instance of a run is forgotten. If its node was removed, nothing will tell how it ended.
@@ -353,7 +360,7 @@ impl State {
         self.touch_env(new.env, envelope);
     }
 
-    /// Gives a run its verdict. One that is unknown replaces none that is known.
+    /// Records how a run has ended. An unknown outcome never replaces a known one.
     fn end_run(&mut self, envelope: &Envelope, id: InstanceId, end: RunEnd) {
         let Some(before) = self.runs.all.get(&id).cloned() else { return };
         let was_known = before.outcome().is_some_and(|outcome| outcome != Outcome::Unknown);
@@ -366,25 +373,28 @@ impl State {
             self.runs.history(*env).migrated.insert((*release, name.clone()));
         }
 
-        // A migration has its own timeout, so its time does not count against the deadline of a deploy.
-        if !was_known
-            && self.is_migration(&before)
-            && let Some(started) = before.started
-            && let Some(rolling) = self.envs.get(env).and_then(|env| env.rolling)
-            && let Some(deploy) = self.deploys.get_mut(&rolling)
-        {
-            let deploy = Arc::make_mut(deploy);
-            let mut uncounted_since = started.max(deploy.started);
-            if let Some((earlier_end, _)) = before.ended {
-                uncounted_since = uncounted_since.max(earlier_end);
-            }
-            deploy.deadline = deploy.deadline.plus(envelope.at.since(uncounted_since));
+        if !was_known && self.is_migration(&before) {
+            self.extend_deadline_by_run(&before, envelope.at);
         }
 
         let run = self.runs.edit(id).expect("it was just found");
         run.end = Some(end);
         run.ended = Some((envelope.at, envelope.id));
         self.touch_run(envelope, id);
+    }
+
+    /// Gives the deploy under way the time back that a migration has taken. A migration has its own timeout.
+    fn extend_deadline_by_run(&mut self, run: &Run, now: Timestamp) {
+        let Some(started) = run.started else { return };
+        let Some(rolling) = self.envs.get(&run.of.env).and_then(|env| env.rolling) else { return };
+        let Some(deploy) = self.deploys.get_mut(&rolling).map(Arc::make_mut) else { return };
+
+        // If the run has ended once with an unknown outcome, the time until then was given back already.
+        let mut since = started.max(deploy.started);
+        if let Some((earlier_end, _)) = run.ended {
+            since = since.max(earlier_end);
+        }
+        deploy.deadline = deploy.deadline.plus(now.since(since));
     }
 
     fn touch_run(&mut self, envelope: &Envelope, id: InstanceId) {

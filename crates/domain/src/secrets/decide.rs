@@ -8,7 +8,7 @@ use crate::{
     DeployCommand,
     decide::{Context, Decision, Rejection, applied, at_most, done, missing},
     deploys::decide::{self as deploys, start},
-    environments::{Target, find_env, resolve_target},
+    environments::{Target, check_env_exists, find_env, resolve_target},
     event::{Actor, DeployKind, Event},
     quotas::shares::Tenant,
     requests::Done,
@@ -69,9 +69,9 @@ fn next_version(
     update: SecretsUpdate<'_>,
 ) -> Result<(BTreeSet<SecretKey>, Vec<Event>), Rejection> {
     let SecretsUpdate { base, key, set, unset, details } = update;
-    find_env(state, env)?;
+    check_env_exists(state, env)?;
 
-    // The values were sealed for the version after `base`, and only the first version brings the data key.
+    // The values were sealed for the version after `base`. The update must bring a data key only if there is none yet.
     let bundle = state.secrets.bundles.get(&env);
     let newest = bundle.map_or(0, |bundle| bundle.newest());
     let has_exactly_one_key = matches!((bundle, key), (Some(_), None) | (None, Some(_)));
@@ -101,10 +101,12 @@ fn next_version(
     if let Some(bundle) = bundle
         && let VersionDetails::Apply { reused, .. } = details
     {
-        let reused_values = reused
-            .iter()
-            .filter_map(|name| Some((name.clone(), bundle.rolled_back(name)?.clone())))
-            .collect();
+        let mut reused_values = BTreeMap::new();
+        for name in reused {
+            if let Some(value) = bundle.rolled_back(name) {
+                reused_values.insert(name.clone(), value.clone());
+            }
+        }
         restored_authors::check(state, env, &reused_values)?;
     }
 
@@ -149,8 +151,8 @@ fn prepare(state: &State, preparation: &Preparation, context: &Context) -> Resul
     Ok(roll_out(state, env, base + 1, &names, events, context))
 }
 
-/// Rolls a release back together with its secrets. The version that undoes their changes comes first, so that the deploy
-/// of the rollback gives it to its instances.
+/// Rolls a release back together with its secrets. The version that undoes their changes comes first, so that the
+/// deploy of the rollback gives it to its instances.
 fn roll_back_release(
     state: &State,
     env: EnvId,
@@ -291,7 +293,7 @@ fn roll_out(
 
 /// Makes a new version with the values of an earlier one, and rolls it out.
 fn roll_back(state: &State, env: EnvId, to: Option<u32>, context: &Context) -> Result<Decision, Rejection> {
-    find_env(state, env)?;
+    check_env_exists(state, env)?;
     let Some(bundle) = state.secrets.bundles.get(&env) else {
         return Err(SecretRefusal::NoEarlier { env: state.env_label(env) }.into());
     };
@@ -306,7 +308,10 @@ fn roll_back(state: &State, env: EnvId, to: Option<u32>, context: &Context) -> R
         None if to == 0 => &no_values,
         None => return Err(missing(format!("version {to} of the secrets of {}", state.env_label(env)))),
     };
-    if bundle.current().is_some_and(|current| current.values == *values || current.back_to == Some(to)) {
+
+    let is_already_restored =
+        bundle.current().is_some_and(|current| current.values == *values || current.back_to == Some(to));
+    if is_already_restored {
         let mut decision = done(Vec::new(), format!("the secrets are already those of version {to}"));
         decision.done.env = Some(env);
         return Ok(decision);

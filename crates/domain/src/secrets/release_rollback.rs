@@ -65,14 +65,15 @@ impl Undo {
             needed.extend(serving.manifest.needed_secrets());
         }
 
-        let attempt = Attempt::of(state, record);
+        let unfinished_deploys = Attempt::of(state, record);
         let newest = bundle.newest();
         let names: BTreeSet<&SecretKey> =
             bundle.versions.values().flat_map(|version| version.values.keys()).collect();
         for name in names.into_iter().filter(|name| !state.is_database_login(env, name)) {
-            let source_version = match (restored_version, &attempt) {
+            // Each value comes from the requested version, or else from before the deploys that have not succeeded.
+            let source_version = match (restored_version, &unfinished_deploys) {
                 (Some(number), _) => number,
-                (None, Some(attempt)) => attempt.version_before(bundle, name),
+                (None, Some(deploys)) => deploys.version_before(bundle, name),
                 (None, None) => newest,
             };
 
@@ -82,6 +83,7 @@ impl Undo {
                     undo.restored.insert(name.clone(), source_version);
                     Some(earlier)
                 }
+                // A variable that the source version lacks is removed, unless one of the two releases needs it.
                 None if is_variable(current) && !needed.contains(name) => {
                     undo.removed.insert(name.clone());
                     None
@@ -121,8 +123,8 @@ fn is_stored(bundle: &Bundle, version: u32) -> bool {
     version == 0 || bundle.versions.contains_key(&version)
 }
 
-/// Whether `value` differs from what a name had in a version. If that version is stored, a secret that was only added since
-/// does not count, unless it is a variable.
+/// Whether `value` differs from what a name had in a version. If that version is stored, a secret that was only added
+/// since does not count, unless it is a variable.
 fn has_changed_since(bundle: &Bundle, version: u32, name: &SecretKey, value: Option<&SecretValue>) -> bool {
     if !is_stored(bundle, version) {
         return value.is_some_and(|value| value.since > version);

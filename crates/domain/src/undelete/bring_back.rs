@@ -27,6 +27,8 @@ pub(super) struct Options<'a> {
     pub(super) ports: &'a Ports,
 }
 
+/// Brings back deleted environments or volumes, one after the other. Each is decided on the state that the earlier ones
+/// leave.
 pub(super) fn decide(
     state: &State,
     ids: &[KeptId],
@@ -39,30 +41,33 @@ pub(super) fn decide(
     }
 
     let mut current = state.clone();
-    let mut whole = Decision::default();
+    let mut combined = Decision::default();
     let mut summaries = Vec::new();
     for (index, id) in (0..).zip(ids) {
+        // Each environment gets its own range of random bits, so that their new ids differ.
         let context = Context { random: context.random_bits(index * RANDOM_BITS_PER_ENV), ..*context };
         let Some(kept) = current.kept.get(id) else { return Err(missing(format!("the deleted {id}"))) };
         let part = match (id, &kept.env) {
-            (KeptId::Env(env), Some(kept)) => environment(&current, *env, kept, options, &context)?,
+            (KeptId::Env(env), Some(kept_env)) => {
+                bring_back_env(&current, *env, kept_env, options, &context)?
+            }
             (KeptId::Volume(id), _) => volume(&current, *id, options.name)?,
             (KeptId::Env(env), None) => return Err(missing(format!("the deleted {env}"))),
         };
 
         current = applied(&current, &part.events, &context);
-        whole.events.extend(part.events);
+        combined.events.extend(part.events);
         summaries.push(part.done.summary.clone());
         if index == 0 {
-            whole.done = part.done;
+            combined.done = part.done;
         }
     }
 
-    if ids.len() > 1 && whole.events.len() > limits::COMMAND_EVENTS {
+    if ids.len() > 1 && combined.events.len() > limits::COMMAND_EVENTS {
         return Err(UndeleteRefusal::TooLarge.into());
     }
-    whole.done.summary = summaries.join("; ");
-    Ok(whole)
+    combined.done.summary = summaries.join("; ");
+    Ok(combined)
 }
 
 fn volume(state: &State, id: VolumeId, new_name: Option<&Name>) -> Result<Decision, Rejection> {
@@ -94,7 +99,8 @@ fn volume(state: &State, id: VolumeId, new_name: Option<&Name>) -> Result<Decisi
     Ok(done(vec![event], summary).with_env(state.envs[&volume.env].app, volume.env))
 }
 
-fn environment(
+/// Brings back one deleted environment, under its old name or a new one, and restarts its last release.
+fn bring_back_env(
     state: &State,
     id: EnvId,
     kept: &KeptEnv,
@@ -109,7 +115,8 @@ fn environment(
     check_isolation(state, id, old_app, name)?;
 
     let mut events = Vec::new();
-    if !state.app_names.contains_key(&(old_app.org, old_app.name.clone())) {
+    let is_app_deleted = !state.app_names.contains_key(&(old_app.org, old_app.name.clone()));
+    if is_app_deleted {
         events.push(Event::Undelete(UndeleteEvent::AppUndeleted { app }));
     }
     events.push(Event::Undelete(UndeleteEvent::EnvUndeleted { env: id, app, name: name.clone() }));
@@ -119,6 +126,7 @@ fn environment(
     }
 
     let mut notes = Vec::new();
+    // An environment that has lost volumes comes back stopped.
     if let Some(note) = lost_volumes_note(state, kept, &old_app.name, name) {
         events.push(Event::Stop(StopEvent::Stopped { env: id, processes: BTreeSet::new() }));
         notes.push(note);

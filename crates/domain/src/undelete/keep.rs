@@ -32,7 +32,8 @@ impl State {
     }
 }
 
-/// Decides a deletion, and puts the events that keep what it deletes before its own.
+/// Decides a deletion, and keeps what it deletes for an undelete. The events that keep it come before those that delete
+/// it.
 pub(super) fn keep(
     state: &State,
     delete: &Command,
@@ -67,9 +68,11 @@ pub(super) fn keep(
 
     let label = state.kept_label(first);
     let app_name = decision.done.app.and_then(|app| state.apps.get(&app)).map(|app| &app.name);
+    // The hint names the id if something else that is kept has the same label.
+    let is_label_ambiguous = state.kept.keys().any(|other| state.kept_label(*other) == label);
     let target = match app_name {
         Some(name) if with_app => name.to_string(),
-        _ if state.kept.keys().any(|other| state.kept_label(*other) == label) => first.to_string(),
+        _ if is_label_ambiguous => first.to_string(),
         _ => label,
     };
     let what = match first {

@@ -204,9 +204,15 @@ impl State {
     fn capture_env(&self, id: EnvId) -> Option<KeptEnv> {
         let env = self.envs.get(&id)?;
         let org = self.org_of(id)?;
-        let serving = env.serving.and_then(|deploy| Some((deploy, self.deploys.get(&deploy)?.clone())));
+        let mut serving = None;
+        if let Some(deploy_id) = env.serving
+            && let Some(deploy) = self.deploys.get(&deploy_id)
+        {
+            serving = Some((deploy_id, Arc::clone(deploy)));
+        }
         let last_deploy = env.serving.or(env.latest);
 
+        // Only routes that the release declares and the environment still has can come back.
         let declared = self.release_of(last_deploy).into_iter().flat_map(|release| &release.manifest.routes);
         let mut routes: BTreeSet<RouteMatch> = declared.filter_map(Route::key).collect();
         routes.retain(|key| self.routes_of(id).any(|(_, route)| route.matches == *key));
@@ -218,6 +224,7 @@ impl State {
             }
         }
 
+        // The operators of only this environment are remembered, because its name may pass to another one later.
         let people = self.people.keys().copied().map(Actor::Person);
         let tokens = self.tokens.keys().copied().map(Actor::Token);
         let scope = self.env_scope(id);

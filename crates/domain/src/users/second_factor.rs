@@ -255,11 +255,13 @@ pub(crate) fn decide(
     }
 }
 
+/// Decides a change that a user makes to their own second factor with a code.
 fn decide_own(state: &State, change: &OwnChange, context: &Context) -> Result<Decision, Rejection> {
     let id = change.person;
     let person = find_user(state, id)?;
     let name = &person.name;
-    if person.password != change.password {
+    let has_password_changed = person.password != change.password;
+    if has_password_changed {
         return Err(Rejection::AuthorityMoved(name.clone()));
     }
 

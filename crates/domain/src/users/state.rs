@@ -163,7 +163,7 @@ pub enum Holder {
 
 impl State {
     pub(crate) fn apply_person(&mut self, envelope: &Envelope, id: PersonId) {
-        // The origin of a password or a link that the event sets. It depends on the user's credentials before the event.
+        // The origin of a new password or link is found first, because it depends on the user's earlier credentials.
         let origin = match &envelope.event {
             Event::UserAdded { hash, .. } | Event::UserPasswordChanged { hash, .. } if !hash.is_empty() => {
                 self.origin_of(envelope.actor, Some(id))

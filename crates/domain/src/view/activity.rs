@@ -88,30 +88,29 @@ impl ActivityIndex {
     /// Records an event.
     pub(crate) fn apply(&mut self, envelope: &Envelope) {
         self.follow_names(envelope);
-        if self.list(envelope).is_some()
-            && let Subject::Token(token) = envelope.event.subject()
-        {
+        let is_listed = self.list(envelope);
+        if is_listed && let Subject::Token(token) = envelope.event.subject() {
             self.follow_token(envelope, token);
         }
         self.follow_deletions(envelope);
     }
 
-    /// Adds the entry of an event, if it gets one.
-    fn list(&mut self, envelope: &Envelope) -> Option<()> {
+    /// Adds an event to the feed of its topic, if it is worth listing. Returns whether it was added.
+    fn list(&mut self, envelope: &Envelope) -> bool {
         let Envelope { id, event, request, .. } = envelope;
         let class = event.class();
         let is_listed = match (envelope.actor, event) {
             (Actor::Token(_) | Actor::Person(_), _) => class.rank != Rank::Step,
-            // Other runs are reported by their deploy, or by an alert.
+            // Only runs that a user started have a name. Other runs are reported by their deploy, or by an alert.
             (_, Event::InstanceChanged { .. }) => {
                 class.is_notable && self.names.contains_key(&event.subject())
             }
             _ => class.is_notable,
         };
         if !is_listed {
-            return None;
+            return false;
         }
-        let topic = topic(envelope)?;
+        let Some(topic) = topic(envelope) else { return false };
 
         let first_of_request = match self.request {
             Some((last_request, first)) if Some(last_request) == *request => first,
@@ -125,8 +124,9 @@ impl ActivityIndex {
         if let Some(earlier) = events.get_max().copied()
             && earlier >= first_of_request
         {
-            if earlier != self.minor || is_minor {
-                return None;
+            let replaces_minor_event = earlier == self.minor && !is_minor;
+            if !replaces_minor_event {
+                return false;
             }
             events.remove(&earlier);
         }
@@ -138,7 +138,7 @@ impl ActivityIndex {
         if is_minor {
             self.minor = *id;
         }
-        Some(())
+        true
     }
 
     /// Remembers the name of what an event creates, and lets the name of what it removes expire.

@@ -116,10 +116,10 @@ impl DeployHistory {
         let Some(placed) = self.track_placement(&envelope.event, instance) else { return };
         let Some((phase, reason)) = phase_of(&envelope.event) else { return };
         let Some(&newest_id) = self.envs.get(&placed.env).and_then(|deploys| deploys.last()) else { return };
-        let Some(deploy) = self.deploys.get_mut(&newest_id) else { return };
-        if !deploy.state.is_active() {
+        if !self.deploys.get(&newest_id).is_some_and(|deploy| deploy.state.is_active()) {
             return;
         }
+        let deploy = &mut self.deploys[&newest_id];
 
         if let Some(index) = deploy.timeline.bars.iter().position(|bar| bar.instance == instance) {
             Arc::make_mut(deploy).timeline.advance(index, phase, reason, envelope.at);

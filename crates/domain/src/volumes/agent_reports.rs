@@ -14,8 +14,8 @@ use holdfast_types::{
 };
 use std::collections::{BTreeMap, BTreeSet};
 
-/// Turns an agent's report about a volume into events. A report about an unknown volume, or about one of another node, is
-/// ignored, because a restored log may not know that volume.
+/// Turns an agent's report about a volume into events. A report about an unknown volume, or about one of another node,
+/// is ignored, because a restored log may not know that volume.
 pub(super) fn decide(
     state: &State,
     node: NodeId,
@@ -74,8 +74,8 @@ fn fence(state: &State, old: VolumeId, by: VolumeId) -> Vec<Event> {
     events
 }
 
-/// Returns a copy of a report without duplicates, and with its lists and texts cut to their limits. Rejects a report whose
-/// other parts are too large.
+/// Returns a copy of a report without duplicates, and with its lists and texts cut to their limits. Rejects a report
+/// whose other parts are too large.
 fn truncated(report: &VolumeReport) -> Result<VolumeReport, Rejection> {
     at_most("snapshots in a report", report.snapshots.len(), 4 * limits::VOLUME_SNAPSHOTS)?;
     let mut report = report.clone();
@@ -154,8 +154,8 @@ fn condition_change(volume: &Volume, reported: &Condition) -> Option<VolumeChang
     Some(VolumeChange::Condition(reported.clone()))
 }
 
-/// Lists what a new report changes about a volume, in the order in which such changes usually happen. The result of a task
-/// comes after the snapshot or backup that the task made.
+/// Lists what a new report changes about a volume, in the order in which such changes usually happen. The result of a
+/// task comes after the snapshot or backup that the task made.
 fn differences(volume: &Volume, new: &VolumeReport) -> Vec<VolumeChange> {
     let old = &volume.report;
     let mut changes = Vec::from_iter(condition_change(volume, &new.condition));
@@ -166,7 +166,8 @@ fn differences(volume: &Volume, new: &VolumeReport) -> Vec<VolumeChange> {
 
     // Until a volume has been ready, it counts as having its planned size.
     let old_size = if volume.ready.is_some() { old.size } else { volume.size };
-    if new.condition == Condition::Ready && (new.size != old_size || new.grow_error != old.grow_error) {
+    let is_resized = new.size != old_size || new.grow_error != old.grow_error;
+    if new.condition == Condition::Ready && is_resized {
         changes.push(VolumeChange::Size(new.size, new.grow_error.clone()));
     }
 
@@ -198,7 +199,8 @@ fn differences(volume: &Volume, new: &VolumeReport) -> Vec<VolumeChange> {
         changes.push(VolumeChange::VerifyFailure(new.verify_failure.clone()));
     }
 
-    // A restored log may have forgotten its last tasks. Their results are recorded too, so that no number is used twice.
+    // A restored log may have forgotten its last tasks. Their results are recorded too, so that no number is used
+    // twice.
     let mut results = new.results.clone();
     results.retain(|number, _| volume.tasks.contains_key(number) || *number > volume.last_task);
     if !results.is_empty() {
@@ -274,22 +276,25 @@ fn backup_changes(old: &VolumeReport, new: &VolumeReport) -> Vec<VolumeChange> {
         changes.push(VolumeChange::Verified(new_proofs));
     }
 
-    // An agent keeps its last proven backup unless a verification fails. If it reports neither a proof nor a failure, it
-    // has lost its record, and the proofs in the log must stay.
+    // An agent keeps its last proven backup unless a verification fails. If it reports neither a proof nor a failure,
+    // it has lost its record, and the proofs in the log must stay.
     let agent_has_record =
         new.verify_failure.is_some() || reported.values().any(|backup| backup.proof.is_some());
     let mut withdrawn = Vec::new();
     let mut removed = Vec::new();
     for backup in recorded.values() {
         let was_proven = backup.proof.is_some();
-        match reported.get(&backup.id) {
-            Some(reported) if agent_has_record && was_proven && reported.proof.is_none() => {
-                withdrawn.push(backup.id.clone())
+        if let Some(reported_backup) = reported.get(&backup.id) {
+            let has_lost_proof = was_proven && reported_backup.proof.is_none();
+            if agent_has_record && has_lost_proof {
+                withdrawn.push(backup.id.clone());
             }
-            None if agent_has_record || (!was_proven && !reported.is_empty()) => {
-                removed.push(backup.id.clone())
+        } else {
+            // An agent without its record can still drop unproven backups, as long as it lists any at all.
+            let is_removal_credible = agent_has_record || (!was_proven && !reported.is_empty());
+            if is_removal_credible {
+                removed.push(backup.id.clone());
             }
-            _ => {}
         }
     }
     if !withdrawn.is_empty() {
@@ -366,8 +371,13 @@ impl Volume {
             VolumeChange::BackedUp(backups) => self.add_backups(backups, sequence),
             VolumeChange::BackupsRemoved(ids) => {
                 if self.desired != DesiredVolume::Active {
-                    let removed = report.backups.iter().filter(|backup| ids.contains(&backup.id));
-                    self.pruned_until = self.pruned_until.max(removed.map(|backup| backup.at).max());
+                    let newest_removed = report
+                        .backups
+                        .iter()
+                        .filter(|backup| ids.contains(&backup.id))
+                        .map(|backup| backup.at)
+                        .max();
+                    self.pruned_until = self.pruned_until.max(newest_removed);
                 }
                 report.backups.retain(|backup| !ids.contains(&backup.id));
             }

@@ -59,9 +59,9 @@ impl State {
         self.earlier_backups(id).into_iter().chain(own.map(|backup| (id, backup))).collect()
     }
 
-    /// Lists the backups of a volume's predecessors that the volume's policy does not keep. None expire until the volume has
-    /// a proven backup of its own. The last proven copy of a volume that is not deleted never expires, nor does a backup that
-    /// is being restored.
+    /// Lists the backups of a volume's predecessors that the volume's policy does not keep. None expire until the
+    /// volume has a proven backup of its own. The last proven copy of a volume that is not deleted never expires, nor
+    /// does a backup that is being restored.
     pub fn expired_earlier_backups(&self, id: VolumeId) -> Vec<VolumeBackup<'_>> {
         let Some(volume) = self.volumes.get(id) else { return Vec::new() };
         let predecessors = self.predecessors(id);

@@ -151,7 +151,7 @@ impl VolumeRecovery {
             return Err(missing(format!("node {node}")));
         }
 
-        // The choice is made on the record as it will be when it has learnt what the store has.
+        // The backup is chosen in a copy of the state whose record already has what was found in the store.
         let mut changes = changes_from_store(old, stored);
         let mut informed = state.clone();
         let record = informed.volumes.edit(id).expect("the volume was found");
@@ -164,9 +164,11 @@ impl VolumeRecovery {
         }
 
         let history = informed.history(id, &Rooms::default());
-        let newest_in_store = history.present.iter().rfind(|point| {
-            point.backup().is_some_and(|backup| stored.backups.iter().any(|found| found.id == backup.id))
-        });
+        let stored_ids: Vec<&String> = stored.backups.iter().map(|backup| &backup.id).collect();
+        let newest_in_store = history
+            .present
+            .iter()
+            .rfind(|point| point.backup().is_some_and(|backup| stored_ids.contains(&&backup.id)));
         let mut recovery = Self {
             copy: "the backup that it came from".to_owned(),
             passed_over: Vec::new(),
@@ -176,7 +178,8 @@ impl VolumeRecovery {
         };
 
         let Some(point) = history.newest_stored().or(newest_in_store.copied()) else {
-            // It was restored from a repository that the log does not know, and has had no backup since.
+            // A volume that was restored from an unknown repository, and has no backup of its own, repeats that
+            // restore.
             if matches!(old.origin, Origin::Backup { .. }) && old.report.backups.is_empty() {
                 return Ok(recovery);
             }
@@ -238,14 +241,15 @@ fn first_restore_again(old: &Volume, node: NodeId) -> Restored {
     }
 }
 
-/// The changes that bring the record of a volume up to date with the store. Its backups get their present URL.
+/// Returns the changes that bring the record of a volume up to date with the store. Its backups are removed and added
+/// again, so that they get their present URL.
 fn changes_from_store(old: &Volume, stored: &StoredCopies) -> Vec<VolumeChange> {
-    let oldest = stored.backups.len().saturating_sub(limits::VOLUME_BACKUPS as usize);
-    let mut backups = stored.backups[oldest..].to_vec();
+    let first_kept = stored.backups.len().saturating_sub(limits::VOLUME_BACKUPS as usize);
+    let mut backups = stored.backups[first_kept..].to_vec();
     let mut damage = old.report.damage.clone();
 
     for backup in &mut backups {
-        // The log may be older than the proof that found damage, or than the one that passed.
+        // A verification in the store may be newer than the log, so the store's result wins.
         if stored.damaged.contains(&backup.id) {
             damage.backups.insert(backup.id.clone());
         } else if backup.proof.is_some() {
@@ -255,11 +259,13 @@ fn changes_from_store(old: &Volume, stored: &StoredCopies) -> Vec<VolumeChange> 
         }
     }
 
-    // What the store does not list has expired after the end of the log, or is in a repository that the volume has left.
+    // A recorded backup that the store lacks was removed after the log ended, so it counts as damaged. That does not
+    // hold for a backup in an earlier repository of the volume, which the store's list does not cover.
     let present_repository = backups.last().map(|newest| &newest.repository);
     for recorded in &old.report.backups {
-        let is_listed = stored.backups.iter().any(|found| found.id == recorded.id);
-        if !is_listed && present_repository.is_none_or(|url| *url == recorded.repository) {
+        let is_listed = stored.backups.iter().any(|backup| backup.id == recorded.id);
+        let should_be_listed = present_repository.is_none_or(|url| *url == recorded.repository);
+        if should_be_listed && !is_listed {
             damage.backups.insert(recorded.id.clone());
         }
     }

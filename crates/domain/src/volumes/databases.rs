@@ -25,7 +25,8 @@ use std::{cmp::Ordering, collections::BTreeMap, sync::Arc};
 /// Where the random bits of new volumes begin, after those of an apply and its routes.
 const FIRST_VOLUME_BITS: u64 = 1 << 16;
 
-/// Checks the databases of a deploy that a decision starts, and adds the copies that a preview begins with.
+/// Checks the databases of the deploy that a decision starts. For a new database with `copy_from`, it adds the event
+/// that starts the copy.
 pub(crate) fn complete(state: &State, decision: &mut Decision, context: &Context) -> Result<(), Rejection> {
     let started = decision.events.iter().find_map(|event| match event {
         Event::DeployStarted {
@@ -53,18 +54,20 @@ pub(crate) fn complete(state: &State, decision: &mut Decision, context: &Context
         super::renames::check(state, env, manifest)?;
     }
 
-    // A deploy that waits for secrets renames its volumes only later.
+    // A deploy that waits for secrets has not renamed its volumes yet, so the check renames them in a copy of the
+    // state.
     let mut after = applied(state, &decision.events, context);
     after.name_volumes_as(release);
     check_deploy(&after, env, manifest, kind)?;
 
     let mut copies = Vec::new();
-    for ((name, database), nth) in manifest.databases().zip(FIRST_VOLUME_BITS..) {
+    for (index, (name, database)) in manifest.databases().enumerate() {
         if let Some(from) = &database.copy_from
             && after.volumes.named(env, name, 0).is_none()
         {
             let restore = Box::new(plan_copy(&after, env, (name, database), from, context.now)?);
-            let volume = VolumeId::from_parts(context.now, context.random_bits(nth));
+            let volume =
+                VolumeId::from_parts(context.now, context.random_bits(FIRST_VOLUME_BITS + index as u64));
             copies.push(Event::Volume(VolumeEvent::CopyStarted { volume, restore }));
         }
     }
@@ -72,7 +75,7 @@ pub(crate) fn complete(state: &State, decision: &mut Decision, context: &Context
     Ok(())
 }
 
-/// Rejects a manifest with which a database would not find its data, or another program would get its files.
+/// Rejects a manifest if a database would not find its data, or another program would get the files of a database.
 fn check_deploy(state: &State, env: EnvId, manifest: &Manifest, kind: DeployKind) -> Result<(), Rejection> {
     const MOVE: &str = "give the new database another name, and move the data with holdfast db import FILE";
     let serving = state.envs.get(&env).and_then(|env| state.release_of(env.serving));
@@ -100,20 +103,23 @@ fn check_deploy(state: &State, env: EnvId, manifest: &Manifest, kind: DeployKind
                 return Err(database_refusal(name, problem, "give your volume another name"));
             }
             (Some(declared), Some(stored)) if volume.has_database_files => {
-                let has = stored.database.version;
-                let wanted = declared.version;
-                let remedy = match wanted.cmp(&has) {
+                let stored_version = stored.database.version;
+                let declared_version = declared.version;
+                let remedy = match declared_version.cmp(&stored_version) {
                     Ordering::Equal => continue,
                     Ordering::Greater => upgrade_advice(serving, name, &manifest.processes[name], declared),
                     Ordering::Less if kind == DeployKind::Rollback => {
                         format!(
-                            "no rollback crosses an upgrade, so apply the earlier app with version = {has}"
+                            "no rollback crosses an upgrade, so apply the earlier app with version = {stored_version}"
                         )
                     }
-                    Ordering::Less => format!("a database cannot go back, so write version = {has}"),
+                    Ordering::Less => {
+                        format!("a database cannot go back, so write version = {stored_version}")
+                    }
                 };
-                let problem =
-                    format!("has the data of PostgreSQL {has}, and this release has version {wanted}");
+                let problem = format!(
+                    "has the data of PostgreSQL {stored_version}, and this release has version {declared_version}"
+                );
                 return Err(database_refusal(name, problem, remedy));
             }
             _ => {}

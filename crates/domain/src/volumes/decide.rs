@@ -7,7 +7,7 @@ use super::{
 use crate::{
     confirmation::{Confirmed, Content},
     decide::{Context, Decision, Rejection, applied, at_most, conflict, done, missing},
-    environments::{Target, find_env, resolve_target},
+    environments::{Target, check_env_exists, resolve_target},
     event::Event,
     quotas::shares::Tenant,
     requests::Done,
@@ -142,7 +142,7 @@ fn check_size(size: ByteSize) -> Result<(), Rejection> {
 
 /// Rejects one more volume of this size in an environment, wherever it would be.
 pub(crate) fn may_create(state: &State, env: EnvId, size: ByteSize) -> Result<(), Rejection> {
-    find_env(state, env)?;
+    check_env_exists(state, env)?;
     check_size(size)?;
     let kept = state.volumes.of_env(env).filter(|(_, volume)| volume.desired != DesiredVolume::Deleted);
     at_most("volumes of an environment", kept.count() + 1, ENV_VOLUMES)
@@ -218,7 +218,8 @@ fn grow(state: &State, id: VolumeId, size: ByteSize, rooms: &Rooms) -> Result<De
     Ok(decided(state, volume.env, vec![resized], format!("volume {name} grows to {size}")))
 }
 
-/// Finds an unfinished restore that reads from a volume: from the snapshot with this number, or else from any part of it.
+/// Finds an unfinished restore that reads from a volume: from the snapshot with this number, or else from any part of
+/// it.
 fn restore_reading(state: &State, id: VolumeId, snapshot: Option<u32>) -> Option<VolumeId> {
     let node = state.volumes.get(id)?.node;
     for (other_id, other) in state.volumes.on_node(node) {
@@ -247,8 +248,8 @@ fn request(state: &State, id: VolumeId, task: Task) -> Result<Decision, Rejectio
         usable(state, id, "do this")?;
     }
     if volume.offline.is_some() {
-        let is = format!("is on node {}, which is offline", state.node_name(volume.node));
-        return Err(busy(volume, is, "try again when the node is back"));
+        let situation = format!("is on node {}, which is offline", state.node_name(volume.node));
+        return Err(busy(volume, situation, "try again when the node is back"));
     }
     at_most("tasks that wait for one volume", volume.tasks.len() + 1, limits::VOLUME_TASKS)?;
 
@@ -330,7 +331,8 @@ fn declared_user<'a>(
     if volume.replica < declared.count(scale) { Some(user) } else { None }
 }
 
-/// Checks that a volume may be deleted, and returns what would be lost: all that was written since its last proven backup.
+/// Checks that a volume may be deleted, and returns what would be lost: all that was written since its last proven
+/// backup.
 ///
 /// # Errors
 /// It is attached, a restore needs it, or it has no proven backup and `force` is not set.
@@ -358,7 +360,7 @@ pub fn deletion(state: &State, id: VolumeId, force: bool) -> Result<Loss, Reject
     if let Some((restore, _)) = state.volumes.replacement(id) {
         return Err(restoring(volume, restore));
     }
-    if let Some(restore) = restore_reading(state, id, None) {
+    if let Some(restore) = restore_reading(state, id, /* snapshot */ None) {
         return Err(restoring(volume, restore));
     }
 

@@ -147,8 +147,10 @@ impl State {
         }
     }
 
-    /// What a restore of `chosen` on the node `to` leaves out, newest first: the newest point of all, the newest one that is
-    /// not damaged, and the newest one that can be restored there.
+    /// Lists the newer copies that a restore of `chosen` on the node `to` does not use, newest first.
+    ///
+    /// The list ends with the newest copy that is intact and readable. Before that it has at most one damaged copy, and
+    /// one that only another node can read.
     pub(super) fn passed_over(
         &self,
         volume: &Volume,
@@ -156,7 +158,7 @@ impl State {
         chosen: &RecoveryPoint<'_>,
         to: Option<NodeId>,
     ) -> Vec<PassedOver> {
-        // A restore to a time has a point of its own, which lies before the end of its base backup's WAL.
+        // A restore to a time is not a point of the history, so it is matched with the WAL of the same base backup.
         let position = history.present.iter().position(|point| match (point.copy, chosen.copy) {
             (DataCopy::Wal { base, .. }, DataCopy::Wal { base: chosen_base, .. }) => {
                 base.id == chosen_base.id
@@ -164,19 +166,21 @@ impl State {
             _ => point.owner_id == chosen.owner_id && point.copy == chosen.copy,
         });
         let first_candidate = match (position, chosen.copy) {
+            // That WAL may reach further than the chosen time, so it is a candidate itself.
             (Some(index), DataCopy::Wal { .. }) => index,
             (Some(index), _) => index + 1,
-            // An abandoned copy is newer than all that its volume has in the present history.
+            // A copy that an earlier restore abandoned is newer than all other copies of the same volume.
             (None, _) => {
-                let shared = history.present.iter().rposition(|point| point.owner_id == chosen.owner_id);
-                shared.map_or(0, |index| index + 1)
+                let last_of_owner =
+                    history.present.iter().rposition(|point| point.owner_id == chosen.owner_id);
+                last_of_owner.map_or(0, |index| index + 1)
             }
         };
 
         let to_name = to.map(|node| self.node_name(node));
         let mut passed = Vec::new();
-        let mut has_damaged = false;
-        let mut has_unreadable = false;
+        let mut has_listed_damaged = false;
+        let mut has_listed_unreadable = false;
         for point in history.present[first_candidate..].iter().rev() {
             if !point.adds_to(chosen) {
                 break;
@@ -184,11 +188,13 @@ impl State {
 
             let is_damaged = point.integrity == Integrity::Damaged;
             let is_readable = self.can_read(point, None);
-            if (is_damaged && has_damaged) || (!is_readable && has_unreadable) {
+            let repeats_damaged = is_damaged && has_listed_damaged;
+            let repeats_unreadable = !is_readable && has_listed_unreadable;
+            if repeats_damaged || repeats_unreadable {
                 continue;
             }
-            has_damaged |= is_damaged;
-            has_unreadable |= !is_readable;
+            has_listed_damaged |= is_damaged;
+            has_listed_unreadable |= !is_readable;
 
             passed.push(PassedOver {
                 copy: point.describe_beyond(chosen),

@@ -366,33 +366,36 @@ impl<'a> Branch<'a> {
         Self { id, volume, backups: &volume.report.backups, last_snapshot: u32::MAX, fork: None }
     }
 
-    /// The copies of `parent` that hold nothing which the restore of `child` has left out.
+    /// Returns the backups and snapshots of `parent` up to the point from which `child` was restored.
     fn up_to_fork(id: VolumeId, parent: &'a Volume, child: &Volume, rooms: &Rooms) -> Self {
         let mut branch = Self::whole(id, parent);
         let backups = branch.backups;
 
-        let mut count = match &child.origin {
+        let mut backups_before_fork = match &child.origin {
             Origin::Snapshot { number, .. } => {
                 backups.iter().take_while(|backup| parent.snapshot_before(backup) < *number).count()
             }
-            Origin::Backup { id, .. } => match backups.iter().position(|backup| backup.id == *id) {
-                Some(index) => index + 1,
-                None => backups.iter().take_while(|backup| Some(backup.at) <= child.as_of).count(),
-            },
+            Origin::Backup { id: backup_id, .. } => {
+                match backups.iter().position(|backup| backup.id == *backup_id) {
+                    Some(index) => index + 1,
+                    None => backups.iter().take_while(|backup| Some(backup.at) <= child.as_of).count(),
+                }
+            }
             Origin::Empty | Origin::Copy { .. } | Origin::Upgrade { .. } => return branch,
         };
 
-        if let Some(start) = backups[..count].last().and_then(|backup| backup.wal) {
+        if let Some(start) = backups[..backups_before_fork].last().and_then(|backup| backup.wal) {
             let replay = branch.replay_to_fork_of(child, start.series, rooms);
             branch.fork = Some((start.series, replay));
 
-            // A backup that was restored without WAL is itself the fork.
-            if !matches!(child.origin, Origin::Backup { replay: None, .. }) {
-                count += backups_passed(&backups[count..], start, replay);
+            // Replaying WAL may lead past later backups. A backup that was restored without WAL is itself the fork.
+            let is_without_wal = matches!(child.origin, Origin::Backup { replay: None, .. });
+            if !is_without_wal {
+                backups_before_fork += backups_passed(&backups[backups_before_fork..], start, replay);
             }
         }
 
-        branch.backups = &backups[..count];
+        branch.backups = &backups[..backups_before_fork];
         branch.last_snapshot = match &child.origin {
             Origin::Snapshot { number, .. } => *number,
             _ => branch.backups.last().map_or(0, |backup| parent.snapshot_before(backup)),
@@ -455,7 +458,8 @@ impl<'a> Branch<'a> {
         RecoveryPoint { owner_id: self.id, owner: self.volume, copy, at, integrity }
     }
 
-    /// The backup with this index, and all the WAL that can be replayed after it.
+    /// Returns the recovery point that is reached by restoring the backup with this index and replaying all WAL after
+    /// it.
     fn wal_point(
         &self,
         index: usize,
@@ -464,22 +468,26 @@ impl<'a> Branch<'a> {
     ) -> Option<(Position, RecoveryPoint<'a>)> {
         let base = &self.backups[index];
         let start = base.wal?;
+
         let is_own = self.volume.report.backups.get(index).is_some_and(|own| own.id == base.id);
-        if is_own && Some(base.at) < self.volume.report.archive.kept_from {
+        let is_wal_pruned = self.volume.report.archive.kept_from.is_some_and(|kept_from| base.at < kept_from);
+        if is_own && is_wal_pruned {
             return None;
         }
 
         let replay = self.longest_replay(start, damage, rooms)?;
         let end_time = end_time(replay).unwrap_or_default();
 
-        // A backup that was made while the archive was behind has commits that the archive may never have got.
+        // A later backup counts as reached only if the replay gets past its end. One that was made while archiving was
+        // behind may have commits that are not in the archive.
         let mut backups_reached = index + 1;
-        for later in &self.backups[index + 1..] {
-            let Some(later) = later.wal.filter(|later| later.series == start.series) else { break };
+        for backup in &self.backups[index + 1..] {
+            let Some(later) = backup.wal.filter(|wal| wal.series == start.series) else { break };
             let has_clock_gone_back = later.finished < start.finished;
-            let ends_at_its_start =
+            let stops_before_its_start =
                 replay.stops_at_known && replay.known.is_some_and(|end| end.lsn <= later.lsn);
-            if has_clock_gone_back || ends_at_its_start || end_time < later.finished {
+            let stops_before_its_end = end_time < later.finished;
+            if has_clock_gone_back || stops_before_its_start || stops_before_its_end {
                 break;
             }
             backups_reached += 1;
@@ -491,7 +499,8 @@ impl<'a> Branch<'a> {
         };
         let integrity = damage.integrity_of(base);
         let position = Position { backups_reached, stage: Stage::Wal, reach: reach.0, integrity };
-        Some((position, self.point(DataCopy::Wal { base, start, replay }, end_time.max(base.at), integrity)))
+        let point = self.point(DataCopy::Wal { base, start, replay }, end_time.max(base.at), integrity);
+        Some((position, point))
     }
 
     /// The replay from a base backup to a break, to the fork, or else to the end; `None` if no WAL can be replayed.

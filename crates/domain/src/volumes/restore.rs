@@ -102,7 +102,7 @@ pub struct Restoration {
 }
 
 impl Restore {
-    /// What this restore would do. It changes nothing.
+    /// Works out what this restore would do, without changing anything.
     ///
     /// # Errors
     /// The rule that forbids it.
@@ -112,9 +112,12 @@ impl Restore {
 
         let named = state.volumes.named(self.env, &self.name, self.replica);
         let replaces = named.map(|(id, _)| id);
-        let old = named.map(|(_, old)| &**old);
+        let old = named.map(|(_, old)| old.as_ref());
+
+        // An earlier restore that is still running blocks this one. One that has failed is abandoned.
         let pending = replaces.and_then(|id| state.volumes.replacement(id));
-        if let (Some(old), Some((id, other))) = (old, pending)
+        if let Some(old) = old
+            && let Some((id, other)) = pending
             && other.report.condition == Condition::Creating
             && !state.is_revoked(other.node)
         {
@@ -138,7 +141,8 @@ impl Restore {
         content.add("new node", state.node_name(node));
         content.add("source", self.source_text(state, &resolved)?);
 
-        // The end of an archive that is still written would change the explanation each moment.
+        // The loss names the end of the archive only if the old node is offline. Otherwise that end keeps moving, and
+        // the text to confirm would change with it.
         let as_of = resolved.as_of();
         let kept_until = if must_declare_off { resolved.point.map(|point| point.at) } else { as_of };
 
@@ -242,6 +246,7 @@ impl Restore {
         Ok(resolved.as_of().map_or_else(|| "a repository".to_owned(), |at| at.to_string()))
     }
 
+    /// Starts this restore, if its plan is still the one that the user was shown and has confirmed.
     pub(super) fn decide(
         &self,
         state: &State,

@@ -356,7 +356,7 @@ impl State {
             || self.runs.is_raised(alert)
     }
 
-    /// Applies an event of volumes. The plan of a node gets a new generation only if it changes.
+    /// Applies an event about a volume or a backup store. The plan of a node gets a new generation only if it changes.
     pub(crate) fn apply_volume(&mut self, envelope: &Envelope, event: &VolumeEvent) {
         if let VolumeEvent::ClusterStoreSet { url, sealed } = event {
             self.set_cluster_store(envelope, url, sealed);
@@ -487,14 +487,16 @@ impl State {
         }
     }
 
-    /// Adds the record of a new volume. `is_declared_off` says that an operator has confirmed that the node of the volume
-    /// which it replaces is off.
+    /// Adds the record of a new volume. `is_declared_off` is set if an operator has confirmed that the replaced
+    /// volume's node is off.
     fn add_volume(&mut self, envelope: &Envelope, id: VolumeId, new: Restored, is_declared_off: bool) {
+        // A copy of data that a microVM has written counts as written by a guest from the beginning.
         let guest_since = if self.is_guest_written(&new) { Some(Timestamp::ZERO) } else { None };
         let Restored { env, name, replica, node, size, origin, as_of, source, replaces, database } = new;
         let Some(org) = self.org_of(env) else { return };
 
-        // The policies come from the manifest or, if that does not declare the volume, from the volume that is replaced.
+        // The policies come from the manifest or, if that does not declare the volume, from the volume that is
+        // replaced.
         let declared = self.declared_volume(env, &name);
         let replaced = replaces.and_then(|old| self.volumes.get(old));
         let (snapshot, backup) = match (declared, replaced) {
@@ -509,7 +511,7 @@ impl State {
         if let Some(source) = &source {
             self.volumes.add_heir(source, id);
         }
-        // A restore gets the name only when it is ready, and the old volume is fenced.
+        // A volume that replaces another gets the name later, when it is ready.
         if replaces.is_none() {
             self.volumes.names.insert((env, name.clone(), replica), id);
         }

@@ -97,7 +97,8 @@ impl EnvFault {
         word.to_owned()
     }
 
-    /// Says in one sentence what has happened. Returns `None` if [`Self::why`] is already a sentence that names its subject.
+    /// Says in one sentence what has happened. Returns `None` if [`Self::why`] is already a sentence that names its
+    /// subject.
     fn headline(&self) -> Option<String> {
         let subject = self.subject();
         Some(match self {

@@ -10,8 +10,8 @@ use std::{collections::BTreeMap, path::Path};
 
 impl Manifest {
     /// Returns the manifest as it runs: every route has its port, and a process that runs its image's own command and
-    /// declares no check gets the image's check. Stored releases are completed by this function, so its result must never
-    /// change.
+    /// declares no check gets the image's check. Stored releases are completed by this function, so its result must
+    /// never change.
     ///
     /// # Errors
     /// A route names no port, and there is not exactly one to take.
@@ -37,7 +37,7 @@ impl Manifest {
             let Some(process) = manifest.processes.get_mut(name) else { continue };
             let mut port = match &route.port {
                 Some(port) => port.clone(),
-                // Ports that earlier routes have added to `process` do not count, so the original is asked.
+                // The port is chosen among those that the user declared, without those that earlier routes added.
                 None => only_port(name, &self.processes[name], &images.get(Some(name)).defaults)
                     .map_err(|problem| ValidationError { path: format!("routes[{index}].port"), problem })?,
             };

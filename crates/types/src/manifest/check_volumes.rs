@@ -65,7 +65,7 @@ impl Manifest {
 
     pub(super) fn check_volumes(&self, errors: &mut Errors) {
         let mut names = BTreeSet::new();
-        // For each process or task, the names and mount paths of the volumes that were checked so far.
+        // This has the name and mount path of each volume that a process or task mounts so far.
         let mut mounted = BTreeMap::<&Name, Vec<(&Name, &str)>>::new();
 
         for (index, volume) in self.volumes.iter().enumerate() {
@@ -172,38 +172,42 @@ impl Manifest {
         ))
     }
 
+    /// Checks that a process or task exists, and can mount a volume.
     fn check_user(&self, mount_key: &str, volume: &Volume, user: &Name) -> Result<(), ValidationError> {
-        let problem = match self.workload(user) {
-            None => {
-                let candidates = self
-                    .workloads()
-                    .map(|(name, _)| name)
-                    .filter(|name| volume.is_shared() || self.processes.contains_key(*name));
-                let names: Vec<&str> = candidates.map(Name::as_str).collect();
-                format!("no process {user:?}; available: {}", names.join(", "))
-            }
-            Some(_) if !volume.is_shared() && !self.processes.contains_key(user) => {
-                format!(
-                    "{user} is a task, which mounts only shared volumes; use mounts instead of process and path"
-                )
-            }
-            Some(workload) if volume.is_shared() && workload.runtime == Runtime::Microvm => {
-                format!(
-                    "{user} runs in a microVM, which cannot share a volume; give it a volume of its own with process \
-                     and path, or set its runtime to \"container\""
-                )
-            }
-            Some(workload)
-                if volume.is_shared()
-                    && (workload.placement.one_per_host || workload.placement.spare_host) =>
-            {
-                format!(
-                    "all instances of {user} run on the node of this volume; remove its one_per_host and spare_host"
-                )
-            }
-            Some(_) => return Ok(()),
+        let path = format!("{mount_key}.process");
+        let Some(workload) = self.workload(user) else {
+            let candidates = self
+                .workloads()
+                .map(|(name, _)| name)
+                .filter(|name| volume.is_shared() || self.processes.contains_key(*name));
+            let names: Vec<&str> = candidates.map(Name::as_str).collect();
+            return invalid(path, format!("no process {user:?}; available: {}", names.join(", ")));
         };
-        invalid(format!("{mount_key}.process"), problem)
+
+        let is_task = !self.processes.contains_key(user);
+        if is_task && !volume.is_shared() {
+            let problem = format!(
+                "{user} is a task, which mounts only shared volumes; use mounts instead of process and path"
+            );
+            return invalid(path, problem);
+        }
+
+        if volume.is_shared() && workload.runtime == Runtime::Microvm {
+            let problem = format!(
+                "{user} runs in a microVM, which cannot share a volume; give it a volume of its own with process \
+                 and path, or set its runtime to \"container\""
+            );
+            return invalid(path, problem);
+        }
+
+        let needs_several_hosts = workload.placement.one_per_host || workload.placement.spare_host;
+        if volume.is_shared() && needs_several_hosts {
+            let problem = format!(
+                "all instances of {user} run on the node of this volume; remove its one_per_host and spare_host"
+            );
+            return invalid(path, problem);
+        }
+        Ok(())
     }
 }
 

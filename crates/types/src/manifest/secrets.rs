@@ -70,9 +70,11 @@ impl Manifest {
         self.check_unreplaced_references(errors);
     }
 
-    /// Rejects references to secrets in the commands of volumes and in the headers of probes, where they are not replaced.
+    /// Rejects references to secrets in the commands of volumes and in the headers of probes, where they are not
+    /// replaced.
     fn check_unreplaced_references(&self, errors: &mut Errors) {
-        // The commands of a volume can change while its instance keeps running, and only a new instance gets other secrets.
+        // The commands of a volume can change while its instance keeps running, and only a new instance gets other
+        // secrets.
         for (index, volume) in self.volumes.iter().enumerate() {
             let commands = [
                 ("snapshot.before", &volume.snapshot.before[..]),
