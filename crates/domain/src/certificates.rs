@@ -285,7 +285,7 @@ fn upload(
     org: OrgId,
     certificate: &Arc<Certificate>,
 ) -> Result<Decision, Rejection> {
-    state.has_org(org)?;
+    state.check_org_exists(org)?;
     let Facts { names, not_after, .. } = &certificate.facts;
 
     let stored_names =
@@ -384,9 +384,9 @@ fn cleanup_events(state: &State, now: Timestamp) -> Vec<CertificateEvent> {
     events
 }
 
-/// One event for each certificate whose stored age is out of date.
+/// Returns an `Aged` event for each certificate whose recorded age (valid, expiring or expired) is out of date.
 fn aging_events(state: &State, now: Timestamp) -> Vec<CertificateEvent> {
-    // A certificate is stored once for each of its names.
+    // A certificate is stored once for each of its host names. Keying by fingerprint removes those duplicates.
     let mut aged = BTreeMap::new();
     for ((org, _), stored) in state.certificates.all() {
         let facts = stored.facts();
@@ -501,9 +501,11 @@ impl Certificates {
             .collect()
     }
 
+    /// Applies an event to the stored certificates and to the records of their orders and renewals.
     fn apply(&mut self, event: &CertificateEvent, now: Timestamp) {
         match event.clone() {
             CertificateEvent::Uploaded { org, certificate } => {
+                // The new certificate replaces the org's earlier uploads for all host names that it covers.
                 let replaced: Vec<_> = self
                     .uploaded
                     .keys()

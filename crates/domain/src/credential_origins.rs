@@ -151,12 +151,14 @@ fn gained(before: &Roles, after: &Roles) -> Roles {
     roles
 }
 
-/// Returns the events that end each password, link and token of a user whose setters could not have granted the new
-/// roles in `after`.
+/// Returns the events that revoke a user's credentials when the user's roles change to `after`.
+///
+/// A password, provider link or token is revoked if the actor who set it could not have granted the added roles.
+/// Otherwise that actor could use the credential to gain those roles.
 ///
 /// # Errors
-/// A credential would end, and the caller could not set a new one: a grant must not lock out a user of a higher rank.
-pub(crate) fn end_outgrown(
+/// Fails if a credential would be revoked and the caller could not set a new one, which would lock the user out.
+pub(crate) fn revoke_unsafe_credentials(
     state: &State,
     id: PersonId,
     person: &Person,
@@ -222,8 +224,9 @@ pub(crate) fn check_token_grant(
     Err(conflict(format!("token {id}"), is, "get the role"))
 }
 
-/// Says which credentials a grant has ended, and how the user logs in again. `events` are those of one command, and
-/// `state` includes them. There is no warning for other commands, or for a grant that has ended nothing.
+/// Returns a warning for each kind of credential that was revoked because a user was granted a role.
+///
+/// `events` are the events of one command, and are already applied to `state`. Other commands yield no warnings.
 pub fn ended_by_grant(state: &State, events: &[&Event]) -> Vec<String> {
     let user = events.iter().find_map(|event| match event {
         Event::RolesSet { holder: Actor::Person(person), .. } | Event::UserRoleChanged { person, .. } => {
@@ -262,7 +265,7 @@ pub fn ended_by_grant(state: &State, events: &[&Event]) -> Vec<String> {
         }
     }
 
-    // A new password revokes all tokens, no matter who made them.
+    // Setting a new password revokes all tokens anyway, so in that case the grant is not the reason.
     if !revoked_tokens.is_empty() && !has_new_password {
         warnings.push(format!(
             "These tokens of {name} were revoked, because someone who could not grant the new role may have made \

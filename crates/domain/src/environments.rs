@@ -36,7 +36,7 @@ pub(crate) fn resolve_target(
     new_env: EnvId,
     context: &Context,
 ) -> Result<Target, Rejection> {
-    state.has_org(org)?;
+    state.check_org_exists(org)?;
 
     let mut events = Vec::new();
     let app_id = match state.app_names.get(&(org, app.clone())) {

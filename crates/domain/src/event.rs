@@ -604,6 +604,7 @@ impl Event {
         )
     }
 
+    /// Returns the name of the event's kind, and the resource that the event is about.
     fn describe(&self) -> (&'static str, Subject) {
         match self {
             Self::ClusterCreated { .. } => ("cluster.created", Subject::Cluster),

@@ -158,7 +158,10 @@ impl EnvOf {
 }
 
 impl Event {
-    /// What the event means for quotas, allowances and the activity.
+    /// Classifies the event for quotas, rate limits and the activity feed.
+    ///
+    /// The constants set its rank in the feed: `MAJOR` is listed, `MINOR` is listed only if its request did nothing
+    /// else, and `STEP` is not listed. `NOTABLE` is listed even if no user caused it.
     pub(crate) fn class(&self) -> Class<'_> {
         match self {
             Self::AppCreated { .. } | Self::EnvironmentCreated { .. } => STEP.makes(Lifecycle::InUse),
@@ -166,7 +169,7 @@ impl Event {
             Self::AppDeleted { .. } => MAJOR.makes(Lifecycle::Deleted),
             Self::EnvironmentDeleted { .. } => NOTABLE.makes(Lifecycle::Deleted),
             Self::ProjectSet { .. } | Self::RequestHorizonMoved { .. } => STEP,
-            // The command was checked without its verdict, so a charge could only run up a debt.
+            // Verdicts are free, because the rate limit is checked before the verdict is added to a command's events.
             Self::RequestDecided { .. } => Class { charge: Charge::Free, ..STEP },
 
             Self::ReleaseCreated { env, .. } => STEP.charges_env(Kind::Releases, *env),
@@ -187,7 +190,7 @@ impl Event {
             Self::ScaleSet { env, replicas: 0, .. } => MINOR.claims(EnvOf::Itself(*env)),
             Self::ScaleSet { env, replicas: 1.., .. } => MINOR.grows_env(Kind::Restarts, *env),
 
-            // Each new instance is checked against the quotas by itself, in `quotas::admit`.
+            // New instances claim no quota here, because `quotas::admit` checks each of them separately.
             Self::InstanceAllocated { .. } | Self::InstanceDraining { .. } => STEP,
             Self::InstanceReleased { .. } | Self::InstanceLost { .. } => STEP,
             Self::InstanceChanged { change, .. } => of_instance_change(change),
@@ -394,6 +397,7 @@ const fn of_undelete(event: &UndeleteEvent) -> Class<'static> {
     }
 }
 
+/// Classifies a volume event for quotas, rate limits and the activity feed.
 fn of_volume(event: &VolumeEvent) -> Class<'static> {
     match event {
         VolumeEvent::Created { env, .. } => MAJOR.grows_env(Kind::Volumes, *env),

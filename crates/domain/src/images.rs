@@ -198,7 +198,7 @@ impl AppImages {
     }
 }
 
-/// Decides a command about pushed images.
+/// Decides a command that pushes, removes or prunes images in an app's repository.
 pub(crate) fn decide(
     state: &State,
     command: &ImageCommand,
@@ -225,6 +225,8 @@ pub(crate) fn decide(
             } else {
                 state.pullable_images(context.actor, repository)
             };
+
+            // An index may only list manifests that exist and that the pusher is allowed to pull.
             for child in &push.children {
                 if !stored.images.contains_key(child) || !pullable.contains(child) {
                     return Err(missing(format!("manifest {child}")));
@@ -243,8 +245,9 @@ pub(crate) fn decide(
             let mut digests = stored.images[digest].children.clone();
             digests.push(digest.clone());
 
-            // An image that is only kept for rollbacks may be removed, so no earlier release counts here.
-            let in_use = state.needed_images(repository, |_env| 0);
+            // Refuse only if the image is in use now. An image that is merely kept for rollbacks may be removed.
+            let earlier_releases_to_keep = 0;
+            let in_use = state.needed_images(repository, |_env| earlier_releases_to_keep);
             if let Some(env) = digests.iter().find_map(|digest| in_use.get(digest)?.first()) {
                 return Err(conflict(format!("image {name}"), format!("in use by {env}"), "be removed"));
             }
@@ -308,7 +311,10 @@ fn covers_production(scope: &RoleScope) -> bool {
     }
 }
 
-/// Rejects a deploy if one of its pushed images belongs to another app, was removed, or has a tag that is out of scope.
+/// Checks the images that a deploy takes from the built-in registry.
+///
+/// Each image must belong to the deployed app and must still exist. If it is named by a tag, the user who pushed that
+/// tag must have been allowed to deploy to this environment.
 pub(crate) fn check_deploy(before: &State, events: &[Event], context: &Context) -> Result<(), Rejection> {
     let started = events.iter().find_map(|event| match event {
         Event::DeployStarted { env, release, .. } => Some((*env, *release)),
@@ -322,17 +328,17 @@ pub(crate) fn check_deploy(before: &State, events: &[Event], context: &Context) 
     let (RoleScope::Env(org, app, _) | RoleScope::Preview(org, app, _)) = &env_scope else {
         return Ok(());
     };
-    let own = Repository { org: org.clone(), app: app.clone() };
+    let app_repository = Repository { org: org.clone(), app: app.clone() };
 
     for pinned in pinned_of(release) {
         let Some((repository, name)) = Repository::of(&pinned.reference) else { continue };
-        if repository != own {
-            return Err(ImageRefusal::OfOtherApp { of: repository, own }.into());
+        if repository != app_repository {
+            return Err(ImageRefusal::OfOtherApp { of: repository, own: app_repository }.into());
         }
 
-        let reference = own.reference(&pinned.digest);
+        let reference = app_repository.reference(&pinned.digest);
         let Some(stored) =
-            before.images.get(&own).filter(|stored| stored.images.contains_key(&pinned.digest))
+            before.images.get(&app_repository).filter(|stored| stored.images.contains_key(&pinned.digest))
         else {
             return Err(ImageRefusal::Removed { reference }.into());
         };
@@ -456,11 +462,14 @@ impl State {
         releases.filter_map(|id| self.releases.get(id)).flat_map(pinned_of)
     }
 
-    /// Those that are in use, and those of the last `keep` releases that served.
+    /// Returns the images that an app still needs, each with the names of the environments that need it.
+    ///
+    /// Besides the images in use, these are the images of each environment's most recent successful releases.
+    /// `releases_to_keep` returns how many of those releases count for an environment.
     fn needed_images(
         &self,
         repository: &Repository,
-        keep: impl Fn(EnvId) -> usize,
+        releases_to_keep: impl Fn(EnvId) -> usize,
     ) -> BTreeMap<&Digest, BTreeSet<&Name>> {
         let stored = self.images.get(repository);
 
@@ -469,11 +478,13 @@ impl State {
             let env_name = &self.envs[&id].name;
 
             let mut images: Vec<&PinnedImage> = Vec::new();
-            for release in self.needed_releases(id, keep(id)) {
+            for release in self.needed_releases(id, releases_to_keep(id)) {
                 if let Some(release) = self.releases.get(&release) {
                     images.extend(pinned_of(release));
                 }
             }
+
+            // A database's image is needed for as long as its volume or a backup of it exists.
             for (_, volume) in self.volumes.of_env(id) {
                 let has_data = !volume.is_gone() || !volume.report.backups.is_empty();
                 if has_data && let Some(database) = &volume.database {
@@ -483,7 +494,7 @@ impl State {
 
             for image in images {
                 needed.entry(&image.digest).or_default().insert(env_name);
-                // Without its index, the manifest of the release could not be applied again.
+                // Keep the multi-platform index that lists the image too, so that the release can be applied again.
                 if let Some(index) = stored.and_then(|stored| stored.index_of(image)) {
                     needed.entry(index).or_default().insert(env_name);
                 }
@@ -517,37 +528,38 @@ impl State {
         releases
     }
 
-    /// Lists the images of an app that may be removed: no release needs them, none of the newest tags names them, and
-    /// they were not pushed recently.
+    /// Lists the images of an app that may be removed.
+    ///
+    /// An image is kept if a release needs it, if it has one of the newest tags, or if it was pushed recently.
     pub fn expired_images(&self, repository: &Repository, now: Timestamp) -> Vec<Digest> {
         let Some(stored) = self.images.get(repository) else { return Vec::new() };
-        let mut pending: Vec<&Digest> = self.released_images(repository).into_keys().collect();
+        let mut to_keep: Vec<&Digest> = self.released_images(repository).into_keys().collect();
 
-        let largest_keep_images = self.envs_of_repository(repository).map(|env| self.images_kept(env)).max();
-        let has_envs = largest_keep_images.is_some();
-        let tags_per_scope = largest_keep_images.unwrap_or(DeployPolicy::default().keep_images as usize);
+        // The environment with the highest `keep_images` setting decides how many tags are kept.
+        let highest_setting = self.envs_of_repository(repository).map(|env| self.images_kept(env)).max();
+        let has_envs = highest_setting.is_some();
+        let tags_per_scope = highest_setting.unwrap_or(DeployPolicy::default().keep_images as usize);
 
         // The newest tags are kept for each scope separately, so that previews do not displace the tags of production.
         let mut tags: Vec<&Tag> = stored.tags.values().collect();
         tags.retain(|tag| has_envs || now.since(tag.at) < TAGS_WITHOUT_APP);
         tags.sort_by_key(|tag| (&tag.scopes, std::cmp::Reverse(tag.at)));
         for scope_tags in tags.chunk_by(|a, b| a.scopes == b.scopes) {
-            pending.extend(scope_tags.iter().take(tags_per_scope).map(|tag| &tag.digest));
+            to_keep.extend(scope_tags.iter().take(tags_per_scope).map(|tag| &tag.digest));
         }
 
         for (digest, image) in &stored.images {
             if now.since(image.at) < PUSH_GRACE {
-                pending.push(digest);
+                to_keep.push(digest);
             }
         }
 
-        // The manifests that a needed index lists are needed too.
+        // An image can be an index of other images. Keep those too, recursively.
         let mut needed = BTreeSet::new();
-        while let Some(digest) = pending.pop() {
-            if needed.insert(digest)
-                && let Some(image) = stored.images.get(digest)
-            {
-                pending.extend(&image.children);
+        while let Some(digest) = to_keep.pop() {
+            let is_new = needed.insert(digest);
+            if is_new && let Some(image) = stored.images.get(digest) {
+                to_keep.extend(&image.children);
             }
         }
         stored.images.keys().filter(|digest| !needed.contains(digest)).cloned().collect()
@@ -602,8 +614,10 @@ impl State {
         release.map_or(DeployPolicy::default(), |release| release.manifest.deploy).keep_images as usize
     }
 
+    /// Records that images were pushed to an app's repository or removed from it.
     pub(crate) fn apply_image(&mut self, envelope: &Envelope, event: &ImageEvent) {
         let Some(repository) = event.repository(self) else { return };
+        // Take the repository's record out of the map. It is put back below, unless it ends up empty.
         let mut stored = self.images.remove(&repository).unwrap_or_default();
 
         match event {
@@ -613,6 +627,7 @@ impl State {
                     stored.tags.insert(name, Tag { digest: digest.clone(), scopes, at: envelope.at });
                 }
 
+                // Once an image has been pushed for previews, it stays marked that way.
                 let is_of_previews = is_for_preview
                     || self.deploys_only_previews(envelope.actor, &repository.scope())
                     || stored.images.get(&digest).is_some_and(|image| image.is_of_previews);

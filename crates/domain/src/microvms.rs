@@ -65,7 +65,7 @@ pub(crate) fn decide(
     context: &Context,
 ) -> Result<Decision, Rejection> {
     let MicrovmCommand { org, env, required } = command.clone();
-    state.has_org(org)?;
+    state.check_org_exists(org)?;
     check_operator(state, context.actor, "change where microVMs are required")?;
 
     let summary = summary(state, command);

@@ -39,7 +39,7 @@ pub fn node_plan(state: &State, identity: &str, id: NodeId) -> Option<NodePlan> 
 
     let version = name(state, identity, generation);
 
-    // Remote instances and service names add their own grants to those within the node.
+    // Start with the connections that are allowed within this node. The next two calls add to that map.
     let mut allowed = allowed(state, id);
     let remote = crate::network::remote_instances::remote(state, id, &mut allowed);
     let services = crate::network::service_names::services(state, id, &mut allowed);
@@ -60,7 +60,9 @@ pub fn node_plan(state: &State, identity: &str, id: NodeId) -> Option<NodePlan> 
     })
 }
 
-/// What an instance runs; `None` if the state lacks its environment, or its release or build.
+/// Builds the specification from which an agent starts an instance.
+///
+/// Returns `None` if the instance's environment, release or build no longer exists.
 fn instance_spec(state: &State, id: InstanceId, instance: &Instance) -> Option<InstanceSpec> {
     let env = state.envs.get(&instance.env)?;
     let app = state.apps.get(&env.app)?;
@@ -69,7 +71,7 @@ fn instance_spec(state: &State, id: InstanceId, instance: &Instance) -> Option<I
 
     let mut spec = if let Some(build) = state.build(id) {
         let run = state.runs.get(id)?;
-        // The agent knows the builder's image.
+        // This is only a placeholder. The agent substitutes its own builder image.
         let image =
             PinnedImage { reference: "holdfast-builder".to_owned(), digest: Digest::from_sha256([0; 32]) };
         InstanceSpec {
@@ -269,16 +271,17 @@ fn would_shadow(state: &State, route: &Route) -> bool {
         && state.route_keys.keys().any(|other| *other != route.matches && other.covers(&route.matches))
 }
 
-/// Builds the plan that all edges share. `identity` identifies this cluster's log.
+/// Builds the routing plan that all edge proxies share. `identity` identifies this cluster's log.
 pub fn edge_plan(state: &State, identity: &str) -> EdgePlan {
     let mut routes = BTreeMap::new();
     for (id, route) in &state.routes {
         let backends = ready_backends(state, route);
-        // A new route without backends is held back, so that it takes no requests from a route that serves them.
+        // Leave out a route without backends if it would take requests away from a route that can serve them.
         if backends.is_empty() && would_shadow(state, route) {
             continue;
         }
 
+        // A route that restricts client addresses also lists the addresses of its environment's instances.
         let own_instances = match route.rules.allow_from {
             Some(_) => state.instances_of(route.env).map(|(id, instance)| (id, instance.address)).collect(),
             None => BTreeMap::new(),
@@ -287,6 +290,8 @@ pub fn edge_plan(state: &State, identity: &str) -> EdgePlan {
             (Some(env), Some(process)) => env.stopped.contains(process),
             _ => false,
         };
+
+        // Collect the address prefixes of the nodes on which a request may have to wake a sleeping instance.
         let prefixes_to_wake = state
             .instances_of(route.env)
             .filter(|(_, instance)| instance.is_woken_by_edges() && route.leads_to(&instance.process))

@@ -8,7 +8,7 @@
 //! counts until it has expired.
 
 use crate::{
-    credential_origins::{check_token_grant, end_outgrown},
+    credential_origins::{check_token_grant, revoke_unsafe_credentials},
     decide::{Command, Context, Decision, Rejection, at_most, check_user_unchanged, done, missing},
     event::{Actor, Event, Role, Roles, Subject},
     state::{Holder, Person, State, WRITERS},
@@ -125,7 +125,7 @@ fn create_org(state: &State, name: &Name, context: &Context) -> Result<Decision,
     Ok(done(events, format!("created org {name}")))
 }
 
-/// Gives a user or a token a role on some scopes. If `role` is `None`, it takes the roles on these scopes away.
+/// Gives a user or a token a role on each of `scopes`. If `role` is `None`, removes its roles on those scopes instead.
 fn grant(
     state: &State,
     holder: Actor,
@@ -159,18 +159,19 @@ fn grant(
         }
     }
     check_roles(state, &roles)?;
-    keeps_owners(state, holder, &roles, context.now)?;
+    check_keeps_an_owner(state, holder, &roles, context.now)?;
 
     let mut events = Vec::new();
     if roles != *old_roles {
         events.push(Event::RolesSet { holder, roles: roles.clone() });
     }
 
-    // A credential must not gain roles that its setter could not have granted.
+    // The actor who set a password or created a token can use it. So it must not gain roles that this actor could not
+    // have granted. A user's credentials are revoked in that case, and a grant to a token is rejected.
     match holder {
         Actor::Person(id) => {
             let person = find_user(state, id)?;
-            events.extend(end_outgrown(state, id, person, &roles, context)?);
+            events.extend(revoke_unsafe_credentials(state, id, person, &roles, context)?);
         }
         Actor::Token(id) => check_token_grant(state, id, &roles, context.now)?,
         Actor::System | Actor::Node(_) => {}
@@ -248,7 +249,7 @@ fn has_role_within(granted: &Granted, scopes: &[&RoleScope]) -> bool {
 }
 
 /// Rejects leaving a user or a token with these roles, if an org or the cluster would lose its last owner.
-pub(crate) fn keeps_owners(
+pub(crate) fn check_keeps_an_owner(
     state: &State,
     holder: Actor,
     after: &Roles,

@@ -28,9 +28,9 @@ struct Affected {
     is_preview: bool,
 }
 
-/// Checks a decision that the actor may make only by a role on previews.
+/// Restricts an actor whose only permission for this decision is a role on an app's preview environments.
 ///
-/// Such a decision may change only a preview. It must not give that preview the name, host names, ports, connections or
+/// Such an actor may change only a preview. The preview must not take the name, host names, ports, network access or
 /// images of other environments.
 pub(crate) fn check(before: &State, decision: &Decision, context: &Context) -> Result<(), PreviewRefusal> {
     let actor = context.actor;
@@ -40,7 +40,7 @@ pub(crate) fn check(before: &State, decision: &Decision, context: &Context) -> R
         return Ok(());
     }
 
-    // An operator's work on nodes and keys affects every environment, and is allowed as long as it deploys nothing.
+    // Cluster operators may do work that affects all environments, such as draining a node, unless it deploys.
     let deploys = events
         .iter()
         .any(|event| matches!(event, Event::EnvironmentCreated { .. } | Event::DeployStarted { .. }));
@@ -62,7 +62,8 @@ pub(crate) fn check(before: &State, decision: &Decision, context: &Context) -> R
         return Ok(());
     }
 
-    // The only decision that affects two environments is the withdrawal of a grant, which removes the other's routes.
+    // Previews may neither give nor withdraw host name grants. A withdrawal is recognised by affecting a second
+    // environment, which no other decision does.
     let withdraws_grant = envs.len() > 1;
     let gives_grant = events.iter().any(|event| matches!(event, Event::Grant(GrantEvent::Given(_))));
     if withdraws_grant || gives_grant {
@@ -76,9 +77,9 @@ pub(crate) fn check(before: &State, decision: &Decision, context: &Context) -> R
         if !before.envs.contains_key(&env.id) {
             check_name(before, env, context.now)?;
         }
-        check_routes(&after, env.id, events, |route| {
-            before.is_granted(actor, &Privilege::Route(route.clone()))
-        })?;
+        let is_route_granted =
+            |route: &RouteMatch| before.is_granted(actor, &Privilege::Route(route.clone()));
+        check_routes(&after, env.id, events, is_route_granted)?;
 
         for peer in after.allows(env.id).difference(&before.allows(env.id)) {
             if !before.is_granted(actor, &Privilege::Peer((*peer).clone())) {
@@ -90,8 +91,9 @@ pub(crate) fn check(before: &State, decision: &Decision, context: &Context) -> R
     check_images(before, &after, events, actor)
 }
 
-/// Rejects a decision that gives the preview of a fork anything that belongs to other environments. Grants that were
-/// given to other pull requests do not apply to a fork.
+/// Checks that the preview of a pull request from a fork gets nothing that belongs to other environments.
+///
+/// A fork's code is untrusted, so privileges that were granted to other pull requests do not apply to it.
 pub(crate) fn check_fork(
     before: &State,
     decision: &Decision,
@@ -103,7 +105,8 @@ pub(crate) fn check_fork(
     if check_name(before, &env, context.now).is_err() {
         return Err(PreviewRefusal::Fork("a name that a role or another environment's allow_from refers to"));
     }
-    if check_routes(&after, env.id, &decision.events, /* is_granted */ |_| false).is_err() {
+    let is_route_granted = |_: &RouteMatch| false;
+    if check_routes(&after, env.id, &decision.events, is_route_granted).is_err() {
         return Err(PreviewRefusal::Fork("a host name or a port of its own"));
     }
     if !after.allows(env.id).is_empty() {
@@ -127,7 +130,7 @@ pub(crate) fn check_fork(
         return Err(PreviewRefusal::Fork("an image that a person has granted to other pull requests"));
     }
 
-    // An image that the app already serves, such as its database, is no secret to the readers of its repository.
+    // A fork must not pull private images. Images that the app already runs, such as its database, are exempt.
     let has_new_private_image = images
         .iter()
         .any(|image| needs_login(before, env.org, image) && !is_served_by_app(before, record.app, image));

@@ -65,7 +65,7 @@ pub enum RegistryCommand {
 pub(crate) fn decide(state: &State, command: &RegistryCommand) -> Result<Decision, Rejection> {
     let (event, summary) = match command {
         RegistryCommand::LogIn { org, registry, username, sealed } => {
-            state.has_org(*org)?;
+            state.check_org_exists(*org)?;
             let others = state.logins.of(*org).filter(|(known, _)| *known != registry).count();
             at_most("logins of an org at registries", others + 1, REGISTRY_LOGINS)?;
             let longest = registry.len().max(username.len());

@@ -88,11 +88,11 @@ impl VersionDetails {
         Some(Variable { is_plain: false, ..variable })
     }
 
-    /// Adjusts the values of a new version for their source. Copied and reused values keep their authors, confirmed
-    /// ones count as brought by this apply too, and restored ones are taken from earlier versions.
+    /// Adjusts the `values` of a new version of secrets, depending on how that version was created.
     fn complete(&self, values: &mut BTreeMap<SecretKey, SecretValue>, bundle: &Bundle, actor: Actor) {
         match self {
             Self::User { .. } => {}
+            // Values copied from another environment keep their original authors.
             Self::Copied { authors, .. } => {
                 for (name, value) in values {
                     if let Some(author) = authors.get(name) {
@@ -102,15 +102,18 @@ impl VersionDetails {
             }
             Self::Apply { confirmed, reused } => {
                 for (name, value) in values {
+                    // A value that is reused after a rollback keeps its original author.
                     if reused.contains(name) {
                         value.by = bundle.rolled_back(name).map_or(actor, |earlier| earlier.by);
                     }
+                    // A user had already set the value that this apply brings. Record both origins.
                     if confirmed.contains(name) {
                         let applied = SecretValue { origin: Origin::Apply, ..value.clone() };
                         value.origin = Origin::User { replaced: Some(Box::new(applied)) };
                     }
                 }
             }
+            // A rollback takes values from earlier versions.
             Self::Rollback { restored } => {
                 for (name, number) in restored {
                     if let Some(version) = bundle.versions.get(number)
@@ -341,8 +344,9 @@ struct NewVersion<'a> {
 }
 
 impl State {
-    /// Works out which secrets of a version a process or task gets, and which of them become variables.
+    /// Determines which secrets the instances of `process` receive, and which of those become environment variables.
     pub fn delivery(&self, release: &Release, process: &Name, version: Option<u32>) -> Delivery {
+        // These are the secrets that the manifest refers to. `None` means that the process gets all secrets.
         let referenced = release.secrets_of(process).cloned();
         let Some(version) = self.bundle_version(release.env, version) else {
             return Delivery { names: referenced, variables: BTreeSet::new() };
@@ -361,7 +365,7 @@ impl State {
         let mut names = referenced.unwrap_or_default();
         let mut variables = BTreeSet::new();
         for (name, value) in &version.values {
-            // An instance gets the password of a route only by a reference.
+            // Route passwords are never added here. An instance gets one only if its manifest refers to it.
             if passwords.contains(name) {
                 continue;
             }
@@ -521,8 +525,10 @@ impl State {
         current.is_some_and(|current| current.values.contains_key(name))
     }
 
+    /// Applies an event about encryption keys or about the secrets of an environment.
     pub(crate) fn apply_secrets(&mut self, envelope: &Envelope, event: &SecretEvent) {
         match event {
+            // A key without an environment belongs to the cluster itself.
             SecretEvent::KeyMade { env: None, key } | SecretEvent::KeyWrapped { env: None, key } => {
                 self.cluster_sequence = envelope.sequence;
                 self.secrets.own = Some(key.clone());
@@ -545,7 +551,7 @@ impl State {
                 let new = NewVersion { number: *version, set, unset, back_to: *back_to, details };
                 self.make_version(envelope, *env, new);
 
-                // Edges get a new route password at once, even if the rollout later fails.
+                // A route's password may have changed, so update the edge proxies without waiting for the rollout.
                 if self.routes_of(*env).any(|(_, route)| route.rules.basic_auth.is_some()) {
                     self.edge_generation = self.generation_of(envelope.id);
                 }
@@ -575,15 +581,17 @@ impl State {
         served.insert(serving.release, serving.secrets.unwrap_or(0));
     }
 
-    /// Adds a version to the bundle of an environment, and forgets the old versions that nothing uses.
+    /// Adds a new version of an environment's secrets, and drops old versions that are no longer in use.
     fn make_version(&mut self, envelope: &Envelope, env: EnvId, new: NewVersion<'_>) {
         let NewVersion { number, set, unset, back_to, details } = new;
         let Some(bundle) = self.secrets.bundles.get(&env) else { return };
 
+        // Start from the version that is being restored, or else from the current one.
         let mut values = match back_to {
             Some(earlier) => self.restored_values(env, bundle, earlier),
             None => bundle.current().map(|current| current.values.clone()).unwrap_or_default(),
         };
+        // If a name is both unset and set, keep its old value for now. The loop below reads it.
         values.retain(|name, _| !unset.contains(name) || set.contains_key(name));
 
         for (name, sealed) in set {

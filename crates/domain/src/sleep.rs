@@ -267,8 +267,10 @@ impl State {
         }
     }
 
-    /// Finds the one host of an environment that may sleep. Returns `None` if this manifest does not sleep, if no host
-    /// is chosen yet, or if the volumes are on several hosts.
+    /// Returns the node on which all instances of an environment must run if it sleeps when idle.
+    ///
+    /// Returns `None` if `manifest` does not enable sleeping, if no node has been chosen yet, or if the environment's
+    /// volumes are spread over several nodes.
     pub(crate) fn home(&self, env: EnvId, manifest: &Manifest) -> Option<Home> {
         if !manifest.sleeps() {
             return None;
@@ -277,7 +279,7 @@ impl State {
 
         let mut volume_nodes = BTreeSet::new();
         for (_, volume) in self.volumes.of_env(env).filter(|(_, volume)| volume.is_current()) {
-            // The volume of the first replica counts even while its process is scaled to 0.
+            // Count at least one replica, so that a process that is scaled to 0 keeps its node.
             let is_mounted = manifest.volumes.iter().any(|declared| {
                 declared.name == volume.name && volume.replica < declared.count(&counts).max(1)
             });
@@ -289,7 +291,7 @@ impl State {
             return if volume_nodes.len() == 1 { Some(Home::Fixed(*node)) } else { None };
         }
 
-        // Without volumes, the home is the node of the newest replica. Replicas are listed oldest first.
+        // Without volumes, use the node of the newest replica. Replicas are listed oldest first, so the last one wins.
         let rules = manifest.common_placement();
         let mut home = None;
         for (_, replica) in self.replicas_of(env).filter(|(_, replica)| replica.is_live()) {

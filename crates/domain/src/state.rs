@@ -150,17 +150,18 @@ pub struct State {
 }
 
 impl State {
-    /// Applies one event. Events must come in order, each exactly once. An event about something unknown
-    /// changes nothing.
+    /// Applies one event to the state. Events must be applied in order, each exactly once.
+    ///
+    /// An event about a resource that does not exist is ignored.
     pub fn apply(&mut self, envelope: &Envelope) {
         assert_eq!(envelope.id, self.head.next(), "gapless_order");
         self.head = envelope.id;
         self.at = self.at.max(envelope.at);
         self.plan_history.note_epoch(envelope);
 
-        // These steps look at the state from before the event.
+        // These steps need the state as it was before the event, so they run first.
         self.charge_allowances(envelope);
-        self.alert(envelope);
+        self.queue_alert(envelope);
         self.apply_scheduler(envelope);
         self.note_recent_change(envelope);
 

@@ -3,7 +3,7 @@
 use crate::{
     decide::{Context, Decision, Rejection, at_most, done, missing},
     event::{Actor, Envelope, Event, Role, Roles},
-    orgs_and_roles::{Granted, check_role, find_user, keeps_owners},
+    orgs_and_roles::{Granted, check_keeps_an_owner, check_role, find_user},
     state::{Holder, Origin, State},
 };
 use holdfast_types::{DurationMs, EnvId, Name, NodeId, OrgId, Timestamp, TokenId};
@@ -60,7 +60,7 @@ pub(crate) fn decide(
 
 /// Rejects an org that does not exist or has too many tokens.
 fn check_room(state: &State, org: OrgId, context: &Context) -> Result<(), Rejection> {
-    state.has_org(org)?;
+    state.check_org_exists(org)?;
     // Counting takes long, and is needless in all but very large clusters.
     if state.token_hashes.len() < TOKENS_PER_ORG_MAX {
         return Ok(());
@@ -85,7 +85,7 @@ pub(crate) fn created(token: TokenId, org: Option<OrgId>, role: Role, new: &NewT
     Event::TokenCreated { token, org, name, role, node: None, holder: None, hash, expires }
 }
 
-/// Makes a token for a user or a program.
+/// Creates an API token for a user or a service.
 fn issue(
     state: &State,
     org: OrgId,
@@ -101,13 +101,12 @@ fn issue(
             if person.org != org {
                 return Err(missing(format!("user {id}")));
             }
-            let count = state
+            let existing_tokens = state
                 .tokens
                 .values()
                 .filter(|token| token.holder.as_ref() == Some(holder) && token.lives(context.now))
-                .count()
-                + 1;
-            at_most(format!("tokens of user {}", person.name), count, TOKENS_PER_USER_MAX)?;
+                .count();
+            at_most(format!("tokens of user {}", person.name), existing_tokens + 1, TOKENS_PER_USER_MAX)?;
         }
         Holder::Service(scopes) => {
             check_room(state, org, context)?;
@@ -126,15 +125,17 @@ fn issue(
 /// Revokes a token, unless the org would lose its last owner.
 fn revoke(state: &State, id: TokenId, context: &Context) -> Result<Decision, Rejection> {
     let token = state.tokens.get(&id).ok_or_else(|| missing(format!("token {id}")))?;
-    // A thief may have logged out with a stolen token, after connecting a repository with it.
+
+    // Logging out ends a token, but the Git connections that it authorised keep working. Such a token can still be
+    // revoked, so that a thief cannot protect a connection by logging out.
     let is_still_grantor = token.is_logged_out && state.git_grantors().contains(&Actor::Token(id));
     if token.dead && !is_still_grantor {
         return Ok(done(Vec::new(), "already revoked"));
     }
-    // An expiring token counts too: all tokens created over HTTP expire, and an irrevocable first token would be worse
-    // than having to renew in time.
+
+    // Another owner must remain. An expiring token is enough for that, or the first token could never be revoked.
     if token.lives(context.now) && !token.granted.roles.is_empty() {
-        keeps_owners(state, Actor::Token(id), &Roles::new(), context.now)?;
+        check_keeps_an_owner(state, Actor::Token(id), &Roles::new(), context.now)?;
     }
 
     let mut summary = format!("revoked token {id} ({})", token.name);
@@ -142,7 +143,8 @@ fn revoke(state: &State, id: TokenId, context: &Context) -> Result<Decision, Rej
         summary +=
             "; deploys from Git that depend on it wait until you connect or approve them again: holdfast git";
     }
-    // A command may be halfway through a change of data, so a person decides whether it ends.
+
+    // Runs that the token started are not stopped, because they may be halfway through changing data. Tell the user.
     let running = state.runs.running_for(Actor::Token(id));
     if let Some(first) = running.first() {
         let count = running.len();
@@ -154,8 +156,13 @@ fn revoke(state: &State, id: TokenId, context: &Context) -> Result<Decision, Rej
     Ok(done(vec![Event::TokenRevoked { token: id }], summary).with_token(id))
 }
 
-/// Whether a join token of this role can still be used. Its creator must still have the role that creating it needs.
-pub(crate) fn usable(state: &State, join: TokenId, role: Role, now: Timestamp) -> Result<(), Rejection> {
+/// Checks that a join token of this role can still be used. Its creator must still have the role needed to create it.
+pub(crate) fn check_join_token(
+    state: &State,
+    join: TokenId,
+    role: Role,
+    now: Timestamp,
+) -> Result<(), Rejection> {
     let needed = if role == Role::MemberJoin { Role::Owner } else { Role::Operator };
     let Some(token) = state.tokens.get(&join) else { return Err(Rejection::TokenDead) };
     if token.role != role || token.dead || !token.origin.has_cluster_role(state, needed, now) {
@@ -275,6 +282,7 @@ impl State {
         }
     }
 
+    /// Stores the token of a `TokenCreated` event.
     fn add_token(&mut self, envelope: &Envelope, id: TokenId) {
         let Event::TokenCreated { org, name, role, node, holder, hash, expires, .. } = envelope.event.clone()
         else {
@@ -285,7 +293,7 @@ impl State {
             _ => None,
         };
 
-        // The token of a user has no roles of its own: it acts with those of the user.
+        // A user's token has no roles of its own, because it acts with the user's roles.
         let roles = match org {
             Some(org) if user.is_none() => self.default_roles(org, role),
             _ => Roles::new(),

@@ -425,8 +425,10 @@ impl Webhooks {
 }
 
 impl State {
-    /// Queues an event for the notification channels that report its kind. Called before the event is applied.
-    pub(crate) fn alert(&mut self, envelope: &Envelope) {
+    /// If the event is an alert, queues it for the notification channels that subscribe to that kind of alert.
+    ///
+    /// This must run before the event is applied to the rest of the state.
+    pub(crate) fn queue_alert(&mut self, envelope: &Envelope) {
         // An alert without an org goes to the channels of all orgs.
         let (alert, org) = match &envelope.event {
             Event::DeployFailed {
@@ -444,6 +446,7 @@ impl State {
                 (alert.name(), self.volumes.get(*volume).map(|volume| volume.org))
             }
             Event::Run(RunEvent::AlertRaised { env, alert, .. }) => (alert.name(), self.org_of(*env)),
+            // A Git push ends with this event only if it was skipped or could not be deployed.
             Event::Git(GitEvent { env, change: GitChange::Ended { state, .. } })
                 if *state != PushState::Skipped =>
             {
@@ -590,7 +593,7 @@ fn check_new(
     is_taken: bool,
 ) -> Result<(), Rejection> {
     let NewWebhook { org, name, url } = new;
-    state.has_org(org)?;
+    state.check_org_exists(org)?;
     if is_taken {
         return Err(Rejection::NameTaken { what, name: name.clone() });
     }
@@ -630,7 +633,7 @@ fn create_channel(
     Ok(one_event(WebhookEvent::ChannelCreated { webhook, org, by, name, url, alerts, channel }, summary))
 }
 
-/// Records deliveries once, and only of pending events. A webhook that keeps failing is suspended in the same batch.
+/// Records which events were delivered to a webhook and which were given up. Suspends a webhook that keeps failing.
 fn record_deliveries(
     webhook: &Webhook,
     id: WebhookId,
@@ -639,6 +642,8 @@ fn record_deliveries(
     context: &Context,
 ) -> Result<Decision, Rejection> {
     at_most("events in one delivery batch", delivered.len() + given_up.len(), limits::WEBHOOK_BATCH)?;
+
+    // Ignore events that are no longer queued, so that a repeated report has no effect.
     let delivered: Vec<EventId> =
         delivered.iter().filter(|event| webhook.waiting.contains(*event)).copied().collect();
     let given_up: Vec<GivenUp> =
@@ -651,7 +656,7 @@ fn record_deliveries(
     let longest_error = given_up.iter().map(|dead_letter| dead_letter.why.chars().count()).max().unwrap_or(0);
     at_most("characters of a delivery error", longest_error, limits::WEBHOOK_ERROR_CHARS)?;
 
-    // A delivery ends the earlier series of failures.
+    // Any successful delivery resets the count of consecutive failures.
     let earlier_failures = if delivered.is_empty() { webhook.in_a_row } else { 0 };
     let in_a_row = earlier_failures + given_up.len() as u32;
     let must_suspend = in_a_row >= WEBHOOK_SUSPEND_AFTER && webhook.suspended.is_none();

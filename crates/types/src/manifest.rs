@@ -292,7 +292,7 @@ fn is_default_pids(value: &u32) -> bool {
 }
 
 impl Process {
-    /// A process with this cap on memory and nothing else declared.
+    /// Creates a process with this memory cap and the defaults for all other settings.
     pub fn new(memory: ByteSize) -> Self {
         Self {
             command: Vec::new(),

@@ -44,7 +44,7 @@ impl Stages {
     }
 }
 
-/// Parses one stage, such as `client-1,10%:5m`. A stage without a percentage keeps that of the stage before it.
+/// Parses one rollout stage, such as `client-1,10%:5m`. If the stage has no percentage, `previous_percent` is used.
 fn parse_stage(text: &str, previous_percent: u8) -> Result<RolloutStage, &'static str> {
     let (audience, bake) = match text.split_once(':') {
         Some((audience, duration)) => {

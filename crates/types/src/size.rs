@@ -33,17 +33,19 @@ impl FromStr for ByteSize {
     }
 }
 
+/// Parses a size such as `256Mi` or `1.5Gi` into a number of bytes.
 fn parse_bytes(text: &str) -> Result<u64, &'static str> {
     let number = text.trim_end_matches(|c: char| c.is_ascii_alphabetic());
     let unit = &text[number.len()..];
     if unit.is_empty() {
         return Err("expected a unit: B, Ki, Mi, Gi or Ti, as in \"256Mi\"");
     }
-    let Some((_, shift)) = UNITS.into_iter().find(|(known, _)| is_spelling_of(unit, known)) else {
+    // One unit is `1 << shift` bytes.
+    let Some((_, shift)) = UNITS.into_iter().find(|(name, _)| is_spelling_of(unit, name)) else {
         return Err("unknown unit; the units are B, Ki, Mi, Gi and Ti, as in \"256Mi\"");
     };
 
-    // A number of single bytes cannot have a fraction.
+    // Only units larger than a byte allow a fraction. For bytes, the dot stays in `whole` and fails to parse.
     let number = number.trim_end();
     let (whole, fraction) = match number.split_once('.') {
         Some(parts) if shift > 0 => parts,
@@ -55,10 +57,12 @@ fn parse_bytes(text: &str) -> Result<u64, &'static str> {
         _ => return Err("expected a number before the unit, as in \"256Mi\" or \"1.5Gi\""),
     };
 
-    // A fraction is rounded up to the next smaller unit, so that it prints as a round number.
+    // Round the fraction up to a whole number of the next smaller unit. For example, 0.1Gi becomes 103Mi.
     let denominator = 10_u64.pow(fraction.len() as u32);
-    let smaller_units = (numerator << 10).div_ceil(denominator);
-    let fraction_bytes = smaller_units << shift.saturating_sub(10);
+    let smaller_units = (numerator * 1024).div_ceil(denominator);
+    let smaller_unit_shift = shift.saturating_sub(10);
+    let fraction_bytes = smaller_units << smaller_unit_shift;
+
     whole.checked_mul(1 << shift).and_then(|bytes| bytes.checked_add(fraction_bytes)).ok_or("is too large")
 }
 

@@ -174,32 +174,37 @@ impl State {
         event <= self.head && (plan.epoch == Epoch::ZERO || self.epoch_of(event) == plan.epoch)
     }
 
-    /// Applies an adoption: all plans get a generation above those that nodes have, and agents report their
-    /// instances again. `absent` instances were ready here and do not run.
+    /// Takes over nodes whose current plans came from another log, as happens after a restore.
+    ///
+    /// `absent` lists the instances that this log records as ready, but that are not running.
     pub(crate) fn apply_adopted(&mut self, envelope: &Envelope, taken: &[AdoptedLog], absent: &[InstanceId]) {
-        let since = self.plan_history.adopt(envelope.id, taken);
+        let new_generation = self.plan_history.adopt(envelope.id, taken);
         self.cluster_sequence = envelope.sequence;
 
+        // Give every plan the new generation, which is higher than any that the nodes have seen.
         let nodes: Vec<_> = self.nodes.keys().copied().collect();
         for id in nodes {
             if let Some(node) = self.nodes.get_mut(&id) {
-                Arc::make_mut(node).generation = since;
+                Arc::make_mut(node).generation = new_generation;
             }
         }
-        self.edge_generation = since;
+        self.edge_generation = new_generation;
 
         let absent: BTreeSet<InstanceId> = absent.iter().copied().collect();
         let instances: Vec<InstanceId> = self.instances.keys().copied().collect();
         for id in instances {
             let Some(instance) = self.instances.get_mut(&id).map(Arc::make_mut) else { continue };
-            // Agents have discarded the reports that the other log confirmed, and continue counting from there.
+
+            // Reset the report counter, because the agent has been numbering its reports for the other log.
             instance.report = 0;
-            let is_doubtful = match instance.state {
+
+            // If the recorded state may be wrong, treat the instance as booting until its agent reports again.
+            let is_state_uncertain = match instance.state {
                 InstanceState::Allocated | InstanceState::Preparing => true,
                 InstanceState::Ready => absent.contains(&id),
                 _ => false,
             };
-            if is_doubtful {
+            if is_state_uncertain {
                 self.step_instance(envelope, id, InstanceState::Booting);
             }
         }

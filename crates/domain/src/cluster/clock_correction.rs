@@ -42,7 +42,10 @@ pub(super) fn correct(
 }
 
 impl State {
-    /// Sets the log's time back to `to`, together with every stored time that a wait is measured from.
+    /// Sets the log's clock back to `to`, and moves the start of every running timeout back with it.
+    ///
+    /// `horizon` is the new time before which request ids are rejected as too old. `spent` lists the requests after
+    /// that time which were decided and have since been forgotten.
     pub(crate) fn apply_corrected(
         &mut self,
         envelope: &Envelope,
@@ -53,7 +56,7 @@ impl State {
         self.cluster_sequence = envelope.sequence;
         self.at = to;
 
-        // The horizon is set back past these forgotten requests, so they are voided to keep them from running again.
+        // Moving the horizon back would let the forgotten requests run again, so record them as voided.
         for request in spent {
             let decided = Decided {
                 principal: Actor::System,
@@ -66,8 +69,8 @@ impl State {
         }
         self.requests.set_horizon_back(horizon);
 
-        // A deploy keeps the length of time between its start and its deadline.
-        correct_late(
+        // Move the start of a deploy back, and its deadline by the same amount.
+        correct_future_records(
             &mut self.deploys,
             |deploy: &Deploy| deploy.started > to,
             |deploy| {
@@ -75,10 +78,14 @@ impl State {
                 deploy.started = to;
             },
         );
-        correct_late(&mut self.envs, |env: &Environment| env.last_failed > to, |env| env.last_failed = to);
+        correct_future_records(
+            &mut self.envs,
+            |env: &Environment| env.last_failed > to,
+            |env| env.last_failed = to,
+        );
 
-        // No time of an instance may lie after the corrected time.
-        correct_late(
+        // Clamp the timestamps of instances, so that none lies in the future.
+        correct_future_records(
             &mut self.instances,
             |instance: &Instance| instance.since > to,
             |instance| {
@@ -124,7 +131,7 @@ fn correct_rollout(rollout: &mut Rollout, to: Timestamp) {
 }
 
 /// Corrects the late records of a map. The others stay shared with earlier states.
-fn correct_late<K: Ord + Copy, V: Clone>(
+fn correct_future_records<K: Ord + Copy, V: Clone>(
     all: &mut OrdMap<K, Arc<V>>,
     is_late: impl Fn(&V) -> bool,
     correct: impl Fn(&mut V),

@@ -7,7 +7,7 @@ use crate::{
     decide::{Context, Decision, Rejection, at_most, conflict, done, missing},
     event::{Actor, Event, Role},
     state::{MemberState, State},
-    tokens::{NewToken, create, created, usable},
+    tokens::{NewToken, check_join_token, create, created},
 };
 use holdfast_types::{Name, NodeId, OrgId, TokenId, limits};
 
@@ -82,7 +82,7 @@ fn add_first_member(
 /// Makes a member and uses its join secret up.
 fn admit(state: &State, secret: [u8; 32], new: &NewMember, context: &Context) -> Result<Decision, Rejection> {
     let join = state.token_hashes.get(&secret).copied().ok_or(Rejection::TokenDead)?;
-    usable(state, join, Role::MemberJoin, context.now)?;
+    check_join_token(state, join, Role::MemberJoin, context.now)?;
     check_member(state, new)?;
     let node = NodeId::from_parts(context.now, context.random_bits(0));
     let decision = done(vec![admitted(node, new, Some(join))], format!("admitted member {}", new.name));

@@ -107,12 +107,11 @@ pub enum Handled {
     Rejected(Rejection),
 }
 
-/// Decides a command. If the command came as a request, its verdict is recorded, and a repetition gets the same
-/// verdict.
+/// Decides a command, at most once for each request id.
 ///
-/// A token may have been revoked or expired between authentication and this decision. Then earlier verdicts
-/// are still returned, but nothing new is decided.
+/// If the command has a request id, its verdict is recorded in the log, and a retry gets that same verdict back.
 pub fn handle(state: &State, command: &Command, context: &Context) -> Handled {
+    // A command without a request id is decided directly, and no verdict is recorded.
     let Some((request, body_hash)) = context.request else {
         if let Err(rejection) = check_actor(state, command, context) {
             return Handled::Rejected(rejection);
@@ -123,6 +122,7 @@ pub fn handle(state: &State, command: &Command, context: &Context) -> Handled {
         };
     };
 
+    // Answer a retry with the recorded verdict. This works even if the caller's token has been revoked since.
     if let Some(decided) = state.requests.get(request) {
         if matches!(decided.verdict, Verdict::Voided) {
             return Handled::Rejected(Rejection::Voided(request));
@@ -133,6 +133,7 @@ pub fn handle(state: &State, command: &Command, context: &Context) -> Handled {
         return Handled::Repeated(decided);
     }
 
+    // The caller's token may have been revoked or may have expired after it was authenticated.
     if let Err(rejection) = check_actor(state, command, context) {
         return Handled::Rejected(rejection);
     }
@@ -144,7 +145,7 @@ pub fn handle(state: &State, command: &Command, context: &Context) -> Handled {
         Ok(Decision { events, done }) => (events, Ok(done)),
         // No verdict is recorded, so that the client can send the same request again later.
         Err(undecided) if undecided.is_undecided() => return Handled::Rejected(undecided),
-        // Recording a verdict would let a tenant without an allowance go on filling the log.
+        // The tenant has used up its allowance of log writes, so do not write a verdict either.
         Err(exhausted @ Rejection::Exhausted(_)) => return Handled::Rejected(exhausted),
         Err(rejection) => (Vec::new(), Err(rejection)),
     };
@@ -247,7 +248,7 @@ const fn raises_format(command: &Command) -> bool {
     )
 }
 
-/// Lets its resource decide a command, without the rules that hold for all commands.
+/// Passes a command to the module that decides it. The checks that apply to all commands are left to the caller.
 pub(crate) fn dispatch(state: &State, command: &Command, context: &Context) -> Result<Decision, Rejection> {
     match command {
         Command::Access(command) => crate::orgs_and_roles::decide(state, command, context),
@@ -307,7 +308,7 @@ pub(crate) fn at_most<N: TryInto<u64>>(what: impl Into<String>, count: N, limit:
 
 impl State {
     /// Rejects an org that does not exist.
-    pub(crate) fn has_org(&self, id: OrgId) -> Result<(), Rejection> {
+    pub(crate) fn check_org_exists(&self, id: OrgId) -> Result<(), Rejection> {
         if self.orgs.contains_key(&id) { Ok(()) } else { Err(missing(format!("org {id}"))) }
     }
 }

@@ -11,10 +11,8 @@ use std::sync::Arc;
 const DEPLOY_CRASH_REPORT_WINDOW: DurationMs = DurationMs::from_secs(600);
 
 impl State {
-    /// Counts the failure of an instance against its deploy, and lengthens the backoff if the instance was never ready.
-    ///
-    /// Until a deploy has succeeded, even a stable instance counts. Otherwise a release that dies after a while would
-    /// replace all serving instances. Soon after the success, failures are counted as crashes for the deploy's result.
+    /// Counts the failure of an instance against its deploy. If the instance was never ready, this also lengthens the
+    /// delay before its environment starts another one.
     pub(crate) fn count_failure(
         &mut self,
         envelope: &Envelope,
@@ -24,20 +22,22 @@ impl State {
     ) {
         let Some(instance) = self.instances.get(&id).cloned() else { return };
         let had_lost_health = matches!(instance.reason, Some((Reason::HealthLost, _)));
-        // An instance that is still unhealthy was counted when it first stopped responding.
-        let is_repetition =
+        // An instance that is still unhealthy was already counted when it first stopped responding.
+        let is_already_counted =
             instance.state == InstanceState::Booting && had_lost_health && reason == Reason::HealthLost;
 
         if let Some(deploy) = self.deploys.get_mut(&instance.deploy) {
             let deploy = Arc::make_mut(deploy);
             let has_just_ended =
                 deploy.ended.is_some_and(|end| envelope.at < end.plus(DEPLOY_CRASH_REPORT_WINDOW));
+
+            // Failures during a deploy can make it fail. Failures shortly after its success are only reported.
             let counter = match deploy.state {
                 DeployState::Succeeded if has_just_ended => Some(&mut deploy.crashes),
                 DeployState::Succeeded | DeployState::Failed => None,
                 _ => Some(&mut deploy.failures),
             };
-            if !is_repetition && let Some(counter) = counter {
+            if !is_already_counted && let Some(counter) = counter {
                 *counter = counter.saturating_add(1);
                 let process = instance.process.clone();
                 deploy.last_failure =
@@ -45,9 +45,11 @@ impl State {
             }
         }
 
-        let target = self.envs.get(&instance.env).and_then(|env| env.target());
-        let serving = self.serving_meanwhile(instance.env, &instance.process).map(|(deploy, _)| deploy);
-        let is_wanted = target == Some(instance.deploy) || serving == Some(instance.deploy);
+        // Back off only if the environment would start another instance of the same deploy.
+        let target_deploy = self.envs.get(&instance.env).and_then(|env| env.target());
+        let serving_deploy =
+            self.serving_meanwhile(instance.env, &instance.process).map(|(deploy, _)| deploy);
+        let is_wanted = target_deploy == Some(instance.deploy) || serving_deploy == Some(instance.deploy);
         let is_starting = instance.is_live() && !instance.was_ready;
         if is_wanted && is_starting {
             self.with_env(instance.env, envelope, |env| {

@@ -66,22 +66,22 @@ struct ApplyRequest<'a> {
 fn apply(state: &State, request: ApplyRequest<'_>, context: &Context) -> Result<Decision, Rejection> {
     let ApplyRequest { org, env_name, draft, ports } = request;
     let manifest = &draft.manifest;
-    requirements::config(state, org, manifest, context.actor)?;
-    requirements::store(state, org, manifest)?;
+    requirements::check_config(state, org, manifest, context.actor)?;
+    requirements::check_store(state, org, manifest)?;
     microvms::check_deploy(state, org, env_name, manifest)?;
 
     let names = (&manifest.app, env_name);
     let new_env = EnvId::from_parts(context.now, context.random_bits(1));
     let Target { app, env, mut events } = resolve_target(state, org, names, new_env, context)?;
-    requirements::secrets(state, env, env_name, manifest)?;
-    requirements::variable_authors(state, org, env, manifest)?;
+    requirements::check_secrets(state, env, env_name, manifest)?;
+    requirements::check_variable_authors(state, org, env, manifest)?;
 
     let existing = state.envs.get(&env).map(Arc::as_ref);
     let mut counts = state.replicas(existing, manifest);
     if let Some(existing) = existing {
         counts = existing.stopped.limit(counts);
     }
-    // The check needs a state in which the environment exists, to include the overhead of required microVMs.
+    // The environment may be new. Create it in a copy of the state, so that the check can look up its settings.
     let state_with_env = applied(state, &events, context);
     spare_host::check(&state_with_env, env, Demand { manifest, counts })?;
 
@@ -96,6 +96,7 @@ fn apply(state: &State, request: ApplyRequest<'_>, context: &Context) -> Result<
     let mut done = Done { app: Some(app), env: Some(env), release: Some(release), ..Done::default() };
 
     if let Some(existing) = existing {
+        // Applying the current release again starts no deploy.
         if is_deployed(state, existing, release) {
             done.deploy = existing.target();
             done.summary = if events.is_empty() {
@@ -107,7 +108,9 @@ fn apply(state: &State, request: ApplyRequest<'_>, context: &Context) -> Result<
             };
             return Ok(Decision { events, done });
         }
-        requirements::room(state, env, existing, draft.spec(), DeployKind::Apply, /* only */ None)?;
+
+        let only_process = None;
+        requirements::check_room(state, env, existing, draft.spec(), DeployKind::Apply, only_process)?;
     }
     deploy_tasks::check(state, env, (release, manifest), DeployKind::Apply)?;
     stops::check_tasks(state, env, release, manifest)?;
@@ -236,7 +239,8 @@ fn scale(state: &State, id: EnvId, process: &Name, replicas: u32) -> Result<Deci
         spare_host::check(state, id, Demand { manifest, counts: env.stopped.limit(counts) })?;
     }
 
-    // The serving release and a deploy under way each have their own scale, and both must match.
+    // The count is stored twice: for the serving release, and for a deploy in progress. Skip the event only if both
+    // already have the requested value.
     let matches_serving = env.scale.get(process).is_none_or(|count| *count == replicas);
     let matches_target = state.scale_of(env).get(process) == Some(&replicas);
     let decision = if matches_serving && matches_target {
@@ -298,7 +302,7 @@ pub(crate) fn restart_release(
     redeploy(state, Redeploy { id, env, release, kind: DeployKind::Restart, only: None }, ports, context)
 }
 
-/// Replaces the instances of one process. Those of others stay, unless they lack the newest secrets.
+/// Restarts the instances of one process. Other processes keep their instances, unless those have outdated secrets.
 fn restart_process(
     state: &State,
     id: EnvId,
@@ -320,7 +324,8 @@ fn restart_process(
         );
     }
 
-    // It would supersede that deploy, which might then never replace the instances of the other processes.
+    // Refuse while a deploy is in progress. The restart would supersede that deploy, and leave the other processes
+    // on their old release.
     let serving = match env.serving {
         Some(deploy) if env.rolling.is_none() => state.deploys.get(&deploy),
         _ => None,
@@ -392,13 +397,14 @@ fn redeploy(
     let manifest = &record.manifest;
 
     if let Some(app) = state.apps.get(&env.app) {
-        // A restart binds no new namespace, so the caller needs no right to read those that are bound.
+        // A rollback may add config namespaces, so the caller must be allowed to read them. A restart adds none, so
+        // it is checked as the system, which may read everything.
         let author = if kind == DeployKind::Rollback { context.actor } else { Actor::System };
-        requirements::config(state, app.org, manifest, author)?;
+        requirements::check_config(state, app.org, manifest, author)?;
     }
     let org = state.org_of(id).ok_or_else(|| missing(format!("environment {id}")))?;
     if kind == DeployKind::Rollback {
-        requirements::variable_authors(state, org, id, manifest)?;
+        requirements::check_variable_authors(state, org, id, manifest)?;
         state.check_rollback_has_its_data(release)?;
     }
     microvms::check_deploy(state, org, &env.name, manifest)?;
@@ -406,11 +412,11 @@ fn redeploy(
     let routes = RouteRequest { org, env: id, env_name: &env.name, manifest, ports, kind };
     let mut events = new_routes(state, routes, context)?;
     Tenant { org, app: env.app, env: id }.check(state, &events, ports.range, context.actor)?;
-    requirements::room(state, id, env, record.spec(), kind, only)?;
+    requirements::check_room(state, id, env, record.spec(), kind, only)?;
     deploy_tasks::check(state, id, (release, manifest), kind)?;
 
     let deploy = start(state, id, release, manifest, kind, &mut events, context);
-    // `start` begins a deploy of all processes, which a restart may narrow to one.
+    // `start` has pushed an event that deploys all processes. Limit it to the requested process, if there is one.
     if let Some(Event::DeployStarted { only: restarted, .. }) = events.last_mut() {
         *restarted = only.cloned();
     }

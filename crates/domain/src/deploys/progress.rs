@@ -94,19 +94,18 @@ impl State {
         releases.flat_map(|release| &release.manifest.network.allow_from).collect()
     }
 
-    /// Applies an event of a deploy, and updates the names and network grants that depend on the environment's
-    /// releases.
+    /// Applies a deploy event, and updates the service names and network permissions of the deploy's environment.
     pub(crate) fn apply_deploy(&mut self, envelope: &Envelope) {
-        // Only the start and the end of a deploy change the releases of an environment.
-        let env = match &envelope.event {
+        // Names and permissions come from the environment's releases, which change only when a deploy starts or ends.
+        let changed_env = match &envelope.event {
             Event::DeployStarted { env, .. } => Some(*env),
             Event::DeploySucceeded { deploy } | Event::DeployFailed { deploy, .. } => {
                 self.deploys.get(deploy).map(|deploy| deploy.env)
             }
             _ => None,
         };
-        let Some(env) = env else {
-            self.step_environment(envelope);
+        let Some(env) = changed_env else {
+            self.update_deploy_records(envelope);
             self.note_volumes_of_deploy(envelope);
             return;
         };
@@ -114,7 +113,7 @@ impl State {
         let old_allowed: BTreeSet<EnvLabel> = self.allows(env).into_iter().cloned().collect();
         let old_names = self.service_names(env);
 
-        self.step_environment(envelope);
+        self.update_deploy_records(envelope);
         self.touch_sleepers(envelope, env);
         if self.service_names(env) != old_names {
             self.assign_service_addresses(env);
@@ -122,7 +121,8 @@ impl State {
         }
         self.note_volumes_of_deploy(envelope);
 
-        // The plans of nodes list the allowed peers, so they change even if no instance does.
+        // A node's plan lists which environments may connect to each other. If that changed, update the plan of every
+        // node that runs this environment.
         let new_allowed: BTreeSet<EnvLabel> = self.allows(env).into_iter().cloned().collect();
         if new_allowed != old_allowed {
             self.change_grants(envelope, env, &old_allowed, &new_allowed);
@@ -155,8 +155,8 @@ impl State {
         }
     }
 
-    /// Updates the record of a deploy, and which deploys its environment serves and rolls out.
-    fn step_environment(&mut self, envelope: &Envelope) {
+    /// Updates the record of a deploy, and the `serving` and `rolling` deploys of its environment.
+    fn update_deploy_records(&mut self, envelope: &Envelope) {
         match &envelope.event {
             Event::DeployStarted { deploy, env, release, kind, deadline, attempts, only } => {
                 let record = Deploy {
@@ -179,9 +179,10 @@ impl State {
                 };
                 self.deploys.insert(*deploy, Arc::new(record));
 
-                // Only an operator's own deploy allows private registries. A push that acts as that operator does not.
-                let is_push = envelope.request.is_none() && self.has_push_of_maker(*env);
-                if self.operates_cluster(envelope.actor) && !is_push {
+                // When an operator deploys a release, its registries are allowed to be on a private network. A Git
+                // push does not count, even if it runs under an operator's identity.
+                let is_git_push = envelope.request.is_none() && self.has_push_acting_as_user(*env);
+                if self.operates_cluster(envelope.actor) && !is_git_push {
                     self.name_registries(*release);
                 }
 
@@ -208,7 +209,7 @@ impl State {
                     self.with_env(env, envelope, |env| {
                         if env.rolling == Some(*deploy) {
                             env.rolling = None;
-                            // The serving release may have to start instances again, and must not inherit this backoff.
+                            // Reset the backoff, so that this deploy's failures do not delay the serving release.
                             env.failed_in_a_row = 0;
                         }
                     });

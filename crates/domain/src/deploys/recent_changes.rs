@@ -223,7 +223,7 @@ impl State {
 
     /// The author of a change to an environment. A connection stays the same author when it gets new tokens.
     pub(crate) fn author(&self, actor: Actor, request: Option<RequestId>, env: EnvId) -> Author {
-        let is_push = self.is_push_token(actor) || (request.is_none() && self.has_push_of_maker(env));
+        let is_push = self.is_push_token(actor) || (request.is_none() && self.has_push_acting_as_user(env));
         if is_push { Author::Push } else { Author::Actor(actor) }
     }
 

@@ -169,6 +169,7 @@ impl State {
         }
     }
 
+    /// Stores the release of a `ReleaseCreated` event, and forgets the oldest releases of its environment.
     fn add_release(&mut self, envelope: &Envelope, id: ReleaseId) {
         let Event::ReleaseCreated { env, number, manifest: declared, images, content, .. } =
             envelope.event.clone()
@@ -176,15 +177,16 @@ impl State {
             return;
         };
 
-        // The declared manifest is stored separately only if the images have added something to it.
-        let (manifest, declared) = match declared.with_image_defaults(&images) {
+        // Complete the manifest with the defaults of its images. Keep the original too, but only if it differs.
+        let (manifest, original_manifest) = match declared.with_image_defaults(&images) {
             Ok(completed) if completed != *declared => (Box::new(completed), Some(declared)),
             _ => (declared, None),
         };
 
-        // No operator has chosen the images of a push, so all of them are restricted.
-        let is_push = envelope.request.is_none() && self.has_push_of_maker(env);
-        let restricted = if is_push {
+        // Restricted images are pulled with a developer's rights. That applies to all images of a Git push, because
+        // no operator has chosen them.
+        let is_git_push = envelope.request.is_none() && self.has_push_acting_as_user(env);
+        let restricted = if is_git_push {
             images.all().map(|image| image.pinned.clone()).collect()
         } else {
             self.restricted_images(envelope.actor, env, &images)
@@ -197,7 +199,7 @@ impl State {
             secret_names: manifest.secret_names(),
             volume_names: VolumeNames::default(),
             manifest,
-            declared,
+            declared: original_manifest,
             restricted,
             images,
             content,
@@ -207,6 +209,8 @@ impl State {
             created: envelope.at,
             sequence: envelope.sequence,
         };
+
+        // Save memory by sharing identical file contents with earlier releases.
         let earlier_files = self.kept_releases_of(env).flat_map(|earlier| earlier.file_texts()).collect();
         release.share_files(earlier_files);
 

@@ -16,11 +16,12 @@ use holdfast_types::{
 };
 use std::collections::BTreeSet;
 
-/// Rejects a rolling deploy whose new instances fit only in place of the old ones, because it would wait for ever.
+/// Rejects a rolling deploy if its new instances would fit in memory only after the old ones have stopped. Such a
+/// deploy would wait forever, because it starts a new instance before it stops an old one.
 ///
-/// A deploy whose instances fit nowhere is accepted, and waits for a new node. `only` names the process of a restart
-/// that leaves the other processes alone.
-pub(crate) fn room(
+/// A deploy that does not fit either way is accepted, and waits for a new node. `only` is set if a single process is
+/// being restarted.
+pub(crate) fn check_room(
     state: &State,
     id: EnvId,
     env: &Environment,
@@ -29,7 +30,8 @@ pub(crate) fn room(
     only: Option<&Name>,
 ) -> Result<(), Rejection> {
     let manifest = spec.manifest;
-    // Restarts and rollbacks also follow the strategy of the environment's newest release.
+    // The `recreate` strategy stops old instances first, so it needs no spare memory. Restarts and rollbacks also
+    // inherit that strategy from the environment's newest release.
     let inherits_recreate = kind != DeployKind::Apply && state.strategy(env) == Strategy::Recreate;
     if inherits_recreate || manifest.deploy.strategy == Strategy::Recreate {
         return Ok(());
@@ -38,8 +40,8 @@ pub(crate) fn room(
     for (name, process) in &manifest.processes {
         let memory = state.replica_memory(id, name, process);
         let nodes = candidate_nodes(state, Sharer { env: id, manifest, name }, process);
-        let stops_first = process.unique || manifest.volumes_of(name).next().is_some();
-        if stops_first || nodes.iter().any(|(_, node)| node.free() >= memory) {
+        let stops_old_first = process.unique || manifest.volumes_of(name).next().is_some();
+        if stops_old_first || nodes.iter().any(|(_, node)| node.free() >= memory) {
             continue;
         }
 
@@ -48,11 +50,13 @@ pub(crate) fn room(
         let mut fits_beside_old = false;
         let mut fits_instead_of_old = false;
         for (node_id, node) in nodes {
+            // First try the node with all instances that would keep running during the deploy.
             let mut others: Vec<&Instance> =
                 state.instances_on(node_id).map(|(_, other)| other.as_ref()).collect();
             others.retain(|other| remains(state, id, env, other));
             fits_beside_old |= new.fits(state, node, &others);
 
+            // Then try it without the instances that the deploy replaces.
             others.retain(|other| {
                 let is_same_process = other.env == id && other.process == *name;
                 let is_replaced = is_same_process && (is_restarted || !runs_spec(state, other, spec));
@@ -120,7 +124,7 @@ fn runs_spec(state: &State, instance: &Instance, spec: ReleaseSpec<'_>) -> bool 
 }
 
 /// Rejects a manifest that asks for backups in an org that has no store for them.
-pub(crate) fn store(state: &State, org: OrgId, manifest: &Manifest) -> Result<(), Rejection> {
+pub(crate) fn check_store(state: &State, org: OrgId, manifest: &Manifest) -> Result<(), Rejection> {
     let Some(index) = manifest.volumes.iter().position(|volume| volume.backup.is_some()) else {
         return Ok(());
     };
@@ -134,7 +138,7 @@ pub(crate) fn store(state: &State, org: OrgId, manifest: &Manifest) -> Result<()
 }
 
 /// Rejects a reference to a secret that is not set, unless the manifest generates it or has the deploy wait for it.
-pub(crate) fn secrets(
+pub(crate) fn check_secrets(
     state: &State,
     env: EnvId,
     env_name: &Name,
@@ -197,8 +201,13 @@ fn unset_secrets(manifest: &Manifest, is_set: impl Fn(&SecretKey) -> bool) -> Op
     None
 }
 
-/// Whether the org has every namespace of configuration that a manifest names, and its author may read it.
-pub(crate) fn config(state: &State, org: OrgId, manifest: &Manifest, author: Actor) -> Result<(), Rejection> {
+/// Checks that every config namespace of a manifest exists in the org, and that `author` may read it.
+pub(crate) fn check_config(
+    state: &State,
+    org: OrgId,
+    manifest: &Manifest,
+    author: Actor,
+) -> Result<(), Rejection> {
     for (index, path) in manifest.config.namespaces.iter().enumerate() {
         let problem = if !state.may_read_namespace(author, org, path) {
             format!(
@@ -217,7 +226,7 @@ pub(crate) fn config(state: &State, org: OrgId, manifest: &Manifest, author: Act
 
 /// Rejects a manifest that newly binds a namespace which the author of a variable or a secret may not read. These outlive
 /// deploys, and a value such as that of `NODE_OPTIONS` makes a program run other code.
-pub(crate) fn variable_authors(
+pub(crate) fn check_variable_authors(
     state: &State,
     org: OrgId,
     env: EnvId,

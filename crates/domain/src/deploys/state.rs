@@ -175,6 +175,7 @@ impl Environment {
 }
 
 impl State {
+    /// Applies an event that creates, changes or deletes the environment `id`.
     pub(crate) fn apply_environment(&mut self, envelope: &Envelope, id: EnvId) {
         match envelope.event.clone() {
             Event::EnvironmentCreated { app, name, .. } => {
@@ -213,7 +214,7 @@ impl State {
                     rolling = env.rolling;
                 });
 
-                // A deploy under way has its own numbers, which the environment takes over at cutover.
+                // Update a deploy in progress too. Its scale overwrites the environment's when it cuts over.
                 if let Some(deploy) = rolling.and_then(|id| self.deploys.get_mut(&id)) {
                     Arc::make_mut(deploy).scale.insert(process, replicas);
                 }

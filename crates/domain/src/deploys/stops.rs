@@ -189,7 +189,7 @@ pub(super) fn stop(state: &State, id: EnvId, processes: &BTreeSet<Name>) -> Resu
     Ok(decision.with_env(env.app, id))
 }
 
-/// Starts stopped processes. If none is named, it starts the whole environment.
+/// Starts the given stopped processes, or the whole environment if `processes` is empty.
 pub(super) fn start(
     state: &State,
     id: EnvId,
@@ -203,8 +203,8 @@ pub(super) fn start(
     let mut still_stopped = env.stopped.clone();
     still_stopped.start(processes);
 
-    // Starting the last stopped process ends the stop of the whole environment, so that its schedules fire again.
-    // An event without names stands for the whole environment.
+    // If no process remains stopped, start the whole environment, so that its scheduled tasks run again. The event
+    // expresses that with an empty list of processes.
     let mut names_in_event = processes.clone();
     let are_all_started = manifest.processes.keys().all(|name| !still_stopped.contains(name));
     if are_all_started {
@@ -219,8 +219,8 @@ pub(super) fn start(
         events.push(Event::Stop(StopEvent::Started { env: id, processes: names_in_event }));
     }
 
-    // A named process that is scaled to 0 gets the scale of its manifest back. Starting the whole environment does
-    // that only if every process is at 0.
+    // Restore the manifest's replica count for selected processes that are scaled to 0. If no process was named, do
+    // this only when all of them are at 0.
     let scale = state.scale_of(env);
     let has_no_instances = scale.values().all(|count| *count == 0);
     for (name, process) in &manifest.processes {

@@ -54,8 +54,9 @@ pub(crate) fn decide(state: &State, command: &GitCommand, context: &Context) -> 
     }
 }
 
-/// Connects an environment to a branch, or changes its connection. The app and the environment are created if they are
-/// new.
+/// Connects an environment to a Git branch, or changes the settings of its existing connection.
+///
+/// The app and the environment are created if they do not exist.
 fn connect(
     state: &State,
     org: OrgId,
@@ -77,7 +78,8 @@ fn connect(
         return Err(conflict("your role", "not on the whole app", "create previews"));
     }
 
-    // In version 1.0 a connection has no tokens of its own, and its pushes act as the user who made it.
+    // In version 1.0, pushes run with the full rights of the user who connected the repository. A token with fewer
+    // rights than its user must not gain them that way.
     let pushes_act_as_user = !state.supports(Feature::V1_1);
     let is_limited_token = state.role_of(context.actor) != state.role_of(state.holder_of(context.actor));
     if pushes_act_as_user && is_limited_token {
@@ -86,20 +88,23 @@ fn connect(
     }
     check_count(state, org, env)?;
 
-    // A connection keeps its tokens only if it deploys the same code, because grants and the build cache go with them.
+    // By default the connection gets new tokens.
     let mut identity = Identity::Ended;
     if let Some(connection) = state.git.get(&env) {
+        // The old tokens carry grants and a build cache, so keep them only if the same code is deployed.
         if connection.settings.has_same_code(settings) {
             identity = connection.identity;
         }
         let has_other_forge = !connection.settings.has_same_forge(settings);
-        if has_other_forge && let Identity::Tokens { previews, .. } = &mut identity {
-            *previews = None;
+        if has_other_forge && let Identity::Tokens { previews: previews_token, .. } = &mut identity {
+            *previews_token = None;
         }
 
+        // Cancel the pending pushes that the new settings make obsolete.
         let old = Connected { state, env, connection, context };
         if !connection.settings.deploys_like(settings) {
-            target.events.extend(old.cancel(None, "the connection was changed")?);
+            let no_pull_request = None;
+            target.events.extend(old.cancel(no_pull_request, "the connection was changed")?);
         }
         let has_other_url = connection.settings.source.url != settings.source.url;
         if has_other_forge || has_other_url || !settings.source.previews {
@@ -119,11 +124,13 @@ fn connect(
         target.events.push(Event::Git(GitEvent { env, change }));
     }
 
+    // Create the connection's tokens, and let them read the config namespaces that are already in use.
     if !pushes_act_as_user {
-        let tokens = identify(&applied(state, &target.events, context), env, identity, context);
-        target.events.extend(tokens);
-        let granted = grants::grant_what_serves(&applied(state, &target.events, context), env, context.now);
-        target.events.extend(granted);
+        let connected_state = applied(state, &target.events, context);
+        target.events.extend(identify(&connected_state, env, identity, context));
+
+        let state_with_tokens = applied(state, &target.events, context);
+        target.events.extend(grants::grant_namespaces_in_use(&state_with_tokens, env, context.now));
     }
 
     let summary = format!("connected {label} to the branch {}", settings.source.branch);
@@ -147,7 +154,7 @@ struct Connected<'a> {
 type Events = Result<Vec<Event>, Rejection>;
 
 impl Connected<'_> {
-    /// Decides one step of a connection. Returns its events and its summary.
+    /// Decides one command for this Git connection. Returns the resulting events and a summary for the user.
     fn step(&self, step: &GitStep) -> Result<(Vec<Event>, &'static str), Rejection> {
         let mut summary = "noted";
         let events = match step.clone() {
@@ -174,7 +181,7 @@ impl Connected<'_> {
                 self.revoke_grant(grant)?
             }
             GitStep::Identify => self.identify(),
-            // A commit that was seen with earlier settings of the connection is ignored.
+            // Ignore a commit that was found before the connection's settings last changed.
             GitStep::See { since, .. } if since != self.connection.since => Vec::new(),
             GitStep::See { commit, pull, .. } => self.see(commit, pull)?,
             GitStep::Close { pull } => self.close(pull)?,
@@ -264,7 +271,8 @@ impl Connected<'_> {
 
         let mut events = identify(state, env, Identity::Ended, context);
         if connection.identity == Identity::Maker {
-            let granted = grants::grant_what_serves(&applied(state, &events, context), env, context.now);
+            let granted =
+                grants::grant_namespaces_in_use(&applied(state, &events, context), env, context.now);
             events.extend(granted);
         }
         events
@@ -394,7 +402,10 @@ impl Connected<'_> {
         Ok(events)
     }
 
-    /// Decides a command for the environment of a push. That of a pull request creates or renews its preview.
+    /// Decides a command on behalf of a Git push.
+    ///
+    /// A push to the branch targets the connected environment. A push to a pull request targets its preview
+    /// environment, which is created or renewed.
     fn in_target(&self, push: &Push, command: Command) -> Result<Decision, Rejection> {
         let Self { state, env, context, .. } = *self;
         self.check_active()?;
@@ -407,7 +418,8 @@ impl Connected<'_> {
             return Err(conflict("the approval of this commit", "no longer valid", "be used"));
         }
 
-        // Another environment of that name has the secrets and data of those who made it.
+        // Do not take over an unrelated environment that happens to have the preview's name. The pull request would
+        // get access to its secrets and data.
         if let Some(org) = state.org_of(env)
             && let Some(label) = state.push_target(env, push.pull)
             && let Some(existing) = state.env_of(org, &label)

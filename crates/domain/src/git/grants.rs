@@ -83,7 +83,7 @@ pub(super) fn grant(
 
 /// The events that grant a connection the namespaces which its environment and its previews read already, as far as its
 /// maker may read them. An environment keeps its routes without a grant.
-pub(super) fn grant_what_serves(state: &State, env: EnvId, now: Timestamp) -> Vec<Event> {
+pub(super) fn grant_namespaces_in_use(state: &State, env: EnvId, now: Timestamp) -> Vec<Event> {
     let connection = &state.git[&env];
     if !state.is_standing(connection.maker, now) {
         return Vec::new();
@@ -167,8 +167,9 @@ impl State {
         closed
     }
 
-    /// Lists the privileges that an actor lacks to deploy a manifest to `env`. Images are left out, because their
-    /// registries have to be asked.
+    /// Lists the privileges that `actor` would need, but does not have, to deploy `manifest` to `env`.
+    ///
+    /// Privileges for images are not included, because checking them takes a request to their registries.
     pub fn missing_privileges(
         &self,
         actor: Actor,
@@ -176,6 +177,7 @@ impl State {
         manifest: &Manifest,
         ports: &Ports,
     ) -> BTreeSet<Privilege> {
+        // The actor must be able to read the config namespaces that are already in use, and those of the manifest.
         let mut missing: BTreeSet<Privilege> =
             self.closed_namespaces(actor, env).into_iter().map(Privilege::Namespace).collect();
         let Some(org) = self.org_of(env) else { return missing };
@@ -195,10 +197,12 @@ impl State {
             let needs_operator = ports.needs_operator(&route);
             let needs_developer = is_preview && !self.is_generated_route(&route);
             let privilege = Privilege::Route(route);
-            let lender = self.lender(actor, &privilege);
-            let lacks_operator = needs_operator && !self.operates_cluster(lender);
-            // Without a grant, the lender is the actor itself.
-            let lacks_grant = needs_developer && lender == actor;
+
+            // If a user has granted this privilege to the actor, that user's roles count instead of the actor's.
+            let effective_actor = self.lender(actor, &privilege);
+            let has_grant = effective_actor != actor;
+            let lacks_operator = needs_operator && !self.operates_cluster(effective_actor);
+            let lacks_grant = needs_developer && !has_grant;
             if lacks_operator || lacks_grant {
                 missing.insert(privilege);
             }

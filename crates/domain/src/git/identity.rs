@@ -88,8 +88,10 @@ pub(super) fn identify(state: &State, env: EnvId, kept: Identity, context: &Cont
     events
 }
 
-/// Returns the token for pushes of this kind: that of `old_identity` if it still works, or else a new one, whose events
-/// are added to `events`.
+/// Returns the token under which Git pushes of this kind are deployed to `env`.
+///
+/// The token of `old_identity` is reused if it is still valid. Otherwise the events that create a new token are
+/// appended to `events`.
 fn token_for(
     state: &State,
     env: EnvId,
@@ -105,15 +107,16 @@ fn token_for(
     }
 
     let (org, scope) = state.push_scope(env, kind).expect("a connected environment has an app and an org");
-    let first_bits = match kind {
+    let random_index = match kind {
         PushKind::Branch => BRANCH_BITS,
         PushKind::PullRequest => PREVIEWS_BITS,
     };
-    let token = TokenId::from_parts(context.now, context.random_bits(first_bits));
+    let token = TokenId::from_parts(context.now, context.random_bits(random_index));
 
-    // The hash is made up and belongs to no secret, so no request can authenticate with this token.
+    // Fill the hash from the next random number and the token's id. No known secret has this hash, so no request can
+    // authenticate with the token.
     let mut hash = [0; 32];
-    hash[..16].copy_from_slice(&context.random_bits(first_bits + 1).to_be_bytes());
+    hash[..16].copy_from_slice(&context.random_bits(random_index + 1).to_be_bytes());
     hash[16..].copy_from_slice(&token.as_u128().to_be_bytes());
 
     events.push(Event::TokenCreated {
@@ -251,7 +254,7 @@ impl State {
 
     /// Whether a deploy to `env` without a request comes from a push that acts as the maker of its connection. The events of
     /// version 1.0 do not say so, and must not be taken for those of an operator.
-    pub(crate) fn has_push_of_maker(&self, env: EnvId) -> bool {
+    pub(crate) fn has_push_acting_as_user(&self, env: EnvId) -> bool {
         for connection in self.git.values().filter(|connection| connection.identity == Identity::Maker) {
             for push in connection.heads.values().filter_map(|head| connection.pushes.get(head)) {
                 if push.state == PushState::Built && push.run.is_some_and(|(_, target)| target == env) {

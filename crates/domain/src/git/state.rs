@@ -193,7 +193,7 @@ impl Connection {
                 self.settings.log.clone_from(log);
             }
             GitChange::Pushed { commit, pull, is_retry } => {
-                // A retry of the branch is deployed even if it changes no file.
+                // On a retry of the branch, forget which files are deployed, so that it is not skipped as unchanged.
                 if *is_retry && pull.is_none() {
                     self.deployed_files = None;
                 }
@@ -220,6 +220,7 @@ impl Connection {
                 self.edit(*number, |push| push.set(PushState::Waiting, Some(questions)));
             }
             GitChange::Approved { push: number } => self.edit(*number, |push| {
+                // A held push has the questions for its approver in `why`. Record them as approved.
                 push.approved = push.why.take();
                 push.approver = Some(Grantor::of(envelope));
                 push.requested.clear();
@@ -333,12 +334,12 @@ impl State {
         }
     }
 
-    /// Creates a connection, or gives an existing one new settings and keeps its history.
+    /// Connects `env` to a Git repository. An existing connection gets the new settings and keeps its history.
     fn connect(&mut self, envelope: &Envelope, env: EnvId, settings: &Settings) {
         let maker = if self.supports(Feature::V1_1) {
             Grantor::of(envelope)
         } else {
-            // Version 1.0 remembers the user, and not the credential.
+            // Version 1.0 records only the user who connected the repository, not the token that they used.
             Grantor { actor: self.holder_of(envelope.actor), since: None }
         };
 
@@ -363,8 +364,8 @@ impl State {
         let mut connection =
             Connection { settings: settings.clone(), since: envelope.id, maker, ..Connection::clone(old) };
 
-        // Forgetting the head of the branch makes its commit deploy again. That is needed if the new settings would
-        // make another release of it, or if it failed before its deploy.
+        // Deploy the branch's latest commit again if it failed before its deploy started, or if the new settings
+        // would build a different release. Forgetting the commit makes it look new.
         let no_pull_request = None;
         let has_failed = old
             .head(no_pull_request)
@@ -376,7 +377,7 @@ impl State {
         self.git.insert(env, Arc::new(connection));
     }
 
-    /// Notes what another event means to connections.
+    /// Updates Git connections when an environment is deleted, or when a deploy starts or ends.
     pub(crate) fn follow_git(&mut self, envelope: &Envelope) {
         match &envelope.event {
             Event::EnvironmentDeleted { env, .. } => {
@@ -385,11 +386,13 @@ impl State {
                     self.kill_token(token);
                 }
             }
+            // A deploy with a request id was started by a user. Skip the pending push, which would overwrite it.
             Event::DeployStarted { env, kind: DeployKind::Apply | DeployKind::Rollback, .. }
                 if envelope.request.is_some() =>
             {
                 let Some(connection) = self.git.get_mut(env).map(Arc::make_mut) else { return };
-                if let Some((number, push)) = connection.head(None)
+                let no_pull_request = None;
+                if let Some((number, push)) = connection.head(no_pull_request)
                     && push.state.is_pending()
                 {
                     let why = "a user deployed or rolled back meanwhile; deploy it anyway with: holdfast git deploy";

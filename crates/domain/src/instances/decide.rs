@@ -150,15 +150,16 @@ pub(crate) fn place(state: &State, placement: Placement<'_>) -> Result<Vec<Event
     let sharer = Sharer { env, manifest, name: process };
     let mut events = sharer.attach(state, instance, node_id)?;
 
-    // An instance whose volumes are on the node must run there, even if the node drains or lacks a required label.
+    // An instance whose volumes are on this node cannot run anywhere else. It is accepted even if the node is
+    // draining or lacks a required label.
     let mounts_shared_volume = !events.is_empty();
     let is_usable_node = state.is_reachable(node_id) && !state.is_disabled(node_id);
-    let is_fixed_home = is_usable_node && state.home(env, manifest) == Some(Home::Fixed(node_id));
-    let is_bound = mounts_shared_volume || is_fixed_home;
-    if !is_bound && !node.takes_instances() {
+    let has_env_volumes_here = is_usable_node && state.home(env, manifest) == Some(Home::Fixed(node_id));
+    let must_run_here = mounts_shared_volume || has_env_volumes_here;
+    if !must_run_here && !node.takes_instances() {
         return Err(conflict(format!("node {}", node.name), "not active", "take instances"));
     }
-    if !is_bound && !workload.placement.allows(&node.labels) {
+    if !must_run_here && !workload.placement.allows(&node.labels) {
         return Err(conflict(
             format!("node {}", node.name),
             "without a required label",
@@ -206,10 +207,9 @@ fn check_transition(
     Err(conflict(format!("instance {id}"), is, cannot))
 }
 
-/// Rejects draining an instance if too few others would be left to serve its routes.
+/// Rejects draining an instance if its process would be left with too few ready instances.
 ///
-/// The planner has checked this already, but other instances may have failed since. An instance is not checked if it is
-/// evicted, or if it has to stop before its replacement starts.
+/// The planner has already checked this, but other instances may have failed since then.
 fn check_not_needed(state: &State, id: InstanceId, instance: &Instance) -> Result<(), Rejection> {
     if instance.state != InstanceState::Ready || state.is_evicted(instance) {
         return Ok(());
@@ -219,7 +219,7 @@ fn check_not_needed(state: &State, id: InstanceId, instance: &Instance) -> Resul
         return Err(conflict(format!("instance {id}"), "needed: it has the volumes of its replica", "drain"));
     }
 
-    // A surplus replica with volumes may always drain, because no other instance could serve its data anyway.
+    // A replica with its own volumes may drain when it is scaled away. No other instance could serve its data anyway.
     let wanted_count = state.wanted(env).get(&instance.process).copied();
     if let Some(replica) = state.replica_of(id)
         && wanted_count.is_some_and(|count| replica >= count)
@@ -227,6 +227,7 @@ fn check_not_needed(state: &State, id: InstanceId, instance: &Instance) -> Resul
         return Ok(());
     }
 
+    // Some instances have to stop before their replacement starts, so downtime is expected.
     let target = state.placed_for(env);
     let is_unique =
         state.is_unique(instance) || State::declares_unique(state.release_of(target), &instance.process);

@@ -214,6 +214,7 @@ impl Instance {
 }
 
 impl State {
+    /// Applies an event about the instance `id`.
     pub(crate) fn apply_instance(&mut self, envelope: &Envelope, id: InstanceId) {
         if let Some(instance) = self.instances.get_mut(&id).map(Arc::make_mut) {
             instance.sequence = envelope.sequence;
@@ -226,7 +227,7 @@ impl State {
                     instance.report = *report;
                 }
 
-                // A report about a run goes to the run first, which says whether it also changes the instance.
+                // If the instance executes a one-off run, the run handles the report first and may consume it.
                 let is_run = self.runs.get(id).is_some();
                 let changes_instance =
                     if is_run { self.apply_run_change(envelope, id, change) } else { true };
@@ -258,7 +259,7 @@ impl State {
         self.follow_successors(envelope, id);
     }
 
-    /// Adds a new instance to the state, and charges its node for it.
+    /// Adds the instance of an `InstanceAllocated` event, and reserves its memory and CPU on its node.
     fn apply_allocated(&mut self, envelope: &Envelope) {
         let Event::InstanceAllocated { instance: id, env, process, release, deploy, node, address } =
             envelope.event.clone()
@@ -283,7 +284,8 @@ impl State {
         let cap = workload.map(|workload| self.first_cap(id, env, &process, workload)).unwrap_or_default();
         let cpu = workload.map(|workload| workload.cpu).unwrap_or_default();
 
-        // In an environment that sleeps, every run takes its memory from the pool of sleeping instances.
+        // If the environment sleeps when idle, a one-off run shares the memory pool of its sleeping instances. That
+        // holds even if the run's process is set to stay awake.
         let when_idle = match manifest.map(|manifest| manifest.when_idle(&process)) {
             Some(WhenIdle::StaysAwake) if is_run => WhenIdle::Sleeps,
             Some(when_idle) => when_idle,
@@ -340,6 +342,7 @@ impl State {
             self.add_hosted(envelope, env, node);
         }
 
+        // Update the plans that depend on the new instance.
         self.note_past_host(envelope, env, node);
         self.touch_closed_routes(envelope, env);
         self.touch_node(envelope, node);
@@ -365,16 +368,17 @@ impl State {
         Some(replica_name(&instance.process, replica))
     }
 
-    /// Applies a change that an agent has reported of an instance.
+    /// Applies an agent's report that an instance has changed its state.
     fn apply_change(&mut self, envelope: &Envelope, id: InstanceId, change: &Change) {
-        // A crash that the instance has recovered from is forgotten now. After the next change of state it would look
-        // recent again, because recovery is measured from that change.
+        // Forget an old crash before changing the state. Whether a crash is recent is measured from the last change of
+        // state, so it would otherwise look recent again.
         if let Some(instance) = self.instances.get_mut(&id).map(Arc::make_mut)
             && instance.recent_crash(envelope.at).is_none()
         {
             instance.crash = None;
         }
 
+        // A worker that restarts after a clean exit stays ready, so its `Booting` report is ignored.
         if self.continues_clean_exit(envelope, id, change) {
             return;
         }
@@ -404,14 +408,14 @@ impl State {
             Change::Waiting { reason, detail } => {
                 self.note_reason(id, *reason, detail);
 
-                // The planner starts the hand-over once the instance waits for its volume, so it has to look again.
+                // Wake the planner, which can now stop the old instance that is using the volume.
                 if *reason == Reason::VolumeInUse
                     && let Some(instance) = self.instances.get(&id)
                 {
                     self.touch_env(instance.env, envelope);
                 }
 
-                // The agent stops an instance whose volume cannot be used any more.
+                // The agent stops an instance whose volume has become unusable, so it is no longer ready.
                 let is_ready = self.instances.get(&id).is_some_and(|instance| instance.state == Ready);
                 if is_ready && matches!(reason, Reason::VolumeDamaged | Reason::VolumeUnavailable) {
                     self.step_instance(envelope, id, Booting);
@@ -507,7 +511,7 @@ impl State {
         }
     }
 
-    /// Moves an instance to another state, and updates its environment and the plans of edges.
+    /// Moves an instance to the state `to`, if that transition is allowed, and marks the affected plans as changed.
     pub(crate) fn step_instance(&mut self, envelope: &Envelope, id: InstanceId, to: InstanceState) {
         let Some(instance) = self.instances.get(&id) else { return };
         if !instance.may_go(to) {
@@ -524,10 +528,11 @@ impl State {
         let is_ending = matches!(to, Draining | Failed);
         let ending_instance = if is_ending && instance.is_live() { Some(Arc::clone(instance)) } else { None };
 
-        // The plan of edges lists ready instances. The plans of other nodes also list replicas that are booting.
+        // Edge proxies route to ready instances, so their plan changes with readiness.
         if changes_readiness && self.is_routed(env, &instance.process) {
             self.edge_generation = self.generation_of(envelope.id);
         }
+        // Other nodes resolve service names to ready instances and to booting replicas.
         if changes_readiness || (is_replica && changes_booting) {
             self.touch_remote(envelope, env, node);
         }

@@ -356,7 +356,7 @@ pub(super) struct Allocation {
     pub(super) node: NodeId,
 }
 
-/// Places the instance of one replica, and creates the volumes that it lacks.
+/// Returns the events that attach a replica's volumes to its new instance, and that create any missing volumes.
 pub(super) fn allocate(
     state: &State,
     replica_slot: ReplicaSlot<'_>,
@@ -369,6 +369,8 @@ pub(super) fn allocate(
     let affinity = replica_slot.affinity(state)?;
     check_node(state, replica_slot.rules(), &affinity, node)?;
 
+    // Blockers are the instances that have to stop first. If one of them is an up-to-date instance of the same
+    // replica, the new instance is not needed.
     let blockers = replica_slot.blockers(state)?;
     for &id in &blockers {
         let other = &state.instances[&id];
@@ -397,6 +399,8 @@ pub(super) fn allocate(
     for (volume, _) in replica_slot.sharer().volumes(state) {
         events.push(VolumeEvent::Attached { volume, instance });
     }
+
+    // If old instances still use the volumes, the new instance waits until they have stopped.
     if !predecessors.awaited.is_empty()
         && let Some(volume) = last_own_volume
     {
@@ -440,10 +444,13 @@ pub(crate) fn last_attached(events: &[VolumeEvent]) -> Option<VolumeId> {
     }
 }
 
-/// Says why the predecessors of an instance must not be stopped for it yet. Returns `None` if the hand-over may begin.
+/// Checks whether the old instances that hold the volumes of `instance` may be stopped, so that it can take over.
+///
+/// Returns the reason to wait, or `None` if the hand-over may begin.
 pub(crate) fn obstacle(state: &State, id: InstanceId, instance: &Instance) -> Option<String> {
     let env = state.envs.get(&instance.env)?;
     let has_own_volumes = state.replica_of(id).is_some();
+    // The instance may be a one-off run that borrows the volumes of a replica.
     let borrowing_run = if has_own_volumes { state.runs.get(id) } else { None };
 
     let is_wanted = match borrowing_run {
@@ -466,13 +473,15 @@ pub(crate) fn obstacle(state: &State, id: InstanceId, instance: &Instance) -> Op
         return Some("it is not prepared".to_owned());
     }
 
-    // The rest makes sure that only one replica is down at a time. That does not concern an instance with only shared
-    // volumes, a run (whose process has one replica), or a hand-over that stops no ready instance.
-    let stops_ready_replica = has_own_volumes && borrowing_run.is_none() && has_ready_predecessor(state, id);
+    // Only one replica of a process may be down at a time. That rule matters only if this instance is itself a
+    // replica, and would stop a ready one.
+    let is_replica_with_volumes = has_own_volumes && borrowing_run.is_none();
+    let stops_ready_replica = is_replica_with_volumes && has_ready_predecessor(state, id);
     if !stops_ready_replica {
         return None;
     }
 
+    // Wait until every replica is served, either by its new instance or by its old one.
     let mut served_replicas = BTreeSet::new();
     for (other_id, other) in state.instances_of(instance.env) {
         let is_running_sibling =

@@ -38,7 +38,9 @@ pub(crate) fn decide(state: &State, command: &CapCommand, context: &Context) -> 
     }
 }
 
-/// Sets the memory caps of several processes, or rejects all of them. A size of `None` returns to the manifest's cap.
+/// Sets the memory caps of several processes at once. If any cap is rejected, none is changed.
+///
+/// A size of `None` resets a process to the cap in its manifest.
 fn set<'a>(
     state: &State,
     id: EnvId,
@@ -84,7 +86,7 @@ fn set<'a>(
         events.push(Event::CapSet { env: id, process: name.clone(), cap });
     }
 
-    // A higher cap is checked together with all other changes, since those may make room for it.
+    // Check raised caps with all changes applied, because lowering another cap may make room for them.
     for (name, size) in raised {
         check_raise(state, &applied(state, &events, context), id, name, size)?;
     }

@@ -44,8 +44,9 @@ pub fn shortage(state: &State, env: EnvId) -> Option<Shortage> {
     shortage_if_replacing(Room::without_builds_of(state, env), env, |_| true)
 }
 
-/// Finds the first instance of an environment that has no room once its present instances have stopped. The extra
-/// instance of a rolling deploy is tried only for the processes that `is_replaced` names.
+/// Simulates replacing all instances of an environment, and returns the first replica that would not fit in memory.
+///
+/// For each process selected by `is_replaced`, there must also be room for the extra instance of a rolling deploy.
 fn shortage_if_replacing(
     mut room: Room<'_>,
     env: EnvId,
@@ -53,30 +54,37 @@ fn shortage_if_replacing(
 ) -> Option<Shortage> {
     let state = room.state;
     let demand = state.newest_demand(env)?;
+
+    // Start from the memory that would be free without this environment.
     for (id, _) in state.instances_of(env) {
         room.give_back(id);
     }
 
+    // List the wanted replicas, each with the node that it runs on now.
     let mut slots = Vec::new();
     for (process, count) in &demand.counts {
         let mut running =
             state.replicas_of(env).filter(|(_, instance)| instance.is_live() && instance.process == *process);
         for replica in 0..*count {
             let slot = ReplicaSlot { env, manifest: demand.manifest, process, replica };
-            let home = running.next().map(|(_, instance)| instance.node);
-            slots.push((slot, home));
+            let current_node = running.next().map(|(_, instance)| instance.node);
+            slots.push((slot, current_node));
         }
     }
 
-    // Replicas that already have a node are placed first. Within each group, larger ones are placed first.
-    slots.sort_by_cached_key(|(slot, home)| (home.is_none(), Reverse(memory(state, *slot))));
-    for &(slot, home) in &slots {
-        if !room.take(slot, home) {
+    // Place running replicas before new ones, and within each group the largest first.
+    slots.sort_by_cached_key(|(slot, current_node)| {
+        let is_new = current_node.is_none();
+        (is_new, Reverse(memory(state, *slot)))
+    });
+    for &(slot, current_node) in &slots {
+        if !room.take(slot, current_node) {
             return Some(Shortage::of_slot(state, slot, ShortageKind::Replica));
         }
     }
 
-    // A rolling deploy runs one extra instance at a time, so each process is tried once, in a copy of the room.
+    // A rolling deploy runs only one extra instance at a time. So try each process once, using its first replica, on
+    // a fresh copy of the free memory.
     for &(slot, _) in &slots {
         let needs_extra_instance = slot.replica == 0 && rolls(slot) && is_replaced(slot.process);
         if needs_extra_instance && !room.clone().take_anywhere(slot) {
@@ -164,7 +172,7 @@ pub fn run_waiting_for_room(state: &State, env: EnvId) -> Option<Shortage> {
     })
 }
 
-/// Whether there is room to replace, one by one, the instances of a process that have an outdated cap.
+/// Returns whether there is enough memory to replace, one by one, a process's instances that have an outdated cap.
 pub(super) fn can_replace_outdated(state: &State, env: EnvId, process: &Name) -> bool {
     let Some(demand) = state.newest_demand(env) else { return true };
     let live =
@@ -172,7 +180,7 @@ pub(super) fn can_replace_outdated(state: &State, env: EnvId, process: &Name) ->
     let (outdated, current): (Vec<_>, Vec<_>) =
         live.partition(|(_, instance)| state.has_outdated_cap(instance));
 
-    // Each live instance beyond the wanted number is a replacement that is placed already.
+    // If more instances are live than wanted, the extra ones are replacements that have already been placed.
     let wanted = demand.counts.get(process).copied().unwrap_or(0) as usize;
     let placed_replacements = (outdated.len() + current.len()).saturating_sub(wanted);
 
@@ -185,6 +193,7 @@ pub(super) fn can_replace_outdated(state: &State, env: EnvId, process: &Name) ->
     }
 
     for (index, (id, _)) in outdated.into_iter().enumerate() {
+        // This instance already has a replacement, so it only frees memory.
         if index < placed_replacements {
             room.give_back(id);
             continue;
@@ -192,6 +201,8 @@ pub(super) fn can_replace_outdated(state: &State, env: EnvId, process: &Name) ->
 
         let replica = state.replica_of(id).unwrap_or(0);
         let slot = ReplicaSlot { env, manifest: demand.manifest, process, replica };
+
+        // A rolling replacement starts before the old instance stops. Any other replacement starts afterwards.
         let fits;
         if rolls(slot) {
             fits = room.take_anywhere(slot);

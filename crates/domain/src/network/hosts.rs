@@ -85,8 +85,9 @@ const fn is_private(address: &IpAddr) -> bool {
     }
 }
 
-/// The hosts whose addresses differ from the log; `None` for one that is gone. Nodes come first, so that the edge on a
-/// server's machine is never closed. `servers`: all members, with empty [`Host::own`] for those that do not answer.
+/// Returns the hosts whose current addresses differ from those recorded in the log. A removed host maps to `None`.
+///
+/// `servers` must list all cluster members. A member that did not answer has an empty [`Host::own`].
 pub fn changes(
     state: &State,
     observed: &Observed,
@@ -95,6 +96,8 @@ pub fn changes(
 ) -> Vec<(NodeId, Option<Host>)> {
     let recorded = &state.network.hosts;
 
+    // List nodes before servers. An edge that shares a server's machine is then recorded first, so its ports are
+    // never blocked.
     let mut hosts = Vec::new();
     for (id, node) in &state.nodes {
         let earlier = recorded.get(id).cloned().unwrap_or_default();
@@ -104,6 +107,7 @@ pub fn changes(
         servers.iter().map(|(id, server)| (*id, of_server(server, recorded.get(id), &hosts))).collect();
     hosts.extend(server_hosts);
 
+    // Record nothing until the cluster spans several machines and its edges have reported their ports.
     if recorded.is_empty() && !may_begin(state, observed, &hosts, now) {
         return Vec::new();
     }
@@ -290,25 +294,27 @@ pub(super) fn groups(state: &State) -> Vec<HostGroup> {
     }
     let has_http = http_routes(state).next().is_some();
 
-    // Several machines may report the same address, and each has its own listeners there. A machine is identified by
-    // the addresses of its interfaces.
-    let mut claims = BTreeMap::<IpAddr, BTreeMap<&BTreeSet<IpAddr>, Listeners>>::new();
+    // Collect the listeners by address, and then by machine, because several machines may report the same address.
+    // A machine is identified by the set of its interface addresses.
+    let mut machines_by_address = BTreeMap::<IpAddr, BTreeMap<&BTreeSet<IpAddr>, Listeners>>::new();
     for host in state.network.hosts.values() {
         for address in host.addresses() {
-            let machines = claims.entry(address).or_default();
+            let machines = machines_by_address.entry(address).or_default();
             let listeners = machines.entry(&host.own).or_default();
             listeners.is_edge |= host.is_edge();
             listeners.ports.extend(host.ports(address, host.tls, 443));
-            // Without an HTTP route the plain port stays closed, because another program may listen on it.
+            // Open the HTTP port only if a route uses it. Otherwise another program may be listening there.
             if has_http {
                 listeners.ports.extend(host.ports(address, host.http, 80));
             }
         }
     }
 
+    // Merge the listeners of each address, and group the addresses that end up with the same ones.
     let mut addresses_by_listeners = BTreeMap::<Listeners, BTreeSet<IpAddr>>::new();
-    for (address, machines) in claims {
-        addresses_by_listeners.entry(agreed(address, &machines)).or_default().insert(address);
+    for (address, machines) in machines_by_address {
+        let listeners = merged_listeners(address, &machines);
+        addresses_by_listeners.entry(listeners).or_default().insert(address);
     }
 
     let mut groups = Vec::new();
@@ -338,7 +344,7 @@ struct Listeners {
 
 /// What all machines open that have the address on an interface; without one, what any machine opens. A machine is known
 /// by the addresses of its interfaces.
-fn agreed(address: IpAddr, machines: &BTreeMap<&BTreeSet<IpAddr>, Listeners>) -> Listeners {
+fn merged_listeners(address: IpAddr, machines: &BTreeMap<&BTreeSet<IpAddr>, Listeners>) -> Listeners {
     let owners = machines.iter().filter(|(own, _)| own.contains(&address)).map(|(_, open)| open.clone());
     let of_all =
         owners.reduce(|a, b| Listeners { is_edge: a.is_edge && b.is_edge, ports: &a.ports & &b.ports });

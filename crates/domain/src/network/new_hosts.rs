@@ -15,14 +15,14 @@ use std::{
     sync::Arc,
 };
 
-/// Lists the agents that must not get their first instance yet. An edge on another machine does not know one of their
-/// addresses, and would trust it as a proxy or admit it to a restricted route.
+/// Lists the agents that must not get their first instance until the edge proxies have learned their addresses.
 ///
-/// Silent edges do not count, so that a lost machine does not hold up its replacement.
+/// An edge that does not know an agent's address could mistake its instances for a trusted proxy, or admit them to a
+/// restricted route. Edges that have stopped reporting are ignored, so that a lost machine blocks nothing.
 pub(crate) fn unknown_to_edges(state: &State, observed: &Observed, now: Timestamp) -> BTreeSet<NodeId> {
     let edges = state.nodes.keys().filter_map(|id| observed.edge(*id)).filter(|edge| fresh(Some(edge), now));
 
-    // Edges usually share one list of known addresses. They are grouped by it, so that each list is searched only once.
+    // Most edges share the same list of known addresses. Group them by that list, so that it is searched only once.
     let mut edges_by_list = BTreeMap::<_, Vec<&RoleStatus>>::new();
     for edge in edges {
         let list_pointer = edge.instance_sources.as_ref().map(Arc::as_ptr);

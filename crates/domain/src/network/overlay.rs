@@ -71,7 +71,7 @@ impl Overlay {
     }
 }
 
-/// Decides a command about the overlay.
+/// Decides a command that announces a node's WireGuard endpoint or rotates its key.
 pub(crate) fn decide(state: &State, command: &OverlayCommand) -> Result<Decision, Rejection> {
     let (OverlayCommand::Announce { node, .. } | OverlayCommand::RotateKey { node }) = *command;
     let name = &state.nodes.get(&node).ok_or_else(|| missing(format!("node {node}")))?.name;
@@ -172,15 +172,17 @@ fn as_peer(state: &State, id: NodeId, node: &Node) -> Peer {
 }
 
 impl State {
-    /// Makes new overlay plans if an event changes a peer.
+    /// Updates the members of the overlay network, and bumps the generation of its plan if the event affects a peer.
     pub(crate) fn apply_overlay(&mut self, envelope: &Envelope) {
         match &envelope.event {
             Event::Overlay(OverlayEvent::Announced { node, announcement }) => {
                 let old = self.overlay.members.get(node);
+                // A retired key stays retired until the node announces a different one.
                 let is_key_retired =
                     old.is_some_and(|old| old.is_key_retired && old.announcement.key == announcement.key);
                 let member = Member { announcement: announcement.clone(), is_key_retired };
-                if self.overlay.members.insert(*node, member).is_none() {
+                let is_new_member = self.overlay.members.insert(*node, member).is_none();
+                if is_new_member {
                     self.note_announced(envelope);
                 }
             }
@@ -192,6 +194,7 @@ impl State {
             Event::NodeRemoved { node, .. } => {
                 self.overlay.members.remove(node);
             }
+            // These events leave the members as they are, but still need a new plan.
             Event::NodeEnrolled { .. }
             | Event::PrefixesAssigned { .. }
             | Event::NodeDisabled { .. }

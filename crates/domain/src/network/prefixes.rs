@@ -77,8 +77,12 @@ impl Addressing {
     }
 }
 
-/// Chooses the IPv6 prefix of a new node. Also returns an event if the ranges change or agents get IPv4 prefixes, which
-/// they do once there are two of them.
+/// The number of random bits that select where the search for a free IPv6 prefix starts.
+const RANDOM_START_BITS: u32 = 56;
+
+/// Chooses the IPv6 prefix of a new node.
+///
+/// Also returns a `PrefixesAssigned` event if the cluster's address ranges change, or if agents get IPv4 prefixes.
 pub(crate) fn assign(
     state: &State,
     id: NodeId,
@@ -101,6 +105,7 @@ pub(crate) fn assign(
         agents.push((id, None));
     }
 
+    // Agents need IPv4 prefixes only once there are several of them.
     let needs_ipv4 = agents.len() > 1 && addressing.host_networks.is_some();
     if needs_ipv4 && ranges.ipv4.is_none() {
         let unused = IPV4_RANGES.into_iter().find(|range| addressing.overlap(*range).is_none());
@@ -110,7 +115,8 @@ pub(crate) fn assign(
 
     let mut ipv4 = Vec::new();
     if needs_ipv4 && let Some(range) = ranges.ipv4 {
-        let mut free = free_prefixes(state, range, NODE_IPV4_BITS, 0);
+        let start_index = 0;
+        let mut free = free_prefixes(state, range, NODE_IPV4_BITS, start_index);
         for (node, _) in agents.iter().filter(|(_, prefix)| prefix.is_none()) {
             let prefix = free.next().ok_or(RangeRefusal::Exhausted { range })?;
             ipv4.push((*node, prefix));
@@ -119,7 +125,7 @@ pub(crate) fn assign(
 
     // The search starts at a random prefix, so that clusters on one machine or network do not collide.
     let range = ranges.ipv6.unwrap_or(IPV6_RANGE);
-    let random_start = context.random_bits(2) >> 72;
+    let random_start = context.random_bits(2) >> (128 - RANDOM_START_BITS);
     let first_free = free_prefixes(state, range, NODE_IPV6_BITS, random_start).next();
     let Some(IpAddr::V6(prefix)) = first_free.map(IpPrefix::address) else {
         return Err(RangeRefusal::Exhausted { range }.into());

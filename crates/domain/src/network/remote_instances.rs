@@ -191,9 +191,12 @@ struct Grant {
     other: EnvId,
 }
 
-/// Builds the part of a node's plan that describes other hosts and their instances. It also adds to `allowed` the
-/// grants between the node's environments and remote ones.
+/// Builds the part of a node's plan that describes other hosts and their instances.
+///
+/// `allowed` maps each environment to the environments that may connect to it. This function adds the pairs in which
+/// one side runs on another node.
 pub(crate) fn remote(state: &State, id: NodeId, allowed: &mut BTreeMap<EnvId, BTreeSet<EnvId>>) -> Remote {
+    // Collect the environments on this node, and those that they may talk to in either direction.
     let mut relevant_envs = BTreeSet::new();
     let mut grants = Vec::new();
     for env in state.envs_on(id) {
@@ -222,10 +225,10 @@ pub(crate) fn remote(state: &State, id: NodeId, allowed: &mut BTreeMap<EnvId, BT
 
     let edges =
         state.nodes.iter().filter(|(other, node)| **other != id && node.roles.contains(&NodeRole::Edge));
-    let own = state.nodes.get(&id);
+    let this_node = state.nodes.get(&id);
     let ipv4 = state
         .instances_on(id)
-        .filter_map(|(instance_id, instance)| Some((instance_id, own?.ipv4_of(instance)?)));
+        .filter_map(|(instance_id, instance)| Some((instance_id, this_node?.ipv4_of(instance)?)));
 
     let mut remote = Remote {
         envs,
@@ -250,11 +253,11 @@ fn remote_env(state: &State, id: EnvId, here: NodeId) -> Option<RemoteEnv> {
 
     let mut instances = Vec::new();
     for (instance_id, instance) in state.instances_of(id).filter(|(_, instance)| instance.node != here) {
-        // A name resolves only to instances that this node can reach. Two nodes outside the overlay reach each other if
-        // they share a machine, and then they have IPv4 prefixes. Hosts with their own routing have none.
+        // Report an instance as ready or starting only if this node can reach it.
         let is_other_in_overlay = state.overlay.announced(instance.node).is_some();
         let is_connected = match (is_in_overlay, is_other_in_overlay) {
             (true, true) => true,
+            // Without the overlay, only nodes on the same machine are connected. Only those have IPv4 prefixes.
             (false, false) => has_ipv4,
             _ => false,
         };

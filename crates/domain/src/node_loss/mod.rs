@@ -125,8 +125,9 @@ impl State {
         blockers.max_by_key(|(_, other)| self.scheduler.offline.contains_key(&other.node)).map(|(id, _)| id)
     }
 
-    /// Tracks offline nodes, moved replicas and alerts. It is called before the event is applied to the rest of the
-    /// state.
+    /// Updates the scheduler's records of offline nodes, moved replicas and alerts.
+    ///
+    /// This must run before the event is applied to the rest of the state.
     pub(crate) fn apply_scheduler(&mut self, envelope: &Envelope) {
         match &envelope.event {
             Event::NodeHealthChanged { node, health: NodeHealth::Offline } => {

@@ -203,12 +203,12 @@ impl State {
         }
     }
 
-    /// Records the secrets, namespaces and registry logins that the node of a new instance may fetch for it.
+    /// Records which secrets, config namespaces and registry logins a node can fetch because it runs `instance`.
     pub(crate) fn note_exposure(&mut self, instance: &Instance) {
         let key = (instance.node, instance.env);
         let Some(org) = self.org_of(instance.env) else { return };
 
-        // A build has no release. It is recorded all the same, because its node can fetch the environment's secrets.
+        // A build has no release. Record it anyway, because its node can fetch the environment's secrets.
         let release = self.releases.get(&instance.release);
         let registry = release.and_then(|release| login_name(&release.image_of(&instance.process).reference));
 

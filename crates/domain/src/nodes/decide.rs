@@ -8,7 +8,7 @@ use crate::{
     network::prefixes::{self, Addressing},
     nodes::settings::{DRAIN_PARALLEL, configure, configured},
     state::{Node, NodeState, State},
-    tokens::{create, usable},
+    tokens::{check_join_token, create},
 };
 use holdfast_types::{
     Name, NodeId, TokenId,
@@ -52,7 +52,7 @@ struct NewNode<'a> {
     credential: [u8; 32],
 }
 
-/// Makes a node, its credential, and uses the join token up.
+/// Enrols a new node with a join token, and creates the node's own token. The join token cannot be used again.
 fn enrol(
     state: &State,
     join: TokenId,
@@ -61,14 +61,14 @@ fn enrol(
     context: &Context,
 ) -> Result<Decision, Rejection> {
     let NewNode { name, roles, capacity, credential } = new;
-    usable(state, join, Role::Join, context.now)?;
+    check_join_token(state, join, Role::Join, context.now)?;
     if state.node_names.contains_key(name) {
         return Err(Rejection::NameTaken { what: "node", name: name.clone() });
     }
 
     let node = NodeId::from_parts(context.now, context.random_bits(0));
     let token = TokenId::from_parts(context.now, context.random_bits(1));
-    let (prefix, assigned) = prefixes::assign(state, node, roles, addressing, context)?;
+    let (prefix, prefixes_event) = prefixes::assign(state, node, roles, addressing, context)?;
 
     let mut events = vec![
         Event::NodeEnrolled { node, name: name.clone(), roles: roles.clone(), capacity, prefix, join },
@@ -84,7 +84,7 @@ fn enrol(
         },
         Event::NodeActivated { node },
     ];
-    events.extend(assigned);
+    events.extend(prefixes_event);
     Ok(done(events, format!("enrolled node {name}")).with_node(node))
 }
 

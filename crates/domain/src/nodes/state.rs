@@ -96,6 +96,7 @@ impl Node {
 }
 
 impl State {
+    /// Applies an event that enrols, changes or removes the node `id`.
     pub(crate) fn apply_node(&mut self, envelope: &Envelope, id: NodeId) {
         let generation = self.generation_of(envelope.id);
 
@@ -135,7 +136,7 @@ impl State {
             Event::NodeActivated { .. } => node.go(NodeState::Active),
             Event::NodeDraining { .. } => node.go(NodeState::Draining),
             Event::NodeConfigured { ref labels, drain_parallel, capacity, .. } => {
-                // The plan divides the free memory among sleeping environments, so it changes with the capacity.
+                // The node's plan divides its free memory among sleeping environments, so it depends on the capacity.
                 if node.capacity != capacity {
                     node.generation = generation;
                 }
@@ -149,7 +150,7 @@ impl State {
             _ => {}
         }
 
-        // The edge of a disabled node routes nothing, so disabling or enabling it changes the plan of edges.
+        // A disabled edge node routes no traffic, so disabling or enabling one changes the routing plan.
         let is_disabled = node.state == NodeState::Disabled;
         let is_toggled = is_disabled != was_disabled;
         if is_toggled && node.roles.contains(&NodeRole::Edge) {

@@ -230,10 +230,21 @@ struct Zone {
     nodes: BinaryHeap<Reverse<Rank>>,
 }
 
+/// The best remaining node of a zone. Offers compare field by field, and the least is the best.
+#[derive(PartialEq, Eq, PartialOrd, Ord)]
+struct Offer {
+    /// Preferred labels that the node lacks.
+    misses: u32,
+    /// Instances of the asking process that stay in the node's zone.
+    kept_in_zone: u32,
+    rank: Rank,
+}
+
 impl Zone {
-    /// Removes its best node, in the order among zones.
-    fn offer(&mut self) -> Option<Reverse<(u32, u32, Rank)>> {
-        self.nodes.pop().map(|Reverse(rank)| Reverse((rank.misses, self.kept, rank)))
+    /// Removes the zone's best node, and returns it in a form that can be compared with the offers of other zones.
+    fn offer(&mut self) -> Option<Reverse<Offer>> {
+        let Reverse(rank) = self.nodes.pop()?;
+        Some(Reverse(Offer { misses: rank.misses, kept_in_zone: self.kept, rank }))
     }
 }
 
@@ -253,7 +264,7 @@ pub struct Fleet {
 }
 
 impl Fleet {
-    /// Collects the agents that take instances now, and the reason why each other agent does not.
+    /// Collects the agents that can take new instances now, and records why each of the others cannot.
     pub fn new(state: &State, observed: &Observed, now: Timestamp) -> Self {
         let mut fleet = Self::default();
         let unknown_nodes = unknown_to_edges(state, observed, now);
@@ -283,11 +294,12 @@ impl Fleet {
             };
             fleet.refusals.insert(*id, refusal);
 
-            // A node that drains or is under pressure still takes the instances whose volumes it has.
+            // A node that is draining or short of resources still takes instances whose volumes are on it.
             let is_running = node.health == NodeHealth::Reachable && node.state != NodeState::Disabled;
             if is_running && has_reported && is_known_to_edges {
-                // Such a node is never ranked, so its zone does not matter.
-                let mut slot = Slot::new(*id, node, 0);
+                // Such a node is never compared with others, so its zone does not matter.
+                let any_zone = 0;
+                let mut slot = Slot::new(*id, node, any_zone);
                 slot.set_agent(agent);
                 slot.free = node.free().bytes();
                 fleet.bound_only.insert(*id, slot);
@@ -331,7 +343,7 @@ impl Fleet {
         slot.set(slot.free + gone.memory.bytes(), slot.cpu_used.saturating_sub(u64::from(gone.cpu.get())));
     }
 
-    /// Places what is asked for beside what the environment has already.
+    /// Chooses a node for each of the `ask.count` new instances, and reserves their resources.
     pub fn place(&mut self, state: &State, ask: &Ask) -> Assignment {
         let mut nodes = Vec::with_capacity(ask.count as usize);
         if ask.count == 0 {
@@ -341,16 +353,18 @@ impl Fleet {
         let mut tallies = self.tallies(state, ask);
         let mut zones = self.candidates(state, ask, &tallies);
 
-        // A placement changes the order of its own node and zone only.
+        // The heap holds the best node of each zone. Take the best of them for each instance.
         let mut offers: BinaryHeap<_> = zones.iter_mut().filter_map(Zone::offer).collect();
         while nodes.len() < ask.count as usize
-            && let Some(Reverse((_, _, Rank { index, .. }))) = offers.pop()
+            && let Some(Reverse(best)) = offers.pop()
         {
+            let index = best.rank.index;
             let Tally { kept, process, env } = tallies[index];
             tallies[index] = Tally { kept: kept + 1, process: process + 1, env: env + 1 };
             self.slots[index].take(ask);
             nodes.push(self.slots[index].id);
 
+            // Only the chosen node and its zone have changed, so rank the node again and renew that zone's offer.
             let zone = &mut zones[self.slots[index].zone];
             zone.kept += 1;
             zone.nodes.extend(self.rank(index, ask, tallies[index]));
@@ -374,23 +388,24 @@ impl Fleet {
         (nodes, why.map(|why| format!("{} {why}", state.node_name(node))))
     }
 
-    /// Places as many of the requested instances on one node as fit. Returns that node once for each of them, and the
-    /// reason why the rest do not fit.
+    /// Places as many of the requested instances on `node` as fit.
+    ///
+    /// Returns a list with one entry for each placed instance, and the reason why any remaining instances do not fit.
     fn fill(&mut self, state: &State, ask: &Ask, node: NodeId) -> (Vec<NodeId>, Option<String>) {
         let Some(slot) = self.any_slot(node) else {
             let why = self.refusals.get(&node).map_or("has no agent", String::as_str);
             return (Vec::new(), Some(why.to_owned()));
         };
-        if ask.source != MemorySource::Node
-            && let Some(why) = state.sleepers_obstacle(node, ask.env, ask.count as usize)
-        {
+        let uses_sleep_pool = ask.source != MemorySource::Node;
+        if uses_sleep_pool && let Some(why) = state.sleepers_obstacle(node, ask.env, ask.count as usize) {
             return (Vec::new(), Some(why));
         }
 
         let mut nodes = Vec::new();
         let mut taken_bytes = 0;
         for count in 1..=u64::from(ask.count) {
-            // Instances that may sleep share a pool, so each costs only what it adds to those before it.
+            // Instances that can sleep share a memory pool, so their costs do not simply add up. Charge this instance
+            // the difference between the new total and the previous one.
             let total_memory = ByteSize::from_bytes(ask.memory.bytes() * count);
             let total_cost = state.memory_cost(node, ask.env, total_memory, ask.source);
             let next_instance = Ask {
@@ -398,7 +413,8 @@ impl Fleet {
                 memory: ByteSize::from_bytes(total_cost.bytes() - taken_bytes),
                 ..ask.clone()
             };
-            if let Some(why) = slot.obstacle_text(&next_instance, 0) {
+            let kept_on_node = 0;
+            if let Some(why) = slot.obstacle_text(&next_instance, kept_on_node) {
                 return (nodes, Some(why));
             }
 
@@ -460,7 +476,7 @@ impl Fleet {
         offers.sort_unstable();
 
         let mut verdicts = Vec::new();
-        for (_, _, rank) in offers {
+        for Offer { rank, .. } in offers {
             verdicts.push((self.slots[rank.index].id, None));
         }
         for (slot, tally) in self.slots.iter().zip(&tallies) {

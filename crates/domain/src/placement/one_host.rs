@@ -20,8 +20,9 @@ impl Fleet {
         }
     }
 
-    /// [`Fleet::verdicts`] for an instance of this manifest. If the environment may sleep, its host comes first, and then the
-    /// hosts that have memory for all of it.
+    /// Lists candidate nodes for an instance of `manifest`, best first, each with the reason why it cannot be used.
+    ///
+    /// This extends [`Fleet::verdicts`] to environments that sleep when idle, whose instances must all share one node.
     pub(crate) fn verdicts_for(
         &self,
         state: &State,
@@ -32,6 +33,7 @@ impl Fleet {
             return self.verdicts(state, ask);
         }
 
+        // Judge the nodes by the requirements of all processes together. Memory is checked separately below.
         let required = state.required_microvm(ask.env);
         let microvm = manifest.workloads().find_map(|(_, workload)| workload.microvm(required));
         let ask =
@@ -39,19 +41,23 @@ impl Fleet {
         let mut verdicts = self.verdicts(state, &ask);
 
         match self.home(state, ask.env, manifest) {
+            // The environment's volumes are on this node, so there is no other choice.
             Some(Home::Fixed(home)) => verdicts.retain(|(node, _)| *node == home),
+            // Prefer the node that the environment runs on. Any other node needs room for the whole environment.
             Some(Home::Current(home)) => {
                 verdicts.retain(|(node, _)| {
                     *node == home || self.has_room_for_all(state, ask.env, manifest, *node)
                 });
                 verdicts.sort_by_key(|(node, _)| *node != home);
             }
+            // Sort the nodes that have room for the whole environment to the front.
             None => verdicts
                 .sort_by_cached_key(|(node, _)| !self.has_room_for_all(state, ask.env, manifest, *node)),
         }
 
         for (node, why) in verdicts.iter_mut().filter(|(_, why)| why.is_none()) {
-            *why = state.sleepers_obstacle(*node, ask.env, 1);
+            let new_instances = 1;
+            *why = state.sleepers_obstacle(*node, ask.env, new_instances);
         }
         verdicts
     }

@@ -115,8 +115,9 @@ fn demand_of(state: &State, env: EnvId) -> Option<Demand<'_>> {
     Some(Demand { manifest: &release.manifest, counts })
 }
 
-/// Finds the processes with `spare_host` that would lack room after the loss of a host. `changed` replaces the present
-/// demand of one environment.
+/// Finds the processes with the `spare_host` option that would run out of room if one host were lost.
+///
+/// `changed` simulates a change: it gives one environment a different manifest or different replica counts.
 pub(crate) fn shortfalls(
     state: &State,
     changed: Option<(EnvId, Demand<'_>)>,
@@ -138,17 +139,18 @@ pub(crate) fn shortfalls(
         let sleeping = manifest.sleeping_processes();
         for (name, process) in manifest.processes.iter().filter(|(name, _)| !sleeping.contains(name)) {
             let count = counts.get(name).copied().unwrap_or(0);
-            // The log does not know which nodes can run microVMs, so the runtime is ignored.
+            // The state does not record which nodes can run microVMs, so ignore that requirement.
             asks.push(Ask { microvm: None, ..Ask::new(state, env, name, process, count) });
         }
     }
 
+    // Start with empty hosts, and put the running instances back where they are.
     let mut fleet = Fleet::empty(state);
     for ask in &mut asks {
         keep_running(state, &mut fleet, ask);
     }
 
-    // The missing instances are placed next, and the size of every instance is noted for its host.
+    // Place the instances that are still missing, and collect the memory sizes of all instances by host.
     let mut sizes = vec![Vec::new(); fleet.slots.len()];
     for ask in &mut asks {
         let placed = fleet.place(state, ask).nodes;

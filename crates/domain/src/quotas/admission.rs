@@ -51,18 +51,19 @@ fn is_declared(state: &State, env: EnvId, process: &Name, deploy: DeployId) -> b
     staying.count() < declared as usize * INSTANCES_PER_REPLICA
 }
 
-/// Rejects a new instance that exceeds a limit. `after` is the state with that instance.
+/// Rejects a new instance if it exceeds a quota of its app or org. `after` is the state that includes the instance.
 fn check_room(after: &State, id: InstanceId) -> Result<(), QuotaRefusal> {
     let Some(instance) = after.instances.get(&id) else { return Ok(()) };
     let Some(owner) = after.envs.get(&instance.env).and_then(|env| after.apps.get(&env.app)) else {
         return Ok(());
     };
 
-    // The limits of the app are checked first. `None` then stands for the whole org.
+    // Check the app's limits first, and then the org's, for which `app` is `None`.
     for app in [Some(&owner.name), None] {
         for (resource, limit) in after.limits(owner.org, app) {
             let holder = holder_text(after, owner.org, app);
 
+            // Memory and instance limits apply to the total. Other limits are ceilings for a single instance.
             let is_summed = matches!(resource, Resource::Memory | Resource::Instances);
             if !is_summed {
                 if let Some(declared) = further_run_above_ceiling(after, id, instance, resource, limit) {
@@ -74,7 +75,7 @@ fn check_room(after: &State, id: InstanceId) -> Result<(), QuotaRefusal> {
 
             let cost = usage::cost_of(resource, instance.memory);
             let total = usage::total(after, owner.org, app, resource).counted;
-            // The total already includes a run. It does not include a build or an undeclared replica.
+            // The total already includes one-off runs other than builds. For any other instance, add its cost.
             let is_in_total = instance.is_run && after.build(id).is_none();
             let needed = if is_in_total { total } else { total.saturating_add(cost) };
             if needed > limit {
@@ -82,6 +83,7 @@ fn check_room(after: &State, id: InstanceId) -> Result<(), QuotaRefusal> {
                 return Err(QuotaRefusal::Exceeded { holder, resource, limit, used, needed });
             }
 
+            // Previews together may use only a share of the limit.
             if after.is_preview(instance.env) {
                 let (needed, share) = usage::of_previews_and_share(after, owner.org, app, resource, limit);
                 if needed > share {

@@ -104,7 +104,7 @@ impl QuotaRefusal {
     }
 }
 
-/// Changes the limits of an org or an app. A limit below the present use is accepted, and stops no instance.
+/// Changes the quotas of an org or an app. A limit below the current usage is accepted, and stops no instances.
 pub(crate) fn decide(
     state: &State,
     command: &QuotaCommand,
@@ -113,7 +113,7 @@ pub(crate) fn decide(
     let org = command.org;
     let app = command.app.as_ref();
     let actor = context.actor;
-    state.has_org(org)?;
+    state.check_org_exists(org)?;
 
     let (is_operator, scope) = match app {
         Some(_) => (state.operates_org(actor, org), "the whole org"),
@@ -123,7 +123,7 @@ pub(crate) fn decide(
         return Err(QuotaRefusal::NotOperator { of: scope }.into());
     }
 
-    // An app may get limits before it exists. The summary says so, to reveal a misspelled name.
+    // Limits can be set for an app that does not exist yet. Mention that in the summary, in case the name is a typo.
     let mut holder = holder_text(state, org, app);
     if app.is_some_and(|app| !state.app_names.contains_key(&(org, app.clone()))) {
         holder.push_str(", which does not exist yet");
@@ -149,7 +149,7 @@ pub(crate) fn decide(
     Ok(done(vec![event], format!("changed the limits of {holder}")))
 }
 
-/// Rejects events that make the app or the org of `env` exceed a limit, or exceed it further.
+/// Rejects `events` if they push the app or org of `env` over a quota, or further over one that it already exceeds.
 pub(crate) fn check(
     before: &State,
     env: EnvId,
@@ -165,7 +165,7 @@ pub(crate) fn check(
     let adds_instances = events.iter().any(|event| adds_instances(before, event));
     let sets_caps = events.iter().any(|event| matches!(event, Event::CapSet { .. }));
 
-    // The limits of the app are checked first. `None` then stands for the whole org.
+    // Check the app's limits first, and then the org's, for which `app` is `None`.
     for app in [Some(&owner.name), None] {
         for (resource, limit) in before.limits(owner.org, app) {
             if resource == Resource::ImageSpace {
@@ -173,6 +173,7 @@ pub(crate) fn check(
             }
             let holder = holder_text(before, owner.org, app);
 
+            // A limit that does not apply to the total is a ceiling for each process.
             if !Resource::SUMMED.contains(&resource) {
                 if let Some((process, declared)) = above_ceiling(before, &after, env, resource, limit) {
                     return Err(QuotaRefusal::Ceiling { holder, resource, limit, process, declared }.into());
@@ -182,8 +183,9 @@ pub(crate) fn check(
 
             let old = usage::total(before, owner.org, app, resource);
             let new = usage::total(&after, owner.org, app, resource);
-            // A raised cap counts at once, but a lowered one only when its host has applied it. So a request with both
-            // can raise what is counted without raising what is declared.
+
+            // `declared` is what the settings ask for. `counted` also includes memory that hosts have not given back
+            // yet after a cap was lowered. So raising one cap while lowering another can increase `counted` alone.
             let grows = new.declared > old.declared || (sets_caps && new.counted > old.counted);
             if grows && new.counted > limit {
                 let used = old.counted;
@@ -198,7 +200,7 @@ pub(crate) fn check(
                 }
             }
 
-            // Instances of earlier deploys that are still stopping hold memory too, up to a multiple of the limit.
+            // `held` also includes old instances that are still stopping. It may reach a multiple of the limit.
             let held_limit = limit.max(old.declared).saturating_mul(HELD_FACTOR);
             if (grows || adds_instances) && new.held > held_limit {
                 return Err(QuotaRefusal::StillHeld { holder, resource, limit, held: new.held }.into());

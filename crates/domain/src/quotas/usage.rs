@@ -78,7 +78,7 @@ fn envs_of(state: &State, org: OrgId) -> impl Iterator<Item = (&Name, EnvId, &En
     })
 }
 
-/// Computes how much of a resource one environment declares, is charged for, and holds.
+/// Computes one environment's usage of a resource, for checks against quotas.
 fn of_env(state: &State, id: EnvId, env: &Environment, resource: Resource) -> Usage {
     if resource == Resource::VolumeSpace {
         return volume_space(state, id);
@@ -88,7 +88,7 @@ fn of_env(state: &State, id: EnvId, env: &Environment, resource: Resource) -> Us
     let mut held = 0;
     let mut above_new_caps = 0;
     for (instance_id, instance) in state.instances_of(id) {
-        // A tenant is not charged for instances on a lost node, or for those that still wait for a hand-over.
+        // Skip instances that have stopped, are on an unreachable node, or are still waiting for their volumes.
         let is_waiting = state.predecessors.contains_key(&instance_id);
         if !instance.holds_memory() || !state.is_reachable(instance.node) || is_waiting {
             continue;
@@ -96,10 +96,10 @@ fn of_env(state: &State, id: EnvId, env: &Environment, resource: Resource) -> Us
 
         let cost = cost_of(resource, instance.memory);
         held += cost;
-        // An instance whose cap was lowered holds the difference until its host has applied the new cap.
+        // After its cap was lowered, an instance keeps the extra memory until its host has applied the new cap.
         above_new_caps += cost.saturating_sub(cost_of(resource, state.settled_memory(instance)));
 
-        // After a failed deploy, the instances of both releases keep running.
+        // A failed deploy can leave instances of both the old and the new release running.
         let is_live_replica = instance.is_live() && !instance.is_run;
         let is_of_earlier_deploy = env.is_unsettled() && Some(instance.deploy) != env.rolling;
         if is_live_replica && is_of_earlier_deploy {
@@ -113,7 +113,8 @@ fn of_env(state: &State, id: EnvId, env: &Environment, resource: Resource) -> Us
     let runs = run_costs(state, id, resource);
     let largest_task = largest_deploy_task(state, id, env).map_or(0, |memory| cost_of(resource, memory));
 
-    // The tasks of a deploy run one at a time in the room for its extra instances, so they do not add to the replicas.
+    // A deploy's tasks, such as migrations, use the headroom that is reserved for rolling out its replicas. So take
+    // the maximum instead of the sum.
     let declared = replicas.max(runs.of_deploys).max(largest_task);
     let counted = (declared + above_new_caps).max(left_by_failures);
     Usage { declared: declared + runs.others, counted: counted + runs.others, held }
@@ -136,16 +137,18 @@ struct RunCosts {
     others: u64,
 }
 
+/// Sums up how much of a resource the one-off runs of an environment use.
 fn run_costs(state: &State, env: EnvId, resource: Resource) -> RunCosts {
     let required = state.required_microvm(env);
 
     let mut costs = RunCosts::default();
     for (id, run) in state.runs.of(env) {
-        // A build takes all that is left. If it counted, every deploy would be refused while it runs.
+        // Skip builds. A build takes all remaining quota, so counting it would block every deploy while it runs.
         if run.of.build.is_some() {
             continue;
         }
-        // Runs count from their creation to their end. A run whose host was silent counts again when that host is back.
+
+        // Skip finished runs. A run that was given up because its host was offline counts again if the host returns.
         let is_running = state
             .instances
             .get(&id)
@@ -175,9 +178,12 @@ fn largest_deploy_task(state: &State, id: EnvId, env: &Environment) -> Option<By
     tasks.filter_map(|name| Some(manifest.workload(name)?.host_memory(required))).max()
 }
 
-/// Computes the volume space of an environment. A volume counts from when a deploy declares it until it is deleted. A
-/// user's snapshot counts as much as its volume, because it can grow to that size.
+/// Computes the disk space that the volumes of an environment count against its quota.
+///
+/// A volume counts from the moment a deploy declares it. Each snapshot taken by a user counts with the full size of its
+/// volume, because it can grow that large.
 fn volume_space(state: &State, env: EnvId) -> Usage {
+    // Collect the sizes that the manifests declare, by volume name and replica.
     let mut planned = BTreeMap::<(&Name, u32), u64>::new();
     for (release, Demand { manifest, counts }) in state.demands_by_release(env) {
         for volume in &manifest.volumes {
@@ -188,7 +194,7 @@ fn volume_space(state: &State, env: EnvId) -> Usage {
         }
     }
 
-    // A name has several copies while its volume is restored or moved.
+    // Collect the sizes of existing volumes. A volume has several copies while it is being restored or moved.
     let mut copies = BTreeMap::<(&Name, u32), Vec<u64>>::new();
     let mut snapshot_bytes = 0;
     for (_, volume) in state.volumes.of_env(env) {
@@ -212,13 +218,13 @@ fn volume_space(state: &State, env: EnvId) -> Usage {
         snapshot_bytes = size.saturating_mul((taken + waiting) as u64).saturating_add(snapshot_bytes);
     }
 
-    // The planned volumes that are left do not exist yet.
+    // Add the volumes that are declared but do not exist yet.
     for (key, size) in planned {
         copies.entry(key).or_default().push(size);
     }
     let counted = copies.values().flatten().copied().fold(snapshot_bytes, u64::saturating_add);
 
-    // The smallest extra copy of each name is not declared use, so that a volume can be restored or moved at the quota.
+    // Leave one extra copy of each volume out of `declared`, so that a restore or move works even at the quota.
     let extra_copies: u64 =
         copies.values().filter(|sizes| sizes.len() > 1).filter_map(|sizes| sizes.iter().min()).sum();
     Usage { declared: counted.saturating_sub(extra_copies), counted, held: 0 }

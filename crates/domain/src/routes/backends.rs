@@ -57,42 +57,40 @@ pub(crate) fn declared<'a>(
         .find(|declared| declared.leads_to(process) && declared.key().as_ref() == Some(&route.matches))
 }
 
-/// How a route speaks to a process of a release, if that has a port for it.
+/// Returns the port and protocol with which `route` reaches the instances of `process` in `release`.
 ///
-/// An instance is spoken to as its own release declared it: the route takes a new port name or
-/// protocol at cutover only, and until then instances of both releases answer through it. A release
-/// that does not lead this route to this process is taken to listen as the route says now, unless
-/// it has TLS on that port where the route needs plain HTTP, or the reverse.
+/// During a deploy, one route serves instances of two releases, which may listen on different ports. Returns `None`
+/// if this release has no suitable port.
 pub(crate) fn backend_protocol(release: &Release, process: &Name, route: &Route) -> Option<BackendProtocol> {
     let manifest = &release.manifest;
-    let own = declared(release, process, route);
-    if own.is_none()
-        && manifest.routes.iter().any(|other| other.leads_to(process) && is_opposite(other, route))
-    {
+    let process_spec = manifest.processes.get(process)?;
+
+    // If the release declares this route, use its own settings.
+    if let Some(declared_route) = declared(release, process, route) {
+        let port_name = declared_route.port.as_ref()?;
+        let version = version_of(manifest, process, port_name);
+        return Some(BackendProtocol {
+            port: process_spec.port_number(port_name)?,
+            proxy_protocol: declared_route.proxy_protocol,
+            version,
+        });
+    }
+
+    // Otherwise use the route's current settings. That cannot work if the release speaks TLS on the port and the
+    // route speaks plain HTTP, or the reverse.
+    let has_tls_mismatch =
+        manifest.routes.iter().any(|other| other.leads_to(process) && is_opposite(other, route));
+    if has_tls_mismatch {
         return None;
     }
 
-    let declared = manifest.processes.get(process)?;
-    match own {
-        Some(own) => {
-            let name = own.port.as_ref()?;
-            let version = version_of(manifest, process, name);
-            Some(BackendProtocol {
-                port: declared.port_number(name)?,
-                proxy_protocol: own.proxy_protocol,
-                version,
-            })
-        }
-        None => {
-            let name = route.port.as_ref()?;
-            let version = version_of(manifest, process, name);
-            Some(BackendProtocol {
-                port: declared.port(name)?.port,
-                proxy_protocol: route.proxy_protocol,
-                version,
-            })
-        }
-    }
+    let port_name = route.port.as_ref()?;
+    let version = version_of(manifest, process, port_name);
+    Some(BackendProtocol {
+        port: process_spec.port(port_name)?.port,
+        proxy_protocol: route.proxy_protocol,
+        version,
+    })
 }
 
 /// Whether two routes lead to the same port, and one needs TLS there while the other needs plain HTTP.

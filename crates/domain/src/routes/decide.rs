@@ -35,10 +35,7 @@ pub(crate) struct RouteRequest<'a> {
     pub(crate) kind: DeployKind,
 }
 
-/// Returns the events that create the routes of a manifest which its environment does not have yet.
-///
-/// Existing routes are not checked again. They get new allowed ranges and passwords at once, so that no new instance
-/// serves a client that its release excludes.
+/// Returns the events that create the manifest's new routes and update the access rules of its existing ones.
 pub(crate) fn new_routes(
     state: &State,
     request: RouteRequest<'_>,
@@ -51,16 +48,19 @@ pub(crate) fn new_routes(
     let mut events = Vec::new();
     for (index, declared) in manifest.routes.iter().enumerate() {
         let Some(key) = declared.key() else { continue };
+
+        // If the environment already has this route, apply the manifest's address ranges and password right away.
+        // Otherwise a new instance could serve clients that its release excludes.
         if let Some(&route) = state.route_keys.get(&key)
-            && let Some(own) = state.routes.get(&route)
-            && own.env == env
+            && let Some(existing) = state.routes.get(&route)
+            && existing.env == env
         {
             let rules = RouteRules {
-                allow_from: declared.allow_from.clone().or_else(|| own.rules.allow_from.clone()),
-                basic_auth: declared.basic_auth.clone().or_else(|| own.rules.basic_auth.clone()),
-                ..own.rules.clone()
+                allow_from: declared.allow_from.clone().or_else(|| existing.rules.allow_from.clone()),
+                basic_auth: declared.basic_auth.clone().or_else(|| existing.rules.basic_auth.clone()),
+                ..existing.rules.clone()
             };
-            if rules != own.rules {
+            if rules != existing.rules {
                 events.push(Event::RouteRulesSet { route, rules });
             }
             continue;
@@ -72,7 +72,7 @@ pub(crate) fn new_routes(
             .and_then(|()| check_free(state, org, env, &key))
             .and_then(|()| owners::check(state, org, env, &label, &key));
 
-        // An operator may roll back or restart with a reserved port or name. Edges then show that route as closed.
+        // Operators may roll back or restart a release even if its port or host name has become reserved.
         let may_use_reserved = kind != DeployKind::Apply && is_privileged(state, context.actor);
         if check_result.is_ok() && !may_use_reserved {
             check_result = check_reserved(state, ports, context, index, &key);
@@ -80,7 +80,7 @@ pub(crate) fn new_routes(
 
         match check_result {
             Ok(()) => {}
-            // A restart or an undelete goes on without a route that the environment may no longer have.
+            // A restart does not fail because a route is no longer available. It continues without that route.
             Err(_) if kind == DeployKind::Restart => continue,
             Err(rejection) => return Err(rejection),
         }
@@ -164,34 +164,35 @@ pub(crate) fn changed_routes(state: &State, env: EnvId, manifest: &Manifest) -> 
     events
 }
 
-/// What a failed deploy takes back: the routes that the `serving` release does not declare. Instances of both releases may
-/// be left, so the allowed ranges of both hold, and a password of either. If both have one, that of the serving
-/// release returns.
+/// Returns the events that revert an environment's routes to the `serving` manifest after a failed deploy.
 pub(crate) fn reverted_routes(state: &State, env: EnvId, serving: &Manifest) -> Vec<Event> {
-    let declared: BTreeMap<RouteMatch, &Declared> =
+    let serving_routes: BTreeMap<RouteMatch, &Declared> =
         serving.routes.iter().filter_map(|route| Some((route.key()?, route))).collect();
+
     let mut events = Vec::new();
     for (route, current) in state.routes_of(env) {
-        let is_open = !current.rules.is_restricted();
-        match declared.get(&current.matches) {
-            Some(own) => {
-                let rules = RouteRules {
-                    allow_from: current.rules.allow_from.clone().or_else(|| own.allow_from.clone()),
-                    basic_auth: own.basic_auth.clone().or_else(|| current.rules.basic_auth.clone()),
-                    ..current.rules.clone()
-                };
-                if rules != current.rules {
-                    events.push(Event::RouteRulesSet { route, rules });
-                }
+        if let Some(declared) = serving_routes.get(&current.matches) {
+            // Instances of both releases may still be running, so keep a restriction that either of them has. If both
+            // have a password, go back to the serving release's.
+            let rules = RouteRules {
+                allow_from: current.rules.allow_from.clone().or_else(|| declared.allow_from.clone()),
+                basic_auth: declared.basic_auth.clone().or_else(|| current.rules.basic_auth.clone()),
+                ..current.rules.clone()
+            };
+            if rules != current.rules {
+                events.push(Event::RouteRulesSet { route, rules });
             }
-            None => {
-                let has_wider_route = declared
-                    .iter()
-                    .any(|(key, wider)| wider.process == current.process && key.covers(&current.matches));
-                if is_open || !has_wider_route {
-                    events.push(Event::RouteRemoved { route });
-                }
-            }
+            continue;
+        }
+
+        // The failed deploy added this route. Remove it, unless its requests would then bypass its restrictions by
+        // reaching the same process through a wider route.
+        let has_wider_route = serving_routes
+            .iter()
+            .any(|(key, wider)| wider.process == current.process && key.covers(&current.matches));
+        let must_keep = current.rules.is_restricted() && has_wider_route;
+        if !must_keep {
+            events.push(Event::RouteRemoved { route });
         }
     }
     events

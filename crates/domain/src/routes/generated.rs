@@ -138,12 +138,12 @@ impl<'a> Names<'a> {
         routes.filter_map(|route| KnownRoute::new(route.key()?, route.process.as_ref())).collect()
     }
 
-    /// Chooses the process that gets the short name.
+    /// Chooses the process that gets the app's short host name, which does not include a process name.
     ///
-    /// The process that had it keeps it for as long as the manifest has that process. Otherwise it goes to `web`, or to
-    /// the first process that needs a name. A process that already has its long name never gets it.
+    /// The process that had the short name before keeps it. Otherwise it goes to `web`, or else to the first process
+    /// that needs a host name. A process that already has a long host name is never chosen.
     fn first_process(&self, manifest: &Manifest) -> Option<String> {
-        // Only the first org has short names.
+        // `org` is set if host names must include the org's name. Such orgs have no short names.
         if self.org.is_some() {
             return None;
         }
@@ -158,6 +158,7 @@ impl<'a> Names<'a> {
             return None;
         }
 
+        // Collect the generated routes of this environment, leaving out those that the manifest names explicitly.
         let mut current = self.current_routes();
         let mut earlier = self.earlier_routes();
         current.retain(|route| !route.is_written_in(manifest));
@@ -166,18 +167,23 @@ impl<'a> Names<'a> {
         // A site is a route for a whole host. Routes for paths such as `/api` count only if there is no site.
         let has_site = hostless_routes(manifest).any(|route| route.path.is_root());
 
-        // Among the routes that had the label, one below the present domain is preferred, and then a site.
-        let holder = current
+        // Look for the previous holder. Prefer a route under the current domain, and then a route for a whole host.
+        let previous_holder = current
             .iter()
             .chain(&earlier)
             .filter(|route| route.has_label(&short_label) && (route.path.is_root() || !has_site))
             .filter(|route| manifest.processes.contains_key(route.process))
             .filter(|route| !self.has_long_name(route.process.as_str(), &current))
-            .min_by_key(|route| (route.host != short_host, !route.path.is_root()));
-        if let Some(holder) = holder {
+            .min_by_key(|route| {
+                let has_other_domain = route.host != short_host;
+                let has_path = !route.path.is_root();
+                (has_other_domain, has_path)
+            });
+        if let Some(holder) = previous_holder {
             return Some(holder.process.to_string());
         }
 
+        // There is no previous holder, so take the main process if it qualifies, or else the first one that does.
         hostless_routes(manifest)
             .filter(|route| route.path.is_root() || !has_site)
             .map(process_name)
@@ -231,15 +237,16 @@ impl<'a> Names<'a> {
         Ok(warnings)
     }
 
-    /// Gives a generated host to each route that has none. Returns a warning for each address that passes to another
-    /// process.
+    /// Generates a host name for each route that has none.
+    ///
+    /// Returns a warning for each address that will lead to a different process than before.
     fn fill_hosts(&self, manifest: &mut Manifest, images: &Pins) -> Result<Vec<String>, Rejection> {
         let completed = manifest.with_image_defaults(images)?;
         let first_process = self.first_process(&completed);
         let first_process = first_process.as_deref();
 
+        // A site is a route for a whole host. Collect the paths that are already taken on each site's host.
         let sites: Vec<&Route> = hostless_routes(&completed).filter(|route| route.path.is_root()).collect();
-        // These paths are in use on the host of each site.
         let mut site_paths = BTreeSet::new();
         for route in hostless_routes(&completed).filter(|route| has_site(route, &sites)) {
             site_paths.insert((&route.process, &route.path));
@@ -255,15 +262,15 @@ impl<'a> Names<'a> {
                 continue;
             }
 
-            // If several routes have the same process and path, those to other ports than the first get the port in
-            // their name.
+            // Routes with the same process and path need different hosts if they lead to different ports. All ports
+            // but the first are therefore included in the host name.
             let port = port_number(&completed, completed_route);
             let first_port =
                 *first_ports.entry((&completed_route.process, &completed_route.path)).or_insert(port);
             let port_in_name = if port == first_port { None } else { port };
             route.host = Some(self.host_of(&route, first_process, port_in_name));
 
-            // A process that has only paths, such as `/api`, gets them on the host of the first site.
+            // If the process only has paths such as `/api`, serve them on the first site's host where possible.
             if !has_site(&route, &sites)
                 && let Some(site) = sites.first()
             {
@@ -279,7 +286,7 @@ impl<'a> Names<'a> {
                 warnings.extend(self.handover_warning(&route));
                 manifest.routes.push(route);
             } else if let Some(first) = manifest.routes.iter_mut().find(|first| first.key() == key) {
-                // A duplicate is left out, as when a preview merges the routes of several hosts. Its password is kept.
+                // Drop the duplicate route, but keep its password so that the merged route stays protected.
                 if first.basic_auth.is_none() {
                     first.basic_auth = route.basic_auth;
                 }

@@ -76,6 +76,7 @@ impl Route {
 }
 
 impl State {
+    /// Applies an event that creates, changes or removes the route `id`.
     pub(crate) fn apply_route(&mut self, envelope: &Envelope, id: RouteId) {
         match envelope.event.clone() {
             Event::RouteRequested { env, matches, process, port, proxy_protocol, .. } => {

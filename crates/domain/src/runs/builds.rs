@@ -150,7 +150,7 @@ pub(super) fn start(
     Ok(done(target.events, format!("started a build for {label}")).with_env(target.app, target.env))
 }
 
-/// Places a build with as much of `limits.memory` as the node and the quotas have room for.
+/// Places a build on a node, with as much memory as the node and the quotas allow, up to `limits.memory`.
 pub(super) fn place(
     state: &State,
     (id, run): (InstanceId, &Run),
@@ -174,6 +174,7 @@ pub(super) fn place(
         address: address_of(node.prefix, id),
     };
 
+    // Try decreasing memory sizes until one fits both the node and the quotas.
     let mut quota_refusal = None;
     let largest_cap = limits.memory.min(node.free());
     for memory in sizes(largest_cap) {
@@ -190,7 +191,7 @@ pub(super) fn place(
         }
     }
 
-    // If a quota has refused every size that fits the node, the build is withdrawn so that its user learns why.
+    // No size worked. If a quota was the reason, cancel the build so that the user sees why.
     match quota_refusal {
         Some(refusal) => Ok(vec![super::withdrawn(id, &refusal.to_string())]),
         None => Err(Rejection::NoMemory {

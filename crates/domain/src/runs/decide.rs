@@ -22,7 +22,7 @@ const OPEN_RUNS_MAX: usize = 32;
 /// Bytes of the command of a run.
 const COMMAND_BYTES: usize = 16 << 10;
 
-/// Decides a command about runs.
+/// Decides a command about runs, which are one-off executions of a task, a command or a build.
 pub(crate) fn decide(state: &State, command: &RunCommand, context: &Context) -> Result<Decision, Rejection> {
     let events = match command {
         RunCommand::Start { env, name, command, timeout, attached, volumes } => {
@@ -124,8 +124,9 @@ fn find(state: &State, id: InstanceId) -> Result<&Run, Rejection> {
     state.runs.get(id).ok_or_else(|| missing(format!("run {id}")))
 }
 
-/// Describes the first attempt at a run of a task or a process, and returns the task too if it is one. The cause
-/// decides which release declares it.
+/// Builds the record for the first attempt at running the task or process `name`.
+///
+/// `cause` determines the release in which `name` is looked up. If `name` is a task, its definition is returned too.
 fn first_attempt<'a>(
     state: &'a State,
     env: EnvId,
@@ -184,7 +185,8 @@ struct StartOptions<'a> {
     volumes: Option<RunVolumes>,
 }
 
-/// Creates a run that a user has asked for: of a task, or of a command in the workload of a task or a process.
+/// Starts a run at a user's request. It executes the task `name`, or a custom command with the image and settings of
+/// the task or process `name`.
 fn start(
     state: &State,
     env: EnvId,
@@ -207,7 +209,7 @@ fn start(
         return Err(Rejection::Invalid { what: "the timeout".to_owned(), why: "must be 1s to 7d" });
     }
 
-    // A run with its own command is exempt from the task's rule against overlapping runs.
+    // A task's rule against overlapping runs does not apply to custom commands.
     let has_command = !command.is_empty();
     let task_to_run = if has_command { None } else { task };
     state.check_open_runs(env, name, task_to_run)?;
@@ -219,9 +221,10 @@ fn start(
         new.volumes = volumes;
     }
 
+    // The run may be able to borrow the volumes of a process.
     if let Some(loan) = Loan::of(&new, &state.releases[&new.release].manifest) {
-        // The user has to choose whether the command gets the volumes. With them the process stops, and without them
-        // what the command writes is lost.
+        // For a custom command, the user must say whether to mount them. Mounting them stops the process, and without
+        // them anything that the command writes is lost.
         if has_command && volumes.is_none() {
             let process = loan.lender.process.clone();
             let record = &state.envs[&env];
@@ -306,8 +309,9 @@ fn not_waiting_for(deploy: DeployId, task: &Name) -> Rejection {
     conflict(format!("deploy {deploy}"), format!("not waiting for {task}"), "run it")
 }
 
-/// Creates the scheduled run of a task that is due, or its retry. Instants that came too long ago are recorded as
-/// missed.
+/// Creates the next run of a scheduled task, if a retry or a scheduled time is due.
+///
+/// Scheduled times that are too far in the past, or at which the task may not start, are recorded as missed.
 fn schedule(state: &State, env: EnvId, name: &Name, context: &Context) -> Result<Vec<Event>, Rejection> {
     if let Some(failed) = state.retry_due(env, name) {
         let (new, _) = first_attempt(state, env, name, Cause::Schedule(context.now))?;

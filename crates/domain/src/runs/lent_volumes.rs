@@ -54,12 +54,14 @@ impl<'a> Loan<'a> {
         Ok(())
     }
 
-    /// Finds the instances that must stop for the run to get the volumes on this node. Rejects the node if the run
-    /// cannot get them there now.
+    /// Returns the instances that must stop before the run can borrow their volumes on `node`.
+    ///
+    /// Fails if the run cannot get the volumes on that node now.
     pub(crate) fn predecessors(self, state: &State, node: NodeId) -> Result<Predecessors, Rejection> {
         let ReplicaSlot { env, manifest, process, .. } = self.lender;
 
-        // During a deploy, any other run has the old release, while the data may already be migrated for the new one.
+        // During a deploy, only the deploy's own tasks may borrow volumes. Other runs would use the old release on data
+        // that may already have been migrated.
         let is_deploying = state.envs.get(&env).is_some_and(|env| env.rolling.is_some());
         if is_deploying && self.cause != Cause::Deploy {
             return Err(conflict(format!("process {process}"), "being deployed", "lend its volumes yet"));
@@ -86,28 +88,28 @@ impl<'a> Loan<'a> {
 
         let mut blockers = self.lender.blockers(state)?;
         blockers.extend(self.sharer().blockers(state)?);
-        // Instances from before the process had volumes keep serving.
+        // Older instances that have no volumes are not in the way, and keep serving.
         blockers.retain(|id| state.has_volumes(*id));
         blockers.sort();
         blockers.dedup();
 
-        // The run takes over the memory of an instance that stops for it, if both have it from the same source.
+        // The run can reuse the memory of an instance that stops for it, if both draw on the same memory pool.
         let source = MemorySource::of_run(manifest);
         let candidate = self.lender.predecessors(state, &blockers, node).memory_of;
-        let memory_of =
+        let memory_donor =
             candidate.filter(|id| blockers.contains(id) && source.is_shared_with(&state.instances[id]));
-        let credit = memory_of.map_or(0, |id| state.instances[&id].memory.bytes());
+        let reused_bytes = memory_donor.map_or(0, |id| state.instances[&id].memory.bytes());
 
         let required = state.required_microvm(env);
         let run_bytes =
             manifest.workload(self.name).map_or(0, |workload| workload.host_memory(required).bytes());
-        let increase = ByteSize::from_bytes(run_bytes.saturating_sub(credit));
+        let increase = ByteSize::from_bytes(run_bytes.saturating_sub(reused_bytes));
         let wanted = state.memory_cost(node, env, increase, source);
         let free = state.nodes[&node].free();
         if free < wanted {
             return Err(Rejection::NoMemory { node: state.node_name(node), free, wanted });
         }
-        Ok(Predecessors { awaited: blockers, memory_of })
+        Ok(Predecessors { awaited: blockers, memory_of: memory_donor })
     }
 
     /// The events that place the run with its volumes. In a first deploy they create the volumes.

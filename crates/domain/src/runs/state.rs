@@ -70,7 +70,7 @@ impl Run {
         self.of.name == other.name && discriminant(&self.of.cause) == discriminant(&other.cause)
     }
 
-    /// Turns the specification of its workload into its own. It serves nothing.
+    /// Adapts the instance specification of a task or process for this one-off run.
     pub(crate) fn specify(&self, spec: &mut InstanceSpec) {
         spec.run = Some(RunSpec {
             timeout: self.of.timeout,
@@ -78,15 +78,18 @@ impl Run {
             attached: self.of.attached,
             builds_for: self.of.build.map(|_| self.of.env),
         });
+
+        // A run serves no traffic, so it has no ports and no health check.
         spec.ports.clear();
         spec.routed.clear();
         spec.health = None;
         spec.stable = None;
+
         if self.of.command.is_empty() {
             return;
         }
 
-        // A user's command is literal.
+        // Escape the user's command, so that no part of it is expanded as a reference to a secret.
         let mut words = self.of.command.clone();
         if !spec.secret_names.is_empty() {
             for word in &mut words {
@@ -94,7 +97,8 @@ impl Run {
             }
         }
 
-        // Behind the image's entry point, unless the workload has replaced that.
+        // Pass the words as arguments to the image's entry point. If the manifest overrides the entry point, replace
+        // that override instead.
         if spec.command.is_empty() {
             spec.args = words;
         } else {
@@ -222,12 +226,15 @@ impl State {
             && self.task_of(run).is_some_and(|task| run.of.attempt <= task.retries)
     }
 
+    /// Applies an event about a one-off run, or about the alert of a scheduled task.
     pub(crate) fn apply_run(&mut self, envelope: &Envelope, event: &RunEvent) {
         match event {
             RunEvent::Created { run, new } => {
-                // Earlier runs of the same task and kind of cause are not retried any more.
+                // The new run supersedes earlier runs of the same kind, so those are no longer retried.
                 self.runs.replace(new.env, |earlier| earlier.is_like(new));
                 self.add_run(envelope, *run, new);
+
+                // Move the task's schedule past this time, unless the run is only a retry.
                 if let Cause::Schedule(instant) = new.cause
                     && new.attempt == 1
                 {
@@ -294,7 +301,7 @@ impl State {
 
     /// Applies an agent's report to a run. Returns whether the report is also to be applied to the run's instance.
     pub(crate) fn apply_run_change(&mut self, envelope: &Envelope, id: InstanceId, change: &Change) -> bool {
-        // An instance that has stopped has only its collection left to report.
+        // Once the instance has stopped, ignore all reports except the one that it has been cleaned up.
         let is_collected = *change == Change::Collected;
         let has_stopped = self.instances.get(&id).is_none_or(|instance| !instance.holds_memory());
         if has_stopped {

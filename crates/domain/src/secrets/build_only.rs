@@ -10,7 +10,7 @@ use crate::{
     state::{SecretValue, State},
 };
 
-/// Rejects events after which the release that an environment is to run names a secret for builds only.
+/// Rejects a deploy or a change of secrets if the environment's release would then use a build-only secret at runtime.
 pub(crate) fn check(before: &State, events: &[Event], context: &Context) -> Result<(), SecretRefusal> {
     let changed = events.iter().find_map(|event| match event {
         Event::DeployStarted { env, .. } | Event::Secrets(SecretEvent::VersionMade { env, .. }) => Some(*env),
@@ -18,11 +18,13 @@ pub(crate) fn check(before: &State, events: &[Event], context: &Context) -> Resu
     });
     let Some(env) = changed else { return Ok(()) };
 
+    // Applying the events is expensive, so skip the check if no build-only secrets are involved.
     let versions = before.secrets.bundles.get(&env).into_iter().flat_map(|bundle| bundle.versions.values());
-    let had_any = versions.flat_map(|version| version.values.values()).any(SecretValue::is_for_builds);
-    let gets_any =
+    let had_build_secrets =
+        versions.flat_map(|version| version.values.values()).any(SecretValue::is_for_builds);
+    let adds_build_secrets =
         events.iter().any(|event| matches!(event, Event::Secrets(event) if event.marks_for_builds()));
-    if !had_any && !gets_any {
+    if !had_build_secrets && !adds_build_secrets {
         return Ok(());
     }
 
@@ -33,7 +35,9 @@ pub(crate) fn check(before: &State, events: &[Event], context: &Context) -> Resu
 
     let needed = release.manifest.needed_secrets();
     for (name, value) in &current.values {
-        if value.is_for_builds() && (needed.contains(name) || release.workloads().places(name)) {
+        let is_used_at_runtime =
+            value.is_for_builds() && (needed.contains(name) || release.workloads().places(name));
+        if is_used_at_runtime {
             let env = after.env_label(env);
             return Err(SecretRefusal::ForBuildsOnly { env, release: release.number, name: name.clone() });
         }

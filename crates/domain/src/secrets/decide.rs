@@ -62,7 +62,9 @@ struct SecretsUpdate<'a> {
     details: &'a VersionDetails,
 }
 
-/// Checks an update of secrets. Returns the names that the next version has, and the events that create that version.
+/// Validates an update of an environment's secrets.
+///
+/// Returns the names of all secrets in the new version, and the events that create that version.
 fn next_version(
     state: &State,
     env: EnvId,
@@ -71,7 +73,8 @@ fn next_version(
     let SecretsUpdate { base, key, set, unset, details } = update;
     check_env_exists(state, env)?;
 
-    // The values were sealed for the version after `base`. The update must bring a data key only if there is none yet.
+    // The caller encrypted the values for the version after `base`, and sent a new key only if there was none. If
+    // either assumption is no longer true, another update has come first.
     let bundle = state.secrets.bundles.get(&env);
     let newest = bundle.map_or(0, |bundle| bundle.newest());
     let has_exactly_one_key = matches!((bundle, key), (Some(_), None) | (None, Some(_)));
@@ -98,6 +101,8 @@ fn next_version(
 
     let names: BTreeSet<SecretKey> = sizes.into_keys().cloned().collect();
     check_required(state, env, &names)?;
+
+    // An apply may reuse values that were rolled back. Their authors must be able to read the config namespaces.
     if let Some(bundle) = bundle
         && let VersionDetails::Apply { reused, .. } = details
     {
@@ -151,8 +156,9 @@ fn prepare(state: &State, preparation: &Preparation, context: &Context) -> Resul
     Ok(roll_out(state, env, base + 1, &names, events, context))
 }
 
-/// Rolls a release back together with its secrets. The version that undoes their changes comes first, so that the
-/// deploy of the rollback gives it to its instances.
+/// Rolls back a release together with the changes to its secrets.
+///
+/// The new version of the secrets is created first, so that the rollback's instances start with it.
 fn roll_back_release(
     state: &State,
     env: EnvId,
@@ -185,7 +191,7 @@ fn roll_back_release(
 
     let decision = deploys::decide(&after, rollback, context)?;
     if decision.events.is_empty() {
-        // The release stays, so only the values change.
+        // The release is already deployed, so only the secrets have to be rolled out.
         let names: BTreeSet<SecretKey> = sizes.into_keys().cloned().collect();
         return Ok(roll_out(&after, env, version, &names, events, context));
     }
@@ -253,7 +259,9 @@ fn release_of(state: &State, deploy: DeployId) -> Option<(ReleaseId, &Arc<Releas
     Some((id, state.releases.get(&id)?))
 }
 
-/// Rolls a new version out, with the deploy that waited for it or with a new one.
+/// Appends the events that roll out a new version of an environment's secrets. `names` lists its secrets.
+///
+/// A deploy that was waiting for these secrets continues. If there is none, the running release is deployed again.
 fn roll_out(
     state: &State,
     env: EnvId,
@@ -276,8 +284,9 @@ fn roll_out(
         } else {
             format!("a deploy still waits for {}", SecretKey::list(&still_missing))
         }
-    } else if let Some((id, release)) = running {
-        deploy = Some(start(state, env, id, &release.manifest, DeployKind::Secrets, &mut events, context));
+    } else if let Some((release_id, release)) = running {
+        deploy =
+            Some(start(state, env, release_id, &release.manifest, DeployKind::Secrets, &mut events, context));
         format!("rolling it out to the instances of release {}", release.number)
     } else {
         "the next deploy will use it".to_owned()
@@ -291,7 +300,7 @@ fn roll_out(
     Decision { events, done: Done { summary, app, env: Some(env), deploy, ..Done::default() } }
 }
 
-/// Makes a new version with the values of an earlier one, and rolls it out.
+/// Rolls an environment's secrets back, by creating and rolling out a new version with the values of version `to`.
 fn roll_back(state: &State, env: EnvId, to: Option<u32>, context: &Context) -> Result<Decision, Rejection> {
     check_env_exists(state, env)?;
     let Some(bundle) = state.secrets.bundles.get(&env) else {

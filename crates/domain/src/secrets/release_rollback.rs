@@ -34,7 +34,7 @@ pub struct Undo {
 }
 
 impl Undo {
-    /// Works out which values the rollback of an environment to a release restores, removes and keeps.
+    /// Determines which secrets are restored, removed or kept when an environment is rolled back to `release`.
     ///
     /// # Errors
     /// The environment does not exist, or the values to restore are no longer stored.
@@ -57,6 +57,7 @@ impl Undo {
             }
         };
 
+        // Collect the secrets that the target release or the serving release needs. They are never removed.
         let mut needed = BTreeSet::new();
         if let Some(target) = state.releases.get(&release) {
             needed.extend(target.manifest.needed_secrets());
@@ -65,25 +66,27 @@ impl Undo {
             needed.extend(serving.manifest.needed_secrets());
         }
 
-        let unfinished_deploys = Attempt::of(state, record);
+        let unfinished_deploys = UnfinishedDeploys::of(state, record);
         let newest = bundle.newest();
         let names: BTreeSet<&SecretKey> =
             bundle.versions.values().flat_map(|version| version.values.keys()).collect();
         for name in names.into_iter().filter(|name| !state.is_database_login(env, name)) {
-            // Each value comes from the requested version, or else from before the deploys that have not succeeded.
+            // Take the value from the restored version, if there is one. Otherwise undo only the changes that came
+            // with deploys that have not succeeded.
             let source_version = match (restored_version, &unfinished_deploys) {
                 (Some(number), _) => number,
                 (None, Some(deploys)) => deploys.version_before(bundle, name),
                 (None, None) => newest,
             };
 
+            // Two values are the same if they were set in the same version, which `since` records.
             let current = value_in(bundle, newest, name);
             let after_rollback = match value_in(bundle, source_version, name) {
                 Some(earlier) if since(current) != Some(earlier.since) => {
                     undo.restored.insert(name.clone(), source_version);
                     Some(earlier)
                 }
-                // A variable that the source version lacks is removed, unless one of the two releases needs it.
+                // Remove a variable that was added after the source version.
                 None if is_variable(current) && !needed.contains(name) => {
                     undo.removed.insert(name.clone());
                     None
@@ -91,6 +94,7 @@ impl Undo {
                 _ => current,
             };
 
+            // Report the values that will still differ from those that the release last ran with.
             if served_version.is_some_and(|number| has_changed_since(bundle, number, name, after_rollback)) {
                 undo.kept.insert(name.clone());
             }
@@ -140,14 +144,14 @@ fn is_variable(value: Option<&SecretValue>) -> bool {
 }
 
 /// The deploys since the one that serves, of which none has succeeded.
-struct Attempt {
+struct UnfinishedDeploys {
     /// The version of the deploy that serves; zero if it has none.
     serving: u32,
     /// The version of the last deploy, if it failed and had nothing to roll out but new values.
     failed: Option<u32>,
 }
 
-impl Attempt {
+impl UnfinishedDeploys {
     fn of(state: &State, env: &Environment) -> Option<Self> {
         if !env.is_unsettled() {
             return None;

@@ -27,8 +27,7 @@ pub(super) struct Options<'a> {
     pub(super) ports: &'a Ports,
 }
 
-/// Brings back deleted environments or volumes, one after the other. Each is decided on the state that the earlier ones
-/// leave.
+/// Undeletes environments or volumes in order. Each step sees the state that results from the steps before it.
 pub(super) fn decide(
     state: &State,
     ids: &[KeptId],
@@ -44,14 +43,14 @@ pub(super) fn decide(
     let mut combined = Decision::default();
     let mut summaries = Vec::new();
     for (index, id) in (0..).zip(ids) {
-        // Each environment gets its own range of random bits, so that their new ids differ.
+        // Give each step its own range of random numbers, so that the steps do not generate the same ids.
         let context = Context { random: context.random_bits(index * RANDOM_BITS_PER_ENV), ..*context };
         let Some(kept) = current.kept.get(id) else { return Err(missing(format!("the deleted {id}"))) };
         let part = match (id, &kept.env) {
             (KeptId::Env(env), Some(kept_env)) => {
                 bring_back_env(&current, *env, kept_env, options, &context)?
             }
-            (KeptId::Volume(id), _) => volume(&current, *id, options.name)?,
+            (KeptId::Volume(id), _) => bring_back_volume(&current, *id, options.name)?,
             (KeptId::Env(env), None) => return Err(missing(format!("the deleted {env}"))),
         };
 
@@ -70,7 +69,8 @@ pub(super) fn decide(
     Ok(combined)
 }
 
-fn volume(state: &State, id: VolumeId, new_name: Option<&Name>) -> Result<Decision, Rejection> {
+/// Undeletes a volume, under its old name or under `new_name`.
+fn bring_back_volume(state: &State, id: VolumeId, new_name: Option<&Name>) -> Result<Decision, Rejection> {
     let volume = state.volumes.get(id).ok_or_else(|| missing(format!("volume {id}")))?;
     let label = volume.label.clone();
     if state.is_deleted(volume.env) {
@@ -83,6 +83,7 @@ fn volume(state: &State, id: VolumeId, new_name: Option<&Name>) -> Result<Decisi
 
     let env_label = state.env_label(volume.env);
     let mut name = volume.name.clone();
+    // A fenced volume was replaced by a restore. It comes back as an old copy, so its name need not be free.
     let summary = if volume.planned() == DesiredVolume::Fenced {
         format!("brought back {id}, the old copy of {label} that a restore replaced")
     } else {
@@ -99,7 +100,7 @@ fn volume(state: &State, id: VolumeId, new_name: Option<&Name>) -> Result<Decisi
     Ok(done(vec![event], summary).with_env(state.envs[&volume.env].app, volume.env))
 }
 
-/// Brings back one deleted environment, under its old name or a new one, and restarts its last release.
+/// Undeletes an environment, under its old name or a new one, and restarts its last release.
 fn bring_back_env(
     state: &State,
     id: EnvId,
@@ -131,6 +132,8 @@ fn bring_back_env(
         events.push(Event::Stop(StopEvent::Stopped { env: id, processes: BTreeSet::new() }));
         notes.push(note);
     }
+
+    // Under a new name the environment is only a copy, so pause its scheduled tasks and its deploys from Git.
     let is_renamed = *name != env.name;
     if is_renamed {
         pause_copy(state, id, kept, &mut events, &mut notes);
@@ -138,7 +141,7 @@ fn bring_back_env(
 
     let mut decision = Decision::default();
     if let Some(release) = kept.release {
-        requirements::config(state, old_app.org, &state.releases[&release].manifest, context.actor)?;
+        requirements::check_config(state, old_app.org, &state.releases[&release].manifest, context.actor)?;
         decision = restart_release(&applied(state, &events, context), id, release, options.ports, context)?;
     }
 

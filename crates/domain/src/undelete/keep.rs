@@ -32,8 +32,7 @@ impl State {
     }
 }
 
-/// Decides a deletion, and keeps what it deletes for an undelete. The events that keep it come before those that delete
-/// it.
+/// Decides a delete command, and keeps the deleted environments and volumes for a while so that they can be undeleted.
 pub(super) fn keep(
     state: &State,
     delete: &Command,
@@ -56,6 +55,7 @@ pub(super) fn keep(
     let Some(first) = ids.first().copied() else { return Ok(decision) };
     check_limits(state, &ids, rooms)?;
 
+    // The events that keep the resources must come before the events that delete them.
     let mut events = Vec::new();
     for id in ids {
         events.push(Event::Undelete(match id {
@@ -68,19 +68,20 @@ pub(super) fn keep(
 
     let label = state.kept_label(first);
     let app_name = decision.done.app.and_then(|app| state.apps.get(&app)).map(|app| &app.name);
-    // The hint names the id if something else that is kept has the same label.
+    // Choose the argument for the suggested command. Use the id if another deleted resource has the same label.
     let is_label_ambiguous = state.kept.keys().any(|other| state.kept_label(*other) == label);
     let target = match app_name {
         Some(name) if with_app => name.to_string(),
         _ if is_label_ambiguous => first.to_string(),
         _ => label,
     };
-    let what = match first {
+    let deletion_summary = match first {
         KeptId::Volume(_) => format!("deleted volume {}", state.kept_label(first)),
         KeptId::Env(_) => decision.done.summary,
     };
-    decision.done.summary =
-        format!("{what}; it is kept for {KEPT_HOURS} hours, and comes back with: holdfast undelete {target}");
+    decision.done.summary = format!(
+        "{deletion_summary}; it is kept for {KEPT_HOURS} hours, and comes back with: holdfast undelete {target}"
+    );
     Ok(decision)
 }
 

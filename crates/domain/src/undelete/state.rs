@@ -100,9 +100,10 @@ impl State {
             || kept.operators.contains(&self.holder_of(actor))
     }
 
+    /// Applies an event that keeps, purges or restores a deleted app, environment or volume.
     pub(crate) fn apply_undelete(&mut self, envelope: &Envelope, event: &UndeleteEvent) {
         let (_, subject) = event.describe();
-        self.count_event(subject, envelope.sequence);
+        self.set_sequence_of(subject, envelope.sequence);
 
         match event {
             UndeleteEvent::EnvKept { env, left, with_app } => {
@@ -167,7 +168,7 @@ impl State {
         }
     }
 
-    fn count_event(&mut self, subject: Subject, sequence: u64) {
+    fn set_sequence_of(&mut self, subject: Subject, sequence: u64) {
         if let Subject::Volume(id) = subject {
             self.volumes.set_sequence(id, sequence);
         } else if let Subject::Environment(id) = subject
@@ -200,7 +201,7 @@ impl State {
         }
     }
 
-    /// Copies what the deletion of an environment is about to take away, except for its volumes.
+    /// Saves the parts of an environment that its deletion is about to remove. The caller adds its volumes.
     fn capture_env(&self, id: EnvId) -> Option<KeptEnv> {
         let env = self.envs.get(&id)?;
         let org = self.org_of(id)?;
@@ -224,7 +225,8 @@ impl State {
             }
         }
 
-        // The operators of only this environment are remembered, because its name may pass to another one later.
+        // Remember who operates this environment without operating its whole org. Their roles refer to the
+        // environment by name, and another environment may take that name later.
         let people = self.people.keys().copied().map(Actor::Person);
         let tokens = self.tokens.keys().copied().map(Actor::Token);
         let scope = self.env_scope(id);
@@ -262,6 +264,7 @@ impl State {
         volumes
     }
 
+    /// Restores a deleted environment from its saved record, as the environment `name` of `app`.
     fn restore_env(&mut self, envelope: &Envelope, id: EnvId, app: AppId, name: &Name) {
         let Some(Kept { org, env: Some(kept), .. }) = self.kept.remove(&KeptId::Env(id)) else { return };
         let Some(before) = self.envs.get(&id).cloned() else { return };
@@ -276,14 +279,15 @@ impl State {
             env.scale = kept.scale.clone();
             env.promoted = kept.promoted.clone();
         });
+        // The environment may have moved to a new app. Drop the old app if it is deleted and now has no environments.
         self.forget_app(before.app);
 
         self.restore_volumes(envelope, id);
         self.git.extend(kept.git.clone().map(|connection| (id, connection)));
-        // The instants that came while it was deleted were not missed, and get no run.
+        // Skip the task runs that were scheduled for the time in which the environment was deleted.
         self.runs.skip_env_to(id, envelope.at);
 
-        // Under another name it is a copy, and leaves host names to the environment that has its old name.
+        // Restore host name grants and certificates only if the environment has its old name again.
         if *name == before.name {
             self.restore_grants(id, &kept.grants);
             self.restore_certificates(envelope, org, id, &kept);

@@ -38,6 +38,7 @@ pub enum UpgradeCommand {
     },
 }
 
+/// Decides a command that starts, advances, stops or finalises an upgrade of the cluster.
 pub(crate) fn decide(
     state: &State,
     command: &UpgradeCommand,
@@ -52,6 +53,7 @@ pub(crate) fn decide(
         }
         UpgradeCommand::Keep { version } => Ok(done(Vec::new(), Obstacle::UpToDate(*version).to_string())),
         UpgradeCommand::Progress { after, step } => {
+            // Ignore the step unless the system sent it, based on the upgrade's latest state.
             let is_up_to_date = running.is_some_and(|upgrade| upgrade.changed == *after);
             if context.actor != Actor::System || !is_up_to_date {
                 return Ok(Decision::default());

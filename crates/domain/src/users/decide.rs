@@ -2,10 +2,10 @@
 
 use super::UserCommand;
 use crate::{
-    credential_origins::end_outgrown,
+    credential_origins::revoke_unsafe_credentials,
     decide::{Context, Decision, Rejection, at_most, check_user_unchanged, conflict, done},
     event::{Actor, Event, Role, Roles},
-    orgs_and_roles::{check_role, find_user, keeps_owners},
+    orgs_and_roles::{check_keeps_an_owner, check_role, find_user},
     state::{Holder, Identity, State},
 };
 use holdfast_types::{Name, OrgId, PersonId, RoleScope, limits};
@@ -35,7 +35,7 @@ fn add(
     hash: &str,
     context: &Context,
 ) -> Result<Decision, Rejection> {
-    state.has_org(org)?;
+    state.check_org_exists(org)?;
     if state.person_names.contains_key(name) {
         return Err(Rejection::NameTaken { what: "user", name: name.clone() });
     }
@@ -48,8 +48,10 @@ fn add(
     Ok(done(vec![added], format!("added user {name}")))
 }
 
-/// Gives a user another role, another password, or both. A new password revokes the user's tokens: they may
-/// have been made by someone who knew the old one. A higher role ends the credentials whose setters could not give it.
+/// Changes a user's role, password, or both.
+///
+/// A new password revokes the user's tokens, because anyone who knew the old password could have created them. A higher
+/// role revokes credentials that were set by an actor who could not have granted that role.
 fn set(
     state: &State,
     id: PersonId,
@@ -59,27 +61,28 @@ fn set(
 ) -> Result<Decision, Rejection> {
     let person = find_user(state, id)?;
     check_user_unchanged(person, context)?;
-    if role.is_some() && person.granted.roles != person.with_role(person.role) {
-        let is = "holding several roles (change one with holdfast users grant NAME --role ROLE)";
-        return Err(conflict(format!("user {}", person.name), is, "get one in place of all"));
+    let has_mixed_roles = person.granted.roles != person.with_role(person.role);
+    if role.is_some() && has_mixed_roles {
+        let situation = "holding several roles (change one with holdfast users grant NAME --role ROLE)";
+        return Err(conflict(format!("user {}", person.name), situation, "get one in place of all"));
     }
 
-    let role = role.filter(|role| *role != person.role);
-    check_role(role.unwrap_or(person.role))?;
+    let changed_role = role.filter(|role| *role != person.role);
+    check_role(changed_role.unwrap_or(person.role))?;
     check_hash(hash.unwrap_or(&person.hash))?;
 
     let mut events = Vec::new();
-    if let Some(role) = role {
+    if let Some(role) = changed_role {
         let new_roles = person.with_role(role);
-        keeps_owners(state, Actor::Person(id), &new_roles, context.now)?;
+        check_keeps_an_owner(state, Actor::Person(id), &new_roles, context.now)?;
         events.push(Event::UserRoleChanged { person: id, role });
 
-        // A new password replaces the old one and all tokens, so only the link is left to end.
-        let mut endings = end_outgrown(state, id, person, &new_roles, context)?;
+        let mut revocations = revoke_unsafe_credentials(state, id, person, &new_roles, context)?;
         if hash.is_some() {
-            endings.retain(|event| matches!(event, Event::UserUnlinked { .. }));
+            // The password and the tokens are replaced below anyway, so only the provider link has to be revoked.
+            revocations.retain(|event| matches!(event, Event::UserUnlinked { .. }));
         }
-        events.extend(endings);
+        events.extend(revocations);
     }
     if let Some(hash) = hash {
         events.push(Event::UserPasswordChanged { person: id, hash: hash.to_owned() });
@@ -92,12 +95,13 @@ fn set(
 fn remove(state: &State, id: PersonId, context: &Context) -> Result<Decision, Rejection> {
     let person = find_user(state, id)?;
     check_user_unchanged(person, context)?;
-    keeps_owners(state, Actor::Person(id), &Roles::new(), context.now)?;
+    check_keeps_an_owner(state, Actor::Person(id), &Roles::new(), context.now)?;
     Ok(done(vec![Event::UserRemoved { person: id }], format!("removed user {}", person.name)))
 }
 
-/// Lets a user log in as an identity of a provider. An identity belongs to one user at most. Replacing an
-/// identity revokes the user's tokens, as a new password does.
+/// Links a user to an identity at an OpenID provider, so that the user can log in there.
+///
+/// An identity can be linked to only one user. Replacing an earlier link revokes the user's tokens.
 fn link(state: &State, id: PersonId, identity: &Identity, context: &Context) -> Result<Decision, Rejection> {
     let person = find_user(state, id)?;
     check_user_unchanged(person, context)?;
@@ -114,7 +118,7 @@ fn link(state: &State, id: PersonId, identity: &Identity, context: &Context) -> 
             return Ok(done(Vec::new(), format!("user {} is already linked to it", person.name)));
         }
 
-        // An admin of the cluster learns who has claimed the identity in another org, and can unlink that user.
+        // Reveal the name of a user in another org only to cluster admins, who can unlink that user.
         let sees_all_orgs =
             state.has_role(context.actor, &[Role::Owner, Role::Admin], Some(RoleScope::Cluster));
         let usage = match state.people.get(linked_id) {

@@ -240,7 +240,7 @@ pub(crate) fn decide(
         SecondFactorCommand::Own(change) => decide_own(state, change, context),
         SecondFactorCommand::Reset { person } => reset(state, *person, context),
         SecondFactorCommand::SetRequirement { org, required } => {
-            state.has_org(*org)?;
+            state.check_org_exists(*org)?;
             let name = &state.orgs[org].name;
 
             let mut events = Vec::new();
@@ -255,11 +255,13 @@ pub(crate) fn decide(
     }
 }
 
-/// Decides a change that a user makes to their own second factor with a code.
+/// Decides an action that a user confirms with a one-time code: logging in, or managing their own second factor.
 fn decide_own(state: &State, change: &OwnChange, context: &Context) -> Result<Decision, Rejection> {
     let id = change.person;
     let person = find_user(state, id)?;
     let name = &person.name;
+
+    // The caller verified the password earlier. Reject the action if the password has been changed since then.
     let has_password_changed = person.password != change.password;
     if has_password_changed {
         return Err(Rejection::AuthorityMoved(name.clone()));

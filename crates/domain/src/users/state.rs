@@ -162,8 +162,9 @@ pub enum Holder {
 }
 
 impl State {
+    /// Applies an event that adds, changes or removes the user `id`.
     pub(crate) fn apply_person(&mut self, envelope: &Envelope, id: PersonId) {
-        // The origin of a new password or link is found first, because it depends on the user's earlier credentials.
+        // Work out who set a new password or link. This reads the user's old credentials, so it has to come first.
         let origin = match &envelope.event {
             Event::UserAdded { hash, .. } | Event::UserPasswordChanged { hash, .. } if !hash.is_empty() => {
                 self.origin_of(envelope.actor, Some(id))

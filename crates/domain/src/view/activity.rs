@@ -101,7 +101,7 @@ impl ActivityIndex {
         let class = event.class();
         let is_listed = match (envelope.actor, event) {
             (Actor::Token(_) | Actor::Person(_), _) => class.rank != Rank::Step,
-            // Only runs that a user started have a name. Other runs are reported by their deploy, or by an alert.
+            // List a change of an instance only for a run that a user started. Only those runs are in `names`.
             (_, Event::InstanceChanged { .. }) => {
                 class.is_notable && self.names.contains_key(&event.subject())
             }
@@ -112,13 +112,14 @@ impl ActivityIndex {
         }
         let Some(topic) = topic(envelope) else { return false };
 
+        // The events of a request are consecutive, so remember where the current request began.
         let first_of_request = match self.request {
             Some((last_request, first)) if Some(last_request) == *request => first,
             _ => *id,
         };
         self.request = request.map(|request| (request, first_of_request));
 
-        // A request has one entry in a topic: its first event, unless that is minor and a later one is not.
+        // List only one event per request and topic. The first one wins, but a major event replaces a minor one.
         let events = &mut Arc::make_mut(self.topics.entry(topic).or_default()).events;
         let is_minor = class.rank == Rank::Minor;
         if let Some(earlier) = events.get_max().copied()

@@ -435,6 +435,7 @@ impl Configs {
         Ok(row)
     }
 
+    /// Records the creation, change or deletion of a config namespace, or a direct write to it.
     fn apply_namespace(&mut self, event: &ConfigEvent, envelope: &Envelope) -> Result<(), Fault> {
         match event {
             ConfigEvent::NamespaceCreated { namespace, org, path, parent, settings, .. } => {
@@ -456,11 +457,13 @@ impl Configs {
 
                 let row = self.namespace_mut(*namespace, envelope)?;
                 row.settings = settings.clone();
-                if row.parents.last().is_none_or(|(_, old_parent)| old_parent != parent) {
+                let has_new_parent = row.parents.last().is_none_or(|(_, old_parent)| old_parent != parent);
+                if has_new_parent {
                     row.parents.push_back((envelope.id, *parent));
                     self.moved.push_back((envelope.id, *namespace));
                 }
 
+                // Keep an audit record if the review rules were relaxed.
                 if self.rules(*namespace).are_looser_than(&old_rules) {
                     self.lowered.note(envelope);
                 }
@@ -469,7 +472,7 @@ impl Configs {
                 let required_reviews = !self.rules(*namespace).direct;
                 self.namespace_mut(*namespace, envelope)?.deleted = Some(Mark::of(envelope));
 
-                // A deletion can bypass reviews, because a new namespace at the same path begins without rules.
+                // Keep an audit record too, because deleting and recreating a namespace removes its review rules.
                 if required_reviews {
                     self.lowered.note(envelope);
                 }
@@ -500,6 +503,7 @@ impl Configs {
         Ok(())
     }
 
+    /// Records one step in the review of a proposed config change.
     fn apply_change(&mut self, event: &ConfigEvent, envelope: &Envelope) -> Result<(), Fault> {
         match event {
             ConfigEvent::Drafted { change, namespace, by, title, edits } => {

@@ -91,10 +91,10 @@ impl View for DeployHistory {
                     self.deploys.remove(&deploy);
                 }
             }
-            // No report will ever remove the instances of a removed node, so they are dropped here.
+            // A removed node will never report that its instances have stopped, so drop them here.
             Event::NodeRemoved { node, .. } => {
-                let others = self.placed.iter().filter(|(_, placed)| placed.node != *node);
-                self.placed = others.map(|(id, placed)| (*id, Arc::clone(placed))).collect();
+                let on_other_nodes = self.placed.iter().filter(|(_, placed)| placed.node != *node);
+                self.placed = on_other_nodes.map(|(id, placed)| (*id, Arc::clone(placed))).collect();
             }
             _ => {}
         }

@@ -111,7 +111,7 @@ impl Timeline {
 }
 
 impl DeployHistory {
-    /// Records an event of an instance in the deploy that is under way in its environment.
+    /// Adds an instance's event to the timeline of its environment's active deploy. Each instance has one bar there.
     pub(super) fn follow_instance(&mut self, envelope: &Envelope, instance: InstanceId) {
         let Some(placed) = self.track_placement(&envelope.event, instance) else { return };
         let Some((phase, reason)) = phase_of(&envelope.event) else { return };
@@ -126,7 +126,7 @@ impl DeployHistory {
             return;
         }
 
-        // An instance gets a bar when this deploy places it or drains it.
+        // The instance has no bar yet. Add one only if this deploy is starting the instance or draining it.
         let is_new = matches!(envelope.event, Event::InstanceAllocated { deploy, .. } if deploy == newest_id);
         let is_old = phase == Phase::Draining;
         if !is_new && !is_old {
@@ -161,7 +161,7 @@ impl DeployHistory {
     }
 }
 
-/// Returns the phase that an event begins, with the reason if the instance waits or has failed.
+/// Returns the timeline phase that an instance enters with this event, and the reason if it is waiting or has failed.
 fn phase_of(event: &Event) -> Option<(Phase, Option<String>)> {
     let phase_and_reason = match event {
         Event::InstanceAllocated { .. } => (Phase::Waiting, None),

@@ -14,8 +14,9 @@ use holdfast_types::{
 };
 use std::collections::{BTreeMap, BTreeSet};
 
-/// Turns an agent's report about a volume into events. A report about an unknown volume, or about one of another node,
-/// is ignored, because a restored log may not know that volume.
+/// Converts an agent's report about a volume into events.
+///
+/// Reports about unknown volumes or volumes of other nodes are ignored. They can occur after the log was restored.
 pub(super) fn decide(
     state: &State,
     node: NodeId,
@@ -27,17 +28,21 @@ pub(super) fn decide(
     };
 
     let mut report = truncated(report)?;
-    // The agent of a fenced volume may still list backups that another agent has pruned. They must not come back.
+
+    // The agent of a replaced volume may still list backups that were pruned elsewhere. Do not record them again.
     report.backups.retain(|backup| {
         let is_recorded = volume.report.backups.iter().any(|recorded| recorded.id == backup.id);
         is_recorded || volume.pruned_until.is_none_or(|pruned| backup.at > pruned)
     });
+
+    // Version 1.0 cannot store these fields.
     if !state.supports(Feature::V1_1) {
         report.damage = Damage::default();
         report.replayed = None;
     }
 
-    // An agent that has lost its record restarts its sequence. So a report of lost data counts even if it seems old.
+    // Reports with an old sequence number are normally ignored. But an agent that has lost its data also restarts its
+    // numbering, so a report of data loss is accepted regardless.
     let reports_loss = matches!(report.condition, Condition::Damaged(_) | Condition::Deleted);
     let accepts_loss =
         volume.report.condition == Condition::Ready || volume.desired == DesiredVolume::Deleted;
@@ -54,6 +59,8 @@ pub(super) fn decide(
     for change in changes {
         events.push(Event::Volume(VolumeEvent::Changed { volume: id, report: report.sequence, change }));
     }
+
+    // Once a restored volume is ready, it takes over from the volume that it replaces.
     if finishes_restore && let Some(old) = volume.replaces {
         events.extend(fence(state, old, id));
     }
@@ -74,15 +81,17 @@ fn fence(state: &State, old: VolumeId, by: VolumeId) -> Vec<Event> {
     events
 }
 
-/// Returns a copy of a report without duplicates, and with its lists and texts cut to their limits. Rejects a report
-/// whose other parts are too large.
+/// Returns a copy of an agent's report that is small enough to store.
+///
+/// Duplicates are removed, and long lists and texts are shortened. Fails if a part that cannot be shortened is too big.
 fn truncated(report: &VolumeReport) -> Result<VolumeReport, Rejection> {
+    // The bounds are multiples of the usual limits, because an agent can exceed those for a while.
     at_most("snapshots in a report", report.snapshots.len(), 4 * limits::VOLUME_SNAPSHOTS)?;
     let mut report = report.clone();
     report.snapshots.sort_by_key(|snapshot| snapshot.number);
     report.snapshots.dedup_by_key(|snapshot| snapshot.number);
 
-    // An agent has more backups than it should keep while its pruning fails or is not done yet.
+    // An agent has surplus backups until it has pruned them.
     let max_backups = 2 * limits::VOLUME_BACKUPS as usize;
     report.backups = newest_backups(report.backups, max_backups);
     for Backup { id, repository, .. } in &report.backups {
@@ -154,17 +163,19 @@ fn condition_change(volume: &Volume, reported: &Condition) -> Option<VolumeChang
     Some(VolumeChange::Condition(reported.clone()))
 }
 
-/// Lists what a new report changes about a volume, in the order in which such changes usually happen. The result of a
-/// task comes after the snapshot or backup that the task made.
+/// Compares an agent's new report with the recorded one, and lists the changes in the order that they usually happen.
+///
+/// In particular, the result of a task comes after the snapshot or backup that the task created.
 fn differences(volume: &Volume, new: &VolumeReport) -> Vec<VolumeChange> {
     let old = &volume.report;
     let mut changes = Vec::from_iter(condition_change(volume, &new.condition));
-    // The rest of the report about a removed volume is ignored, so that the log keeps its backups.
+
+    // Ignore the rest of the report if the volume was deleted, so that the records of its backups are kept.
     if new.condition == Condition::Deleted {
         return changes;
     }
 
-    // Until a volume has been ready, it counts as having its planned size.
+    // A volume that has never been ready has no reported size yet, so compare with its planned size.
     let old_size = if volume.ready.is_some() { old.size } else { volume.size };
     let is_resized = new.size != old_size || new.grow_error != old.grow_error;
     if new.condition == Condition::Ready && is_resized {
@@ -199,8 +210,8 @@ fn differences(volume: &Volume, new: &VolumeReport) -> Vec<VolumeChange> {
         changes.push(VolumeChange::VerifyFailure(new.verify_failure.clone()));
     }
 
-    // A restored log may have forgotten its last tasks. Their results are recorded too, so that no number is used
-    // twice.
+    // Record the results of pending tasks. Also record results with numbers that were never issued, which a restored
+    // log may have forgotten, so that those numbers are not reused.
     let mut results = new.results.clone();
     results.retain(|number, _| volume.tasks.contains_key(number) || *number > volume.last_task);
     if !results.is_empty() {
@@ -233,7 +244,7 @@ fn snapshot_changes(old: &VolumeReport, new: &VolumeReport) -> Vec<VolumeChange>
     changes
 }
 
-/// Lists the backups and proofs that a new report adds or takes away.
+/// Compares the backups in two reports, and lists those that were added, removed, verified or are no longer verified.
 fn backup_changes(old: &VolumeReport, new: &VolumeReport) -> Vec<VolumeChange> {
     let mut recorded: BTreeMap<&String, &Backup> =
         old.backups.iter().map(|backup| (&backup.id, backup)).collect();
@@ -241,7 +252,7 @@ fn backup_changes(old: &VolumeReport, new: &VolumeReport) -> Vec<VolumeChange> {
         new.backups.iter().map(|backup| (&backup.id, backup)).collect();
     let mut changes = Vec::new();
 
-    // After a store was moved, the same backups are at another URL. They are removed, and then added as new ones.
+    // If the backup store was moved, the same backups have a new URL. Remove them here, and add them again below.
     let mut moved = Vec::new();
     for backup in &old.backups {
         if reported.get(&backup.id).is_some_and(|reported| reported.repository != backup.repository) {
@@ -253,6 +264,7 @@ fn backup_changes(old: &VolumeReport, new: &VolumeReport) -> Vec<VolumeChange> {
         changes.push(VolumeChange::BackupsRemoved(moved));
     }
 
+    // Add new backups without their proof of verification, which is recorded as a separate change.
     let added: Vec<Backup> = new
         .backups
         .iter()
@@ -276,8 +288,8 @@ fn backup_changes(old: &VolumeReport, new: &VolumeReport) -> Vec<VolumeChange> {
         changes.push(VolumeChange::Verified(new_proofs));
     }
 
-    // An agent keeps its last proven backup unless a verification fails. If it reports neither a proof nor a failure,
-    // it has lost its record, and the proofs in the log must stay.
+    // A healthy agent reports either a verified backup or a failed verification. If it reports neither, it may have
+    // lost its records, so do not trust it to remove proofs.
     let agent_has_record =
         new.verify_failure.is_some() || reported.values().any(|backup| backup.proof.is_some());
     let mut withdrawn = Vec::new();
@@ -290,7 +302,7 @@ fn backup_changes(old: &VolumeReport, new: &VolumeReport) -> Vec<VolumeChange> {
                 withdrawn.push(backup.id.clone());
             }
         } else {
-            // An agent without its record can still drop unproven backups, as long as it lists any at all.
+            // Even an agent without records may remove unverified backups, unless its list is completely empty.
             let is_removal_credible = agent_has_record || (!was_proven && !reported.is_empty());
             if is_removal_credible {
                 removed.push(backup.id.clone());
@@ -336,7 +348,7 @@ impl Volume {
         self.last_snapshot.number
     }
 
-    /// Applies one change from the agent's report with this sequence number.
+    /// Applies one reported change to the volume's record. `sequence` is the number of the agent's report.
     pub(super) fn note(&mut self, sequence: u64, change: VolumeChange, now: Timestamp) {
         let report = &mut self.report;
         report.sequence = report.sequence.max(sequence);
@@ -367,9 +379,10 @@ impl Volume {
             VolumeChange::SnapshotsRemoved(numbers) => {
                 report.snapshots.retain(|snapshot| !numbers.contains(&snapshot.number))
             }
-            // Backups are not sorted by time, because the agent's clock may have jumped.
             VolumeChange::BackedUp(backups) => self.add_backups(backups, sequence),
             VolumeChange::BackupsRemoved(ids) => {
+                // For a replaced or deleted volume, remember how far its backups were pruned. A later report must not
+                // bring them back.
                 if self.desired != DesiredVolume::Active {
                     let newest_removed = report
                         .backups

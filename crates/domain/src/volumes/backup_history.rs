@@ -59,9 +59,9 @@ impl State {
         self.earlier_backups(id).into_iter().chain(own.map(|backup| (id, backup))).collect()
     }
 
-    /// Lists the backups of a volume's predecessors that the volume's policy does not keep. None expire until the
-    /// volume has a proven backup of its own. The last proven copy of a volume that is not deleted never expires, nor
-    /// does a backup that is being restored.
+    /// Lists the expired backups of a volume's predecessors, which are the earlier volumes with the same name.
+    ///
+    /// Nothing expires until the volume has a verified backup of its own.
     pub fn expired_earlier_backups(&self, id: VolumeId) -> Vec<VolumeBackup<'_>> {
         let Some(volume) = self.volumes.get(id) else { return Vec::new() };
         let predecessors = self.predecessors(id);
@@ -69,11 +69,14 @@ impl State {
         if !volume.is_current() || !has_proven_backup || predecessors.is_empty() {
             return Vec::new();
         }
-        // An undeclared volume may have the cluster's default policy, which keeps less than the earlier policies did.
+
+        // A volume that is no longer in the manifest may have fallen back to a default policy that keeps fewer backups.
+        // Do not apply that policy to its predecessors.
         if self.declared_volume(volume.env, &volume.name).is_none() {
             return Vec::new();
         }
 
+        // Apply the retention policy to the backups of the volume and its predecessors together.
         let mut earlier = backups_of(&predecessors);
         let mut history: Vec<&Backup> = earlier.iter().map(|(_, backup)| *backup).collect();
         history.extend(&volume.report.backups);
@@ -87,7 +90,8 @@ impl State {
         let mut expired: BTreeSet<&str> =
             expired_by_policy.into_iter().map(|backup| backup.id.as_str()).collect();
 
-        // The manual backups of a deleted volume would otherwise stay until users have made many more by hand.
+        // Manual backups normally expire only when newer manual ones replace them. Let those of deleted predecessors
+        // expire once this volume has a full set of backups.
         if has_full_history(volume) {
             for (_, predecessor) in &predecessors {
                 if predecessor.desired == DesiredVolume::Deleted {
@@ -96,7 +100,7 @@ impl State {
             }
         }
 
-        // Backups that any volume of the org still depends on are kept.
+        // Keep each volume's last verified backup, and any backup that is being restored.
         for other in self.volumes.all.values() {
             if other.org != volume.org || other.desired == DesiredVolume::Deleted {
                 continue;

@@ -137,7 +137,7 @@ pub(super) fn recover(
 }
 
 impl VolumeRecovery {
-    /// Plans the recovery of a volume of an abandoned node on `node`. It changes nothing.
+    /// Plans how to recover a volume from its backups onto `node`, after its own node was abandoned.
     ///
     /// # Errors
     /// The volume is still on a node, `node` is unknown, or there is no backup.
@@ -151,24 +151,28 @@ impl VolumeRecovery {
             return Err(missing(format!("node {node}")));
         }
 
-        // The backup is chosen in a copy of the state whose record already has what was found in the store.
+        // The backup store may be newer than the log. Update a copy of the state from it, and choose the backup there.
         let mut changes = changes_from_store(old, stored);
-        let mut informed = state.clone();
-        let record = informed.volumes.edit(id).expect("the volume was found");
+        let mut updated_state = state.clone();
+        let record = updated_state.volumes.edit(id).expect("the volume was found");
         record.report.verify_failure = None;
         for change in changes.clone() {
             record.note(old.report.sequence, change, state.at);
         }
+
+        // Version 1.0 cannot record damage in the log.
         if !state.supports(Feature::V1_1) {
             changes.retain(|change| !matches!(change, VolumeChange::Damage(_)));
         }
 
-        let history = informed.history(id, &Rooms::default());
+        let history = updated_state.history(id, &Rooms::default());
         let stored_ids: Vec<&String> = stored.backups.iter().map(|backup| &backup.id).collect();
         let newest_in_store = history
             .present
             .iter()
             .rfind(|point| point.backup().is_some_and(|backup| stored_ids.contains(&&backup.id)));
+
+        // The default plan repeats the restore that originally created the volume.
         let mut recovery = Self {
             copy: "the backup that it came from".to_owned(),
             passed_over: Vec::new(),
@@ -177,9 +181,9 @@ impl VolumeRecovery {
             restored: first_restore_again(old, node),
         };
 
+        // Prefer the newest undamaged backup, and fall back to the newest one of any kind.
         let Some(point) = history.newest_stored().or(newest_in_store.copied()) else {
-            // A volume that was restored from an unknown repository, and has no backup of its own, repeats that
-            // restore.
+            // The default plan works only for a volume that came from a backup and has made none of its own.
             if matches!(old.origin, Origin::Backup { .. }) && old.report.backups.is_empty() {
                 return Ok(recovery);
             }
@@ -187,8 +191,8 @@ impl VolumeRecovery {
         };
 
         recovery.copy = point.to_string();
-        recovery.passed_over = informed.passed_over(old, &history, &point, None);
-        recovery.take(state, old, &ResolvedSource::of_point(&informed, &history, point));
+        recovery.passed_over = updated_state.passed_over(old, &history, &point, None);
+        recovery.take(state, old, &ResolvedSource::of_point(&updated_state, &history, point));
         Ok(recovery)
     }
 
@@ -241,8 +245,7 @@ fn first_restore_again(old: &Volume, node: NodeId) -> Restored {
     }
 }
 
-/// Returns the changes that bring the record of a volume up to date with the store. Its backups are removed and added
-/// again, so that they get their present URL.
+/// Returns the changes that update a volume's record to match what was found in the backup store.
 fn changes_from_store(old: &Volume, stored: &StoredCopies) -> Vec<VolumeChange> {
     let first_kept = stored.backups.len().saturating_sub(limits::VOLUME_BACKUPS as usize);
     let mut backups = stored.backups[first_kept..].to_vec();
@@ -259,8 +262,8 @@ fn changes_from_store(old: &Volume, stored: &StoredCopies) -> Vec<VolumeChange> 
         }
     }
 
-    // A recorded backup that the store lacks was removed after the log ended, so it counts as damaged. That does not
-    // hold for a backup in an earlier repository of the volume, which the store's list does not cover.
+    // Mark recorded backups as damaged if they are missing from the store. Skip backups in the volume's earlier
+    // repositories, because the store's list covers only the current one.
     let present_repository = backups.last().map(|newest| &newest.repository);
     for recorded in &old.report.backups {
         let is_listed = stored.backups.iter().any(|backup| backup.id == recorded.id);
@@ -271,6 +274,8 @@ fn changes_from_store(old: &Volume, stored: &StoredCopies) -> Vec<VolumeChange> 
     }
 
     let archive = archive_in_store(&old.report.archive, &backups, &stored.wal, &mut damage);
+
+    // Remove the backups and add them again, so that they get their current URL.
     let ids = backups.iter().map(|backup| backup.id.clone()).collect();
     let mut changes = vec![VolumeChange::BackupsRemoved(ids), VolumeChange::BackedUp(backups)];
     if archive != old.report.archive {

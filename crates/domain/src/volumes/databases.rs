@@ -25,8 +25,9 @@ use std::{cmp::Ordering, collections::BTreeMap, sync::Arc};
 /// Where the random bits of new volumes begin, after those of an apply and its routes.
 const FIRST_VOLUME_BITS: u64 = 1 << 16;
 
-/// Checks the databases of the deploy that a decision starts. For a new database with `copy_from`, it adds the event
-/// that starts the copy.
+/// Validates the databases of the deploy that `decision` starts, if any.
+///
+/// For each new database with `copy_from`, also appends the event that starts copying its data.
 pub(crate) fn complete(state: &State, decision: &mut Decision, context: &Context) -> Result<(), Rejection> {
     let started = decision.events.iter().find_map(|event| match event {
         Event::DeployStarted {
@@ -39,6 +40,7 @@ pub(crate) fn complete(state: &State, decision: &mut Decision, context: &Context
     });
     let Some((env, release, kind)) = started else { return Ok(()) };
 
+    // The release is either created by this decision or already stored.
     let created = decision.events.iter().find_map(|event| match event {
         Event::ReleaseCreated { manifest, .. } => Some(manifest),
         _ => None,
@@ -54,8 +56,8 @@ pub(crate) fn complete(state: &State, decision: &mut Decision, context: &Context
         super::renames::check(state, env, manifest)?;
     }
 
-    // A deploy that waits for secrets has not renamed its volumes yet, so the check renames them in a copy of the
-    // state.
+    // Check against the new volume names. They are applied explicitly, because a deploy that waits for secrets has
+    // not renamed its volumes yet.
     let mut after = applied(state, &decision.events, context);
     after.name_volumes_as(release);
     check_deploy(&after, env, manifest, kind)?;
@@ -75,7 +77,7 @@ pub(crate) fn complete(state: &State, decision: &mut Decision, context: &Context
     Ok(())
 }
 
-/// Rejects a manifest if a database would not find its data, or another program would get the files of a database.
+/// Rejects a manifest if a database could not use its existing data, or if another program would mount that data.
 fn check_deploy(state: &State, env: EnvId, manifest: &Manifest, kind: DeployKind) -> Result<(), Rejection> {
     const MOVE: &str = "give the new database another name, and move the data with holdfast db import FILE";
     let serving = state.envs.get(&env).and_then(|env| state.release_of(env.serving));
@@ -145,8 +147,9 @@ fn upgrade_advice(
     format!("first upgrade it with: holdfast db upgrade {name} --to {wanted}{image}")
 }
 
-/// Plans the volume of a preview's database as a copy of that database in the environment `from`. The releases of that
-/// environment must allow the copy.
+/// Plans a preview's database volume as a copy of the same database in the environment `from`.
+///
+/// That environment must have allowed such copies with `copy_to_previews`.
 fn plan_copy(
     state: &State,
     env: EnvId,

@@ -68,7 +68,7 @@ pub(crate) fn decide(
             microvm_trust::trust(state, *volume, shown, confirmed, context)
         }
         VolumeCommand::SetStore { org, url, sealed } => {
-            state.has_org(*org)?;
+            state.check_org_exists(*org)?;
             check_url("the store's URL", url)?;
             let event = VolumeEvent::StoreSet { org: *org, url: url.clone(), sealed: sealed.clone() };
             Ok(done(vec![Event::Volume(event)], format!("volumes are backed up to {url}")))
@@ -83,7 +83,7 @@ pub(crate) fn decide(
         }
         VolumeCommand::ExpireBackups { volume } => preview_backups::expire(state, *volume, context),
         VolumeCommand::RecordRemoval { volume, was_gone } => {
-            // The event must not be written for a volume that is forgotten.
+            // Fail if the volume's record has already been dropped.
             find(state, *volume)?;
             let event = VolumeEvent::RepositoriesRemoved { volume: *volume, was_gone: *was_gone };
             Ok(done(vec![Event::Volume(event)], "noted"))
@@ -91,6 +91,8 @@ pub(crate) fn decide(
         VolumeCommand::Alert { volume, alert, text } => {
             let volume = *volume;
             let alert = *alert;
+
+            // A text raises the alert, and no text clears it.
             let is_raised = find(state, volume)?.alerts.contains_key(&alert);
             let event = match text {
                 Some(text) if !is_raised => VolumeEvent::AlertRaised { volume, alert, text: text.clone() },
@@ -190,7 +192,11 @@ fn create(
 }
 
 /// A volume that has its name and is not damaged.
-fn usable<'a>(state: &'a State, id: VolumeId, cannot: &'static str) -> Result<&'a Arc<Volume>, Rejection> {
+fn find_usable<'a>(
+    state: &'a State,
+    id: VolumeId,
+    cannot: &'static str,
+) -> Result<&'a Arc<Volume>, Rejection> {
     let volume = find(state, id)?;
     let is = match (volume.desired, &volume.report.condition) {
         (DesiredVolume::Deleted, _) | (_, Condition::Deleted) => "deleted",
@@ -203,7 +209,7 @@ fn usable<'a>(state: &'a State, id: VolumeId, cannot: &'static str) -> Result<&'
 }
 
 fn grow(state: &State, id: VolumeId, size: ByteSize, rooms: &Rooms) -> Result<Decision, Rejection> {
-    let volume = usable(state, id, "grow")?;
+    let volume = find_usable(state, id, "grow")?;
     let name = volume.short_name();
     if size < volume.size {
         let used = rooms.usage(volume.node, id).map(|usage| usage.used);
@@ -245,7 +251,7 @@ fn request(state: &State, id: VolumeId, task: Task) -> Result<Decision, Rejectio
     // A damaged volume may still have its backups verified, and its snapshots deleted to make room for a restore.
     let is_allowed_if_damaged = volume.is_current() && matches!(task, Task::Verify | Task::DeleteSnapshot(_));
     if !is_allowed_if_damaged {
-        usable(state, id, "do this")?;
+        find_usable(state, id, "do this")?;
     }
     if volume.offline.is_some() {
         let situation = format!("is on node {}, which is offline", state.node_name(volume.node));
@@ -331,11 +337,11 @@ fn declared_user<'a>(
     if volume.replica < declared.count(scale) { Some(user) } else { None }
 }
 
-/// Checks that a volume may be deleted, and returns what would be lost: all that was written since its last proven
-/// backup.
+/// Checks that a volume may be deleted, and returns the data that would be lost: everything written since its last
+/// verified backup.
 ///
 /// # Errors
-/// It is attached, a restore needs it, or it has no proven backup and `force` is not set.
+/// Fails if the volume is attached, if a restore needs it, or if it has no verified backup and `force` is not set.
 pub fn deletion(state: &State, id: VolumeId, force: bool) -> Result<Loss, Rejection> {
     let volume = find(state, id)?;
     let name = volume.short_name();
@@ -360,7 +366,8 @@ pub fn deletion(state: &State, id: VolumeId, force: bool) -> Result<Loss, Reject
     if let Some((restore, _)) = state.volumes.replacement(id) {
         return Err(restoring(volume, restore));
     }
-    if let Some(restore) = restore_reading(state, id, /* snapshot */ None) {
+    let any_snapshot = None;
+    if let Some(restore) = restore_reading(state, id, any_snapshot) {
         return Err(restoring(volume, restore));
     }
 

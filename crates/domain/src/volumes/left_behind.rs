@@ -60,36 +60,47 @@ impl State {
         Err(VolumeRefusal::Busy { volume: empty.to_string(), is, instead }.into())
     }
 
-    /// As [`Self::left_behind`], if the volumes have the manifest's names already.
+    /// Finds the volumes that `manifest` would create empty while an existing volume with data goes unused. That
+    /// usually means that a volume was renamed by accident.
+    ///
+    /// Unlike [`Self::left_behind`], this expects the manifest's declared renames to be applied already.
     fn left_behind_by_names(&self, env: EnvId, manifest: &Manifest) -> Vec<LeftBehind> {
-        let with_data = self.names_with_data(env);
+        let names_with_data = self.names_with_data(env);
         let serving = self.envs.get(&env).and_then(|env| self.release_of(env.serving)).map(AsRef::as_ref);
 
-        let mut unclaimed = Vec::new();
-        for name in with_data.iter().copied() {
-            if !declares(manifest, name) && !self.is_succeeded(env, name, serving) {
-                unclaimed.push(name);
+        // Collect the volumes with data that the manifest drops, unless the user has already moved on from them.
+        let mut dropped = Vec::new();
+        for name in names_with_data.iter().copied() {
+            if !declares(manifest, name) && !self.has_successor(env, name, serving) {
+                dropped.push(name);
             }
         }
 
-        let mut found = Vec::new();
+        let mut left_behind = Vec::new();
         for new in &manifest.volumes {
-            // A process without replicas has no volume yet, although its release serves.
-            let is_known = serving.is_some_and(|release| release.declared_volume(&new.name).is_some());
-            if is_known || self.has_volume(env, &new.name) {
+            // Skip volumes that are not new. A volume can be declared but not exist, if its process has no replicas.
+            let is_already_declared =
+                serving.is_some_and(|release| release.declared_volume(&new.name).is_some());
+            if is_already_declared || self.has_volume(env, &new.name) {
                 continue;
             }
 
+            // Guess which old volume the new one stands for: the one at the same mount path, or else a dropped volume
+            // of the same kind, or else any dropped volume.
             let is_database = manifest.databases().any(|(name, _)| *name == new.name);
-            let displaced = serving.and_then(|release| displaced_by(release, new));
-            let displaced = displaced.filter(|name| with_data.contains(name));
-            let alike = unclaimed.iter().find(|name| self.holds_database(env, name) == is_database);
-            let Some(used) = displaced.or(alike.or(unclaimed.first()).copied()) else { continue };
+            let at_same_path = serving
+                .and_then(|release| displaced_by(release, new))
+                .filter(|name| names_with_data.contains(name));
+            let same_kind =
+                dropped.iter().copied().find(|name| self.holds_database(env, name) == is_database);
+            let any_dropped = dropped.first().copied();
+            let Some(old_name) = at_same_path.or(same_kind).or(any_dropped) else { continue };
 
-            let can_rename = !declares(manifest, used) && self.holds_database(env, used) == is_database;
-            found.push(LeftBehind { empty: new.name.clone(), used: used.clone(), can_rename });
+            let can_rename =
+                !declares(manifest, old_name) && self.holds_database(env, old_name) == is_database;
+            left_behind.push(LeftBehind { empty: new.name.clone(), used: old_name.clone(), can_rename });
         }
-        found
+        left_behind
     }
 
     /// The data of a preview is never kept for long, so a preview has none of these.
@@ -105,7 +116,7 @@ impl State {
 
     /// Whether the app has got another volume since it last had this one. The user has then decided already to go on
     /// without its data.
-    fn is_succeeded(&self, env: EnvId, name: &Name, serving: Option<&Release>) -> bool {
+    fn has_successor(&self, env: EnvId, name: &Name, serving: Option<&Release>) -> bool {
         let Some(serving) = serving else { return false };
         if serving.declared_volume(name).is_some() {
             return false;

@@ -147,10 +147,10 @@ impl State {
         }
     }
 
-    /// Lists the newer copies that a restore of `chosen` on the node `to` does not use, newest first.
+    /// Lists the recovery points that are newer than `chosen`, newest first, so that the user can pick one instead.
     ///
-    /// The list ends with the newest copy that is intact and readable. Before that it has at most one damaged copy, and
-    /// one that only another node can read.
+    /// The list stops at the first point that is intact and readable. It includes at most one damaged point and one
+    /// point on a lost node. `to` is the node to name in the suggested restore commands.
     pub(super) fn passed_over(
         &self,
         volume: &Volume,
@@ -158,7 +158,8 @@ impl State {
         chosen: &RecoveryPoint<'_>,
         to: Option<NodeId>,
     ) -> Vec<PassedOver> {
-        // A restore to a time is not a point of the history, so it is matched with the WAL of the same base backup.
+        // Find `chosen` in the history. A point-in-time restore is not listed there itself, so match it to the
+        // write-ahead log (WAL) that starts from the same base backup.
         let position = history.present.iter().position(|point| match (point.copy, chosen.copy) {
             (DataCopy::Wal { base, .. }, DataCopy::Wal { base: chosen_base, .. }) => {
                 base.id == chosen_base.id
@@ -166,10 +167,10 @@ impl State {
             _ => point.owner_id == chosen.owner_id && point.copy == chosen.copy,
         });
         let first_candidate = match (position, chosen.copy) {
-            // That WAL may reach further than the chosen time, so it is a candidate itself.
+            // That WAL may continue past the chosen time, so include it.
             (Some(index), DataCopy::Wal { .. }) => index,
             (Some(index), _) => index + 1,
-            // A copy that an earlier restore abandoned is newer than all other copies of the same volume.
+            // `chosen` was discarded by an earlier restore. It is newer than all listed points of its own volume.
             (None, _) => {
                 let last_of_owner =
                     history.present.iter().rposition(|point| point.owner_id == chosen.owner_id);
@@ -187,7 +188,8 @@ impl State {
             }
 
             let is_damaged = point.integrity == Integrity::Damaged;
-            let is_readable = self.can_read(point, None);
+            let on_any_node = None;
+            let is_readable = self.can_read(point, on_any_node);
             let repeats_damaged = is_damaged && has_listed_damaged;
             let repeats_unreadable = !is_readable && has_listed_unreadable;
             if repeats_damaged || repeats_unreadable {

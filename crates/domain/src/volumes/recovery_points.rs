@@ -290,13 +290,14 @@ impl State {
         branch.points(&self.known_damage(branch.id, branch.volume), rooms)
     }
 
-    /// What the proofs of a volume have found, and what restores of its copies have.
+    /// Collects the damage that verifications and restores have found in a volume's backups and snapshots.
     fn known_damage<'a>(&'a self, id: VolumeId, volume: &'a Volume) -> KnownDamage<'a> {
         let mut damage = KnownDamage::default();
         damage.backups.extend(volume.report.damage.backups.iter().map(String::as_str));
         damage.breaks.extend(&volume.report.damage.wal);
 
-        // Until an upgrade is finalised, the log cannot tell damage from a proof that could not be run.
+        // Version 1.0 records only that a verification failed. Assume that the newest backup at that time is damaged,
+        // unless it has been verified.
         if !self.supports(crate::Feature::V1_1)
             && let Some(failure) = &volume.report.verify_failure
             && let Some(backup) = volume.report.backups.iter().rfind(|backup| backup.at <= failure.at)
@@ -305,17 +306,19 @@ impl State {
             damage.backups.insert(&backup.id);
         }
 
+        // Add the damage that was found by volumes restored from this volume's backups.
         let replacement = volume.replaced_by.or(self.volumes.replacement(id).map(|(new, _)| new));
-        for reader in volume.heirs.iter().copied().chain(replacement) {
-            if let Some(reader) = self.volumes.get(reader) {
-                damage.add_findings_of(reader);
+        for restored_id in volume.heirs.iter().copied().chain(replacement) {
+            if let Some(restored) = self.volumes.get(restored_id) {
+                damage.add_findings_of(restored);
             }
         }
 
-        for (_, reader) in self.volumes.of_env(volume.env) {
-            if let Origin::Snapshot { volume: owner, number } = reader.origin
+        // A snapshot is damaged if a volume that was restored from it was damaged from the start.
+        for (_, restored) in self.volumes.of_env(volume.env) {
+            if let Origin::Snapshot { volume: owner, number } = restored.origin
                 && owner == id
-                && reader.was_born_damaged
+                && restored.was_born_damaged
             {
                 damage.snapshots.insert(number);
             }
@@ -366,7 +369,7 @@ impl<'a> Branch<'a> {
         Self { id, volume, backups: &volume.report.backups, last_snapshot: u32::MAX, fork: None }
     }
 
-    /// Returns the backups and snapshots of `parent` up to the point from which `child` was restored.
+    /// Returns the backups and snapshots of `parent` up to the fork, which is the point that `child` was restored from.
     fn up_to_fork(id: VolumeId, parent: &'a Volume, child: &Volume, rooms: &Rooms) -> Self {
         let mut branch = Self::whole(id, parent);
         let backups = branch.backups;
@@ -384,13 +387,14 @@ impl<'a> Branch<'a> {
             Origin::Empty | Origin::Copy { .. } | Origin::Upgrade { .. } => return branch,
         };
 
+        // For a database, the restore may have replayed the write-ahead log (WAL) beyond the last of those backups.
         if let Some(start) = backups[..backups_before_fork].last().and_then(|backup| backup.wal) {
             let replay = branch.replay_to_fork_of(child, start.series, rooms);
             branch.fork = Some((start.series, replay));
 
-            // Replaying WAL may lead past later backups. A backup that was restored without WAL is itself the fork.
-            let is_without_wal = matches!(child.origin, Origin::Backup { replay: None, .. });
-            if !is_without_wal {
+            // Any backups that the replay went past are also before the fork.
+            let has_replayed_wal = !matches!(child.origin, Origin::Backup { replay: None, .. });
+            if has_replayed_wal {
                 backups_before_fork += backups_passed(&backups[backups_before_fork..], start, replay);
             }
         }
@@ -458,8 +462,8 @@ impl<'a> Branch<'a> {
         RecoveryPoint { owner_id: self.id, owner: self.volume, copy, at, integrity }
     }
 
-    /// Returns the recovery point that is reached by restoring the backup with this index and replaying all WAL after
-    /// it.
+    /// Returns the recovery point reached by restoring the backup at `index` and replaying the write-ahead log (WAL)
+    /// as far as possible. Also returns the position by which that point is sorted among the others.
     fn wal_point(
         &self,
         index: usize,
@@ -469,6 +473,7 @@ impl<'a> Branch<'a> {
         let base = &self.backups[index];
         let start = base.wal?;
 
+        // Nothing can be replayed if the volume has already pruned the WAL that follows this backup.
         let is_own = self.volume.report.backups.get(index).is_some_and(|own| own.id == base.id);
         let is_wal_pruned = self.volume.report.archive.kept_from.is_some_and(|kept_from| base.at < kept_from);
         if is_own && is_wal_pruned {
@@ -478,8 +483,8 @@ impl<'a> Branch<'a> {
         let replay = self.longest_replay(start, damage, rooms)?;
         let end_time = end_time(replay).unwrap_or_default();
 
-        // A later backup counts as reached only if the replay gets past its end. One that was made while archiving was
-        // behind may have commits that are not in the archive.
+        // Count the backups that this point is at least as new as: all up to the base backup, and each later one that
+        // the replay passes completely.
         let mut backups_reached = index + 1;
         for backup in &self.backups[index + 1..] {
             let Some(later) = backup.wal.filter(|wal| wal.series == start.series) else { break };
@@ -493,6 +498,7 @@ impl<'a> Branch<'a> {
             backups_reached += 1;
         }
 
+        // A replay without a fixed end sorts after all others.
         let reach = match replay.known {
             Some(end) if replay.stops_at_known => end.lsn,
             _ => Lsn(u64::MAX),

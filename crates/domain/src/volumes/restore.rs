@@ -105,7 +105,7 @@ impl Restore {
     /// Works out what this restore would do, without changing anything.
     ///
     /// # Errors
-    /// The rule that forbids it.
+    /// Fails with the reason why the restore is not possible.
     pub fn plan(&self, state: &State, rooms: &Rooms) -> Result<Restoration, Rejection> {
         may_create(state, self.env, limits::VOLUME_MIN)?;
         check_replica(self.replica)?;
@@ -114,7 +114,8 @@ impl Restore {
         let replaces = named.map(|(id, _)| id);
         let old = named.map(|(_, old)| old.as_ref());
 
-        // An earlier restore that is still running blocks this one. One that has failed is abandoned.
+        // Refuse if an earlier restore of this volume is still running. If that restore has failed, or its node was
+        // revoked, this one replaces it.
         let pending = replaces.and_then(|id| state.volumes.replacement(id));
         if let Some(old) = old
             && let Some((id, other)) = pending
@@ -135,14 +136,15 @@ impl Restore {
         let node = self.choose_node(state, rooms, resolved.node, old, size)?;
         let must_declare_off = old.is_some_and(|old| old.offline.is_some());
 
+        // These are the facts that the user is shown and has to confirm.
         let mut content = Content::default();
         content.add("volume", replaces.map_or_else(|| "none".to_owned(), |id| id.to_string()));
         content.add("its node", if must_declare_off { "offline" } else { "not offline" });
         content.add("new node", state.node_name(node));
         content.add("source", self.source_text(state, &resolved)?);
 
-        // The loss names the end of the archive only if the old node is offline. Otherwise that end keeps moving, and
-        // the text to confirm would change with it.
+        // Work out the time after which data is lost. Use the recovery point's own time only if the old node is
+        // offline. Otherwise that time keeps advancing, and the text that the user confirms would keep changing.
         let as_of = resolved.as_of();
         let kept_until = if must_declare_off { resolved.point.map(|point| point.at) } else { as_of };
 
@@ -260,6 +262,8 @@ impl Restore {
         content.unchanged_since(shown)?;
 
         let name = replica_name(&self.name, self.replica);
+
+        // An offline node may still be writing to the old volume, so the user must confirm that it is switched off.
         let is_declared_off =
             confirmed.acknowledged.iter().any(|invariant| invariant == PARTIAL_VIEW_REMOVES_NOTHING);
         if must_declare_off && !is_declared_off {

@@ -356,7 +356,7 @@ impl State {
             || self.runs.is_raised(alert)
     }
 
-    /// Applies an event about a volume or a backup store. The plan of a node gets a new generation only if it changes.
+    /// Applies an event about a volume or a backup store.
     pub(crate) fn apply_volume(&mut self, envelope: &Envelope, event: &VolumeEvent) {
         if let VolumeEvent::ClusterStoreSet { url, sealed } = event {
             self.set_cluster_store(envelope, url, sealed);
@@ -372,6 +372,7 @@ impl State {
             self.volumes.stores.insert(*org, store);
         }
 
+        // The remaining steps apply only to events about one volume.
         let (_, Subject::Volume(id)) = event.describe() else { return };
         let old_plan = self.volume_plan(id);
         if self.volumes.get(id).is_some() {
@@ -388,13 +389,15 @@ impl State {
             self.volumes.by_node.remove(&(node, id));
         }
         self.choose_writers(id);
+
+        // Send the node a new plan only if its instructions for this volume have changed.
         if self.volume_plan(id) != old_plan {
             self.touch_node(envelope, node);
         }
         self.touch_env(env, envelope);
     }
 
-    /// Applies an event about a volume that the state does not have yet.
+    /// Adds the volume that an event creates, whether it is empty, a copy or a restore.
     fn create_volume(&mut self, envelope: &Envelope, id: VolumeId, event: &VolumeEvent) {
         let mut is_declared_off = false;
         let new = match event.clone() {
@@ -412,7 +415,8 @@ impl State {
             },
             VolumeEvent::CopyStarted { restore, .. } => *restore,
             VolumeEvent::RestoreStarted { restore, confirmed, .. } => {
-                // The confirmation that the old node is off counts only if that node is offline now.
+                // The user may have confirmed that the old volume's node is switched off. Accept that only if the node
+                // really is offline.
                 let is_confirmed =
                     confirmed.acknowledged.iter().any(|name| name == PARTIAL_VIEW_REMOVES_NOTHING);
                 let old = restore.replaces.and_then(|old| self.volumes.get(old));
@@ -446,6 +450,8 @@ impl State {
             VolumeEvent::TaskRequested { number, task, .. } => {
                 volume.tasks.insert(number, task);
                 volume.last_task = number;
+
+                // Remember which request asked for the task, but only for the most recent tasks.
                 if let Some(request) = envelope.request {
                     volume.task_requests.insert(number, request);
                 }
@@ -455,6 +461,7 @@ impl State {
             }
             VolumeEvent::Changed { report, change, .. } => {
                 volume.note(report, change, envelope.at);
+                // Corruption that is found before the first use must have come from the volume's source.
                 if !volume.has_served && volume.report.condition.is_corrupt() {
                     volume.was_born_damaged = true;
                 }
@@ -490,13 +497,12 @@ impl State {
     /// Adds the record of a new volume. `is_declared_off` is set if an operator has confirmed that the replaced
     /// volume's node is off.
     fn add_volume(&mut self, envelope: &Envelope, id: VolumeId, new: Restored, is_declared_off: bool) {
-        // A copy of data that a microVM has written counts as written by a guest from the beginning.
+        // A microVM guest can write anything to its disk. A volume made from such data inherits that mark.
         let guest_since = if self.is_guest_written(&new) { Some(Timestamp::ZERO) } else { None };
         let Restored { env, name, replica, node, size, origin, as_of, source, replaces, database } = new;
         let Some(org) = self.org_of(env) else { return };
 
-        // The policies come from the manifest or, if that does not declare the volume, from the volume that is
-        // replaced.
+        // Take the snapshot and backup policies from the manifest, or else from the volume that is being replaced.
         let declared = self.declared_volume(env, &name);
         let replaced = replaces.and_then(|old| self.volumes.get(old));
         let (snapshot, backup) = match (declared, replaced) {
@@ -602,7 +608,9 @@ impl State {
         }
     }
 
-    /// Decides which instances may run with a volume. Returns whether that has changed.
+    /// Chooses the instances that may use a volume: either one exclusive writer, or several instances that share it.
+    ///
+    /// Returns whether the choice has changed.
     pub(super) fn choose_writers(&mut self, id: VolumeId) -> bool {
         let Some(volume) = self.volumes.get(id) else { return false };
         let mut writer = None;
@@ -625,6 +633,7 @@ impl State {
         let is_microvm =
             writer.and_then(|id| self.instances.get(&id)).is_some_and(|writer| writer.microvm.is_some());
         if let Some(volume) = self.volumes.edit(id) {
+            // A microVM guest can write anything to the disk, so the volume's contents are no longer trusted.
             if is_microvm {
                 volume.is_trusted = false;
             }

@@ -97,8 +97,7 @@ impl EnvFault {
         word.to_owned()
     }
 
-    /// Says in one sentence what has happened. Returns `None` if [`Self::why`] is already a sentence that names its
-    /// subject.
+    /// Summarises the fault in one sentence. Returns `None` if [`Self::why`] already serves as that summary.
     fn headline(&self) -> Option<String> {
         let subject = self.subject();
         Some(match self {
@@ -111,6 +110,7 @@ impl EnvFault {
             Self::Secrets { newest, .. } => {
                 format!("some instances do not have the newest secrets and variables (version {newest})")
             }
+            // Enough instances are ready, so only name the process. The detail explains what is wrong.
             Self::Process { desired, ready, detail, .. } if ready >= desired && !detail.is_empty() => subject,
             Self::Process { desired: 1, ready: 0, .. } => format!("{subject} is not ready"),
             Self::Process { desired, ready, .. } => {
@@ -203,7 +203,7 @@ impl EnvFault {
         Some(format!("holdfast {words} --app {app} --env {env}"))
     }
 
-    /// The next step, if it is the same in every environment.
+    /// Suggests what the user should do next, for faults whose remedy does not depend on the app or environment.
     pub fn next_anywhere(&self) -> Option<String> {
         let next = match self {
             Self::Symptom { symptom, .. } => match symptom {

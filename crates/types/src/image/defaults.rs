@@ -9,16 +9,17 @@ use crate::{
 use std::{collections::BTreeMap, path::Path};
 
 impl Manifest {
-    /// Returns the manifest as it runs: every route has its port, and a process that runs its image's own command and
-    /// declares no check gets the image's check. Stored releases are completed by this function, so its result must
-    /// never change.
+    /// Returns a copy of the manifest in which missing ports and health checks are filled in from its images.
+    ///
+    /// This function is also applied to stored releases, so its result for a given input must never change.
     ///
     /// # Errors
-    /// A route names no port, and there is not exactly one to take.
+    /// Fails if a route names no port and its process does not have exactly one.
     pub fn with_image_defaults(&self, images: &Pins) -> Result<Self, ValidationError> {
         let mut manifest = self.clone();
 
         for (name, process) in &mut manifest.processes {
+            // The image's health check is only meaningful if the process runs the image's own command.
             let runs_image_command =
                 process.command.is_empty() && process.args.is_empty() && process.database.is_none();
             if process.health.is_none() && runs_image_command {
@@ -37,18 +38,19 @@ impl Manifest {
             let Some(process) = manifest.processes.get_mut(name) else { continue };
             let mut port = match &route.port {
                 Some(port) => port.clone(),
-                // The port is chosen among those that the user declared, without those that earlier routes added.
+                // Look at the original process, because this loop may already have added ports to the copy.
                 None => only_port(name, &self.processes[name], &images.get(Some(name)).defaults)
                     .map_err(|problem| ValidationError { path: format!("routes[{index}].port"), problem })?,
             };
 
+            // The route may give its port as a number. Replace that with the port's name, if it has one.
             let is_declared_name = process.port(&port).is_some();
             if !is_declared_name && let Some(number) = process.port_number(&port) {
                 if let Some(declared) = process.ports.iter().find(|declared| declared.port == number) {
                     port = declared.name.clone();
                 } else if route.port.is_some() {
-                    // A number that the user wrote declares the port. One from `EXPOSE` does not, so readiness never
-                    // waits for it.
+                    // The user wrote this number, so declare the port. A port that comes from the image's `EXPOSE`
+                    // stays undeclared, so that the readiness check does not wait for it.
                     process.ports.push(Port { name: port.clone(), port: number, protocol: None });
                 }
             }

@@ -3,7 +3,7 @@
 use super::{
     Health, HealthKind, HttpOptions, Manifest, Process, ProxyProtocol, Route, RouteMode, SCHEMA, Scheme, Task,
 };
-use crate::{Name, NamespacePath, limits};
+use crate::{DurationMs, Name, NamespacePath, limits};
 use std::collections::BTreeSet;
 
 /// Processes in a manifest.
@@ -62,7 +62,7 @@ impl Manifest {
         }
     }
 
-    /// Lists every rule that the manifest breaks, as far as that can be told without other data.
+    /// Validates the manifest on its own, without the cluster's state, and returns all errors.
     pub fn errors(&self) -> Vec<ValidationError> {
         let mut errors = Errors::default();
         if self.schema != SCHEMA {
@@ -78,7 +78,7 @@ impl Manifest {
             errors.add("tasks", format!("expected at most {TASKS} tasks"));
         }
 
-        // The other checks are skipped beyond these two limits, which bound their work and their recursion.
+        // Stop here if there are too many processes or tasks. The remaining checks could take too long.
         if self.processes.len() > PROCESSES || self.tasks.len() > TASKS {
             return errors.0;
         }
@@ -189,29 +189,33 @@ impl Manifest {
         self.check_redirect_loops(errors);
     }
 
+    /// Checks a route, and that the process and port it leads to exist. `path` locates the route in the manifest.
     fn check_route(&self, path: &str, route: &Route) -> Result<(), ValidationError> {
         route.check_rules(path)?;
+
+        // A redirect has no process.
         let Some(name) = &route.process else { return route.check(path) };
         let Some(process) = self.processes.get(name) else {
-            let known: Vec<&str> = self.processes.keys().map(Name::as_str).collect();
+            let process_names: Vec<&str> = self.processes.keys().map(Name::as_str).collect();
             return invalid(
                 format!("{path}.process"),
-                format!("no process {name:?}; available: {}", known.join(", ")),
+                format!("no process {name:?}; available: {}", process_names.join(", ")),
             );
         };
-        if let Some(port) = route.port.as_ref().filter(|port| process.port_number(port).is_none()) {
-            let known: Vec<&str> = process.ports.iter().map(|port| port.name.as_str()).collect();
-            let known = if known.is_empty() {
+
+        if let Some(port) = &route.port
+            && process.port_number(port).is_none()
+        {
+            let port_names: Vec<&str> = process.ports.iter().map(|port| port.name.as_str()).collect();
+            let hint = if port_names.is_empty() {
                 "it has none".to_owned()
             } else {
-                format!("it has {}", known.join(", "))
+                format!("it has {}", port_names.join(", "))
             };
-            return invalid(
-                format!("{path}.port"),
-                format!("process {name:?} has no port {port:?}; {known}"),
-            );
+            return invalid(format!("{path}.port"), format!("process {name:?} has no port {port:?}; {hint}"));
         }
-        // The ports that an image supplies are TCP ports.
+
+        // A UDP route cannot fall back to the image's ports, because those are all TCP ports.
         if route.mode() == RouteMode::Udp && route.port.is_none() && process.ports.len() != 1 {
             return invalid(format!("{path}.port"), format!("set the UDP port of {name}, by name or number"));
         }
@@ -308,7 +312,7 @@ impl Process {
         }
     }
 
-    /// Checks a process or a task; `path` is `processes.NAME` or `tasks.NAME`.
+    /// Checks the settings of a process or a task. `path` is `processes.NAME` or `tasks.NAME`.
     fn check(&self, path: &str, errors: &mut Errors) {
         if !(limits::MEMORY_MIN..=limits::MEMORY_MAX).contains(&self.cap()) {
             let key = if self.memory.is_some() { "memory" } else { "default_memory" };
@@ -338,7 +342,7 @@ impl Process {
         errors.keep(self.placement.check(&format!("{path}.placement")));
         self.check_runtime(path, errors);
 
-        if self.stop_grace.as_ms() > 3_600_000 {
+        if self.stop_grace > DurationMs::from_secs(60 * 60) {
             errors.add(format!("{path}.stop_grace"), "expected at most 1h");
         }
         if self.open_files.is_some_and(|count| !(64..=limits::OPEN_FILES_MAX).contains(&count)) {
@@ -374,10 +378,11 @@ impl Process {
 }
 
 impl Health {
-    /// Checks a probe. `ports` has the names of the ports of its process.
+    /// Checks the settings of a health probe. `ports` holds the names of the probed process's ports.
     fn check(&self, path: &str, ports: &BTreeSet<&Name>, errors: &mut Errors) {
         if self.kind == HealthKind::None {
-            if *self != Self::new(HealthKind::None, None) {
+            let has_other_keys = *self != Self::new(HealthKind::None, None);
+            if has_other_keys {
                 errors.add(path, "type = \"none\" has no other keys; remove them");
             }
             return;

@@ -63,9 +63,10 @@ impl Manifest {
         })
     }
 
+    /// Checks each volume of the manifest, and each place where it is mounted.
     pub(super) fn check_volumes(&self, errors: &mut Errors) {
         let mut names = BTreeSet::new();
-        // This has the name and mount path of each volume that a process or task mounts so far.
+        // Maps each process or task to the volume names and mount paths seen for it so far.
         let mut mounted = BTreeMap::<&Name, Vec<(&Name, &str)>>::new();
 
         for (index, volume) in self.volumes.iter().enumerate() {
@@ -92,20 +93,22 @@ impl Manifest {
                 errors.add(format!("{volume_key}.mounts[0].process"), problem);
             }
 
-            for (nth, (user, mount_path)) in volume.users().enumerate() {
+            for (mount_index, (workload, mount_path)) in volume.users().enumerate() {
+                // A volume names either a single `process` or a list of `mounts`.
                 let mount_key = if volume.process.is_some() {
                     volume_key.clone()
                 } else {
-                    format!("{volume_key}.mounts[{nth}]")
+                    format!("{volume_key}.mounts[{mount_index}]")
                 };
-                let earlier = mounted.entry(user).or_default();
+                let earlier_mounts = mounted.entry(workload).or_default();
                 let result = self
-                    .check_user(&mount_key, volume, user)
-                    .and_then(|()| check_path(&mount_key, mount_path, earlier));
+                    .check_user(&mount_key, volume, workload)
+                    .and_then(|()| check_path(&mount_key, mount_path, earlier_mounts));
                 errors.keep(result);
 
-                if earlier.len() < limits::PROCESS_VOLUMES {
-                    earlier.push((&volume.name, mount_path));
+                // Bound the list, so that a huge manifest cannot make the comparisons slow.
+                if earlier_mounts.len() < limits::PROCESS_VOLUMES {
+                    earlier_mounts.push((&volume.name, mount_path));
                 }
             }
         }
@@ -140,7 +143,7 @@ impl Manifest {
         }
     }
 
-    /// Why a task cannot get the volumes of `holder`; none if it can.
+    /// Returns the reason why the task `name` cannot borrow the volumes of the process `holder`, or `None` if it can.
     fn borrowing_problem(&self, name: &Name, task: &Process, holder: &Name) -> Option<String> {
         let has_own_volume = self.volumes_of(holder).next().is_some();
         let process = match self.processes.get(holder) {
@@ -162,17 +165,20 @@ impl Manifest {
             return Some(format!("{name} gets the volumes of {holder}, so both need the same runtime"));
         }
 
-        let mut shared = self.mounts_of(name).filter(|(volume, _)| volume.is_shared());
-        let (volume, path) = shared.find(|(_, path)| {
-            self.volumes_of(holder).flat_map(Volume::users).any(|(_, own)| Volume::overlap(own, path))
-        })?;
+        // The task's shared volumes must not overlap with the paths of the borrowed ones.
+        let borrowed_paths: Vec<&str> =
+            self.volumes_of(holder).flat_map(Volume::users).map(|(_, path)| path).collect();
+        let (volume, path) = self
+            .mounts_of(name)
+            .filter(|(volume, _)| volume.is_shared())
+            .find(|(_, path)| borrowed_paths.iter().any(|borrowed| Volume::overlap(borrowed, path)))?;
         Some(format!(
             "{name} mounts volume {} at {path}, where it also gets a volume of {holder}",
             volume.name
         ))
     }
 
-    /// Checks that a process or task exists, and can mount a volume.
+    /// Checks that the process or task named `user` exists and is able to mount `volume`.
     fn check_user(&self, mount_key: &str, volume: &Volume, user: &Name) -> Result<(), ValidationError> {
         let path = format!("{mount_key}.process");
         let Some(workload) = self.workload(user) else {
@@ -339,11 +345,11 @@ impl Volume {
 }
 
 impl BackupPolicy {
+    /// Checks a backup policy. `path` locates the policy in the manifest.
     fn check(&self, path: &str, errors: &mut Errors) {
+        let allowed_intervals = VOLUME_BACKUP_INTERVAL_MIN..=INTERVAL_MAX;
         for (key, interval) in [("every", Some(self.every)), ("verify_every", self.verify_every)] {
-            if interval
-                .is_some_and(|interval| !(VOLUME_BACKUP_INTERVAL_MIN..=INTERVAL_MAX).contains(&interval))
-            {
+            if interval.is_some_and(|interval| !allowed_intervals.contains(&interval)) {
                 errors.add(
                     format!("{path}.{key}"),
                     format!("expected {} to {INTERVAL_MAX}", VOLUME_BACKUP_INTERVAL_MIN),

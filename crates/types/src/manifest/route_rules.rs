@@ -156,7 +156,7 @@ as_text!(RedirectTarget, "a host or a URL, as in \"shop.example\"");
 plain_schema!(RedirectTarget, "host or URL", "string");
 
 impl Route {
-    /// Checks the keys of ranges, passwords, redirects and stripping. `path` is `routes[N]`.
+    /// Checks a route's `allow_from`, `basic_auth`, `strip_path` and `redirect_to`. `path` is `routes[N]`.
     pub(super) fn check_rules(&self, path: &str) -> Result<(), ValidationError> {
         if self.allow_from.as_ref().is_some_and(|ranges| !(1..=RANGES_MAX).contains(&ranges.len())) {
             let problem = format!("expected 1 to {RANGES_MAX} ranges; leave it out to serve all clients");

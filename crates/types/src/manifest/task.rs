@@ -88,34 +88,39 @@ impl Task {
         Some(Schedule::new(cron, schedule::zone(self.timezone.as_deref())?))
     }
 
-    /// Checks all but its process.
+    /// Checks the settings that only tasks have. The settings that tasks share with processes are checked elsewhere.
     pub(super) fn check(&self, name: &Name, errors: &mut Errors) {
+        let path = format!("tasks.{name}");
         let is_scheduled = self.schedule.is_some();
-        let is_deployed = self.when.is_some();
-        let is_unknown = schedule::zone(self.timezone.as_deref()).is_none();
-        let lateness = DurationMs::from_secs(60)..=DurationMs::from_secs(86_400);
-        let rules = [
-            (
-                "when",
-                is_scheduled && is_deployed,
-                "a task has `when` or `schedule`; declare two tasks for both",
-            ),
-            (
-                "timezone",
-                self.timezone.is_some() && !is_scheduled,
-                "only a schedule has a time zone; remove it",
-            ),
-            ("timezone", is_unknown, "unknown time zone; expected an IANA name, as in \"Europe/Berlin\""),
-            ("timeout", !Self::TIMEOUTS.contains(&self.timeout()), "expected 1s to 7d"),
-            ("retries", self.retries > RETRIES_MAX, &format!("expected at most {RETRIES_MAX}")),
-            ("overlap", self.overlap && is_deployed, "runs of a deploy never overlap; remove it"),
-            ("start_within", !lateness.contains(&self.start_within()), "expected 1m to 1d"),
-        ];
-        for (key, _, problem) in rules.into_iter().filter(|(_, is_broken, _)| *is_broken) {
-            errors.add(format!("tasks.{name}.{key}"), problem);
+        let runs_on_deploy = self.when.is_some();
+
+        if is_scheduled && runs_on_deploy {
+            errors.add(format!("{path}.when"), "a task has `when` or `schedule`; declare two tasks for both");
+        }
+        if self.timezone.is_some() && !is_scheduled {
+            errors.add(format!("{path}.timezone"), "only a schedule has a time zone; remove it");
+        }
+        if schedule::zone(self.timezone.as_deref()).is_none() {
+            let problem = "unknown time zone; expected an IANA name, as in \"Europe/Berlin\"";
+            errors.add(format!("{path}.timezone"), problem);
+        }
+
+        if !Self::TIMEOUTS.contains(&self.timeout()) {
+            errors.add(format!("{path}.timeout"), "expected 1s to 7d");
+        }
+        if self.retries > RETRIES_MAX {
+            errors.add(format!("{path}.retries"), format!("expected at most {RETRIES_MAX}"));
+        }
+        if self.overlap && runs_on_deploy {
+            errors.add(format!("{path}.overlap"), "runs of a deploy never overlap; remove it");
+        }
+
+        let allowed_delays = DurationMs::from_secs(60)..=DurationMs::from_secs(86_400);
+        if !allowed_delays.contains(&self.start_within()) {
+            errors.add(format!("{path}.start_within"), "expected 1m to 1d");
         }
         if let Some(problem) = self.schedule.as_deref().and_then(problem_of) {
-            errors.add(format!("tasks.{name}.schedule"), problem);
+            errors.add(format!("{path}.schedule"), problem);
         }
     }
 }
