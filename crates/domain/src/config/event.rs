@@ -93,17 +93,27 @@ pub enum Setting {
 impl Settings {
     /// These settings without those to inherit again, and with those of `newer` in their place.
     pub(crate) fn with(&self, newer: &Self, inherit: &BTreeSet<Setting>) -> Self {
-        fn one<T: Clone>(newer: &Option<T>, own: &Option<T>, inherits: bool) -> Option<T> {
-            newer.as_ref().or(own.as_ref().filter(|_| !inherits)).cloned()
+        let mut own = self.clone();
+        for setting in inherit {
+            match setting {
+                Setting::Direct => own.direct = None,
+                Setting::Approvals => own.approvals = None,
+                Setting::FourEyes => own.four_eyes = None,
+                Setting::Reviewers => own.reviewers = None,
+                Setting::Entries => own.entries = None,
+                Setting::Bytes => own.bytes = None,
+                // A namespace keeps its writers apart from these settings.
+                Setting::Writers => {}
+            }
         }
-        let inherits = |setting| inherit.contains(&setting);
+
         Self {
-            direct: one(&newer.direct, &self.direct, inherits(Setting::Direct)),
-            approvals: one(&newer.approvals, &self.approvals, inherits(Setting::Approvals)),
-            four_eyes: one(&newer.four_eyes, &self.four_eyes, inherits(Setting::FourEyes)),
-            reviewers: one(&newer.reviewers, &self.reviewers, inherits(Setting::Reviewers)),
-            entries: one(&newer.entries, &self.entries, inherits(Setting::Entries)),
-            bytes: one(&newer.bytes, &self.bytes, inherits(Setting::Bytes)),
+            direct: newer.direct.or(own.direct),
+            approvals: newer.approvals.or(own.approvals),
+            four_eyes: newer.four_eyes.or(own.four_eyes),
+            reviewers: newer.reviewers.clone().or(own.reviewers),
+            entries: newer.entries.or(own.entries),
+            bytes: newer.bytes.or(own.bytes),
         }
     }
 }
@@ -384,50 +394,57 @@ impl ConfigEvent {
     /// The event's name, namespace, change and author.
     fn describe(&self) -> (&'static str, &NamespaceId, Option<&ChangeId>, Option<&Author>) {
         match self {
-            Self::NamespaceCreated { namespace: at, .. } => ("namespace.created", at, None, None),
-            Self::NamespaceSet { namespace: at, .. } => ("namespace.set", at, None, None),
-            Self::SchemaSet { namespace: at, .. } => ("namespace.schema_set", at, None, None),
-            Self::NamespaceDeleted { namespace: at, .. } => ("namespace.deleted", at, None, None),
-            Self::Written { namespace: at, by, .. } => ("config.written", at, None, Some(by)),
-            Self::Drafted { namespace: at, change, by, .. } => ("change.drafted", at, Some(change), Some(by)),
-            Self::Edited { namespace: at, change, by, .. } => ("change.edited", at, Some(change), Some(by)),
-            Self::Submitted { namespace: at, change, by, .. } => {
-                ("change.submitted", at, Some(change), Some(by))
+            Self::NamespaceCreated { namespace, .. } => ("namespace.created", namespace, None, None),
+            Self::NamespaceSet { namespace, .. } => ("namespace.set", namespace, None, None),
+            Self::SchemaSet { namespace, .. } => ("namespace.schema_set", namespace, None, None),
+            Self::NamespaceDeleted { namespace, .. } => ("namespace.deleted", namespace, None, None),
+            Self::Written { namespace, by, .. } => ("config.written", namespace, None, Some(by)),
+
+            Self::Drafted { namespace, change, by, .. } => {
+                ("change.drafted", namespace, Some(change), Some(by))
             }
-            Self::Commented { namespace: at, change, by, .. } => {
-                ("change.commented", at, Some(change), Some(by))
+            Self::Edited { namespace, change, by, .. } => {
+                ("change.edited", namespace, Some(change), Some(by))
             }
-            Self::Approved { namespace: at, change, by, .. } => {
-                ("change.approved", at, Some(change), Some(by))
+            Self::Submitted { namespace, change, by, .. } => {
+                ("change.submitted", namespace, Some(change), Some(by))
             }
-            Self::Rejected { namespace: at, change, by, .. } => {
-                ("change.rejected", at, Some(change), Some(by))
+            Self::Commented { namespace, change, by, .. } => {
+                ("change.commented", namespace, Some(change), Some(by))
             }
-            Self::Reopened { namespace: at, change, .. } => ("change.reopened", at, Some(change), None),
-            Self::Withdrawn { namespace: at, change, by, .. } => {
-                ("change.withdrawn", at, Some(change), Some(by))
+            Self::Approved { namespace, change, by, .. } => {
+                ("change.approved", namespace, Some(change), Some(by))
             }
-            Self::Scheduled { namespace: at, change, by, .. } => {
-                ("change.scheduled", at, Some(change), Some(by))
+            Self::Rejected { namespace, change, by, .. } => {
+                ("change.rejected", namespace, Some(change), Some(by))
             }
-            Self::Suspended { namespace: at, change, .. } => ("change.suspended", at, Some(change), None),
-            Self::Published { namespace: at, change, by, break_glass: None, .. } => {
-                ("change.published", at, Some(change), Some(by))
+            Self::Reopened { namespace, change, .. } => ("change.reopened", namespace, Some(change), None),
+            Self::Withdrawn { namespace, change, by, .. } => {
+                ("change.withdrawn", namespace, Some(change), Some(by))
             }
-            Self::Published { namespace: at, change, by, .. } => {
-                ("change.break_glass", at, Some(change), Some(by))
+            Self::Scheduled { namespace, change, by, .. } => {
+                ("change.scheduled", namespace, Some(change), Some(by))
             }
-            Self::StagesSet { namespace: at, .. } => ("namespace.stages_set", at, None, None),
-            Self::RolloutStarted { namespace: at, by, .. } => ("rollout.started", at, None, Some(by)),
-            Self::RolloutAdvanced { namespace: at, by, .. } => ("rollout.advanced", at, None, Some(by)),
-            Self::RolloutPaused { namespace: at, by, why: Some(_), .. } => {
-                ("rollout.paused", at, None, Some(by))
+            Self::Suspended { namespace, change, .. } => ("change.suspended", namespace, Some(change), None),
+            Self::Published { namespace, change, by, break_glass: None, .. } => {
+                ("change.published", namespace, Some(change), Some(by))
             }
-            Self::RolloutPaused { namespace: at, by, .. } => ("rollout.resumed", at, None, Some(by)),
-            Self::RolloutFinished { namespace: at, by, .. } => ("rollout.finished", at, None, Some(by)),
-            Self::RolloutAborted { namespace: at, by, .. } => ("rollout.aborted", at, None, Some(by)),
-            Self::Revealed { namespace: at, by, .. } => ("config.revealed", at, None, Some(by)),
-            Self::WritersSet { namespace: at, .. } => ("namespace.writers_set", at, None, None),
+            Self::Published { namespace, change, by, .. } => {
+                ("change.break_glass", namespace, Some(change), Some(by))
+            }
+
+            Self::StagesSet { namespace, .. } => ("namespace.stages_set", namespace, None, None),
+            Self::RolloutStarted { namespace, by, .. } => ("rollout.started", namespace, None, Some(by)),
+            Self::RolloutAdvanced { namespace, by, .. } => ("rollout.advanced", namespace, None, Some(by)),
+            Self::RolloutPaused { namespace, by, why: Some(_), .. } => {
+                ("rollout.paused", namespace, None, Some(by))
+            }
+            Self::RolloutPaused { namespace, by, .. } => ("rollout.resumed", namespace, None, Some(by)),
+            Self::RolloutFinished { namespace, by, .. } => ("rollout.finished", namespace, None, Some(by)),
+            Self::RolloutAborted { namespace, by, .. } => ("rollout.aborted", namespace, None, Some(by)),
+
+            Self::Revealed { namespace, by, .. } => ("config.revealed", namespace, None, Some(by)),
+            Self::WritersSet { namespace, .. } => ("namespace.writers_set", namespace, None, None),
         }
     }
 }

@@ -14,10 +14,15 @@ pub struct Mismatch {
 }
 
 fn listed(mismatches: &[Mismatch]) -> String {
-    let version = |number: u32| if number == 0 { "absent".to_owned() } else { format!("version {number}") };
-    let one =
-        |each: &Mismatch| format!("{} is {}, not {}", each.key, version(each.found), version(each.wanted));
-    mismatches.iter().map(one).collect::<Vec<_>>().join("; ")
+    let mut texts = Vec::new();
+    for Mismatch { key, wanted, found } in mismatches {
+        texts.push(format!("{key} is {}, not {}", version_text(*found), version_text(*wanted)));
+    }
+    texts.join("; ")
+}
+
+fn version_text(number: u32) -> String {
+    if number == 0 { "absent".to_owned() } else { format!("version {number}") }
 }
 
 fn now(event: &Option<EventId>) -> String {

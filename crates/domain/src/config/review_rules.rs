@@ -24,12 +24,13 @@ impl Rules {
         let approvals = chain.iter().find_map(|own| own.approvals).unwrap_or(0);
         let four_eyes = chain.iter().find_map(|own| own.four_eyes).unwrap_or(false);
         let is_reviewed = approvals > 0 || four_eyes;
+
         // A namespace that requires reviews forbids direct writes, unless it or a nearer one allows them.
-        let requires_review =
-            |own: &Settings| own.approvals.is_some_and(|count| count > 0) || own.four_eyes == Some(true);
-        let direct = chain
-            .iter()
-            .find_map(|own| own.direct.or((is_reviewed && requires_review(own)).then_some(false)));
+        let direct = chain.iter().find_map(|own| {
+            let requires_review = own.approvals.is_some_and(|count| count > 0) || own.four_eyes == Some(true);
+            if own.direct.is_none() && is_reviewed && requires_review { Some(false) } else { own.direct }
+        });
+
         let reviewers = chain.iter().find_map(|own| own.reviewers.clone());
         Self {
             parent,
@@ -44,14 +45,22 @@ impl Rules {
     /// change with fewer approvals, a change approved by a new reviewer alone, or the values of another
     /// parent.
     pub(crate) fn are_looser_than(&self, before: &Self) -> bool {
-        let required_approvals = |of: &Self| of.approvals.max(u8::from(of.four_eyes));
-        let now = &self.reviewers;
-        let then = &before.reviewers;
-        let has_new = !now.roles.is_subset(&then.roles) || !now.people.is_subset(&then.people);
-        self.direct && !before.direct
-            || required_approvals(self) < required_approvals(before)
-            || before.four_eyes && !self.four_eyes
-            || has_new && required_approvals(before) > 0 && !self.four_eyes
-            || self.parent != before.parent && !before.direct
+        let has_new_reviewers = !self.reviewers.roles.is_subset(&before.reviewers.roles)
+            || !self.reviewers.people.is_subset(&before.reviewers.people);
+
+        let allows_direct_writes = self.direct && !before.direct;
+        let needs_fewer_approvals = self.required_approvals() < before.required_approvals();
+        let drops_four_eyes = before.four_eyes && !self.four_eyes;
+        let trusts_new_reviewer = has_new_reviewers && before.required_approvals() > 0 && !self.four_eyes;
+        let inherits_unreviewed = self.parent != before.parent && !before.direct;
+        allows_direct_writes
+            || needs_fewer_approvals
+            || drops_four_eyes
+            || trusts_new_reviewer
+            || inherits_unreviewed
+    }
+
+    fn required_approvals(&self) -> u8 {
+        self.approvals.max(u8::from(self.four_eyes))
     }
 }

@@ -16,6 +16,8 @@ use serde::{Deserialize, Serialize};
 use std::{
     collections::{BTreeMap, BTreeSet},
     fmt,
+    iter::Peekable,
+    str::Chars,
     sync::{Arc, OnceLock},
 };
 
@@ -58,6 +60,12 @@ pub struct SchemaError {
     /// A JSON pointer into it, or a line and column.
     pub location: String,
     pub why: String,
+}
+
+impl SchemaError {
+    fn new(location: impl Into<String>, why: impl Into<String>) -> Self {
+        Self { location: location.into(), why: why.into() }
+    }
 }
 
 /// A value that a schema forbids.
@@ -154,7 +162,7 @@ impl Schema {
 
     /// The bytes that must be compiled before its first use on this server.
     pub(crate) fn unread(&self) -> u64 {
-        self.ready.get().map_or(self.text.len() as u64, |_| 0)
+        if self.ready.get().is_some() { 0 } else { self.text.len() as u64 }
     }
 
     fn ready(&self) -> Option<&Compiled> {
@@ -163,28 +171,37 @@ impl Schema {
 
     /// The violation of a key's value; none if it is valid.
     pub fn against(&self, key: &ConfigKey, value: &Value) -> Option<Violation> {
-        let violation = |why: String| Some(Violation { key: key.clone(), why });
-        let Some(ready) = self.ready() else {
-            return violation("the schema cannot be read by this Holdfast; set it again".to_owned());
+        let why = self.why_invalid(key, value)?;
+        Some(Violation { key: key.clone(), why })
+    }
+
+    fn why_invalid(&self, key: &ConfigKey, value: &Value) -> Option<String> {
+        let Some(compiled) = self.ready() else {
+            return Some("the schema cannot be read by this Holdfast; set it again".to_owned());
         };
-        let mut object = serde_json::Map::new();
-        object.insert(key.as_str().to_owned(), value.json()?);
-        let object = serde_json::Value::Object(object);
+
+        let mut fields = serde_json::Map::new();
+        fields.insert(key.as_str().to_owned(), value.json()?);
+        let object = serde_json::Value::Object(fields);
         if self.work(key, value) > CONFIG_SCHEMA_TOTAL_STEPS {
-            return violation("it would take too long to validate against the schema".to_owned());
+            return Some("it would take too long to validate against the schema".to_owned());
         }
-        if ready.validator.is_valid(&object) {
+        if compiled.validator.is_valid(&object) {
             return None;
         }
+
         // An error holds those of every tried branch for every part, which for a large value would fill the memory.
-        let is_short = ready.steps(key, value) <= CONFIG_SCHEMA_EXPLAIN_STEPS;
-        let error = is_short.then(|| ready.validator.validate(&object).err()).flatten();
-        let Some(error) = error else {
-            return violation("it violates the schema and is too large to locate the error".to_owned());
-        };
-        let inside = error.instance_path().to_string();
-        let inside = inside.splitn(3, '/').nth(2).map(|rest| format!(" (at /{rest})")).unwrap_or_default();
-        violation(format!("{}{inside}", shortened(error.masked())))
+        let is_short = compiled.steps(key, value) <= CONFIG_SCHEMA_EXPLAIN_STEPS;
+        if is_short && let Err(error) = compiled.validator.validate(&object) {
+            // The path begins with the key, which the violation names anyway.
+            let path = error.instance_path().to_string();
+            let message = shortened(error.masked());
+            return Some(match path.splitn(3, '/').nth(2) {
+                Some(rest) => format!("{message} (at /{rest})"),
+                None => message,
+            });
+        }
+        Some("it violates the schema and is too large to locate the error".to_owned())
     }
 
     /// An approximate upper bound on the steps to validate a value: the key's rules for each part of the value, and
@@ -228,37 +245,45 @@ impl Compiled {
     }
 
     fn read(text: &str) -> Result<Self, SchemaError> {
-        let refused = |location: String, why: &str| SchemaError { location, why: why.to_owned() };
         if text.len() > CONFIG_SCHEMA_BYTES {
-            return Err(refused("its end".into(), "it is longer than 256 KiB"));
+            return Err(SchemaError::new("its end", "it is longer than 256 KiB"));
         }
         let mut schema = whole(text).map_err(|error| SchemaError {
             location: format!("line {} column {}", error.line(), error.column()),
             why: format!("it is not JSON: {error}"),
         })?;
         let Some(fields) = schema.as_object_mut() else {
-            return Err(refused("#".into(), "expected an object with the keys as its properties"));
+            return Err(SchemaError::new("#", "expected an object with the keys as its properties"));
         };
         let draft = fields.get("$schema").and_then(serde_json::Value::as_str).unwrap_or(DRAFT);
         if draft.trim_end_matches('#') != DRAFT {
-            return Err(refused("#/$schema".into(), "only JSON Schema 2020-12 is supported"));
+            return Err(SchemaError::new("#/$schema", "only JSON Schema 2020-12 is supported"));
         }
+
         // Required keys are kept apart, see [`Schema::required`].
-        let _valid = required(fields.remove("required").as_ref())?;
-        draft202012::meta::validate(&schema).map_err(|error| at(&error))?;
-        let mut walk = Walk { root: &schema, within: Vec::new(), known: BTreeMap::new(), patterns: 0 };
-        let cost = walk.cost("#", &schema)?;
-        if cost.steps > CONFIG_SCHEMA_STEPS {
-            return Err(refused("#".into(), "it is too complex once its references are resolved"));
+        let required_keys = fields.remove("required");
+        required(required_keys.as_ref())?;
+        draft202012::meta::validate(&schema).map_err(|error| meta_schema_error(&error))?;
+
+        let mut walk = Walk { root: &schema, within: Vec::new(), costs: BTreeMap::new(), patterns: 0 };
+        let total = walk.cost("#", &schema)?;
+        if total.steps > CONFIG_SCHEMA_STEPS {
+            return Err(SchemaError::new("#", "it is too complex once its references are resolved"));
         }
-        let own = walk.each_of("properties");
-        // What is only defined is counted where it is referred to.
-        let defined = walk.each_of("$defs");
-        let apart = own.values().chain(defined.values()).fold(Cost::default(), |sum, cost| sum.and(*cost));
-        let common = cost.without(apart);
-        let size = CONFIG_SCHEMA_PATTERN_BYTES / walk.patterns.max(4);
-        let patterns = PatternOptions::regex().size_limit(size).dfa_size_limit(size);
+
+        // A property costs only for its own key, and what is only defined is counted where it is referred to.
+        let own = walk.costs_under("properties");
+        let definitions = walk.costs_under("$defs");
+        let mut separate = Cost::default();
+        for cost in own.values().chain(definitions.values()) {
+            separate = separate.and(*cost);
+        }
+        let common = total.without(separate);
+
+        let pattern_bytes = CONFIG_SCHEMA_PATTERN_BYTES / walk.patterns.max(4);
+        let patterns = PatternOptions::regex().size_limit(pattern_bytes).dfa_size_limit(pattern_bytes);
         let options = draft202012::options().with_pattern_options(patterns);
+
         // What is no pattern at all was found before.
         let validator = options.build(&schema).map_err(|error| SchemaError {
             location: format!("#{}", error.schema_path()),
@@ -281,6 +306,7 @@ fn whole(text: &str) -> serde_json::Result<serde_json::Value> {
     if std::ptr::eq(root, &schema) {
         return Ok(schema);
     }
+
     let root = root.clone();
     if let (Some(fields), serde_json::Value::Object(root)) = (schema.as_object_mut(), root) {
         fields.remove("$ref");
@@ -306,29 +332,30 @@ fn check_single_key(
     location: &str,
     schema: &serde_json::Value,
 ) -> Result<(), SchemaError> {
-    for (name, value) in schema.as_object().into_iter().flatten() {
+    let Some(fields) = schema.as_object() else { return Ok(()) };
+    for (name, value) in fields {
         let inside = inside(location, name);
         match name.as_str() {
             "required" if location == "#" => {}
             "required" => {
                 let why = "each key is validated separately: list required keys at the root";
-                return Err(SchemaError { location: inside, why: why.to_owned() });
+                return Err(SchemaError::new(inside, why));
             }
             name if MULTI_KEY_KEYWORDS.contains(&name) => {
-                return Err(SchemaError {
-                    location: inside,
-                    why: "each key is validated separately".to_owned(),
-                });
+                return Err(SchemaError::new(inside, "each key is validated separately"));
             }
             "$ref" => {
                 let location = value.as_str().unwrap_or_default();
                 let target = location.strip_prefix('#').and_then(|location| whole.pointer(location));
-                target.map_or(Ok(()), |target| check_single_key(whole, location, target))?;
+                if let Some(target) = target {
+                    check_single_key(whole, location, target)?;
+                }
             }
             "not" | "if" | "then" | "else" => check_single_key(whole, &inside, value)?,
             "allOf" | "anyOf" | "oneOf" => {
-                for (nth, part) in value.as_array().into_iter().flatten().enumerate() {
-                    check_single_key(whole, &format!("{inside}/{nth}"), part)?;
+                let Some(parts) = value.as_array() else { continue };
+                for (index, part) in parts.iter().enumerate() {
+                    check_single_key(whole, &format!("{inside}/{index}"), part)?;
                 }
             }
             _ => {}
@@ -337,7 +364,7 @@ fn check_single_key(
     Ok(())
 }
 
-fn at(error: &ValidationError<'_>) -> SchemaError {
+fn meta_schema_error(error: &ValidationError<'_>) -> SchemaError {
     SchemaError { location: format!("#{}", error.instance_path()), why: shortened(error) }
 }
 
@@ -350,118 +377,136 @@ fn shortened(what: impl fmt::Display) -> String {
 }
 
 fn required(value: Option<&serde_json::Value>) -> Result<BTreeSet<ConfigKey>, SchemaError> {
-    let refused = |why: String| SchemaError { location: "#/required".into(), why };
+    let location = "#/required";
     let Some(value) = value else { return Ok(BTreeSet::new()) };
-    let keys = Vec::<String>::deserialize(value).map_err(|_| refused("expected a list of keys".into()))?;
-    keys.iter().map(|key| key.parse().map_err(|error| refused(format!("{error}")))).collect()
+    let keys = Vec::<String>::deserialize(value)
+        .map_err(|_| SchemaError::new(location, "expected a list of keys"))?;
+    keys.iter()
+        .map(|key| key.parse().map_err(|error| SchemaError::new(location, format!("{error}"))))
+        .collect()
 }
 
 /// Computes the worst-case cost of a schema, and finds forbidden references.
 struct Walk<'s> {
     root: &'s serde_json::Value,
     within: Vec<String>,
-    known: BTreeMap<String, Cost>,
+    costs: BTreeMap<String, Cost>,
     patterns: usize,
 }
 
 impl<'s> Walk<'s> {
     fn cost(&mut self, location: &str, schema: &'s serde_json::Value) -> Result<Cost, SchemaError> {
-        if let Some(cost) = self.known.get(location) {
+        if let Some(cost) = self.costs.get(location) {
             return Ok(*cost);
         }
-        let refused = |why: &str| SchemaError { location: location.to_owned(), why: why.to_owned() };
         if self.within.iter().any(|outer| outer == location) {
-            return Err(refused("it refers to itself, so validation might never end"));
+            return Err(SchemaError::new(location, "it refers to itself, so validation might never end"));
         }
         if self.within.len() > REFERENCE_DEPTH_MAX {
-            return Err(refused("references are nested too deeply"));
+            return Err(SchemaError::new(location, "references are nested too deeply"));
         }
+
         self.within.push(location.to_owned());
         let mut cost = Cost::STEP;
         match schema {
             serde_json::Value::Object(fields) => {
                 for (name, value) in fields {
-                    let more = match value {
+                    let field_cost = match value {
                         serde_json::Value::Array(options) if name == "enum" => {
                             Cost { steps: compared(options), pattern_size: 0 }
                         }
                         _ if DATA_KEYWORDS.contains(&name.as_str()) => Cost::default(),
-                        serde_json::Value::Object(named) if SCHEMA_MAP_KEYWORDS.contains(&name.as_str()) => {
-                            self.each(location, name, named)?
+                        serde_json::Value::Object(schemas)
+                            if SCHEMA_MAP_KEYWORDS.contains(&name.as_str()) =>
+                        {
+                            self.map_cost(location, name, schemas)?
                         }
-                        _ => self.field(location, name, value)?,
+                        _ => self.field_cost(location, name, value)?,
                     };
-                    cost = cost.and(more);
+                    cost = cost.and(field_cost);
                 }
             }
             serde_json::Value::Array(items) => {
-                for (nth, item) in items.iter().enumerate() {
-                    cost = cost.and(self.cost(&format!("{location}/{nth}"), item)?);
+                for (index, item) in items.iter().enumerate() {
+                    let item_cost = self.cost(&format!("{location}/{index}"), item)?;
+                    cost = cost.and(item_cost);
                 }
             }
             _ => {}
         }
         self.within.pop();
-        self.known.insert(location.to_owned(), cost);
+
+        self.costs.insert(location.to_owned(), cost);
         Ok(cost)
     }
 
-    fn each(
+    /// The cost of a keyword that maps names to schemas.
+    fn map_cost(
         &mut self,
         location: &str,
         keyword: &str,
-        named: &'s serde_json::Map<String, serde_json::Value>,
+        schemas: &'s serde_json::Map<String, serde_json::Value>,
     ) -> Result<Cost, SchemaError> {
-        named.iter().try_fold(Cost::STEP, |cost, (name, schema)| {
+        let mut cost = Cost::STEP;
+        for (name, schema) in schemas {
             let inside = inside(&format!("{location}/{keyword}"), name);
-            let read = match keyword {
-                "patternProperties" => self.pattern(&inside, name)?,
-                _ => Cost::default(),
-            };
-            Ok(cost.and(read).and(self.cost(&inside, schema)?))
-        })
+            if keyword == "patternProperties" {
+                cost = cost.and(self.pattern_cost(&inside, name)?);
+            }
+            cost = cost.and(self.cost(&inside, schema)?);
+        }
+        Ok(cost)
     }
 
     /// The cost of a pattern per character.
-    fn pattern(&mut self, location: &str, pattern: &str) -> Result<Cost, SchemaError> {
+    fn pattern_cost(&mut self, location: &str, pattern: &str) -> Result<Cost, SchemaError> {
         self.patterns += 1;
-        let refused =
-            || SchemaError { location: location.to_owned(), why: "unsupported regex flag x".to_owned() };
-        Ok(Cost { steps: 0, pattern_size: pattern_size(pattern).ok_or_else(refused)? })
+        let Some(pattern_size) = pattern_size(pattern) else {
+            return Err(SchemaError::new(location, "unsupported regex flag x"));
+        };
+        Ok(Cost { steps: 0, pattern_size })
     }
 
     /// The cost of each schema under a root keyword, after the walk.
-    fn each_of(&self, keyword: &str) -> BTreeMap<String, Cost> {
-        let named = self.root.get(keyword).and_then(serde_json::Value::as_object);
-        let names = named.into_iter().flat_map(|named| named.keys());
-        let cost = |name: &String| self.known.get(&inside(&format!("#/{keyword}"), name)).copied();
-        names.filter_map(|name| Some((name.clone(), cost(name)?))).collect()
+    fn costs_under(&self, keyword: &str) -> BTreeMap<String, Cost> {
+        let mut costs = BTreeMap::new();
+        let Some(schemas) = self.root.get(keyword).and_then(serde_json::Value::as_object) else {
+            return costs;
+        };
+        for name in schemas.keys() {
+            let location = inside(&format!("#/{keyword}"), name);
+            if let Some(cost) = self.costs.get(&location) {
+                costs.insert(name.clone(), *cost);
+            }
+        }
+        costs
     }
 
-    fn field(
+    fn field_cost(
         &mut self,
         location: &str,
         name: &str,
         value: &'s serde_json::Value,
     ) -> Result<Cost, SchemaError> {
         let inside = inside(location, name);
-        let refused = |why: &str| SchemaError { location: inside.clone(), why: why.to_owned() };
         let Some(text) = value.as_str() else { return self.cost(&inside, value) };
-        match name {
-            "pattern" => Ok(Cost::STEP.and(self.pattern(&inside, text)?)),
+
+        let why = match name {
+            "pattern" => return Ok(Cost::STEP.and(self.pattern_cost(&inside, text)?)),
             // The validator decodes %61 as a, and would resolve another target.
-            "$ref" if text.contains('%') => Err(refused("a reference must not contain %")),
-            "$ref" if text == "#" || text.starts_with("#/") => {
-                let target = self.root.pointer(&text[1..]);
-                self.cost(text, target.ok_or_else(|| refused("the reference target does not exist"))?)
-            }
-            "$ref" => Err(refused("expected a reference within this schema, as in #/$defs/port")),
-            "$dynamicRef" | "$recursiveRef" => Err(refused("only $ref within this schema is supported")),
+            "$ref" if text.contains('%') => "a reference must not contain %",
+            "$ref" if text == "#" || text.starts_with("#/") => match self.root.pointer(&text[1..]) {
+                Some(target) => return self.cost(text, target),
+                None => "the reference target does not exist",
+            },
+            "$ref" => "expected a reference within this schema, as in #/$defs/port",
+            "$dynamicRef" | "$recursiveRef" => "only $ref within this schema is supported",
             "$id" | "$anchor" | "$dynamicAnchor" if location != "#" => {
-                Err(refused("subschemas cannot have an id or anchor; refer to them by JSON pointer"))
+                "subschemas cannot have an id or anchor; refer to them by JSON pointer"
             }
-            _ => Ok(Cost::STEP),
-        }
+            _ => return Ok(Cost::STEP),
+        };
+        Err(SchemaError::new(inside, why))
     }
 }
 
@@ -473,55 +518,76 @@ fn compared(options: &[serde_json::Value]) -> usize {
 /// The positions of a pattern with its repetitions expanded, an upper bound on the attempts per character:
 /// `a[ab]{900}c` has 902. None if the flag `x` changes its syntax.
 pub fn pattern_size(pattern: &str) -> Option<usize> {
-    // What is in front of each group that is open; then, of this one, all but its last piece, and that.
-    let mut outer = Vec::new();
-    let mut front = 0usize;
-    let mut last = 0usize;
+    // A repetition multiplies only the last piece, so that is counted apart from the rest of its group.
+    let mut last_piece = 0usize;
+    let mut earlier_pieces = 0usize;
+    // The positions in front of each group that is still open.
+    let mut open_groups = Vec::new();
+
     let mut chars = pattern.chars().peekable();
     while let Some(character) = chars.next() {
         match character {
             '(' => {
-                outer.push(front.saturating_add(last));
-                front = 0;
-                last = 0;
-                let is_flag = |next: &char| next.is_ascii_alphabetic() || *next == '-';
-                if chars.next_if_eq(&'?').is_some() {
-                    while let Some(flag) = chars.next_if(is_flag) {
-                        if flag == 'x' {
-                            return None;
-                        }
-                    }
-                    let _colon = chars.next_if_eq(&':');
+                if read_group_flags(&mut chars).contains('x') {
+                    return None;
                 }
-                continue;
+                open_groups.push(earlier_pieces.saturating_add(last_piece));
+                earlier_pieces = 0;
+                last_piece = 0;
             }
             ')' => {
-                last = front.saturating_add(last).max(1);
-                front = outer.pop().unwrap_or_default();
-                continue;
+                last_piece = earlier_pieces.saturating_add(last_piece).max(1);
+                earlier_pieces = open_groups.pop().unwrap_or_default();
             }
-            '{' => {
-                let counts: String = chars.by_ref().take_while(|character| *character != '}').collect();
-                let digits = |count: &str| count.chars().filter(char::is_ascii_digit).collect::<String>();
-                let max = counts.split(',').filter_map(|count| digits(count).parse::<usize>().ok()).max();
-                last = last.saturating_mul(max.unwrap_or(1).max(1));
-                continue;
-            }
-            '*' | '+' | '?' => continue,
-            '[' => skip_class(&mut chars),
-            '\\' => {
-                // As in \p{L} and \u{e9}: these braces do not repeat.
-                let is_named = chars.next().is_some_and(|kind| "pPxuU".contains(kind));
-                if is_named && chars.peek() == Some(&'{') {
-                    chars.by_ref().take_while(|character| *character != '}').for_each(drop);
+            '{' => last_piece = last_piece.saturating_mul(read_repetitions(&mut chars)),
+            '*' | '+' | '?' => {}
+            _ => {
+                // A class or an escape takes one position, as a plain character does.
+                if character == '[' {
+                    skip_class(&mut chars);
+                } else if character == '\\' {
+                    skip_escape(&mut chars);
                 }
+                earlier_pieces = earlier_pieces.saturating_add(last_piece);
+                last_piece = 1;
             }
-            _ => {}
         }
-        front = front.saturating_add(last);
-        last = 1;
     }
-    Some(front.saturating_add(last))
+    Some(earlier_pieces.saturating_add(last_piece))
+}
+
+/// Reads the flags of a group whose `(` was read, such as the `i` of `(?i:`.
+fn read_group_flags(chars: &mut Peekable<Chars<'_>>) -> String {
+    let mut flags = String::new();
+    if chars.next_if_eq(&'?').is_some() {
+        while let Some(flag) = chars.next_if(|next| next.is_ascii_alphabetic() || *next == '-') {
+            flags.push(flag);
+        }
+        chars.next_if_eq(&':');
+    }
+    flags
+}
+
+/// Reads a repetition whose `{` was read, and returns its highest count, which is at least one.
+fn read_repetitions(chars: &mut impl Iterator<Item = char>) -> usize {
+    let counts: String = chars.take_while(|character| *character != '}').collect();
+    let mut max = 1;
+    for count in counts.split(',') {
+        let digits: String = count.chars().filter(char::is_ascii_digit).collect();
+        if let Ok(count) = digits.parse::<usize>() {
+            max = max.max(count);
+        }
+    }
+    max
+}
+
+/// Skips an escape whose backslash was read.
+fn skip_escape(chars: &mut Peekable<Chars<'_>>) {
+    // As in \p{L} and \u{e9}: these braces do not repeat.
+    let is_named = chars.next().is_some_and(|kind| "pPxuU".contains(kind));
+    if is_named && chars.peek() == Some(&'{') {
+        chars.take_while(|character| *character != '}').for_each(drop);
+    }
 }
 
 /// Skips a character class whose `[` was read. Further `[` in it are plain characters.

@@ -115,7 +115,8 @@ impl Value {
         sorted.dedup();
         let bytes = canonical(kind, bytes)?.into();
         let value = Self { kind, bytes, description: description.into(), tags: sorted.into() };
-        value.check_notes().map(|()| value)
+        value.check_notes()?;
+        Ok(value)
     }
 
     /// The same secret in the form in which it may go into the log.
@@ -127,8 +128,11 @@ impl Value {
 
     /// The ciphertext; none unless it is a sealed secret.
     pub fn as_sealed(&self) -> Option<Sealed> {
-        let sealed = self.bytes.as_bytes().strip_prefix(&[SEALED]);
-        sealed.filter(|_| self.kind == ValueKind::Secret).map(|bytes| bytes.to_vec().into())
+        if self.kind != ValueKind::Secret {
+            return None;
+        }
+        let ciphertext = self.bytes.as_bytes().strip_prefix(&[SEALED])?;
+        Some(ciphertext.to_vec().into())
     }
 
     /// Whether it is one that [`Value::new`] could have made; if it is a secret, whether it is sealed: nothing
@@ -140,9 +144,9 @@ impl Value {
         if self.kind == ValueKind::Secret {
             let max = limits::SECRET_VALUE_BYTES + SECRET_SEAL_OVERHEAD_BYTES;
             let is_sealed = self.as_sealed().is_some_and(|sealed| sealed.as_bytes().len() <= max);
-            is_sealed
-                .then_some(())
-                .ok_or_else(|| InvalidValue::new("a sealed secret", "it is not encrypted"))?;
+            if !is_sealed {
+                return Err(InvalidValue::new("a sealed secret", "it is not encrypted"));
+            }
         } else if canonical(self.kind, self.bytes.as_bytes())? != self.bytes.as_bytes() {
             return Err(InvalidValue::new("in its canonical form", "it was not normalized for its type"));
         }
@@ -203,48 +207,53 @@ pub fn canonical(kind: ValueKind, bytes: &[u8]) -> Result<Vec<u8>, InvalidValue>
     if bytes.len() > limits::CONFIG_VALUE_BYTES {
         return Err(InvalidValue::new("at most 1 MiB", format!("it has {} bytes", bytes.len())));
     }
-    let text = |wanted| {
-        std::str::from_utf8(bytes)
-            .map_err(|error| InvalidValue::new(wanted, format!("byte {} is not UTF-8", error.valid_up_to())))
-    };
+
     match kind {
-        ValueKind::Binary => return Ok(bytes.to_vec()),
+        ValueKind::Binary => {}
         ValueKind::String => {
             let wanted = "a string";
-            match control_character(text(wanted)?) {
-                Some(index) => {
-                    let why = format!("character {index} is a control character; use type text for newlines");
-                    return Err(InvalidValue::new(wanted, why));
-                }
-                None => return Ok(bytes.to_vec()),
+            let text = as_text(bytes, wanted)?;
+            if let Some(index) = control_character(text) {
+                let why = format!("character {index} is a control character; use type text for newlines");
+                return Err(InvalidValue::new(wanted, why));
             }
         }
         ValueKind::Text => {
             let wanted = "text";
-            return if text(wanted)?.contains('\0') {
-                Err(InvalidValue::new(wanted, "it contains a NUL character"))
-            } else {
-                Ok(bytes.to_vec())
-            };
+            let text = as_text(bytes, wanted)?;
+            if text.contains('\0') {
+                return Err(InvalidValue::new(wanted, "it contains a NUL character"));
+            }
         }
         ValueKind::Secret => {
             let wanted = "a secret";
-            let why = match text(wanted)? {
-                text if text.contains('\0') => {
-                    "it contains a NUL character; encode binary data, for example in base64"
-                }
-                text if text.len() > limits::SECRET_VALUE_BYTES => "it has more than 64 KiB",
-                _ => return Ok(bytes.to_vec()),
-            };
-            return Err(InvalidValue::new(wanted, why));
+            let text = as_text(bytes, wanted)?;
+            if text.contains('\0') {
+                let why = "it contains a NUL character; encode binary data, for example in base64";
+                return Err(InvalidValue::new(wanted, why));
+            }
+            if text.len() > limits::SECRET_VALUE_BYTES {
+                return Err(InvalidValue::new(wanted, "it has more than 64 KiB"));
+            }
         }
-        ValueKind::Number | ValueKind::Boolean | ValueKind::Json => {}
+        ValueKind::Number | ValueKind::Boolean | ValueKind::Json => return canonical_json(kind, bytes),
     }
+    Ok(bytes.to_vec())
+}
+
+fn as_text<'b>(bytes: &'b [u8], wanted: &'static str) -> Result<&'b str, InvalidValue> {
+    std::str::from_utf8(bytes)
+        .map_err(|error| InvalidValue::new(wanted, format!("byte {} is not UTF-8", error.valid_up_to())))
+}
+
+/// The canonical form of a number, a boolean or any JSON.
+fn canonical_json(kind: ValueKind, bytes: &[u8]) -> Result<Vec<u8>, InvalidValue> {
     let wanted = match kind {
         ValueKind::Number => "a number",
         ValueKind::Boolean => "a boolean",
         _ => "JSON",
     };
+
     let json: Json =
         serde_json::from_slice(bytes).map_err(|error| InvalidValue::new(wanted, error.to_string()))?;
     match (kind, &json) {
@@ -256,6 +265,7 @@ pub fn canonical(kind: ValueKind, bytes: &[u8]) -> Result<Vec<u8>, InvalidValue>
     if !holdfast_types::long_numbers(bytes).is_empty() {
         return Err(InvalidValue::new(wanted, holdfast_types::LONG_NUMBER));
     }
+
     let mut out = Vec::with_capacity(bytes.len());
     json.write(&mut out);
     if out.len() > limits::CONFIG_VALUE_BYTES {
@@ -278,16 +288,20 @@ impl Json {
             Self::Leaf(leaf) => to.extend(leaf.to_string().bytes()),
             Self::List(items) => {
                 to.push(b'[');
-                for (nth, item) in items.iter().enumerate() {
-                    to.extend((nth > 0).then_some(b','));
+                for (index, item) in items.iter().enumerate() {
+                    if index > 0 {
+                        to.push(b',');
+                    }
                     item.write(to);
                 }
                 to.push(b']');
             }
             Self::Object(fields) => {
                 to.push(b'{');
-                for (nth, (key, value)) in fields.iter().enumerate() {
-                    to.extend((nth > 0).then_some(b','));
+                for (index, (key, value)) in fields.iter().enumerate() {
+                    if index > 0 {
+                        to.push(b',');
+                    }
                     to.extend(serde_json::Value::String(key.clone()).to_string().bytes());
                     to.push(b':');
                     value.write(to);
@@ -300,49 +314,60 @@ impl Json {
 
 impl<'de> Deserialize<'de> for Json {
     fn deserialize<D: Deserializer<'de>>(from: D) -> Result<Self, D::Error> {
-        struct Any;
-        impl<'de> de::Visitor<'de> for Any {
-            type Value = Json;
-            fn expecting(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-                f.write_str("JSON")
-            }
-            fn visit_bool<E>(self, value: bool) -> Result<Json, E> {
-                Ok(Json::Leaf(value.into()))
-            }
-            fn visit_i64<E>(self, value: i64) -> Result<Json, E> {
-                Ok(Json::Leaf(value.into()))
-            }
-            fn visit_u64<E>(self, value: u64) -> Result<Json, E> {
-                Ok(Json::Leaf(value.into()))
-            }
-            fn visit_f64<E>(self, value: f64) -> Result<Json, E> {
-                Ok(Json::Leaf(value.into()))
-            }
-            fn visit_str<E>(self, value: &str) -> Result<Json, E> {
-                Ok(Json::Leaf(value.into()))
-            }
-            fn visit_unit<E>(self) -> Result<Json, E> {
-                Ok(Json::Leaf(serde_json::Value::Null))
-            }
-            fn visit_seq<A: de::SeqAccess<'de>>(self, mut items: A) -> Result<Json, A::Error> {
-                let mut list = Vec::new();
-                while let Some(item) = items.next_element()? {
-                    list.push(item);
-                }
-                Ok(Json::List(list))
-            }
-            fn visit_map<A: de::MapAccess<'de>>(self, mut fields: A) -> Result<Json, A::Error> {
-                let mut object = BTreeMap::new();
-                while let Some(key) = fields.next_key::<String>()? {
-                    let value = fields.next_value()?;
-                    if object.contains_key(&key) {
-                        return Err(de::Error::custom(format_args!("duplicate key {key:?}")));
-                    }
-                    object.insert(key, value);
-                }
-                Ok(Json::Object(object))
-            }
+        from.deserialize_any(JsonVisitor)
+    }
+}
+
+struct JsonVisitor;
+
+impl<'de> de::Visitor<'de> for JsonVisitor {
+    type Value = Json;
+
+    fn expecting(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str("JSON")
+    }
+
+    fn visit_bool<E>(self, value: bool) -> Result<Json, E> {
+        Ok(Json::Leaf(value.into()))
+    }
+
+    fn visit_i64<E>(self, value: i64) -> Result<Json, E> {
+        Ok(Json::Leaf(value.into()))
+    }
+
+    fn visit_u64<E>(self, value: u64) -> Result<Json, E> {
+        Ok(Json::Leaf(value.into()))
+    }
+
+    fn visit_f64<E>(self, value: f64) -> Result<Json, E> {
+        Ok(Json::Leaf(value.into()))
+    }
+
+    fn visit_str<E>(self, value: &str) -> Result<Json, E> {
+        Ok(Json::Leaf(value.into()))
+    }
+
+    fn visit_unit<E>(self) -> Result<Json, E> {
+        Ok(Json::Leaf(serde_json::Value::Null))
+    }
+
+    fn visit_seq<A: de::SeqAccess<'de>>(self, mut items: A) -> Result<Json, A::Error> {
+        let mut list = Vec::new();
+        while let Some(item) = items.next_element()? {
+            list.push(item);
         }
-        from.deserialize_any(Any)
+        Ok(Json::List(list))
+    }
+
+    fn visit_map<A: de::MapAccess<'de>>(self, mut fields: A) -> Result<Json, A::Error> {
+        let mut object = BTreeMap::new();
+        while let Some(key) = fields.next_key::<String>()? {
+            let value = fields.next_value()?;
+            if object.contains_key(&key) {
+                return Err(de::Error::custom(format_args!("duplicate key {key:?}")));
+            }
+            object.insert(key, value);
+        }
+        Ok(Json::Object(object))
     }
 }

@@ -44,6 +44,13 @@ impl std::fmt::Display for BuildWait {
     }
 }
 
+/// A host that could start a build now.
+struct BuildHost {
+    node: NodeId,
+    limits: BuildLimits,
+    has_cache: bool,
+}
+
 /// The host with the most memory for a pending build and, of equal ones, the host that has the environment's cache.
 pub(super) fn choose_host(
     state: &State,
@@ -56,47 +63,55 @@ pub(super) fn choose_host(
     let workload = state.workload_of(run).expect("a build has a workload");
     let memory = workload.host_memory(state.required_microvm(env));
     let ask = Ask { memory, ..Ask::new(state, env, &run.of.name, &workload, 1) };
-    let cached = state.runs.of(env).rev().find_map(|(_, it)| it.of.build.and(it.node));
-    let yields = state.is_preview(env) && has_pending_lasting_build(state);
+
+    let builds = state.runs.of(env).filter(|(_, run)| run.of.build.is_some());
+    let cache_node = builds.rev().find_map(|(_, build)| build.node);
+    let must_yield = state.is_preview(env) && has_pending_lasting_build(state);
     let is_deploying = has_deploy_ahead(state, run, now);
+
     let mut candidates = Vec::new();
-    let mut has_turn = false;
+    let mut can_wait = false;
     let mut why = NO_BUILDER.to_owned();
-    for id in observed.nodes.keys().copied() {
-        let Some(limits) = observed.agent(id).and_then(|agent| agent.builds) else { continue };
-        let Some(slot) = fleet.find(id).map(|index| &fleet.slots[index]) else {
+    for node in observed.nodes.keys().copied() {
+        let Some(limits) = observed.agent(node).and_then(|agent| agent.builds) else { continue };
+        let Some(slot) = fleet.find(node).map(|index| &fleet.slots[index]) else {
             why = "the host that builds has only just joined, or is offline, drained or short of disk space"
                 .to_owned();
             continue;
         };
-        let has_others = state.envs_building_on(id).next().is_some();
+
         // A build would rather wait for the memory of another build than fail for lack of it.
-        let is_crowded =
-            (is_deploying || has_others) && slot.free < limits.memory.bytes().max(memory.bytes());
-        let takes_turn_of_other = yields && slot.free < 2 * limits.memory.bytes();
-        match slot.obstacle(&ask, 0) {
-            Some(Obstacle::Runtime(obstacle)) => why = format!("the host that builds {obstacle}"),
-            _ if is_crowded || takes_turn_of_other || state.is_building_for(id, env) => has_turn = true,
-            Some(_) => {
-                why = format!(
-                    "no host has {} of memory left for a build; make room with: holdfast memory fit",
-                    build::MEMORY_MIN
-                );
-            }
-            None => match harmless_cap(state, env, id, limits.memory) {
-                Some(memory) => {
-                    candidates.push((memory, cached == Some(id), id, BuildLimits { memory, ..limits }))
-                }
-                None => has_turn = true,
-            },
+        let has_other_builds = state.envs_building_on(node).next().is_some();
+        let full_memory = limits.memory.bytes().max(memory.bytes());
+        let is_crowded = (is_deploying || has_other_builds) && slot.free < full_memory;
+        let takes_turn_of_other = must_yield && slot.free < 2 * limits.memory.bytes();
+
+        let obstacle = slot.obstacle(&ask, 0);
+        if let Some(Obstacle::Runtime(obstacle)) = obstacle {
+            why = format!("the host that builds {obstacle}");
+        } else if is_crowded || takes_turn_of_other || state.is_building_for(node, env) {
+            can_wait = true;
+        } else if obstacle.is_some() {
+            why = format!(
+                "no host has {} of memory left for a build; make room with: holdfast memory fit",
+                build::MEMORY_MIN
+            );
+        } else if let Some(cap) = harmless_cap(state, env, node, limits.memory) {
+            let limits = BuildLimits { memory: cap, ..limits };
+            candidates.push(BuildHost { node, limits, has_cache: cache_node == Some(node) });
+        } else {
+            can_wait = true;
         }
     }
-    match candidates.into_iter().max_by_key(|(memory, has_cache, id, _)| (*memory, *has_cache, *id)) {
-        Some(_) if next_in_line(state, run) != Some(build) => Err(BuildWait::Turn),
-        Some((_, _, id, limits)) => Ok((id, limits)),
-        None if has_turn => Err(BuildWait::Turn),
-        None => Err(BuildWait::NoHost(why)),
+
+    let best_host = candidates.into_iter().max_by_key(|host| (host.limits.memory, host.has_cache, host.node));
+    let Some(host) = best_host else {
+        return Err(if can_wait { BuildWait::Turn } else { BuildWait::NoHost(why) });
+    };
+    if next_in_line(state, run) != Some(build) {
+        return Err(BuildWait::Turn);
     }
+    Ok((host.node, host.limits))
 }
 
 /// Whether a deploy has a head start on a build. Later deploys have none, or a series of them would hold it up for good.
@@ -125,15 +140,17 @@ fn next_in_line(state: &State, run: &Run) -> Option<InstanceId> {
         {
             continue;
         }
-        for (id, build) in state.runs.of(*env).filter(|(_, it)| it.of.build.is_some()) {
-            let last = last_turns.entry(record.app).or_default();
-            *last = build.started.max(*last);
+        for (id, build) in state.runs.of(*env).filter(|(_, run)| run.of.build.is_some()) {
+            let last_turn = last_turns.entry(record.app).or_default();
+            *last_turn = build.started.max(*last_turn);
             if build.is_pending() {
                 pending.push((record.app, id));
             }
         }
     }
-    pending.into_iter().map(|(app, id)| (last_turns[&app], id)).min().map(|(_, id)| id)
+
+    let (_, next_build) = pending.into_iter().min_by_key(|(app, id)| (last_turns[app], *id))?;
+    Some(next_build)
 }
 
 /// The pending builds of all environments that are no previews.
@@ -218,16 +235,20 @@ pub(super) fn displacement(
     let node = build.node;
     let free = state.nodes.get(&node)?.free();
 
-    let builds = state.instances_on(node).filter(|(id, it)| it.holds_memory() && state.build(*id).is_some());
-    let of_builds: u64 = builds.map(|(_, instance)| instance.memory.bytes()).sum();
-    let freed = ByteSize::from_bytes(free.bytes() + of_builds);
+    let mut build_bytes = 0;
+    for (instance_id, instance) in state.instances_on(node) {
+        if instance.holds_memory() && state.build(instance_id).is_some() {
+            build_bytes += instance.memory.bytes();
+        }
+    }
+    let free_without_builds = ByteSize::from_bytes(free.bytes() + build_bytes);
 
     for rival in rivals(state, build.env) {
         let rolling = state.envs[&rival].rolling.and_then(|deploy| state.deploys.get(&deploy));
         let is_new = rolling.is_some_and(|deploy| now.since(deploy.started) < DEPLOY_GRACE);
         if !is_new
             && is_held_up(state, rival, build.env, node, free)
-            && !is_held_up(state, rival, build.env, node, freed)
+            && !is_held_up(state, rival, build.env, node, free_without_builds)
         {
             let is_deploy = lacks_instances(state, rival);
             return Some(if is_deploy { "a deploy needed its memory" } else { "a task needed its memory" });

@@ -49,20 +49,21 @@ impl ClientReport {
     /// Whether an expected heartbeat is overdue. None is expected of a node that is out of use, or on which nothing
     /// reads the namespace any more.
     fn is_missing(&self, state: &State, namespace: NamespaceId, now: Timestamp) -> bool {
-        let reads = |node: NodeId| {
-            let config_namespace = state.config.namespaces.get(&namespace);
-            state.nodes.get(&node).is_some_and(|found| found.state == NodeState::Active)
-                && config_namespace.is_some_and(|config_namespace| {
-                    names_config(state, node, config_namespace.org, &config_namespace.path)
-                })
-        };
-        self.stays
-            && now.since(self.at) >= CONFIG_HEARTBEAT_TIMEOUT
-            && match self.by {
-                Actor::Node(node) => reads(node),
-                Actor::System | Actor::Token(_) | Actor::Person(_) => true,
-            }
+        if !self.stays || now.since(self.at) < CONFIG_HEARTBEAT_TIMEOUT {
+            return false;
+        }
+        match self.by {
+            Actor::Node(node) => reads_namespace(state, node, namespace),
+            Actor::System | Actor::Token(_) | Actor::Person(_) => true,
+        }
     }
+}
+
+/// Whether a node is in use, and something on it reads a namespace.
+fn reads_namespace(state: &State, node: NodeId, id: NamespaceId) -> bool {
+    let Some(namespace) = state.config.namespaces.get(&id) else { return false };
+    let is_active = state.nodes.get(&node).is_some_and(|node| node.state == NodeState::Active);
+    is_active && names_config(state, node, namespace.org, &namespace.path)
 }
 
 /// Client heartbeats. Not events.
@@ -111,38 +112,44 @@ fn health(
     window: Window,
 ) -> Health {
     let Window { since, now } = window;
+
+    // Gather the reports for the namespace and for all that inherit from it, and the best claim to each client id.
     let mut reports = Vec::new();
     let mut claims = BTreeMap::new();
-    let mut waiting = vec![id];
-    while let Some(below) = waiting.pop() {
-        waiting.extend(state.config.children_of(below));
-        for (client, report) in clients.reports.get(&below).into_iter().flatten() {
-            let first = claims.entry(client).or_insert(report.claim());
-            *first = report.claim().min(*first);
-            reports.push((below, client, report));
+    let mut pending = vec![id];
+    while let Some(namespace) = pending.pop() {
+        pending.extend(state.config.children_of(namespace));
+        let Some(namespace_reports) = clients.reports.get(&namespace) else { continue };
+        for (client, report) in namespace_reports {
+            let best_claim = claims.entry(client).or_insert(report.claim());
+            *best_claim = report.claim().min(*best_claim);
+            reports.push((namespace, client, report));
         }
     }
+
     let mut health = Health::default();
-    for (below, client, report) in reports {
-        let is_owner = claims.get(client).is_some_and(|(_, _, by)| *by == report.by);
-        let Some(reached) = rollout.reached(id, client.as_str()) else { continue };
-        let is_missing = report.is_missing(state, below, now);
-        let (has_it, known) = if is_missing {
+    for (namespace, client, report) in reports {
+        let is_owner = claims.get(client).is_some_and(|(_, _, owner)| *owner == report.by);
+        let Some(reached_at) = rollout.reached(id, client.as_str()) else { continue };
+
+        let is_missing = report.is_missing(state, namespace, now);
+        let has_release = if is_missing {
             // The client may have died before it could report the release. A client that was already silent did not die
             // of it.
-            let was_there = report.at.plus(CONFIG_HEARTBEAT_DEADLINE) >= reached;
-            (was_there, report.at.plus(CONFIG_HEARTBEAT_TIMEOUT))
+            report.at.plus(CONFIG_HEARTBEAT_DEADLINE) >= reached_at
         } else {
-            (report.event >= rollout.begun, report.at)
+            report.event >= rollout.begun
         };
-        if !is_owner || !has_it || known < since {
+        let noticed_at = if is_missing { report.at.plus(CONFIG_HEARTBEAT_TIMEOUT) } else { report.at };
+        if !is_owner || !has_release || noticed_at < since {
             continue;
         }
+
         health.all += 1;
-        let trouble = match (&report.trouble, is_missing) {
-            (Some(trouble), _) => Some(trouble.clone()),
-            (None, true) => Some("it stopped reporting".to_owned()),
-            (None, false) => instance_failure(state, below, report.by, rollout.since),
+        let trouble = match &report.trouble {
+            Some(trouble) => Some(trouble.clone()),
+            None if is_missing => Some("it stopped reporting".to_owned()),
+            None => instance_failure(state, namespace, report.by, rollout.since),
         };
         if let Some(trouble) = trouble {
             health.unhealthy += 1;
@@ -157,11 +164,15 @@ fn health(
 fn instance_failure(state: &State, namespace: NamespaceId, by: Actor, since: Timestamp) -> Option<String> {
     let Actor::Node(node) = by else { return None };
     let config_namespace = state.config.namespaces.get(&namespace)?;
-    let (_, instance) = state.instances_on(node).find(|(_, found)| {
-        found.fallen_since().is_some_and(|fell| fell >= since)
-            && reads_config(state, found, config_namespace.org, &config_namespace.path)
+    let (_, instance) = state.instances_on(node).find(|(_, instance)| {
+        instance.fallen_since().is_some_and(|fell_at| fell_at >= since)
+            && reads_config(state, instance, config_namespace.org, &config_namespace.path)
     })?;
-    let why = instance.reason.as_ref().map_or_else(String::new, |(reason, _)| format!(": {reason}"));
+
+    let why = match &instance.reason {
+        Some((reason, _)) => format!(": {reason}"),
+        None => String::new(),
+    };
     Some(format!("{} of {} was ready and is down{why}", instance.process, state.env_label(instance.env)))
 }
 
@@ -170,26 +181,41 @@ fn instance_failure(state: &State, namespace: NamespaceId, by: Actor, since: Tim
 /// Silence counts as good health only after this server has listened for as long as healthy clients may be
 /// silent, or for the whole stage if that is shorter.
 pub fn staging(state: &State, clients: &ClientReports, now: Timestamp) -> Vec<Step> {
-    let rollouts = state.config.staged.iter().filter_map(|id| Some((*id, state.config.rollout(*id)?)));
-    let step = |(id, rollout): (NamespaceId, &Rollout)| {
-        let release = rollout.release;
-        let cause = rollout.changed;
-        let command = |step| Command::Config(ConfigCommand::Rollout { namespace: id, release, step });
-        // After a pause only new reports count.
-        let recent = health(state, clients, id, rollout, Window { since: rollout.since, now });
-        if recent.is_bad() {
-            let why = recent.describe();
-            let command = command(RolloutStep::Pause { why: why.as_str().into() });
-            return Some(Step { command, cause, why });
-        }
-        let bake = rollout.now()?.bake?;
-        let listened = now.since(clients.since) >= bake.min(limits::CONFIG_HEARTBEAT_INTERVAL);
-        let is_time = now.since(rollout.since) >= bake && listened;
-        let is_healthy =
-            || !health(state, clients, id, rollout, Window { since: Timestamp::ZERO, now }).is_bad();
-        let why = format!("release {release} was in stage {} for {bake}", rollout.stage + 1);
-        let command = command(RolloutStep::Promote { stage: rollout.stage });
-        (is_time && is_healthy()).then_some(Step { command, cause, why })
-    };
-    rollouts.filter(|(_, rollout)| rollout.paused.is_none()).filter_map(step).take(PLAN_STEPS).collect()
+    let steps = state.config.staged.iter().filter_map(|id| next_step(state, clients, *id, now));
+    steps.take(PLAN_STEPS).collect()
+}
+
+/// Pauses or promotes the rollout of one namespace; none if it has to wait.
+fn next_step(state: &State, clients: &ClientReports, namespace: NamespaceId, now: Timestamp) -> Option<Step> {
+    let rollout = state.config.rollout(namespace)?;
+    if rollout.paused.is_some() {
+        return None;
+    }
+    let release = rollout.release;
+    let cause = rollout.changed;
+
+    // After a pause only new reports count.
+    let recent_health = health(state, clients, namespace, rollout, Window { since: rollout.since, now });
+    if recent_health.is_bad() {
+        let why = recent_health.describe();
+        let step = RolloutStep::Pause { why: why.as_str().into() };
+        let command = Command::Config(ConfigCommand::Rollout { namespace, release, step });
+        return Some(Step { command, cause, why });
+    }
+
+    let bake = rollout.now()?.bake?;
+    let has_listened = now.since(clients.since) >= bake.min(limits::CONFIG_HEARTBEAT_INTERVAL);
+    if now.since(rollout.since) < bake || !has_listened {
+        return None;
+    }
+
+    let overall_health = health(state, clients, namespace, rollout, Window { since: Timestamp::ZERO, now });
+    if overall_health.is_bad() {
+        return None;
+    }
+
+    let why = format!("release {release} was in stage {} for {bake}", rollout.stage + 1);
+    let step = RolloutStep::Promote { stage: rollout.stage };
+    let command = Command::Config(ConfigCommand::Rollout { namespace, release, step });
+    Some(Step { command, cause, why })
 }

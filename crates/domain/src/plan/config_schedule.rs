@@ -14,16 +14,18 @@ const CONFIG_PUBLISH_BATCH_MAX: usize = 64;
 /// Publishes due changes, earliest first. The decision suspends one that cannot be published, so it is requested only
 /// once. A change waits for the end of a rollout in progress.
 pub fn publishing(state: &State, now: Timestamp) -> Vec<Step> {
-    let due = state.config.due.iter().take_while(|(at, _)| *at <= now);
-    let step = |(at, change): &(Timestamp, holdfast_types::ChangeId)| {
-        let found = state.config.changes.get(change)?;
-        if state.config.blocking_rollout(found, now).is_some() {
-            return None;
+    let mut steps = Vec::new();
+    for &(at, change) in state.config.due.iter() {
+        if at > now || steps.len() == CONFIG_PUBLISH_BATCH_MAX {
+            break;
         }
-        let cause = found.changed;
-        let command =
-            Command::Config(ConfigCommand::Change { change: *change, step: ChangeStep::PublishDue });
-        Some(Step { command, cause, why: format!("{change} was scheduled for {at}") })
-    };
-    due.filter_map(step).take(CONFIG_PUBLISH_BATCH_MAX).collect()
+        let Some(record) = state.config.changes.get(&change) else { continue };
+        if state.config.blocking_rollout(record, now).is_some() {
+            continue;
+        }
+
+        let command = Command::Config(ConfigCommand::Change { change, step: ChangeStep::PublishDue });
+        steps.push(Step { command, cause: record.changed, why: format!("{change} was scheduled for {at}") });
+    }
+    steps
 }

@@ -42,18 +42,19 @@ pub(super) struct Edges {
 
 impl Edges {
     pub(super) fn new(state: &State, observed: &Observed, now: Timestamp) -> Self {
-        let counted = edge_nodes(state, observed)
-            .filter(|(_, _, expiry)| now < *expiry)
-            .map(|(id, name, _)| {
-                let seen = observed.edge(id).filter(|seen| fresh(Some(seen), now));
-                Edge {
-                    name: name.clone(),
-                    generation: seen.map(|seen| seen.generation),
-                    draining: seen.map(|seen| seen.draining.clone()).unwrap_or_default(),
-                    draining_requests: seen.map(|seen| seen.draining_requests.clone()).unwrap_or_default(),
-                }
-            })
-            .collect();
+        let mut counted = Vec::new();
+        for (id, name, expiry) in edge_nodes(state, observed) {
+            if now >= expiry {
+                continue;
+            }
+            let report = observed.edge(id).filter(|report| fresh(Some(report), now));
+            counted.push(Edge {
+                name: name.clone(),
+                generation: report.map(|report| report.generation),
+                draining: report.map(|report| report.draining.clone()).unwrap_or_default(),
+                draining_requests: report.map(|report| report.draining_requests.clone()).unwrap_or_default(),
+            });
+        }
         Self { counted, suspicion: suspicion(state, observed, now) }
     }
 
@@ -65,7 +66,7 @@ impl Edges {
     /// Whether every edge acts on a plan at least this new.
     pub(super) fn acknowledged(&self, generation: Generation) -> bool {
         self.suspicion.is_none()
-            && self.counted.iter().all(|edge| edge.generation.is_some_and(|has| has >= generation))
+            && self.counted.iter().all(|edge| edge.generation.is_some_and(|applied| applied >= generation))
     }
 
     /// Whether an edge still has connections open to an instance that left the plan.
@@ -80,34 +81,41 @@ impl Edges {
 
     /// The edges that have not acknowledged, in words; empty when all have.
     pub(super) fn behind(&self, generation: Generation) -> Vec<String> {
-        let late = |edge: &Edge| match edge.generation {
-            None => Some(format!("edge {} is silent", edge.name)),
-            Some(has) if has < generation => {
-                Some(format!("edge {} has not applied the change yet", edge.name))
+        let mut reasons = Vec::from_iter(self.suspicion.clone());
+        for edge in &self.counted {
+            match edge.generation {
+                None => reasons.push(format!("edge {} is silent", edge.name)),
+                Some(applied) if applied < generation => {
+                    reasons.push(format!("edge {} has not applied the change yet", edge.name));
+                }
+                Some(_) => {}
             }
-            Some(_) => None,
-        };
-        self.suspicion.iter().cloned().chain(self.counted.iter().filter_map(late)).collect()
+        }
+        reasons
     }
 }
 
 /// Why no silent edge is treated as dead: too many are silent. Draining nodes are not counted, so an operator declares
 /// an edge dead by draining it, or by confirming the loss of its node.
 fn suspicion(state: &State, observed: &Observed, now: Timestamp) -> Option<String> {
-    let active = |id: &NodeId| {
-        state.nodes.get(id).is_some_and(|node| node.state == NodeState::Active)
-            && !state.scheduler.is_lost(*id)
-    };
-    let is_edge = |id: &NodeId| state.nodes.get(id).is_some_and(|node| node.roles.contains(&NodeRole::Edge));
-    let all = state.nodes.keys().filter(|id| active(id) && is_edge(id)).count();
-    let online = edge_nodes(state, observed).filter(|(id, _, expiry)| active(id) && now < *expiry).count();
+    let all = state.nodes.keys().filter(|id| is_active_edge(state, **id)).count();
+    let online = edge_nodes(state, observed)
+        .filter(|(id, _, expiry)| is_active_edge(state, *id) && now < *expiry)
+        .count();
+    if online * 2 >= all {
+        return None;
+    }
+
     let silent = all - online;
-    (online * 2 < all).then(|| {
-        format!(
-            "{silent} of {all} edges are offline at once and may still serve: their backends are kept \
-             until they reconnect or are drained (holdfast nodes drain NODE)"
-        )
-    })
+    Some(format!(
+        "{silent} of {all} edges are offline at once and may still serve: their backends are kept \
+         until they reconnect or are drained (holdfast nodes drain NODE)"
+    ))
+}
+
+fn is_active_edge(state: &State, id: NodeId) -> bool {
+    let Some(node) = state.nodes.get(&id) else { return false };
+    node.roles.contains(&NodeRole::Edge) && node.state == NodeState::Active && !state.scheduler.is_lost(id)
 }
 
 /// Edge nodes not known to be offline, with the end of each lease.

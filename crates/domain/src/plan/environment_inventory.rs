@@ -17,7 +17,7 @@ use crate::{
     volumes::mounts::mounted,
 };
 use holdfast_types::{
-    DeployId, EnvId, HostPattern, InstanceId, Name, ReleaseId, RouteId, Timestamp,
+    DeployId, DurationMs, EnvId, HostPattern, InstanceId, Name, ReleaseId, RouteId, Timestamp,
     manifest::{Process, RouteMode, Strategy},
     plan::RouteMatch,
     wait::ProcessWait,
@@ -81,14 +81,13 @@ pub(super) struct Available {
 impl Available {
     /// Removes a seat and returns the remaining count, if enough remain on each of its routes.
     pub(super) fn spare(&mut self, replica: &Replica<'_>) -> Option<u32> {
-        let count = |route: &Option<RouteId>| self.routes.get(route).copied().unwrap_or(0);
-        let left = replica
-            .counted()
-            .map(|route| count(&route).saturating_sub(u32::from(replica.available)))
-            .min()?;
+        let own_share = u32::from(replica.available);
+        let scarcest = replica.counted().map(|route| self.routes.get(&route).copied().unwrap_or(0)).min()?;
+        let left = scarcest.saturating_sub(own_share);
         if left < self.least {
             return None;
         }
+
         if replica.available {
             for route in replica.counted() {
                 *self.routes.entry(route).or_default() -= 1;
@@ -155,10 +154,17 @@ impl<'a> Group<'a> {
         (self.keep.len() + self.old.len()) as u32
     }
 
+    /// Whether instances that are to go may still be running.
+    pub(super) fn has_outgoing(&self) -> bool {
+        self.lingering > 0 || !self.old.is_empty()
+    }
+
     pub(super) fn available(&self) -> Available {
         let mut routes = BTreeMap::<Option<RouteId>, u32>::new();
         for replica in self.keep.iter().chain(&self.old).filter(|replica| replica.available) {
-            replica.counted().for_each(|route| *routes.entry(route).or_default() += 1);
+            for route in replica.counted() {
+                *routes.entry(route).or_default() += 1;
+            }
         }
         Available { least: self.desired, routes }
     }
@@ -224,41 +230,21 @@ impl<'a> Inventory<'a> {
         edges: Arc<Edges>,
     ) -> Option<Self> {
         let env = state.envs.get(&env_id)?;
-        let find = |id: Option<DeployId>| id.and_then(|id| Some((id, state.deploys.get(&id)?)));
-        let rolling: Option<(DeployId, &'a Arc<Deploy>)> = find(env.rolling);
+        let rolling = deploy_with_id(state, env.rolling);
+        let serving = deploy_with_id(state, env.serving);
+
+        // A deploy that lacks secrets is not the target yet, so the one that serves is kept running.
         let waiting = rolling.filter(|(_, deploy)| state.awaits_secrets(deploy));
-        let (mode, target) = match (rolling.filter(|_| waiting.is_none()), find(env.serving)) {
-            (Some((id, deploy)), _) => (Mode::Rolling(id, deploy), Some(deploy)),
-            (None, Some((id, deploy))) => (Mode::Steady(id), Some(deploy)),
-            (None, None) => (Mode::Idle, None),
+        let (mode, target) = if let Some((id, deploy)) = rolling
+            && waiting.is_none()
+        {
+            (Mode::Rolling(id, deploy), Some(deploy))
+        } else if let Some((id, deploy)) = serving {
+            (Mode::Steady(id), Some(deploy))
+        } else {
+            (Mode::Idle, None)
         };
-        let release = target.and_then(|deploy| state.releases.get(&deploy.release));
-        let wanted = state.wanted(env);
-        let mut groups = BTreeMap::<Name, Group<'a>>::new();
-        for (name, process) in release.iter().flat_map(|release| &release.manifest.processes) {
-            let group = groups.entry(name.clone()).or_default();
-            group.declared = true;
-            group.has_volumes =
-                release.is_some_and(|release| release.manifest.volumes_of(name).next().is_some());
-            group.shares_volumes =
-                release.is_some_and(|release| release.manifest.shared_volumes_of(name).next().is_some());
-            group.blocker = release.and_then(|release| state.blocking_instance(env_id, release, name));
-            group.unique = process.unique || group.blocker.is_some();
-            group.desired = wanted.get(name).copied().unwrap_or(process.replicas);
-            group.max = match mode {
-                _ if env.stopped.contains(name) => 0,
-                Mode::Rolling(_, deploy) if deploy.state != DeployState::Cutover && env.serving.is_some() => {
-                    group.desired.max(env.scale.get(name).copied().unwrap_or(0))
-                }
-                _ => group.desired,
-            };
-            group.routes =
-                release.map_or_else(BTreeSet::new, |release| served_routes(state, env_id, release, name));
-        }
-        let misplaced = state.misplaced(env_id);
-        let routes = BTreeMap::new();
-        let waiting = waiting.map(|(id, deploy)| (id, deploy.as_ref()));
-        let strategy = state.strategy(env);
+
         let mut inventory = Self {
             state,
             env_id,
@@ -267,89 +253,166 @@ impl<'a> Inventory<'a> {
             now,
             mode,
             waiting,
-            release,
-            strategy,
+            release: target.and_then(|deploy| state.releases.get(&deploy.release)),
+            strategy: state.strategy(env),
             edges,
             callers: OnceCell::new(),
-            misplaced,
-            groups,
-            routes,
+            misplaced: state.misplaced(env_id),
+            groups: BTreeMap::new(),
+            routes: BTreeMap::new(),
         };
+        inventory.add_declared_groups();
         for (id, instance) in state.replicas_of(env_id) {
-            inventory.replica(id, instance);
+            inventory.add_replica(id, instance);
         }
         inventory.hold_back();
         Some(inventory)
     }
 
-    fn replica(&mut self, id: InstanceId, instance: &'a Arc<Instance>) {
-        let release = self.state.releases.get(&instance.release);
-        let process = &instance.process;
-        let node = self.state.nodes.get(&instance.node);
-        let stranded = node.is_some_and(|node| is_offline(self.observed, instance.node, node, self.now));
-        let available =
-            instance.state == InstanceState::Ready && !stranded && self.edges.acknowledged(instance.routed);
-        let index = release
-            .filter(|release| !release.manifest.volumes.is_empty())
-            .and_then(|_| self.state.replica_of(id));
-        // Until a deploy has succeeded, only the next one can give an instance another cap.
-        let needs_other_cap = self.state.has_outdated_cap(instance) && !matches!(self.mode, Mode::Idle);
-        let leaving = ((self.is_leaving(instance) || self.misplaced.contains(&id))
-            && !self.state.has_volumes(id))
-            || needs_other_cap;
-        let useless = self.is_useless(instance);
-        let target = match self.mode {
-            Mode::Idle => None,
-            Mode::Steady(id) | Mode::Rolling(id, _) => Some(id),
-        };
-        let rolling = matches!(self.mode, Mode::Rolling(..));
-        let reached = || Some(served_routes(self.state, self.env_id, release?, process));
-        let known = self.routes.entry((instance.release, process.clone()));
-        let routes = known.or_insert_with(|| reached().unwrap_or_default()).clone();
-        // What serves is relied on as soon as it is ready, a deploy's instances only when they have stayed so.
-        let tried = release.filter(|_| rolling && !self.is_cut_over());
-        let settling = tried.map_or_else(Default::default, |release| release.settling(process));
-        let stable = (instance.state == InstanceState::Ready).then(|| instance.since.plus(settling));
-        let lingers = self.lingers(instance);
-        let recreate = self.strategy == Strategy::Recreate && target.is_some();
-        // An unresponsive instance stays only if it belongs to the serving release, since it may recover.
-        let is_viable = instance.state == InstanceState::Ready || self.is_wanted(instance);
-        let fits = is_viable && target.is_some_and(|id| self.state.is_as_of(instance, id));
-        let manifests = release.zip(self.release).map(|(own, target)| (&own.manifest, &target.manifest));
-        let has_same_mounts =
-            || manifests.is_none_or(|(own, target)| mounted(own, process) == mounted(target, process));
-        let group = self.groups.entry(instance.process.clone()).or_default();
-        let recreate = recreate || group.unique || group.has_volumes || (index.is_some() && target.is_some());
-        // An instance of a failed deploy that serves is kept until the next deploy.
-        let serves_on = !rolling
-            && !recreate
-            && instance.state == InstanceState::Ready
-            && group.routes.is_subset(&routes)
-            && (fits || has_same_mounts());
-        let is_held = rolling && group.declared && !routes.is_subset(&group.routes);
-        let replica = Replica { id, instance, index, available, stable, routes };
-        let list = match instance.state {
+    /// Adds a group without instances for each process of the target.
+    fn add_declared_groups(&mut self) {
+        let Self { state, env, env_id, .. } = *self;
+        let Some(release) = self.release else { return };
+        let wanted = state.wanted(env);
+        let is_before_cutover = self.is_rolling() && !self.is_cut_over();
+
+        for (name, process) in &release.manifest.processes {
+            let desired = wanted.get(name).copied().unwrap_or(process.replicas);
+            let max = if env.stopped.contains(name) {
+                0
+            } else if is_before_cutover && env.serving.is_some() {
+                let previous_count = env.scale.get(name).copied().unwrap_or(0);
+                desired.max(previous_count)
+            } else {
+                desired
+            };
+
+            let blocker = state.blocking_instance(env_id, release, name);
+            let group = Group {
+                desired,
+                max,
+                declared: true,
+                has_volumes: release.manifest.volumes_of(name).next().is_some(),
+                shares_volumes: release.manifest.shared_volumes_of(name).next().is_some(),
+                routes: served_routes(state, env_id, release, name),
+                unique: process.unique || blocker.is_some(),
+                blocker,
+                ..Group::default()
+            };
+            self.groups.insert(name.clone(), group);
+        }
+    }
+
+    /// Puts an instance into the list of its group that says what becomes of it.
+    fn add_replica(&mut self, id: InstanceId, instance: &'a Arc<Instance>) {
+        let replica = self.describe_replica(id, instance);
+        self.groups.entry(instance.process.clone()).or_default();
+
+        let is_evicted = self.state.is_evicted(instance);
+        let is_useless = self.is_useless(instance);
+        let is_stranded = self.is_stranded(instance);
+        let may_stay = self.may_stay(&replica);
+        let is_rolling = self.is_rolling();
+        let lingering = u32::from(self.lingers(instance));
+
+        let group = self.groups.get_mut(&instance.process).expect("the group was added above");
+        match instance.state {
             InstanceState::Stopped => return,
-            InstanceState::Failed => &mut group.failed,
-            InstanceState::Draining if instance.released => {
-                group.lingering += u32::from(lingers);
-                return;
-            }
-            InstanceState::Draining => &mut group.draining,
-            _ if self.state.is_evicted(instance) => &mut group.evicted,
-            _ if useless => &mut group.useless,
-            _ if stranded => &mut group.stranded,
-            _ if !leaving && (fits || serves_on) => {
+            InstanceState::Failed => group.failed.push(replica),
+            InstanceState::Draining if instance.released => {}
+            InstanceState::Draining => group.draining.push(replica),
+            _ if is_evicted => group.evicted.push(replica),
+            _ if is_useless => group.useless.push(replica),
+            _ if is_stranded => group.stranded.push(replica),
+            _ if may_stay => {
                 group.keep.push(replica);
                 return;
             }
             _ => {
-                group.held |= is_held;
-                &mut group.old
+                let has_other_routes = !replica.routes.is_subset(&group.routes);
+                group.held |= is_rolling && group.declared && has_other_routes;
+                group.old.push(replica);
             }
+        }
+
+        // The instance is on its way out, but may still be running.
+        group.lingering += lingering;
+    }
+
+    fn describe_replica(&mut self, id: InstanceId, instance: &'a Arc<Instance>) -> Replica<'a> {
+        let Self { state, env_id, .. } = *self;
+        let release = state.releases.get(&instance.release);
+        let process = &instance.process;
+
+        let is_ready = instance.state == InstanceState::Ready;
+        let available = is_ready && !self.is_stranded(instance) && self.edges.acknowledged(instance.routed);
+
+        let declares_volumes = release.is_some_and(|release| !release.manifest.volumes.is_empty());
+        let index = if declares_volumes { state.replica_of(id) } else { None };
+
+        // What serves is relied on as soon as it is ready, a deploy's instances only when they have stayed so.
+        let is_on_trial = self.is_rolling() && !self.is_cut_over();
+        let settling = match release {
+            Some(release) if is_on_trial => release.settling(process),
+            _ => DurationMs::default(),
         };
-        list.push(replica);
-        group.lingering += u32::from(lingers);
+        let stable = if is_ready { Some(instance.since.plus(settling)) } else { None };
+
+        let routes =
+            self.routes.entry((instance.release, process.clone())).or_insert_with(|| match release {
+                Some(release) => served_routes(state, env_id, release, process),
+                None => BTreeSet::new(),
+            });
+
+        Replica { id, instance, index, available, stable, routes: routes.clone() }
+    }
+
+    /// Whether a live instance needs no replacement.
+    fn may_stay(&self, replica: &Replica<'_>) -> bool {
+        let Replica { id, instance, .. } = *replica;
+        let target = match self.mode {
+            Mode::Idle => None,
+            Mode::Steady(deploy) | Mode::Rolling(deploy, _) => Some(deploy),
+        };
+
+        let is_on_wrong_node = self.is_leaving(instance) || self.misplaced.contains(&id);
+        if is_on_wrong_node && !self.state.has_volumes(id) {
+            return false;
+        }
+
+        // Until a deploy has succeeded, only the next one can give an instance another cap.
+        if target.is_some() && self.state.has_outdated_cap(instance) {
+            return false;
+        }
+
+        // An unresponsive instance stays only if it belongs to the serving release, since it may recover.
+        let is_viable = replica.ready() || self.is_wanted(instance);
+        if is_viable && target.is_some_and(|deploy| self.state.is_as_of(instance, deploy)) {
+            return true;
+        }
+
+        // An instance of a failed deploy that serves is kept until the next deploy.
+        let group = &self.groups[&instance.process];
+        let stops_before_target = self.strategy == Strategy::Recreate || replica.index.is_some();
+        let must_recreate = group.unique || group.has_volumes || (target.is_some() && stops_before_target);
+        !self.is_rolling()
+            && !must_recreate
+            && replica.ready()
+            && group.routes.is_subset(&replica.routes)
+            && self.has_mounts_of_target(instance)
+    }
+
+    /// Whether an instance mounts what it would mount under the target; true if either release is unknown.
+    fn has_mounts_of_target(&self, instance: &Instance) -> bool {
+        let Some(release) = self.state.releases.get(&instance.release) else { return true };
+        let Some(target) = self.release else { return true };
+        mounted(&release.manifest, &instance.process) == mounted(&target.manifest, &instance.process)
+    }
+
+    /// Whether an instance is on an offline node.
+    fn is_stranded(&self, instance: &Instance) -> bool {
+        let node = self.state.nodes.get(&instance.node);
+        node.is_some_and(|node| is_offline(self.observed, instance.node, node, self.now))
     }
 
     /// A process as the target declares it.
@@ -374,17 +437,20 @@ impl<'a> Inventory<'a> {
 
     /// Whether the node of an instance is being drained. An environment that may sleep stays with its volumes.
     fn is_leaving(&self, instance: &Instance) -> bool {
-        self.state.nodes.get(&instance.node).is_none_or(|node| node.state == NodeState::Draining)
-            && self.release.and_then(|it| self.state.home(self.env_id, &it.manifest))
-                != Some(Home::Fixed(instance.node))
+        let node = self.state.nodes.get(&instance.node);
+        if node.is_some_and(|node| node.state != NodeState::Draining) {
+            return false;
+        }
+        let home = self.release.and_then(|release| self.state.home(self.env_id, &release.manifest));
+        home != Some(Home::Fixed(instance.node))
     }
 
     /// The instance belongs to the deploy under way, or to the release that serves.
     fn is_wanted(&self, instance: &Instance) -> bool {
-        let is_as_serving = |id| instance.was_ready && self.state.is_as_of(instance, id);
-        Some(instance.deploy) == self.env.rolling
-            || Some(instance.deploy) == self.env.serving
-            || self.env.serving.is_some_and(is_as_serving)
+        if Some(instance.deploy) == self.env.rolling || Some(instance.deploy) == self.env.serving {
+            return true;
+        }
+        instance.was_ready && self.env.serving.is_some_and(|serving| self.state.is_as_of(instance, serving))
     }
 
     /// The instance belongs to a failed deploy and does not serve. During another deploy, an instance that has served
@@ -400,16 +466,24 @@ impl<'a> Inventory<'a> {
 
     /// A host that changes from a `tls` route to an HTTP route and has no certificate yet. Its old instances have one.
     pub(super) fn uncertified(&self) -> Option<HostPattern> {
-        let org = self.state.org_of(self.env_id).filter(|_| self.strategy == Strategy::Rolling)?;
-        let routes = self.release?.manifest.routes.iter().filter(|route| route.mode == Some(RouteMode::Http));
-        let is_served_by_app = |host| {
-            let route = self.state.route_keys.get(&RouteMatch::Tls { host });
-            route.is_some() && self.groups.values().any(|group| group.held)
-        };
-        let mut hosts = routes.filter_map(|route| route.host.clone()).filter(|host| !host.is_local());
-        hosts.find(|host| {
-            host.exact().is_some_and(is_served_by_app) && self.state.certificates.chosen(org, host).is_none()
-        })
+        let org = self.state.org_of(self.env_id)?;
+        if self.strategy != Strategy::Rolling || !self.groups.values().any(|group| group.held) {
+            return None;
+        }
+
+        for route in &self.release?.manifest.routes {
+            let Some(host) = &route.host else { continue };
+            if route.mode != Some(RouteMode::Http) || host.is_local() {
+                continue;
+            }
+
+            let Some(exact_host) = host.exact() else { continue };
+            let has_tls_route = self.state.route_keys.contains_key(&RouteMatch::Tls { host: exact_host });
+            if has_tls_route && self.state.certificates.chosen(org, host).is_none() {
+                return Some(host.clone());
+            }
+        }
+        None
     }
 
     /// Until when nothing is placed, because too much failed just before.
@@ -430,6 +504,7 @@ impl<'a> Inventory<'a> {
         if group.blocker.is_some() {
             return 0;
         }
+
         let missing = group.desired.saturating_sub(group.keep.len() as u32 + self.unmoved(group));
         if self.strategy == Strategy::Recreate {
             return if self.is_clear(group) { missing } else { 0 };
@@ -443,30 +518,40 @@ impl<'a> Inventory<'a> {
     /// Whether an instance of the same process as the old ones may run on an offline node.
     pub(super) fn has_unconfirmed(&self, group: &Group<'_>) -> bool {
         let process = group.old.first().map(|replica| &replica.instance.process);
-        let mut own = self.state.replicas_of(self.env_id).filter(|(_, it)| Some(&it.process) == process);
-        own.any(|(_, instance)| self.state.may_run(instance) && !self.lingers(instance))
+        self.state.replicas_of(self.env_id).any(|(_, instance)| {
+            Some(&instance.process) == process && self.state.may_run(instance) && !self.lingers(instance)
+        })
     }
 
     /// How many instances on offline nodes may not be replaced now.
     pub(super) fn unmoved(&self, group: &Group<'_>) -> u32 {
-        let nodes: BTreeSet<_> = group.stranded.iter().map(|replica| replica.instance.node).collect();
-        let is_held = |node: &_| move_hold(self.state, self.observed, self.env_id, *node, self.now).is_some();
-        let held: BTreeSet<_> = nodes.into_iter().filter(is_held).collect();
-        group.stranded.iter().filter(|replica| held.contains(&replica.instance.node)).count() as u32
+        let mut held_nodes: BTreeSet<_> =
+            group.stranded.iter().map(|replica| replica.instance.node).collect();
+        held_nodes
+            .retain(|node| move_hold(self.state, self.observed, self.env_id, *node, self.now).is_some());
+        group.stranded.iter().filter(|replica| held_nodes.contains(&replica.instance.node)).count() as u32
     }
 
     /// Whether nothing runs that a recreated instance must not overlap with: any outgoing instance during a change of
     /// release, otherwise those of its own process.
     fn is_clear(&self, group: &Group<'_>) -> bool {
-        let moves = matches!(self.mode, Mode::Rolling(..)) || self.env.is_unsettled();
-        let lingers = |group: &Group<'_>| group.lingering > 0 || !group.old.is_empty();
-        // After a failure a hand-over may wait for long, such as for a lost node. One that is held back may wait for
-        // this process.
-        let is_rolling = matches!(self.mode, Mode::Rolling(..));
-        let counts = |group: &&Group<'_>| {
-            !group.awaits_task && (!group.has_volumes || (is_rolling && group.held_back.is_none()))
-        };
-        !(lingers(group) || moves && self.groups.values().filter(counts).any(lingers))
+        if group.has_outgoing() {
+            return false;
+        }
+        let is_changing_release = self.is_rolling() || self.env.is_unsettled();
+        if !is_changing_release {
+            return true;
+        }
+
+        for other in self.groups.values() {
+            // After a failure a hand-over may wait for long, such as for a lost node. One that is held back may wait
+            // for this process.
+            let hand_over_may_wait = other.has_volumes && (!self.is_rolling() || other.held_back.is_some());
+            if other.has_outgoing() && !other.awaits_task && !hand_over_may_wait {
+                return false;
+            }
+        }
+        true
     }
 
     /// Everything that a deploy waits for before its cutover is there.
@@ -478,22 +563,30 @@ impl<'a> Inventory<'a> {
 
     /// Why what is missing would find no place even if what it replaces were gone; `None` if it would.
     pub(super) fn unplaced_without_old(&self) -> Option<Unplaced> {
-        let kept: BTreeSet<InstanceId> =
+        let staying: BTreeSet<InstanceId> =
             self.groups.values().flat_map(|group| &group.keep).map(|replica| replica.id).collect();
         let mut fleet = Fleet::new(self.state, self.observed, self.now);
+
         // Processes with volumes take over their own memory.
-        let is_plain = |process: &Name| self.groups.get(process).is_none_or(|group| !group.has_volumes);
-        let going = self.state.replicas_of(self.env_id).filter(|(id, it)| {
-            !kept.contains(id) && is_plain(&it.process) && !self.groups[&it.process].awaits_task
-        });
-        going.filter(|(_, found)| found.holds_memory()).for_each(|(_, found)| fleet.give_back(found));
-        let missing = |group: &Group<'_>| group.desired.saturating_sub(group.keep.len() as u32);
-        let mut asks = self
-            .groups
-            .iter()
-            .filter(|(name, group)| is_plain(name) && !group.awaits_task)
-            .filter_map(|(name, group)| ask(self, name, missing(group)));
-        asks.find_map(|ask| self.place(&mut fleet, &ask).unplaced)
+        for (id, instance) in self.state.replicas_of(self.env_id) {
+            let group = &self.groups[&instance.process];
+            let is_outgoing = !staying.contains(&id) && !group.has_volumes && !group.awaits_task;
+            if is_outgoing && instance.holds_memory() {
+                fleet.give_back(instance);
+            }
+        }
+
+        for (name, group) in &self.groups {
+            if group.has_volumes || group.awaits_task {
+                continue;
+            }
+            let missing = group.desired.saturating_sub(group.keep.len() as u32);
+            let Some(ask) = ask(self, name, missing) else { continue };
+            if let Some(unplaced) = self.place(&mut fleet, &ask).unplaced {
+                return Some(unplaced);
+            }
+        }
+        None
     }
 
     /// Whether the deadline of the deploy stands still. While most edges seem dead, a drain may have no end.
@@ -505,4 +598,15 @@ impl<'a> Inventory<'a> {
     pub(super) fn is_cut_over(&self) -> bool {
         matches!(self.mode, Mode::Rolling(_, deploy) if deploy.state == DeployState::Cutover)
     }
+
+    /// Whether the target is a deploy that is under way.
+    pub(super) const fn is_rolling(&self) -> bool {
+        matches!(self.mode, Mode::Rolling(..))
+    }
+}
+
+fn deploy_with_id(state: &State, id: Option<DeployId>) -> Option<(DeployId, &Deploy)> {
+    let id = id?;
+    let deploy = state.deploys.get(&id)?;
+    Some((id, deploy.as_ref()))
 }

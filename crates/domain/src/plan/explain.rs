@@ -66,8 +66,10 @@ impl Inventory<'_> {
     /// How much what the last deploy has left behind counts: an old failure holds up nothing.
     fn severity_of_deploy(&self) -> Severity {
         let latest = self.env.latest.and_then(|id| self.state.deploys.get(&id));
-        let failed = latest.filter(|it| it.state == DeployState::Failed).and_then(|it| it.ended);
-        let is_old = failed.is_some_and(|at| self.now >= at.plus(FAILURE_RECENT));
+        let is_old = latest.is_some_and(|deploy| {
+            deploy.state == DeployState::Failed
+                && deploy.ended.is_some_and(|ended| self.now >= ended.plus(FAILURE_RECENT))
+        });
         if is_old && self.env.serving.is_some() { Severity::Info } else { Severity::Problem }
     }
 }
@@ -80,13 +82,16 @@ fn command(state: &State, env: EnvId, words: &str) -> String {
 
 /// How an environment differs from what is declared. Whether it is well is for [`Verdicts`](super::Verdicts) to say.
 pub fn explain(state: &State, env: EnvId, observed: &Observed, now: Timestamp) -> Vec<Difference> {
-    let inventory = Inventory::new(state, env, observed, now);
-    inventory.map(|inventory| differences(&inventory, &Shortfalls::new())).unwrap_or_default()
+    match Inventory::new(state, env, observed, now) {
+        Some(inventory) => differences(&inventory, &Shortfalls::new()),
+        None => Vec::new(),
+    }
 }
 
 pub(super) fn differences(inventory: &Inventory<'_>, shortfalls: &Shortfalls) -> Vec<Difference> {
     let state = inventory.state;
     let env = inventory.env_id;
+
     let mut lines = Vec::from_iter(deploy_line(inventory));
     lines.extend(secrets_line(inventory));
     lines.extend(inventory.groups.iter().filter_map(|(name, group)| process_line(inventory, name, group)));
@@ -110,15 +115,21 @@ fn task_line(inventory: &Inventory<'_>, task: &Name) -> Option<Difference> {
 
 /// For each process, the connections that the firewall has refused: to other environments, and to hosts.
 fn refusal_lines(inventory: &Inventory<'_>) -> impl Iterator<Item = Difference> {
-    let mut all = Vec::new();
+    let mut refusals = Vec::new();
     for kind in [NoteKind::ConnectionsNotAllowed, NoteKind::ConnectionsRefused] {
-        let refused = inventory.state.instances_of(inventory.env_id).filter_map(|(id, instance)| {
-            let notes = inventory.observed.agent(instance.node)?.notes.get(&id)?;
-            Some((&instance.process, notes.iter().find(|note| note.kind == kind)?))
-        });
-        all.extend(refused.collect::<BTreeMap<_, _>>());
+        let mut by_process = BTreeMap::new();
+        for (id, instance) in inventory.state.instances_of(inventory.env_id) {
+            if let Some(agent) = inventory.observed.agent(instance.node)
+                && let Some(notes) = agent.notes.get(&id)
+                && let Some(note) = notes.iter().find(|note| note.kind == kind)
+            {
+                by_process.insert(&instance.process, note);
+            }
+        }
+        refusals.extend(by_process);
     }
-    all.into_iter().map(move |(process, note)| {
+
+    refusals.into_iter().map(move |(process, note)| {
         let detail = note.text.replace(char::is_control, " ");
         let symptom = Symptom::ConnectionsNotAllowed;
         inventory.note(Healthy, EnvFault::Symptom { process: process.clone(), symptom, detail })
@@ -129,18 +140,20 @@ fn deploy_line(inventory: &Inventory<'_>) -> Option<Difference> {
     let id = inventory.env.latest?;
     let deploy = inventory.state.deploys.get(&id)?;
     let number = inventory.state.releases.get(&deploy.release).map_or(0, |release| release.number);
+    let seconds_left = deploy.deadline.since(inventory.now).as_ms() / 1000;
+    let awaits_secrets = inventory.waiting.is_some_and(|(waiting, _)| waiting == id);
+
     let (state, detail) = match deploy.state {
         DeployState::Succeeded => return None,
         DeployState::Failed => {
-            let cause = deploy.failure_description();
-            let parts: Vec<String> = cause.into_iter().chain(rollback_hint(inventory.state, id)).collect();
+            let mut parts = Vec::from_iter(deploy.failure_description());
+            parts.extend(rollback_hint(inventory.state, id));
             (DeployFault::Failed, parts.join("; "))
         }
         DeployState::Cutover => (DeployFault::CutOver, waiting(inventory)),
-        _ if inventory.waiting.is_some_and(|(waiting, _)| waiting == id) => {
-            let left = deploy.deadline.since(inventory.now).as_ms() / 1000;
+        _ if awaits_secrets => {
             let wanted = secrets_wanted(inventory.state, deploy);
-            (DeployFault::NeedsSecrets, format!("{wanted}; the deploy gives up in {left}s"))
+            (DeployFault::NeedsSecrets, format!("{wanted}; the deploy gives up in {seconds_left}s"))
         }
         state => {
             let mut text = waiting(inventory);
@@ -148,12 +161,14 @@ fn deploy_line(inventory: &Inventory<'_>) -> Option<Difference> {
                 text.push_str(&format!("; {} of {} attempts failed", deploy.failures, deploy.attempts));
             }
             if !inventory.is_deadline_paused() {
-                let left = deploy.deadline.since(inventory.now).as_ms() / 1000;
-                text.push_str(&format!("; the deploy gives up in {left}s"));
+                text.push_str(&format!("; the deploy gives up in {seconds_left}s"));
             }
-            (if state == DeployState::Started { DeployFault::Started } else { DeployFault::Rolling }, text)
+            let fault =
+                if state == DeployState::Started { DeployFault::Started } else { DeployFault::Rolling };
+            (fault, text)
         }
     };
+
     let health = match deploy.state {
         DeployState::Failed if inventory.env.serving.is_none() => Down,
         DeployState::Failed => Degraded,
@@ -175,26 +190,33 @@ pub(super) fn secrets_wanted(state: &State, deploy: &Deploy) -> String {
 fn secrets_line(inventory: &Inventory<'_>) -> Option<Difference> {
     let bundle = inventory.state.secrets.bundles.get(&inventory.env_id)?;
     let newest = bundle.newest();
+
     let mut counts = BTreeMap::<Option<u32>, u32>::new();
-    let live = inventory.state.replicas_of(inventory.env_id).filter(|(_, instance)| instance.is_live());
-    live.for_each(|(_, instance)| *counts.entry(inventory.state.secrets_version(instance)).or_default() += 1);
+    for (_, instance) in inventory.state.replicas_of(inventory.env_id) {
+        if instance.is_live() {
+            *counts.entry(inventory.state.secrets_version(instance)).or_default() += 1;
+        }
+    }
     if counts.keys().all(|version| *version == Some(newest)) {
         return None;
     }
-    let carried = |deploy: &Deploy| deploy.secrets == Some(newest) && deploy.state.is_active();
-    let rolling = inventory.env.rolling.and_then(|id| inventory.state.deploys.get(&id));
+
     // The line of a failed deploy has the next step for its values too. A restart would give them to the old release.
     let latest = inventory.env.latest.and_then(|id| inventory.state.deploys.get(&id));
-    let failed = latest.filter(|it| it.state == DeployState::Failed && it.secrets == Some(newest));
+    let failed =
+        latest.filter(|deploy| deploy.state == DeployState::Failed && deploy.secrets == Some(newest));
     if failed.is_some_and(|deploy| deploy.kind != DeployKind::Secrets) {
         return None;
     }
+
+    let rolling = inventory.env.rolling.and_then(|id| inventory.state.deploys.get(&id));
     let rollout = match rolling {
-        Some(deploy) if carried(deploy) => SecretsRollout::Rolling,
+        Some(deploy) if deploy.secrets == Some(newest) && deploy.state.is_active() => SecretsRollout::Rolling,
         Some(_) => SecretsRollout::Pending,
         None if failed.is_some() => SecretsRollout::Failed,
         None => SecretsRollout::Stopped,
     };
+
     let in_use = counts.into_iter().map(|(version, instances)| SecretsInUse { version, instances }).collect();
     let health = if rolling.is_some() { Deploying } else { Degraded };
     let line = inventory.line(health, EnvFault::Secrets { newest, in_use, rollout });
@@ -206,28 +228,34 @@ pub fn rollback_hint(state: &State, id: DeployId) -> Option<String> {
     let deploy = state.deploys.get(&id)?;
     let env = state.envs.get(&deploy.env)?;
     let serves = serves(state, deploy.env);
-    let hint = match deploy.state {
-        DeployState::Failed if env.serving.is_none() => {
-            Some(format!("{serves}; fix the cause and apply again"))
-        }
-        DeployState::Failed if deploy.kind == DeployKind::Secrets => Some(format!(
+
+    let mut hint = match deploy.state {
+        DeployState::Failed if env.serving.is_none() => format!("{serves}; fix the cause and apply again"),
+        DeployState::Failed if deploy.kind == DeployKind::Secrets => format!(
             "{serves}; undo the change of variables or secrets with holdfast secrets rollback, or set the correct values"
-        )),
+        ),
         DeployState::Failed => {
-            Some(format!("{serves}; go back with holdfast rollback, or fix the cause and apply again"))
+            format!("{serves}; go back with holdfast rollback, or fix the cause and apply again")
         }
         DeployState::Succeeded if deploy.crashes > 0 && env.serving == Some(id) => {
             if let Some(version) = state.secrets_before_last_change(deploy.env) {
-                Some(format!("holdfast secrets rollback {version}, or set the correct values"))
+                format!("holdfast secrets rollback {version}, or set the correct values")
             } else {
-                let number = state.releases.get(&state.release_before(env)?)?.number;
-                Some(format!("holdfast rollback {number}, or fix the cause and apply again"))
+                let previous_release = state.release_before(env)?;
+                let number = state.releases.get(&previous_release)?.number;
+                format!("holdfast rollback {number}, or fix the cause and apply again")
             }
         }
-        _ => None,
-    }?;
-    let hint = hint + &state.restore_offers(id).unwrap_or_default();
-    Some(snapshots_text(state, deploy).map(|snapshots| format!("{hint}; {snapshots}")).unwrap_or(hint))
+        _ => return None,
+    };
+
+    if let Some(offers) = state.restore_offers(id) {
+        hint.push_str(&offers);
+    }
+    if let Some(snapshots) = snapshots_text(state, deploy) {
+        hint.push_str(&format!("; {snapshots}"));
+    }
+    Some(hint)
 }
 
 /// What answers now in an environment, by release.
@@ -238,62 +266,84 @@ pub fn serves(state: &State, env_id: EnvId) -> String {
     }
     let serving = state.release_of(env.serving).map(|release| release.number);
     let wanted: u32 = state.wanted(env).values().sum();
-    let mut ready = BTreeMap::<u32, u32>::new();
-    for (_, found) in state.instances_of(env_id).filter(|(_, found)| found.state == InstanceState::Ready) {
-        let own = state.releases.get(&found.release).map_or(0, |release| release.number);
-        let is_serving = env.serving.is_some_and(|id| state.is_as_of(found, id));
-        *ready.entry(serving.filter(|_| is_serving).unwrap_or(own)).or_default() += 1;
-    }
-    let own = serving.map(|number| (number, ready.remove(&number).unwrap_or(0)));
-    let mut texts = match own {
-        Some((number, count)) if count >= wanted => vec![format!("release {number} still serves")],
-        Some((number, 0)) => vec![format!("release {number} does not answer yet: its instances start again")],
-        Some((number, count)) => {
-            let down = processes_down(state, env_id, &state.wanted(env));
-            vec![format!("release {number} serves with {count} of {wanted} instances{down}")]
+
+    let mut ready_by_release = BTreeMap::<u32, u32>::new();
+    for (_, instance) in state.instances_of(env_id) {
+        if instance.state != InstanceState::Ready {
+            continue;
         }
-        None if ready.is_empty() => vec!["nothing has served yet".to_owned()],
-        None => Vec::new(),
-    };
-    texts.extend(ready.iter().map(|(number, count)| {
-        format!("release {number} serves with {}", wait::counted(*count, "instance"))
-    }));
+        let is_serving = env.serving.is_some_and(|id| state.is_as_of(instance, id));
+        let number = match serving {
+            Some(number) if is_serving => number,
+            _ => state.releases.get(&instance.release).map_or(0, |release| release.number),
+        };
+        *ready_by_release.entry(number).or_default() += 1;
+    }
+
+    // The release that is meant to serve is named first.
+    let mut texts = Vec::new();
+    if let Some(number) = serving {
+        let count = ready_by_release.remove(&number).unwrap_or(0);
+        if count >= wanted {
+            texts.push(format!("release {number} still serves"));
+        } else if count == 0 {
+            texts.push(format!("release {number} does not answer yet: its instances start again"));
+        } else {
+            let down = processes_down(state, env_id, &state.wanted(env));
+            texts.push(format!("release {number} serves with {count} of {wanted} instances{down}"));
+        }
+    } else if ready_by_release.is_empty() {
+        texts.push("nothing has served yet".to_owned());
+    }
+
+    for (number, count) in ready_by_release {
+        texts.push(format!("release {number} serves with {}", wait::counted(count, "instance")));
+    }
     texts.join(", ")
 }
 
 /// Names the wanted processes that have no ready instance, as the end of a sentence. Empty if there are none.
 fn processes_down(state: &State, env: EnvId, wanted: &BTreeMap<Name, u32>) -> String {
-    let ready = state.replicas_of(env).filter(|(_, found)| found.state == InstanceState::Ready);
-    let ready: BTreeSet<&Name> = ready.map(|(_, found)| &found.process).collect();
-    let down = wanted.iter().filter(|(name, count)| **count > 0 && !ready.contains(*name));
-    let down: Vec<&str> = down.map(|(name, _)| name.as_str()).collect();
+    let ready: BTreeSet<&Name> = state
+        .replicas_of(env)
+        .filter(|(_, instance)| instance.state == InstanceState::Ready)
+        .map(|(_, instance)| &instance.process)
+        .collect();
+    let down: Vec<&str> = wanted
+        .iter()
+        .filter(|(name, count)| **count > 0 && !ready.contains(*name))
+        .map(|(name, _)| name.as_str())
+        .collect();
+
     match down.as_slice() {
         [] => String::new(),
-        [one] => format!(", but {one} is down"),
+        [process] => format!(", but {process} is down"),
         [others @ .., last] => format!(", but {} and {last} are down", others.join(", ")),
     }
 }
 
 fn process_line(inventory: &Inventory<'_>, name: &Name, group: &Group<'_>) -> Option<Difference> {
     let waits = group_waits(inventory, name, group);
-    let mut problems: Vec<String> = waits.iter().map(ToString::to_string).collect();
-    let ready = group.ready().count() as u32;
     let is_healthy =
-        problems.is_empty() && (group.is_rolled(inventory.now) || matches!(inventory.mode, Mode::Idle));
-    let crashes: Vec<(&Replica<'_>, &Crash)> = group
-        .ready()
-        .filter_map(|replica| Some((replica, replica.instance.recent_crash(inventory.now)?)))
-        .collect();
+        waits.is_empty() && (group.is_rolled(inventory.now) || matches!(inventory.mode, Mode::Idle));
+
+    let mut crashes = Vec::new();
+    for replica in group.ready() {
+        if let Some(crash) = replica.instance.recent_crash(inventory.now) {
+            crashes.push((replica, crash));
+        }
+    }
     if is_healthy && crashes.is_empty() {
         return None;
     }
-    let is_looping = crashes.iter().any(|(_, crash)| crash.in_a_row > 1);
+
     // The text may be cut, so errors come first.
-    let listed = crashes.iter().take(LISTED_INSTANCES_MAX);
-    problems.splice(..0, listed.map(|(replica, crash)| crash_text(replica, crash)));
-    let replicas = [&group.keep, &group.old, &group.useless, &group.evicted, &group.failed, &group.draining];
-    let since = replicas.into_iter().flatten().map(|replica| replica.instance.changed).max();
-    let since = since.unwrap_or(inventory.env.changed);
+    let mut problems = Vec::new();
+    for (replica, crash) in crashes.iter().take(LISTED_INSTANCES_MAX) {
+        problems.push(crash_text(replica, crash));
+    }
+    problems.extend(waits.iter().map(ToString::to_string));
+
     let health = if !crashes.is_empty() {
         Degraded
     } else if is_only_draining(inventory, group, &waits) {
@@ -301,21 +351,39 @@ fn process_line(inventory: &Inventory<'_>, name: &Name, group: &Group<'_>) -> Op
     } else {
         process_health(inventory, group)
     };
-    let has_crashed =
-        group.keep.iter().chain(&group.old).any(|it| it.instance.recent_crash(inventory.now).is_some());
-    let detail = problems.join("; ");
-    let fault =
-        EnvFault::Process { process: name.clone(), desired: group.desired, ready, has_crashed, detail };
+    let is_looping = crashes.iter().any(|(_, crash)| crash.in_a_row > 1);
     let severity = if is_healthy && !is_looping { Severity::Info } else { Severity::Problem };
+
+    let mut live = group.keep.iter().chain(&group.old);
+    let has_crashed = live.any(|replica| replica.instance.recent_crash(inventory.now).is_some());
+    let fault = EnvFault::Process {
+        process: name.clone(),
+        desired: group.desired,
+        ready: group.ready().count() as u32,
+        has_crashed,
+        detail: problems.join("; "),
+    };
+    let since = last_change(group).unwrap_or(inventory.env.changed);
     Some(Difference { health, severity, fault, since })
+}
+
+/// The last event that changed an instance of a group, apart from those on offline nodes.
+fn last_change(group: &Group<'_>) -> Option<EventId> {
+    let lists = [&group.keep, &group.old, &group.useless, &group.evicted, &group.failed, &group.draining];
+    lists.into_iter().flatten().map(|replica| replica.instance.changed).max()
 }
 
 /// Whether a process serves as declared, and only its former instances are still stopping, within their usual time.
 fn is_only_draining(inventory: &Inventory<'_>, group: &Group<'_>, waits: &[ProcessWait]) -> bool {
     let now = inventory.now;
-    let is_in_time = |replica: &Replica<'_>| {
-        now < replica.instance.since.plus(inventory.open_wait(replica)).plus(DRAIN_WAIT)
-    };
+    let all_in_time = group.draining.iter().all(|replica| {
+        let drain_end = replica.instance.since.plus(inventory.open_wait(replica)).plus(DRAIN_WAIT);
+        now < drain_end
+    });
+    let waits_only_for_instances = waits
+        .iter()
+        .all(|wait| matches!(wait, ProcessWait::Instance { .. } | ProcessWait::MoreInstances { .. }));
+
     inventory.env.rolling.is_none()
         && group.desired > 0
         && group.keep.len() as u32 == group.desired
@@ -323,25 +391,26 @@ fn is_only_draining(inventory: &Inventory<'_>, group: &Group<'_>, waits: &[Proce
         && group.evicted.is_empty()
         && group.failed.is_empty()
         && !group.draining.is_empty()
-        && group.draining.iter().all(is_in_time)
-        && waits
-            .iter()
-            .all(|it| matches!(it, ProcessWait::Instance { .. } | ProcessWait::MoreInstances { .. }))
+        && all_in_time
+        && waits_only_for_instances
 }
 
 /// How bad it is that a process is not as wanted. Instances that start, or are replaced as planned, are no fault.
 fn process_health(inventory: &Inventory<'_>, group: &Group<'_>) -> EnvHealth {
     let ready = group.ready().count() as u32;
     let now = inventory.now;
-    let unready = || group.keep.iter().chain(&group.old).filter(|it| !it.ready()).map(|it| it.instance);
+    let live = group.keep.iter().chain(&group.old);
+    let unready: Vec<_> = live.filter(|replica| !replica.ready()).map(|replica| replica.instance).collect();
     let has_fault = !group.failed.is_empty()
         || !group.stranded.is_empty()
-        || unready().any(|instance| instance.was_ready || instance.crash.is_some());
+        || unready.iter().any(|instance| instance.was_ready || instance.crash.is_some());
+
     // Outside of a deploy, no deadline ends the wait for an instance.
     let deadline = inventory.release.map(|release| release.manifest.deploy.deadline).unwrap_or_default();
-    let starting = unready().filter(|instance| now < instance.allocated.plus(deadline)).count() as u32;
-    let is_short = !matches!(inventory.mode, Mode::Rolling(..))
-        && (ready + starting < group.desired || (ready == 0 && group.desired > 0));
+    let starting = unready.iter().filter(|instance| now < instance.allocated.plus(deadline)).count() as u32;
+    let has_too_few = ready + starting < group.desired || (ready == 0 && group.desired > 0);
+    let is_short = has_too_few && !inventory.is_rolling();
+
     if !has_fault && !is_short {
         Deploying
     } else if ready > 0 || group.desired == 0 {
@@ -382,71 +451,94 @@ fn route_line(inventory: &Inventory<'_>, route: &Route) -> Option<Difference> {
         let health = closed_health(inventory, route, &causes);
         inventory.line(health, EnvFault::RouteClosed { route: route.matches.clone(), causes })
     };
+
     let since = inventory.state.event_of(route.routed).unwrap_or(inventory.state.head);
     Some(Difference { since, ..line })
 }
 
 /// Whether a route that is closed still answers some clients: over plain HTTP, or at another edge.
-fn closed_health(inventory: &Inventory<'_>, route: &Route, causes: &[RouteClosure]) -> EnvHealth {
-    let has = |cause| causes.iter().any(|closure| closure.cause == cause);
-    let edges = inventory.observed.nodes.values().filter(|seen| seen.edge.is_some()).count();
-    match &route.matches {
-        _ if has(ClosureCause::ServerName) || has(ClosureCause::NoPassword) => Down,
-        _ if has(ClosureCause::CertificateOrdered) => Deploying,
-        _ if has(ClosureCause::NoCertificate) && route.http.redirect => Down,
-        RouteMatch::Http { host, .. } if !host.is_local() => Degraded,
-        _ if edges > 1 => Degraded,
-        _ => Down,
+fn closed_health(inventory: &Inventory<'_>, route: &Route, closures: &[RouteClosure]) -> EnvHealth {
+    let causes: Vec<ClosureCause> = closures.iter().map(|closure| closure.cause).collect();
+    if causes.contains(&ClosureCause::ServerName) || causes.contains(&ClosureCause::NoPassword) {
+        return Down;
     }
+    if causes.contains(&ClosureCause::CertificateOrdered) {
+        return Deploying;
+    }
+    if causes.contains(&ClosureCause::NoCertificate) && route.http.redirect {
+        return Down;
+    }
+
+    let is_public_http = matches!(&route.matches, RouteMatch::Http { host, .. } if !host.is_local());
+    let edges = inventory.observed.nodes.values().filter(|status| status.edge.is_some()).count();
+    if is_public_http || edges > 1 { Degraded } else { Down }
 }
 
 /// The nodes that matter to this environment.
 fn nodes_of(inventory: &Inventory<'_>) -> BTreeSet<NodeId> {
-    let here = inventory.state.instances_of(inventory.env_id);
-    let here = here.filter(|(_, instance)| instance.holds_memory()).map(|(_, instance)| instance.node);
+    let Inventory { state, observed, env_id, .. } = *inventory;
+    let mut nodes = BTreeSet::new();
+    for (_, instance) in state.instances_of(env_id) {
+        if instance.holds_memory() {
+            nodes.insert(instance.node);
+        }
+    }
+
     // Any node can claim to be apart, so only an edge counts, or a host that has run this environment.
-    let apart = inventory.observed.nodes.iter().filter(|(_, seen)| seen.apart.is_some());
-    let apart = apart.map(|(id, _)| *id).filter(|id| {
-        inventory.state.nodes.get(id).is_some_and(|node| node.roles.contains(&NodeRole::Edge))
-            || inventory.state.node_access.has_run(*id, inventory.env_id)
-    });
-    here.chain(apart).collect()
+    for (id, _) in observed.nodes.iter().filter(|(_, status)| status.apart.is_some()) {
+        let is_edge = state.nodes.get(id).is_some_and(|node| node.roles.contains(&NodeRole::Edge));
+        if is_edge || state.node_access.has_run(*id, env_id) {
+            nodes.insert(*id);
+        }
+    }
+    nodes
 }
 
 /// What is wrong with such a node.
 fn node_line(inventory: &Inventory<'_>, id: NodeId) -> Option<Difference> {
     let Inventory { state, observed, env_id, now, .. } = *inventory;
     let node = state.nodes.get(&id)?;
-    let pressure = observed.agent(id).and_then(|seen| seen.pressure);
-    let apart = observed.nodes.get(&id).and_then(|seen| seen.apart.clone());
+    let pressure = observed.agent(id).and_then(|agent| agent.pressure);
+    let apart = observed.nodes.get(&id).and_then(|status| status.apart.clone());
+    let contact = observed.contact(state, id, NodeRole::Agent, now);
+
     let has_volumes =
         state.volumes.of_env(env_id).any(|(_, volume)| volume.node == id && volume.is_current());
-    let is_needed = || has_volumes || state.instances_of(env_id).any(|(_, it)| it.node == id && it.is_live());
-    let contact = observed.contact(state, id, NodeRole::Agent, now);
-    let (health, severity, fault) = match (node.health, node.state, contact) {
-        _ if node.is_revoked => {
-            let is_needed = is_needed();
-            let severity = if is_needed { Severity::Problem } else { Severity::Info };
-            (Degraded, severity, HostFault::Revoked { is_needed })
-        }
-        _ if apart.is_some() => (Unknown, Severity::Problem, HostFault::Apart { detail: apart? }),
-        // The node may stay offline for good.
-        (NodeHealth::Offline, ..) if !is_needed() => {
-            (Healthy, Severity::Info, HostFault::Offline { is_needed: false, hold: None })
-        }
-        (NodeHealth::Offline, ..) => {
+    let (health, severity, fault) = if node.is_revoked {
+        let is_needed = has_volumes || has_live_instance(inventory, id);
+        let severity = if is_needed { Severity::Problem } else { Severity::Info };
+        (Degraded, severity, HostFault::Revoked { is_needed })
+    } else if let Some(detail) = apart {
+        (Unknown, Severity::Problem, HostFault::Apart { detail })
+    } else if node.health == NodeHealth::Offline {
+        if has_volumes || has_live_instance(inventory, id) {
             let hold = move_hold(state, observed, env_id, id, now);
             (Degraded, Severity::Problem, HostFault::Offline { is_needed: true, hold })
+        } else {
+            // The node may stay offline for good.
+            (Healthy, Severity::Info, HostFault::Offline { is_needed: false, hold: None })
         }
-        (_, NodeState::Disabled, _) => (Deploying, Severity::Problem, HostFault::Disabled),
-        (.., Contact::Expected) => (Unknown, Severity::Problem, HostFault::Silent),
-        (.., Contact::Silent) => (Degraded, Severity::Problem, HostFault::Silent),
-        // Instances with volumes stay, and the lines of processes wait for the others.
-        (_, NodeState::Draining, _) if has_volumes => (Healthy, Severity::Info, HostFault::Draining),
-        (_, NodeState::Draining, _) => (Deploying, Severity::Problem, HostFault::Draining),
-        _ => (Degraded, Severity::Info, HostFault::UnderPressure { reason: pressure? }),
+    } else {
+        match (node.state, contact) {
+            (NodeState::Disabled, _) => (Deploying, Severity::Problem, HostFault::Disabled),
+            (_, Contact::Expected) => (Unknown, Severity::Problem, HostFault::Silent),
+            (_, Contact::Silent) => (Degraded, Severity::Problem, HostFault::Silent),
+            // Instances with volumes stay, and the lines of processes wait for the others.
+            (NodeState::Draining, _) if has_volumes => (Healthy, Severity::Info, HostFault::Draining),
+            (NodeState::Draining, _) => (Deploying, Severity::Problem, HostFault::Draining),
+            _ => {
+                let reason = pressure?;
+                (Degraded, Severity::Info, HostFault::UnderPressure { reason })
+            }
+        }
     };
+
     let pins_volumes = has_volumes && (node.health == NodeHealth::Offline || node.state != NodeState::Active);
     let fault = EnvFault::Node { node: node.name.to_string(), state: fault, pins_volumes };
     Some(Difference { health, severity, fault, since: node.changed })
+}
+
+fn has_live_instance(inventory: &Inventory<'_>, node: NodeId) -> bool {
+    let mut instances = inventory.state.instances_of(inventory.env_id);
+    instances.any(|(_, instance)| instance.node == node && instance.is_live())
 }

@@ -34,30 +34,40 @@ pub struct Candidate {
 /// [`limits::EXPLAINED_NODES`] of them.
 pub fn candidates(state: &State, env: EnvId, observed: &Observed, now: Timestamp) -> Vec<Candidate> {
     let Some(inventory) = Inventory::new(state, env, observed, now) else { return Vec::new() };
+    let Some(release) = inventory.release else { return Vec::new() };
     let fleet = Fleet::new(state, observed, now);
+
     let mut rows = Vec::new();
     for (name, group) in &inventory.groups {
-        let Some((ask, release)) = ask(&inventory, name, 1).zip(inventory.release) else { continue };
+        let Some(ask) = ask(&inventory, name, 1) else { continue };
         let mut running = BTreeMap::<NodeId, Vec<InstanceId>>::new();
         for replica in group.keep.iter().chain(&group.old).chain(&group.stranded) {
             running.entry(replica.instance.node).or_default().push(replica.id);
         }
-        let mut verdicts: Vec<_> =
-            fleet.verdicts_for(state, &release.manifest, &ask).into_iter().zip(1..).collect();
-        verdicts.sort_by_key(|((id, _), _)| !running.contains_key(id));
-        for ((id, obstacle), choice) in verdicts.into_iter().take(limits::EXPLAINED_NODES) {
+
+        // Nodes are numbered in the planner's order, before those that run the process move to the front.
+        let verdicts = fleet.verdicts_for(state, &release.manifest, &ask);
+        let mut ranking: Vec<_> = verdicts.into_iter().enumerate().collect();
+        ranking.sort_by_key(|(_, (id, _))| !running.contains_key(id));
+
+        for (index, (id, obstacle)) in ranking.into_iter().take(limits::EXPLAINED_NODES) {
             let node = &state.nodes[&id];
-            let mut why = matched(state, node, &ask);
-            if (group.has_volumes || group.shares_volumes) && running.contains_key(&id) {
+            let runs_here = running.contains_key(&id);
+            let mut why = label_remarks(state, node, &ask);
+            if runs_here && (group.has_volumes || group.shares_volumes) {
                 why.push("has the volumes of its instances".to_owned());
             }
-            let lacks_volumes = group.shares_volumes && !running.is_empty() && !running.contains_key(&id);
-            let obstacle =
-                obstacle.or_else(|| lacks_volumes.then(|| "does not have its shared volumes".to_owned()));
-            why.push(obstacle.unwrap_or_else(|| {
+
+            if let Some(obstacle) = obstacle {
+                why.push(obstacle);
+            } else if group.shares_volumes && !running.is_empty() && !runs_here {
+                why.push("does not have its shared volumes".to_owned());
+            } else {
+                let choice = index + 1;
                 let cpu = format!("{} of {} CPU allocated", node.cpu_used, node.capacity.cpu);
-                format!("choice {choice} for another instance: {} free, {cpu}", node.free())
-            }));
+                why.push(format!("choice {choice} for another instance: {} free, {cpu}", node.free()));
+            }
+
             let instances = running.get(&id).cloned().unwrap_or_default();
             rows.push(Candidate {
                 process: name.clone(),
@@ -71,19 +81,22 @@ pub fn candidates(state: &State, env: EnvId, observed: &Observed, now: Timestamp
 }
 
 /// What the labels of a node mean for a process.
-fn matched(state: &State, node: &Node, ask: &Ask) -> Vec<String> {
+fn label_remarks(state: &State, node: &Node, ask: &Ask) -> Vec<String> {
     let rules = &ask.rules;
     let mut texts = Vec::new();
     if !rules.require.is_empty() && rules.allows(&node.labels) {
         texts.push(format!("has the required {}", labels_text(&rules.require)));
     }
-    match labels_text(rules.missing_preferred(&node.labels)) {
-        _ if rules.prefer.is_empty() => {}
-        missing if missing.is_empty() => {
-            texts.push(format!("has the preferred {}", labels_text(&rules.prefer)))
+
+    if !rules.prefer.is_empty() {
+        let missing = labels_text(rules.missing_preferred(&node.labels));
+        if missing.is_empty() {
+            texts.push(format!("has the preferred {}", labels_text(&rules.prefer)));
+        } else {
+            texts.push(format!("lacks the preferred {missing}"));
         }
-        missing => texts.push(format!("lacks the preferred {missing}")),
     }
+
     if let Some(zone) = node.labels.get(ZONE_LABEL) {
         let hosts = ask.kept.iter().filter_map(|id| state.nodes.get(id));
         let there = hosts.filter(|host| host.labels.get(ZONE_LABEL) == Some(zone)).count();
@@ -98,12 +111,15 @@ pub(super) fn spare_host_lines(inventory: &Inventory<'_>, all: &Shortfalls) -> V
     if !processes.any(|process| process.placement.spare_host) {
         return Vec::new();
     }
-    let all = all.get_or_init(|| shortfalls(inventory.state, None));
-    let own = all.iter().filter(|((env, _), _)| *env == inventory.env_id);
-    own.map(|((_, name), shortfall)| {
+
+    let mut lines = Vec::new();
+    for ((env, name), shortfall) in all.get_or_init(|| shortfalls(inventory.state, None)) {
+        if *env != inventory.env_id {
+            continue;
+        }
         let detail = format!("{shortfall}; add a node or free memory");
         let fault = EnvFault::Symptom { process: name.clone(), symptom: Symptom::NoSpareHost, detail };
-        inventory.note(EnvHealth::Degraded, fault)
-    })
-    .collect()
+        lines.push(inventory.note(EnvHealth::Degraded, fault));
+    }
+    lines
 }

@@ -21,13 +21,16 @@ const CLOCK_SKEW: DurationMs = DurationMs::from_secs(5);
 
 /// Why instances of a process stay on a draining node.
 pub(super) fn staying_text(inventory: &Inventory<'_>, group: &Group<'_>, node: NodeId) -> Option<String> {
-    let mut here = group.keep.iter().chain(&group.old).filter(|it| it.instance.node == node);
     let state = inventory.state;
-    let stays = here.find(|it| {
-        state.is_pinned(it.id, it.instance) || (group.shares_volumes && state.has_volumes(it.id))
+    let mut on_node = group.keep.iter().chain(&group.old).filter(|replica| replica.instance.node == node);
+    let staying = on_node.find(|replica| {
+        state.is_pinned(replica.id, replica.instance)
+            || (group.shares_volumes && state.has_volumes(replica.id))
     })?;
-    let name = state.volumes.of_instance(stays.id).next()?.1.short_name();
-    let process = if group.shares_volumes { None } else { Some(stays.instance.process.as_str()) };
+
+    let (_, volume) = state.volumes.of_instance(staying.id).next()?;
+    let name = volume.short_name();
+    let process = if group.shares_volumes { None } else { Some(staying.instance.process.as_str()) };
     let steps = Advice::in_order(&Advice::move_volume(&name, process, ANY_NODE));
     Some(format!("it stays, because volume {name} is on this node; to move it, run {steps}"))
 }
@@ -35,26 +38,34 @@ pub(super) fn staying_text(inventory: &Inventory<'_>, group: &Group<'_>, node: N
 /// The snapshots from before a deploy's release got its volumes.
 pub(super) fn snapshots_text(state: &State, deploy: &Deploy) -> Option<String> {
     let number = state.releases.get(&deploy.release)?.number;
-    let own = state.volumes.of_env(deploy.env).filter(|(_, volume)| volume.is_current());
-    let commands = own.filter_map(|(_, volume)| {
-        let taken = volume.report.snapshots.iter().filter(|it| it.at.plus(CLOCK_SKEW) >= deploy.started);
-        let snapshot = taken.rev().find(|it| it.before_release == Some(number))?;
-        let from = VolumeSource::Snapshot(snapshot.number);
-        Some(Advice::RestoreVolume { volume: volume.short_name(), from, to: None }.to_string())
-    });
-    let commands: Vec<String> = commands.take(ALERT_LISTED_NODES_MAX).collect();
-    (!commands.is_empty())
-        .then(|| format!("to undo what release {number} wrote: {}", commands.join(", and ")))
+
+    let mut commands = Vec::new();
+    for (_, volume) in state.volumes.of_env(deploy.env).filter(|(_, volume)| volume.is_current()) {
+        let newest_snapshot = volume.report.snapshots.iter().rfind(|snapshot| {
+            snapshot.at.plus(CLOCK_SKEW) >= deploy.started && snapshot.before_release == Some(number)
+        });
+        if let Some(snapshot) = newest_snapshot {
+            let from = VolumeSource::Snapshot(snapshot.number);
+            commands.push(Advice::RestoreVolume { volume: volume.short_name(), from, to: None }.to_string());
+        }
+    }
+    if commands.is_empty() {
+        return None;
+    }
+
+    commands.truncate(ALERT_LISTED_NODES_MAX);
+    Some(format!("to undo what release {number} wrote: {}", commands.join(", and ")))
 }
 
 /// The volumes of wanted replicas that cannot be used, or do not have their size.
 pub(super) fn volume_lines(inventory: &Inventory<'_>) -> Vec<Difference> {
-    let unplaced = inventory.unplaced_shared_volume().map(|(name, why)| {
+    let mut lines = Vec::new();
+    if let Some((name, detail)) = inventory.unplaced_shared_volume() {
         let state = VolumeFault::NotCreated;
-        let fault = EnvFault::Volume { name: name.to_string(), volume: None, state, detail: why.to_string() };
-        inventory.line(EnvHealth::Degraded, fault)
-    });
-    let mut lines = Vec::from_iter(unplaced);
+        let fault = EnvFault::Volume { name: name.to_string(), volume: None, state, detail };
+        lines.push(inventory.line(EnvHealth::Degraded, fault));
+    }
+
     for declared in inventory.release.iter().flat_map(|release| &release.manifest.volumes) {
         let Some((process, _)) = declared.users().next() else { continue };
         for replica in 0..declared.count(&inventory.state.wanted(inventory.env)) {
@@ -62,16 +73,20 @@ pub(super) fn volume_lines(inventory: &Inventory<'_>) -> Vec<Difference> {
             else {
                 continue;
             };
+
             let size = declared.size.max(volume.size);
-            let trouble = unusable(inventory, id, volume, process);
-            let too_small = VolumeFault::TooSmall { desired: size, actual: volume.report.size };
-            let small = || Some((too_small, small(inventory, volume, size)?));
+            let (state, detail) = if let Some(problem) = unusable(inventory, id, volume, process) {
+                problem
+            } else if let Some(why) = growth_obstacle(inventory, volume, size) {
+                (VolumeFault::TooSmall { desired: size, actual: volume.report.size }, why)
+            } else {
+                continue;
+            };
+
             let is_new = volume.report.condition == Condition::Creating;
             let health = if is_new { EnvHealth::Deploying } else { EnvHealth::Degraded };
-            lines.extend(trouble.or_else(small).map(|(state, detail)| {
-                let name = volume.short_name();
-                inventory.line(health, EnvFault::Volume { name, volume: Some(id), state, detail })
-            }));
+            let fault = EnvFault::Volume { name: volume.short_name(), volume: Some(id), state, detail };
+            lines.push(inventory.line(health, fault));
         }
     }
     lines
@@ -137,10 +152,11 @@ fn way_back(inventory: &Inventory<'_>, id: VolumeId, volume: &Volume) -> String 
 }
 
 /// Why a volume has not grown to this size.
-fn small(inventory: &Inventory<'_>, volume: &Volume, size: ByteSize) -> Option<String> {
+fn growth_obstacle(inventory: &Inventory<'_>, volume: &Volume, size: ByteSize) -> Option<String> {
     if size == volume.size {
         return volume.report.grow_error.clone();
     }
     let more = ByteSize::from_bytes(size.bytes() - volume.size.bytes());
-    Some(Rooms::of(inventory.observed).fits(inventory.state, volume.node, more).err()?.to_string())
+    let rejection = Rooms::of(inventory.observed).fits(inventory.state, volume.node, more).err()?;
+    Some(rejection.to_string())
 }

@@ -5,14 +5,14 @@
 
 use super::{
     Observed,
-    environment_inventory::{Group, Inventory, Mode, Replica},
+    environment_inventory::{Group, Inventory, Mode},
     explain_volumes::staying_text,
     fresh,
     waits::{instance_wait, placement_wait},
 };
 use crate::{
     nodes::NodeHealth,
-    state::{InstanceState, NodeState, State},
+    state::{Environment, Instance, InstanceState, NodeState, State},
 };
 use holdfast_types::{DurationMs, EnvId, Name, NodeId, Timestamp, manifest::Strategy};
 use std::collections::{BTreeMap, BTreeSet};
@@ -36,19 +36,27 @@ pub struct Drain {
 /// The progress of a node's drain; none if it is not draining.
 pub fn drain(state: &State, id: NodeId, observed: &Observed, now: Timestamp) -> Option<Drain> {
     let node = state.nodes.get(&id).filter(|node| node.state == NodeState::Draining)?;
-    let instances = || state.instances_on(id).filter(|(_, instance)| instance.holds_memory());
-    let left = instances().count() as u32;
+    let mut left = 0;
+    let mut envs = BTreeSet::<EnvId>::new();
+    for (_, instance) in state.instances_on(id).filter(|(_, instance)| instance.holds_memory()) {
+        left += 1;
+        envs.insert(instance.env);
+    }
+
     if left > 0 && (node.health == NodeHealth::Offline || !fresh(observed.agent(id), now)) {
         let why = "its agent is unreachable and cannot stop instances; if the host is gone, disable and remove \
              the node";
         return Some(Drain { left, stuck: vec![why.to_owned()] });
     }
+
     let mut stuck = Vec::new();
-    for env in instances().map(|(_, instance)| instance.env).collect::<BTreeSet<EnvId>>() {
+    for env in envs {
         let Some(inventory) = Inventory::new(state, env, observed, now) else { continue };
-        stuck.extend(inventory.groups.iter().filter_map(|(name, group)| {
-            Some(format!("{} {name}: {}", state.env_label(env), obstacle(&inventory, name, group, id)?))
-        }));
+        for (name, group) in &inventory.groups {
+            if let Some(why) = obstacle(&inventory, name, group, id) {
+                stuck.push(format!("{} {name}: {why}", state.env_label(env)));
+            }
+        }
         if stuck.len() >= DRAIN_REASONS {
             break;
         }
@@ -59,27 +67,34 @@ pub fn drain(state: &State, id: NodeId, observed: &Observed, now: Timestamp) -> 
 
 /// Why the instances of a process do not leave a node.
 fn obstacle(inventory: &Inventory<'_>, name: &Name, group: &Group<'_>, node: NodeId) -> Option<String> {
-    let is_late = |since: Timestamp| inventory.now >= since.plus(DRAIN_STUCK);
-    let is_here = |replica: &&Replica<'_>| replica.instance.node == node;
-    let mut leaving = group.draining.iter().filter(is_here);
-    let wait = |replica: &Replica<'_>| inventory.open_wait(replica).min(DRAIN_OPEN_MAX);
-    if let Some(late) = leaving.find(|it| is_late(it.instance.since.plus(wait(it)))) {
-        return Some(instance_wait(inventory, late).to_string());
+    for replica in group.draining.iter().filter(|replica| replica.instance.node == node) {
+        let open_wait = inventory.open_wait(replica).min(DRAIN_OPEN_MAX);
+        if inventory.now >= replica.instance.since.plus(open_wait).plus(DRAIN_STUCK) {
+            return Some(instance_wait(inventory, replica).to_string());
+        }
     }
     if let Some(text) = staying_text(inventory, group, node) {
         return Some(text);
     }
-    group.old.iter().find(is_here)?;
+
+    // The other obstacles are about instances that wait for a replacement.
+    if !group.old.iter().any(|replica| replica.instance.node == node) {
+        return None;
+    }
     if matches!(inventory.mode, Mode::Idle) {
         return Some(
             "its first deploy failed, so nothing replaces it; apply again, or disable the node".to_owned(),
         );
     }
-    let is_failing = |it: &&Replica<'_>| it.instance.reason.is_some() || is_late(it.instance.since);
-    let failing = group.keep.iter().filter(|it| !it.available).find(is_failing);
-    placement_wait(inventory, name, group)
-        .map(|wait| wait.to_string())
-        .or_else(|| Some(format!("its replacement {}", instance_wait(inventory, failing?))))
+    if let Some(wait) = placement_wait(inventory, name, group) {
+        return Some(wait.to_string());
+    }
+
+    let failing = group.keep.iter().find(|replica| {
+        let is_late = inventory.now >= replica.instance.since.plus(DRAIN_STUCK);
+        !replica.available && (replica.instance.reason.is_some() || is_late)
+    })?;
+    Some(format!("its replacement {}", instance_wait(inventory, failing)))
 }
 
 /// The moves under way on draining nodes: those in the state, and those that were planned since.
@@ -97,7 +112,9 @@ impl Moves {
 
     /// Counts a move of the group.
     pub(super) fn begin(&mut self, inventory: &Inventory<'_>, group: &Group<'_>) {
-        sources(inventory, group).into_iter().for_each(|id| *self.on(inventory.state, id) += 1);
+        for node in sources(inventory, group) {
+            *self.on(inventory.state, node) += 1;
+        }
     }
 
     fn on(&mut self, state: &State, node: NodeId) -> &mut u32 {
@@ -107,31 +124,44 @@ impl Moves {
 
 /// The draining nodes that a move of the group counts against.
 fn sources(inventory: &Inventory<'_>, group: &Group<'_>) -> BTreeSet<NodeId> {
-    let is_limited = |id: &NodeId| {
-        matches!(inventory.mode, Mode::Steady(_))
-            && inventory.state.nodes.get(id).is_some_and(|node| node.state == NodeState::Draining)
-    };
-    group.old.iter().map(|replica| replica.instance.node).filter(is_limited).collect()
+    if !matches!(inventory.mode, Mode::Steady(_)) {
+        return BTreeSet::new();
+    }
+    let nodes = group.old.iter().map(|replica| replica.instance.node);
+    nodes
+        .filter(|id| inventory.state.nodes.get(id).is_some_and(|node| node.state == NodeState::Draining))
+        .collect()
 }
 
 fn moves_in_progress(state: &State, node: NodeId) -> u32 {
-    let is_reachable = |id| state.nodes.get(&id).is_some_and(|node| node.health == NodeHealth::Reachable);
     let mut moving = BTreeSet::new();
-    for (_, instance) in state.instances_on(node).filter(|(id, it)| !it.is_run && !state.has_volumes(*id)) {
+    for (id, instance) in state.instances_on(node) {
+        if instance.is_run || state.has_volumes(id) {
+            continue;
+        }
         let Some(env) = state.envs.get(&instance.env).filter(|env| env.rolling.is_none()) else { continue };
-        let has_replacement = || {
-            let own = state.replicas_of(instance.env).filter(|(_, it)| it.process == instance.process);
-            let live = own.filter(|(_, it)| it.is_live() && is_reachable(it.node)).count();
-            state.wanted(env).get(&instance.process).is_some_and(|wanted| live > *wanted as usize)
-        };
+
         let is_moving = if state.strategy(env) == Strategy::Recreate || state.is_unique(instance) {
             instance.state == InstanceState::Draining
         } else {
-            instance.is_live() && has_replacement()
+            instance.is_live() && has_replacement(state, env, instance)
         };
         if is_moving {
             moving.insert((instance.env, &instance.process));
         }
     }
     moving.len() as u32
+}
+
+/// Whether the process of an instance has more live instances on reachable nodes than it should.
+fn has_replacement(state: &State, env: &Environment, instance: &Instance) -> bool {
+    let mut live = 0;
+    for (_, other) in state.replicas_of(instance.env) {
+        let is_reachable =
+            state.nodes.get(&other.node).is_some_and(|node| node.health == NodeHealth::Reachable);
+        if other.process == instance.process && other.is_live() && is_reachable {
+            live += 1;
+        }
+    }
+    state.wanted(env).get(&instance.process).is_some_and(|wanted| live > *wanted)
 }

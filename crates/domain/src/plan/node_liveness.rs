@@ -60,6 +60,7 @@ pub fn suspicion(state: &State, observed: &Observed, now: Timestamp) -> Option<S
             && node.state != NodeState::Disabled
             && !state.scheduler.is_lost(**id)
     });
+
     // Leases of nodes that fail together end a moment apart, so a node counts as silent after half of its lease.
     let soon = now.plus(DurationMs::from_ms(observed.lease().as_ms() / 2));
     let mut all = 0u64;
@@ -72,24 +73,28 @@ pub fn suspicion(state: &State, observed: &Observed, now: Timestamp) -> Option<S
         silent += u64::from(is_offline || soon >= expiry);
         is_any_over |= is_offline || now >= expiry;
     }
-    (is_any_over && all >= 2 && silent * 2 > all).then(|| {
-        format!(
-            "{silent} of {all} nodes are silent at once: this server may be cut off, so nothing is replaced \
-             until they return or are confirmed as lost (holdfast nodes confirm-lost NODE)"
-        )
-    })
+
+    let is_majority_silent = all >= 2 && silent * 2 > all;
+    if !is_any_over || !is_majority_silent {
+        return None;
+    }
+    Some(format!(
+        "{silent} of {all} nodes are silent at once: this server may be cut off, so nothing is replaced \
+         until they return or are confirmed as lost (holdfast nodes confirm-lost NODE)"
+    ))
 }
 
 /// Why nothing is replaced though nodes are offline: too much was moved in the last hour.
 pub(super) fn move_limit(state: &State, now: Timestamp) -> Option<String> {
     let moves = state.scheduler.moves(now);
     let limit = state.move_limit();
-    (moves >= limit).then(|| {
-        format!(
-            "{moves} instances were moved in the last hour (limit {limit}): only nodes that are confirmed as \
-             lost are replaced (holdfast nodes confirm-lost NODE)"
-        )
-    })
+    if moves < limit {
+        return None;
+    }
+    Some(format!(
+        "{moves} instances were moved in the last hour (limit {limit}): only nodes that are confirmed as \
+         lost are replaced (holdfast nodes confirm-lost NODE)"
+    ))
 }
 
 /// Why the instances that an environment has on an offline node are not replaced now; none if they are.
@@ -104,40 +109,55 @@ pub(super) fn move_hold(
     if scheduler.is_lost(node) {
         return None;
     }
+    if let Some(why) = suspicion(state, observed, now) {
+        return Some(why);
+    }
+    if let Some(why) = move_limit(state, now) {
+        return Some(why);
+    }
+
+    let lease_end = expiry(state, observed, node, now);
+    let is_upgrading = state.upgrades.has_turn(Process::Node(node, NodeRole::Agent));
+    if is_upgrading && now < lease_end.plus(UPGRADE_GRACE) {
+        return Some(format!("it is being upgraded, and gets {UPGRADE_GRACE} to return"));
+    }
+
     // Nodes return one by one after a suspicion, and the last ones get a whole lease for it.
-    let ended = scheduler.suspicion_ended.filter(|ended| *ended <= now);
-    let may_return = scheduler.alerts.contains_key(&Alert::Suspicion)
-        || ended.is_some_and(|ended| now < ended.plus(observed.lease()))
-        || now < expiry(state, observed, node, now);
-    let is_upgrading = state.upgrades.has_turn(Process::Node(node, NodeRole::Agent))
-        && now < expiry(state, observed, node, now).plus(UPGRADE_GRACE);
-    let backoff = |until| format!("this environment has just lost another node: the next move is at {until}");
-    suspicion(state, observed, now)
-        .or_else(|| move_limit(state, now))
-        .or_else(|| is_upgrading.then(|| format!("it is being upgraded, and gets {UPGRADE_GRACE} to return")))
-        .or_else(|| may_return.then(|| "it gets one more lease to return".to_owned()))
-        .or_else(|| scheduler.backoff_until(env, node, now).map(backoff))
+    let suspicion_just_ended =
+        scheduler.suspicion_ended.is_some_and(|ended| ended <= now && now < ended.plus(observed.lease()));
+    if scheduler.alerts.contains_key(&Alert::Suspicion) || suspicion_just_ended || now < lease_end {
+        return Some("it gets one more lease to return".to_owned());
+    }
+
+    let until = scheduler.backoff_until(env, node, now)?;
+    Some(format!("this environment has just lost another node: the next move is at {until}"))
 }
 
 /// Derives the health of nodes from their leases.
 pub fn liveness(state: &State, observed: &Observed, now: Timestamp) -> Vec<Step> {
-    let step = |(id, node): (&NodeId, &std::sync::Arc<Node>)| {
-        let (health, why) = match node.health {
-            NodeHealth::Reachable if now >= expiry(state, observed, *id, now) => {
-                (NodeHealth::Offline, "expired")
-            }
-            NodeHealth::Offline if !node.is_revoked && has_live_lease(observed, *id, now) => {
-                (NodeHealth::Reachable, "was renewed")
-            }
-            _ => return None,
-        };
-        Some(Step {
-            command: Command::Node(NodeCommand::SetHealth { node: *id, health }),
-            cause: node.changed,
-            why: format!("the lease of node {} {why}", node.name),
-        })
+    let steps = state.nodes.iter().filter_map(|(id, node)| health_change(state, observed, *id, node, now));
+    steps.take(PLAN_STEPS).collect()
+}
+
+fn health_change(
+    state: &State,
+    observed: &Observed,
+    id: NodeId,
+    node: &Node,
+    now: Timestamp,
+) -> Option<Step> {
+    let (health, why) = match node.health {
+        NodeHealth::Reachable if now >= expiry(state, observed, id, now) => (NodeHealth::Offline, "expired"),
+        NodeHealth::Offline if !node.is_revoked && has_live_lease(observed, id, now) => {
+            (NodeHealth::Reachable, "was renewed")
+        }
+        _ => return None,
     };
-    state.nodes.iter().filter_map(step).take(PLAN_STEPS).collect()
+    Some(Step {
+        command: Command::Node(NodeCommand::SetHealth { node: id, health }),
+        cause: node.changed,
+        why: format!("the lease of node {} {why}", node.name),
+    })
 }
 
 /// When the next node goes offline unless it renews its lease.
@@ -149,15 +169,25 @@ pub fn next_expiry(state: &State, observed: &Observed, now: Timestamp) -> Option
 /// Advances the request horizon past old requests, and past the oldest ones if there are too many.
 pub fn garbage(state: &State, now: Timestamp) -> Vec<Step> {
     let requests = &state.requests;
-    let old = now.minus(limits::REQUEST_ID_TTL);
+    let mut to = requests.horizon();
+
     // An empty memory has nothing to forget; old ids are refused by the clock meanwhile.
-    let is_due = !requests.is_empty() && old >= requests.horizon().plus(HORIZON_STEP);
+    let oldest_valid = now.minus(limits::REQUEST_ID_TTL);
+    if !requests.is_empty() && oldest_valid >= requests.horizon().plus(HORIZON_STEP) {
+        to = oldest_valid;
+    }
+
     // A tenth more than needed, so that the next time is a while away.
-    let is_full = requests.len() > VERDICTS;
-    let left = is_full.then(|| requests.horizon_for(VERDICTS / 10 * 9)).flatten();
-    let left = left.map(|to| to.min(now.minus(limits::VERDICT_RETENTION_MIN)));
-    let to = Some(old).filter(|_| is_due).max(left);
-    let Some(to) = to.filter(|to| *to > requests.horizon()) else { return Vec::new() };
+    if requests.len() > VERDICTS
+        && let Some(horizon) = requests.horizon_for(VERDICTS / 10 * 9)
+    {
+        let newest_allowed = now.minus(limits::VERDICT_RETENTION_MIN);
+        to = to.max(horizon.min(newest_allowed));
+    }
+
+    if to <= requests.horizon() {
+        return Vec::new();
+    }
     let why = format!("requests made before {to} are refused from now on");
     vec![Step { command: Command::Request(RequestCommand::MoveHorizon { to }), cause: state.head, why }]
 }

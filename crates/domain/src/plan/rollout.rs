@@ -60,6 +60,7 @@ impl Round {
     pub fn rollout(&mut self, state: &State, env: EnvId, observed: &Observed, now: Timestamp) -> Vec<Step> {
         let Some(inventory) = self.inventory(state, env, observed, now) else { return Vec::new() };
         let mut pass = Pass { inventory: &inventory, steps: Vec::new(), round: self };
+
         pass.release_drained();
         pass.activate_routes();
         pass.withdraw_failed();
@@ -68,6 +69,7 @@ impl Round {
         if pass.end_failed_deploy() {
             return pass.bounded();
         }
+
         pass.start_rolling();
         pass.migrate();
         pass.grow_volume();
@@ -75,6 +77,7 @@ impl Round {
         if pass.hand_over_to_sharers() {
             return pass.bounded();
         }
+
         for (name, group) in &inventory.groups {
             pass.reconcile(name, group);
         }
@@ -118,6 +121,10 @@ impl Pass<'_, '_> {
         self.steps
     }
 
+    fn steps_left(&self) -> u32 {
+        PLAN_STEPS.saturating_sub(self.steps.len()) as u32
+    }
+
     pub(super) fn push(&mut self, command: Command, cause: EventId, why: impl Into<String>) {
         self.steps.push(Step { command, cause, why: why.into() });
     }
@@ -135,40 +142,50 @@ impl Pass<'_, '_> {
         for replica in inventory.groups.values().flat_map(|group| &group.draining) {
             let id = replica.id;
             let instance = replica.instance;
+
             // An instance that was never ready was in no edge's plan.
-            let unrouted = !instance.was_ready || inventory.edges.acknowledged(instance.routed);
-            let unused = unrouted && inventory.callers_behind(instance).is_empty();
-            let gone = unused && !inventory.is_connected(id);
-            let wait = match unused {
-                true if inventory.state.is_awaited(id) => DurationMs::from_ms(0),
-                true => inventory.open_wait(replica),
-                false => DRAIN_WAIT.max(inventory.request_wait(replica)),
-            };
-            // If all edges seem dead at once, they may still route to it from a stored plan.
-            let may_force = unrouted || !inventory.edges.is_suspicious();
-            let forced =
-                !gone && may_force && inventory.now >= drain_end(inventory.observed, instance.since, wait);
-            if gone || forced {
-                let why = match (forced, unused) {
-                    (false, _) => "no edge routes to it any more".to_owned(),
-                    (true, true) => format!("connections to it were still open after {wait}"),
-                    (true, false) if unrouted => format!("its callers did not release it within {wait}"),
-                    (true, false) => format!("edges did not release it within {wait}"),
-                };
-                self.push(
-                    Command::Instance(InstanceCommand::Release { instance: id, forced }),
-                    instance.changed,
-                    why,
-                );
+            let is_unrouted = !instance.was_ready || inventory.edges.acknowledged(instance.routed);
+            let is_unused = is_unrouted && inventory.callers_behind(instance).is_empty();
+            if is_unused && !inventory.is_connected(id) {
+                let release = InstanceCommand::Release { instance: id, forced: false };
+                self.push(Command::Instance(release), instance.changed, "no edge routes to it any more");
+                continue;
             }
+
+            // If all edges seem dead at once, they may still route to it from a stored plan.
+            if !is_unrouted && inventory.edges.is_suspicious() {
+                continue;
+            }
+
+            // The instance may still be in use, so it is released by force once its time is up.
+            let wait = if !is_unused {
+                DRAIN_WAIT.max(inventory.request_wait(replica))
+            } else if inventory.state.is_awaited(id) {
+                DurationMs::from_ms(0)
+            } else {
+                inventory.open_wait(replica)
+            };
+            if inventory.now < drain_end(inventory.observed, instance.since, wait) {
+                continue;
+            }
+
+            let why = if is_unused {
+                format!("connections to it were still open after {wait}")
+            } else if is_unrouted {
+                format!("its callers did not release it within {wait}")
+            } else {
+                format!("edges did not release it within {wait}")
+            };
+            let release = InstanceCommand::Release { instance: id, forced: true };
+            self.push(Command::Instance(release), instance.changed, why);
         }
     }
 
     fn activate_routes(&mut self) {
         let inventory = self.inventory;
         for (id, route) in inventory.state.routes_of(inventory.env_id) {
-            let waits = matches!(route.state, RouteState::Validated | RouteState::Updating);
-            if waits && inventory.edges.acknowledged(route.routed) {
+            let is_pending = matches!(route.state, RouteState::Validated | RouteState::Updating);
+            if is_pending && inventory.edges.acknowledged(route.routed) {
                 self.push(
                     Command::Deploy(DeployCommand::ActivateRoute { route: id }),
                     inventory.env.changed,
@@ -190,13 +207,13 @@ impl Pass<'_, '_> {
 
     /// Fails a deploy whose secrets were not set in time.
     fn end_waiting(&mut self) {
-        if let Some((deploy, found)) = self.inventory.waiting
-            && self.inventory.now >= found.deadline
+        if let Some((id, deploy)) = self.inventory.waiting
+            && self.inventory.now >= deploy.deadline
         {
-            let waiting = super::explain::secrets_wanted(self.inventory.state, found);
+            let waiting = super::explain::secrets_wanted(self.inventory.state, deploy);
             let failure = DeployFailure::Deadline { waiting };
             self.push(
-                Command::Deploy(DeployCommand::Fail { deploy, failure }),
+                Command::Deploy(DeployCommand::Fail { deploy: id, failure }),
                 self.inventory.env.changed,
                 "it timed out",
             );
@@ -211,6 +228,7 @@ impl Pass<'_, '_> {
             return false;
         }
         let Some(failure) = failure_of(self.inventory, deploy) else { return false };
+
         let why = match &failure {
             DeployFailure::Attempts { reason, .. } => {
                 format!("{} of {} attempts failed, the last with {reason}", deploy.failures, deploy.attempts)
@@ -229,11 +247,11 @@ impl Pass<'_, '_> {
     }
 
     fn start_rolling(&mut self) {
-        if let Mode::Rolling(deploy, found) = self.inventory.mode
-            && found.state == DeployState::Started
+        if let Mode::Rolling(id, deploy) = self.inventory.mode
+            && deploy.state == DeployState::Started
         {
             self.push(
-                Command::Deploy(DeployCommand::StartRolling { deploy }),
+                Command::Deploy(DeployCommand::StartRolling { deploy: id }),
                 self.inventory.env.changed,
                 "its first instances are placed",
             );
@@ -255,6 +273,7 @@ impl Pass<'_, '_> {
         for replica in &group.useless {
             self.drain(replica, "its deploy did not succeed and it does not serve");
         }
+
         let target = match self.inventory.mode {
             Mode::Idle => return self.lose_left_over(group),
             Mode::Rolling(id, _) | Mode::Steady(id) => id,
@@ -265,11 +284,13 @@ impl Pass<'_, '_> {
         if group.has_volumes {
             return self.reconcile_volumes(name, group, target);
         }
+
         // A process that the new release no longer has serves until the new release does.
-        let is_rolling = matches!(self.inventory.mode, Mode::Rolling(..)) && !self.inventory.is_cut_over();
-        if !group.declared && is_rolling && self.inventory.strategy == Strategy::Rolling {
+        let is_before_cutover = self.inventory.is_rolling() && !self.inventory.is_cut_over();
+        if !group.declared && is_before_cutover && self.inventory.strategy == Strategy::Rolling {
             return;
         }
+
         let mut available = group.available();
         self.drain_surplus(name, group, target, &mut available);
         self.allocate(name, group, target);
@@ -285,32 +306,39 @@ impl Pass<'_, '_> {
     fn keep_serving(&mut self, name: &Name, group: &Group<'_>) {
         let inventory = self.inventory;
         let Inventory { state, observed, now, env_id: env, strategy, .. } = *inventory;
-        let serving = state.serving_meanwhile(env, name).filter(|_| !group.has_volumes);
-        let Some((deploy, release)) = serving else { return };
+        if group.has_volumes {
+            return;
+        }
+        let Some((deploy, release)) = state.serving_meanwhile(env, name) else { return };
         let manifest = &release.manifest;
         let wanted = state.replicas(Some(inventory.env.as_ref()), manifest)[name];
+
         let mut available = group.available();
         available.least = wanted.max(group.desired);
         self.lose_stranded(group, &mut available);
-        let overlaps = state.replicas_of(env).any(|(_, it)| {
-            let may_run = it.holds_memory() && state.is_reachable(it.node);
-            let serves = it.is_live() && state.is_as_of(it, deploy);
-            may_run && !serves && inventory.groups[&it.process].awaits_task
+
+        // With `recreate`, the release that serves must not start beside an instance of another one.
+        let would_overlap = state.replicas_of(env).any(|(_, instance)| {
+            let may_run = instance.holds_memory() && state.is_reachable(instance.node);
+            let is_serving = instance.is_live() && state.is_as_of(instance, deploy);
+            may_run && !is_serving && inventory.groups[&instance.process].awaits_task
         });
         let missing = wanted.saturating_sub(group.live() + inventory.unmoved(group));
-        let count = missing.min(PLAN_STEPS.saturating_sub(self.steps.len()) as u32);
+        let count = missing.min(self.steps_left());
         if count == 0
-            || (strategy == Strategy::Recreate && overlaps)
+            || (strategy == Strategy::Recreate && would_overlap)
             || inventory.held_until().is_some()
             || state.blocking_instance(env, release, name).is_some()
         {
             return;
         }
+
         let kept = group.keep.iter().chain(&group.old).map(|replica| replica.instance.node).collect();
         let source = MemorySource::of_replica(manifest, name);
         let ask = Ask { kept, source, ..Ask::new(state, env, name, &manifest.processes[name], count) };
         let fleet = self.round.fleet.get_or_insert_with(|| Fleet::new(state, observed, now));
         let Assignment { nodes, .. } = fleet.place_without_volumes(state, manifest, &ask);
+
         for node in nodes {
             let allocate = InstanceCommand::Allocate { env, process: name.clone(), deploy, node };
             let why = format!("{wanted} of {name} serve until the tasks of the deploy have succeeded");
@@ -349,6 +377,7 @@ impl Pass<'_, '_> {
         if surplus == 0 {
             return;
         }
+
         let crowding = crowding(self.inventory, name, group);
         let mut order: Vec<&Replica<'_>> = group.keep.iter().collect();
         order.sort_by_key(|replica| {
@@ -363,6 +392,7 @@ impl Pass<'_, '_> {
                 std::cmp::Reverse(replica.id),
             )
         });
+
         for replica in order.into_iter().take(surplus as usize) {
             // A ready instance may serve through an edge that has not reported yet, so it is drained only if enough
             // others are known to be available.
@@ -375,6 +405,7 @@ impl Pass<'_, '_> {
 
     fn allocate(&mut self, name: &Name, group: &Group<'_>, target: DeployId) {
         let inventory = self.inventory;
+
         // What is missing is placed at once. One more than that begins a move.
         let mut count = inventory.room(group);
         let missing = group.desired.saturating_sub(group.live());
@@ -384,17 +415,18 @@ impl Pass<'_, '_> {
         if count == 0 || inventory.held_until().is_some() {
             return;
         }
+
         // Steps beyond the bound are dropped, and must not take memory from other environments.
-        count = count.min(PLAN_STEPS.saturating_sub(self.steps.len()) as u32);
+        count = count.min(self.steps_left());
         let Some(ask) = ask(inventory, name, count) else { return };
-        let fleet = self
-            .round
-            .fleet
-            .get_or_insert_with(|| Fleet::new(inventory.state, inventory.observed, inventory.now));
+
+        let Inventory { state, observed, now, .. } = *inventory;
+        let fleet = self.round.fleet.get_or_insert_with(|| Fleet::new(state, observed, now));
         let Assignment { nodes, .. } = inventory.place(fleet, &ask);
         if nodes.len() > missing as usize {
             self.round.moves.begin(inventory, group);
         }
+
         for node in nodes {
             let command = Command::Instance(InstanceCommand::Allocate {
                 env: inventory.env_id,
@@ -409,17 +441,23 @@ impl Pass<'_, '_> {
 
     /// Drains all old instances before a new one is placed, unless it could not be placed even then.
     fn clear_old(&mut self, group: &Group<'_>) {
-        let waits = group.held_back.is_some() && self.inventory.strategy != Strategy::Recreate;
-        if waits || self.round.moves.at_limit(self.inventory, group).is_some() {
+        let is_held_back = group.held_back.is_some() && self.inventory.strategy != Strategy::Recreate;
+        if is_held_back || self.round.moves.at_limit(self.inventory, group).is_some() {
             return;
         }
-        let is_blocked = || group.unique && self.inventory.has_unconfirmed(group);
-        if !group.old.is_empty() && !is_blocked() && self.inventory.unplaced_without_old().is_none() {
-            self.round.moves.begin(self.inventory, group);
-            let why = if group.unique { "unique" } else { "recreate" };
-            for replica in &group.old {
-                self.drain(replica, format!("old ones stop before new ones start ({why})"));
-            }
+        if group.old.is_empty() {
+            return;
+        }
+
+        let is_blocked = group.unique && self.inventory.has_unconfirmed(group);
+        if is_blocked || self.inventory.unplaced_without_old().is_some() {
+            return;
+        }
+
+        self.round.moves.begin(self.inventory, group);
+        let why = if group.unique { "unique" } else { "recreate" };
+        for replica in &group.old {
+            self.drain(replica, format!("old ones stop before new ones start ({why})"));
         }
     }
 
@@ -427,23 +465,26 @@ impl Pass<'_, '_> {
     fn drain_old(&mut self, group: &Group<'_>, available: &mut Available) {
         let is_proven = group.is_proven(self.inventory.now);
         available.least = if is_proven { group.desired } else { group.max };
-        let answered = is_proven && (group.desired == 0 || group.keep.iter().any(Replica::ready));
+        let new_one_serves = is_proven && (group.desired == 0 || group.keep.iter().any(Replica::ready));
+
         // If old instances leave no room to try a new one, some are drained: first those that do not serve, then those
         // of a failed deploy. They stay while a new one is on trial, since it may fail.
         let is_untried = group.keep.is_empty();
         let mut excess = if is_untried { group.live().saturating_sub(group.max) } else { 0 };
         for replica in group.old.iter().filter(|replica| !replica.ready()) {
-            if answered {
+            if new_one_serves {
                 self.drain(replica, "it does not serve and a new one does");
             } else if excess > 0 {
                 excess -= 1;
                 self.drain(replica, "it does not serve and leaves no room to try a new one");
             }
         }
-        let serving = self.inventory.env.serving;
+
         let mut ready: Vec<&Replica<'_>> = group.old.iter().filter(|replica| replica.ready()).collect();
-        let is_serving = |replica: &Replica<'_>| serving == Some(replica.instance.deploy);
-        ready.sort_by_cached_key(|replica| (is_serving(replica), turn(self.inventory, group, replica)));
+        ready.sort_by_cached_key(|replica| {
+            let is_serving = self.inventory.env.serving == Some(replica.instance.deploy);
+            (is_serving, turn(self.inventory, group, replica))
+        });
         for replica in ready {
             if !is_proven && excess == 0 {
                 break;
@@ -456,9 +497,9 @@ impl Pass<'_, '_> {
     }
 
     fn finish(&mut self) {
-        let Mode::Rolling(deploy, found) = self.inventory.mode else { return };
+        let Mode::Rolling(deploy, record) = self.inventory.mode else { return };
         let inventory = self.inventory;
-        match found.state {
+        match record.state {
             DeployState::Rolling if inventory.is_rolled() => {
                 self.push(
                     Command::Deploy(DeployCommand::CutOver { deploy }),
@@ -482,23 +523,25 @@ impl Pass<'_, '_> {
 pub(super) fn ask(inventory: &Inventory<'_>, name: &Name, count: u32) -> Option<Ask> {
     let kept = inventory.groups.get(name)?.keep.iter().map(|replica| replica.instance.node).collect();
     let source = MemorySource::of_replica(&inventory.release?.manifest, name);
-    Some(Ask {
-        kept,
-        source,
-        ..Ask::new(inventory.state, inventory.env_id, name, inventory.process(name)?, count)
-    })
+    let process = inventory.process(name)?;
+    Some(Ask { kept, source, ..Ask::new(inventory.state, inventory.env_id, name, process, count) })
 }
 
 fn failure_of(inventory: &Inventory<'_>, deploy: &Deploy) -> Option<DeployFailure> {
     if deploy.failures >= deploy.attempts {
-        let last = deploy.last_failure.clone().map(|last| (last.reason, last.detail));
-        let (reason, detail) = last.unwrap_or((Reason::RuntimeFailed, String::new()));
+        let (reason, detail) = match &deploy.last_failure {
+            Some(failure) => (failure.reason, failure.detail.clone()),
+            None => (Reason::RuntimeFailed, String::new()),
+        };
         return Some(DeployFailure::Attempts { reason, detail });
     }
-    inventory.migration_failure().or_else(|| {
-        (inventory.now >= deploy.deadline && !inventory.is_rolled() && !inventory.is_deadline_paused())
-            .then(|| DeployFailure::Deadline { waiting: waiting(inventory) })
-    })
+    if let Some(failure) = inventory.migration_failure() {
+        return Some(failure);
+    }
+    if inventory.now >= deploy.deadline && !inventory.is_rolled() && !inventory.is_deadline_paused() {
+        return Some(DeployFailure::Deadline { waiting: waiting(inventory) });
+    }
+    None
 }
 
 /// When a draining instance is stopped even if edges still use it.
@@ -508,46 +551,59 @@ fn drain_end(observed: &Observed, since: Timestamp, wait: DurationMs) -> Timesta
 
 fn wake(inventory: &Inventory<'_>) -> Option<Timestamp> {
     let Inventory { state, observed, now, .. } = *inventory;
-    let mut times: Vec<Timestamp> = inventory.waiting.iter().map(|(_, deploy)| deploy.deadline).collect();
+    let mut times = Vec::new();
+
+    if let Some((_, deploy)) = inventory.waiting {
+        times.push(deploy.deadline);
+    }
     if let Mode::Rolling(_, deploy) = inventory.mode
         && deploy.state != DeployState::Cutover
     {
         times.push(deploy.deadline);
         times.extend(inventory.dependency_wakes());
-        let kept = inventory.groups.values().flat_map(|group| &group.keep);
-        times.extend(kept.filter_map(|replica| replica.stable));
+        let staying = inventory.groups.values().flat_map(|group| &group.keep);
+        times.extend(staying.filter_map(|replica| replica.stable));
     }
+
     if inventory.groups.values().any(|group| inventory.room(group) > 0) {
         times.extend(inventory.held_until());
     }
-    let sleeps = inventory.release.is_some_and(|release| release.manifest.sleeps());
-    let lacks_node = |group: &Group<'_>| {
-        (sleeps || group.has_volumes || group.shares_volumes) && inventory.room(group) > 0
-    };
-    if !inventory.misplaced.is_empty()
-        || inventory
-            .groups
-            .values()
-            .flat_map(|group| &group.old)
-            .any(|it| state.has_outdated_cap(it.instance))
-        || inventory.groups.values().any(lacks_node)
-        || !inventory.undersized().is_empty()
-        || inventory.missing_shared_volume().is_some()
-    {
-        // Room that another environment frees or a lease tells, or an edge's acknowledgement, is no event of this one.
+    // Room that another environment frees or a lease tells, or an edge's acknowledgement, is no event of this one.
+    if needs_placement_retry(inventory) {
         times.push(now.plus(PLACEMENT_RETRY));
     }
-    let draining = inventory.groups.values().flat_map(|group| &group.draining);
-    times.extend(draining.flat_map(|replica| {
-        let waits = [inventory.open_wait(replica), inventory.request_wait(replica), DRAIN_WAIT];
-        waits.map(|wait| drain_end(observed, replica.instance.since, wait))
-    }));
+
+    for replica in inventory.groups.values().flat_map(|group| &group.draining) {
+        for wait in [inventory.open_wait(replica), inventory.request_wait(replica), DRAIN_WAIT] {
+            times.push(drain_end(observed, replica.instance.since, wait));
+        }
+    }
     if inventory.groups.values().any(|group| !group.draining.is_empty()) {
         times.extend(inventory.callers().iter().map(|caller| caller.expiry));
     }
+
+    // A silent edge stops holding things up when its lease ends.
     if !times.is_empty() {
-        let silent = edge_nodes(state, observed).map(|(_, _, expiry)| expiry);
-        times.extend(silent);
+        times.extend(edge_nodes(state, observed).map(|(_, _, expiry)| expiry));
     }
-    times.into_iter().chain(inventory.run_wakes()).filter(|time| *time > now).min()
+
+    times.extend(inventory.run_wakes());
+    times.into_iter().filter(|time| *time > now).min()
+}
+
+/// Whether an instance or a volume waits for room on a node.
+fn needs_placement_retry(inventory: &Inventory<'_>) -> bool {
+    let may_sleep = inventory.release.is_some_and(|release| release.manifest.sleeps());
+    for group in inventory.groups.values() {
+        let has_outdated_cap =
+            group.old.iter().any(|replica| inventory.state.has_outdated_cap(replica.instance));
+        let is_tied_to_node = may_sleep || group.has_volumes || group.shares_volumes;
+        if has_outdated_cap || (is_tied_to_node && inventory.room(group) > 0) {
+            return true;
+        }
+    }
+
+    !inventory.misplaced.is_empty()
+        || !inventory.undersized().is_empty()
+        || inventory.missing_shared_volume().is_some()
 }

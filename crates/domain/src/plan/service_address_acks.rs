@@ -17,14 +17,21 @@ pub(super) struct Caller {
 impl Inventory<'_> {
     /// The callers whose acknowledgement counts.
     pub(super) fn callers(&self) -> &[Caller] {
-        let Self { state, observed, now, .. } = *self;
-        let caller = |node: NodeId| {
-            let expiry = observed.expiry(observed.agent(node));
-            let counts = state.nodes.get(&node)?.health == NodeHealth::Reachable && now < expiry;
-            counts.then_some(Caller { node, newest: state.plan_generation(node)?, expiry })
-        };
-        let nodes = || state.nodes_of(&state.callers(self.env_id));
-        self.callers.get_or_init(|| nodes().into_iter().filter_map(caller).collect())
+        self.callers.get_or_init(|| {
+            let nodes = self.state.nodes_of(&self.state.callers(self.env_id));
+            nodes.into_iter().filter_map(|node| self.caller_on(node)).collect()
+        })
+    }
+
+    /// A node as a caller; none if it is known to be offline.
+    fn caller_on(&self, node: NodeId) -> Option<Caller> {
+        let expiry = self.observed.expiry(self.observed.agent(node));
+        let is_reachable = self.state.nodes.get(&node)?.health == NodeHealth::Reachable;
+        if !is_reachable || self.now >= expiry {
+            return None;
+        }
+        let newest = self.state.plan_generation(node)?;
+        Some(Caller { node, newest, expiry })
     }
 
     /// The agents of callers that have not acknowledged a plan without a draining instance, in words.
@@ -34,17 +41,22 @@ impl Inventory<'_> {
             return Vec::new();
         }
         let drained = self.state.generation_of(instance.changed);
-        let late = |caller: &Caller| {
-            let name = &self.state.nodes.get(&caller.node)?.name;
+
+        let mut reasons = Vec::new();
+        for caller in self.callers() {
+            let Some(node) = self.state.nodes.get(&caller.node) else { continue };
+            let name = &node.name;
             let wanted = drained.min(caller.newest);
-            let seen = self.observed.agent(caller.node).filter(|seen| fresh(Some(seen), self.now));
-            match seen.map(|seen| seen.generation) {
-                None => Some(format!("agent {name} is silent")),
-                Some(has) if has < wanted => Some(format!("agent {name} has not applied the change yet")),
-                Some(_) => None,
+            let report = self.observed.agent(caller.node).filter(|report| fresh(Some(report), self.now));
+            match report {
+                None => reasons.push(format!("agent {name} is silent")),
+                Some(report) if report.generation < wanted => {
+                    reasons.push(format!("agent {name} has not applied the change yet"));
+                }
+                Some(_) => {}
             }
-        };
-        self.callers().iter().filter_map(late).collect()
+        }
+        reasons
     }
 
     /// Whether an edge or a caller still has connections open to a draining instance.

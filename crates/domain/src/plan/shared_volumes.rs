@@ -3,7 +3,11 @@
 //! A shared volume is created before any of its instances is placed. These are then rolled as any others, but on its
 //! node ([`crate::instances::shared_volumes`]). They wait for a hand-over only if the volume had one writer before.
 
-use super::{environment_inventory::Inventory, rollout::Pass, volume_placement::VolumePlacer};
+use super::{
+    environment_inventory::Inventory,
+    rollout::Pass,
+    volume_placement::{PlacementError, VolumePlacer},
+};
 use crate::{
     InstanceCommand,
     decide::{Command, Rejection},
@@ -13,11 +17,11 @@ use crate::{
     },
     placement::{Ask, Assignment, Fleet, Unplaced},
     sleep::MemorySource,
-    state::State,
+    state::{Instance, State},
     volumes::{Rooms, VolumeCommand, decide::may_create},
 };
 use holdfast_types::{
-    ByteSize, EnvId, Name, NodeId,
+    ByteSize, EnvId, InstanceId, Name, NodeId,
     manifest::{self, Manifest},
 };
 use std::collections::{BTreeMap, BTreeSet};
@@ -35,8 +39,10 @@ impl<'a> Colocation<'a> {
         let mut users = BTreeSet::new();
         let mut pending = vec![volume];
         while let Some(volume) = pending.pop() {
-            for (user, _) in volume.users().filter(|(user, _)| users.insert(*user)) {
-                pending.extend(manifest.shared_volumes_of(user));
+            for (user, _) in volume.users() {
+                if users.insert(user) {
+                    pending.extend(manifest.shared_volumes_of(user));
+                }
             }
         }
         Self { env, manifest, users }
@@ -50,9 +56,10 @@ impl<'a> Colocation<'a> {
     ) -> Result<VolumeAffinity, Rejection> {
         let mut existing = Vec::new();
         let mut missing = 0;
-        for declared in
-            self.manifest.volumes.iter().filter(|it| it.users().any(|(user, _)| self.users.contains(user)))
-        {
+        for declared in &self.manifest.volumes {
+            if !declared.users().any(|(user, _)| self.users.contains(user)) {
+                continue;
+            }
             for replica in 0..declared.count(replicas) {
                 match state.volumes.named(self.env, &declared.name, replica) {
                     Some(volume) => existing.push(volume),
@@ -60,30 +67,39 @@ impl<'a> Colocation<'a> {
                 }
             }
         }
+
         let node = common_node(state, "it or a process that it shares a volume with", &existing)?;
         Ok(VolumeAffinity { node, missing: ByteSize::from_bytes(missing) })
     }
 
     /// The memory that they need on a node, besides what their instances have there.
     fn memory(&self, state: &State, replicas: &BTreeMap<Name, u32>, node: NodeId) -> u64 {
-        let wanted = self.manifest.processes.iter().filter(|(name, _)| self.users.contains(name));
-        let wanted = wanted.map(|(name, it)| {
-            state.replica_cap(self.env, name, it).bytes()
-                * u64::from(replicas.get(name).copied().unwrap_or(0))
-        });
-        let own = state.instances_of(self.env).map(|(_, instance)| instance);
-        let held = own.filter(|it| it.node == node && it.holds_memory() && self.users.contains(&it.process));
-        wanted.sum::<u64>().saturating_sub(held.map(|it| it.memory.bytes()).sum())
+        let mut wanted = 0;
+        for (name, process) in self.manifest.processes.iter().filter(|(name, _)| self.users.contains(name)) {
+            let count = replicas.get(name).copied().unwrap_or(0);
+            wanted += state.replica_cap(self.env, name, process).bytes() * u64::from(count);
+        }
+
+        let mut held = 0;
+        for (_, instance) in state.instances_of(self.env) {
+            if instance.node == node && instance.holds_memory() && self.users.contains(&instance.process) {
+                held += instance.memory.bytes();
+            }
+        }
+        wanted.saturating_sub(held)
     }
 
     /// Asks for a node by the rules of all of them, for the largest of their instances.
     pub(super) fn ask(&self, state: &State) -> Ask {
-        let workloads = || self.manifest.workloads().filter(|(name, _)| self.users.contains(name));
-        let (name, largest) = workloads()
-            .max_by_key(|(name, it)| state.replica_cap(self.env, name, it))
+        let workloads: Vec<_> =
+            self.manifest.workloads().filter(|(name, _)| self.users.contains(name)).collect();
+        let (name, largest) = workloads
+            .iter()
+            .max_by_key(|(name, workload)| state.replica_cap(self.env, name, workload))
             .expect("a volume has a user");
+
         let mut ask = Ask::new(state, self.env, name, largest, 1);
-        for (_, workload) in workloads() {
+        for (_, workload) in workloads {
             ask.rules.require.extend(workload.placement.require.clone());
             ask.rules.prefer.extend(workload.placement.prefer.clone());
         }
@@ -95,7 +111,9 @@ impl<'a> Inventory<'a> {
     /// The first shared volume of the target that does not exist.
     pub(super) fn missing_shared_volume(&self) -> Option<&'a manifest::Volume> {
         let mut declared = self.release?.manifest.volumes.iter();
-        declared.find(|it| it.is_shared() && self.state.volumes.named(self.env_id, &it.name, 0).is_none())
+        declared.find(|volume| {
+            volume.is_shared() && self.state.volumes.named(self.env_id, &volume.name, 0).is_none()
+        })
     }
 
     /// Chooses the node of a new shared volume, or says why there is none. The volumes of its users decide; else it is
@@ -105,59 +123,72 @@ impl<'a> Inventory<'a> {
         volume: &manifest::Volume,
         fleet: &mut Fleet,
         placer: &mut VolumePlacer,
-    ) -> Result<NodeId, String> {
+    ) -> Result<NodeId, PlacementError> {
         let state = self.state;
-        let text = |rejection: Rejection| rejection.to_string();
         let manifest = &self.release.expect("the target declares the volume").manifest;
         let users = Colocation::of(self.env_id, manifest, volume);
         let replicas = state.wanted(self.env);
-        may_create(state, self.env_id, volume.size).map_err(text)?;
-        let VolumeAffinity { node, missing } = users.affinity(state, &replicas).map_err(text)?;
+        may_create(state, self.env_id, volume.size)?;
+
+        let VolumeAffinity { node, missing } = users.affinity(state, &replicas)?;
         if let Some(node) = node {
-            return placer.reserve(state, node, volume.size).map(|()| node).map_err(text);
+            placer.reserve(state, node, volume.size)?;
+            return Ok(node);
         }
-        let ask = users.ask(state);
-        let spare = ask.memory.bytes();
-        let ask = Ask { memory: ByteSize::default(), ..ask };
+
+        // What the users need of memory depends on the node, so the ranking leaves memory out.
+        let mut ask = users.ask(state);
+        let spare_bytes = ask.memory.bytes();
+        ask.memory = ByteSize::default();
         let mut verdicts = fleet.verdicts_for(state, manifest, &ask);
-        let free = |fleet: &Fleet, node| fleet.find(node).map_or(0, |index| fleet.slots[index].free);
-        verdicts.sort_by_cached_key(|(node, _)| {
-            !manifest.sleeps() && free(fleet, *node) < users.memory(state, &replicas, *node) + spare
-        });
-        let mut reasons = Vec::new();
-        for (node, excluded) in verdicts {
-            let needed = users.memory(state, &replicas, node);
-            let left = ByteSize::from_bytes(free(fleet, node));
-            let source = MemorySource::of_replica(manifest, &ask.process);
-            let memory = state.memory_cost(node, self.env_id, ByteSize::from_bytes(needed), source);
-            reasons.push(match excluded {
-                Some(why) => why,
-                None if left < memory => {
-                    format!("has less memory left than the {memory} of all that share the volume")
-                }
-                None => match placer.reserve(state, node, missing) {
-                    Err(rejection) => Rooms::obstacle(&rejection),
-                    Ok(()) => {
-                        // So that what else is placed in this round leaves it to them.
-                        fleet.place_on(state, &Ask { memory, ..ask }, node);
-                        fleet.note_home(self.env_id, manifest, node);
-                        return Ok(node);
-                    }
-                },
+
+        // Nodes without memory for one more instance go last.
+        if !manifest.sleeps() {
+            verdicts.sort_by_cached_key(|(node, _)| {
+                free_bytes(fleet, *node) < users.memory(state, &replicas, *node) + spare_bytes
             });
         }
-        Err(Unplaced::of(reasons).to_string())
+
+        let mut reasons = Vec::new();
+        for (node, obstacle) in verdicts {
+            if let Some(why) = obstacle {
+                reasons.push(why);
+                continue;
+            }
+
+            let needed = ByteSize::from_bytes(users.memory(state, &replicas, node));
+            let source = MemorySource::of_replica(manifest, &ask.process);
+            let memory = state.memory_cost(node, self.env_id, needed, source);
+            if free_bytes(fleet, node) < memory.bytes() {
+                reasons.push(format!("has less memory left than the {memory} of all that share the volume"));
+                continue;
+            }
+            if let Err(rejection) = placer.reserve(state, node, missing) {
+                reasons.push(Rooms::obstacle(&rejection));
+                continue;
+            }
+
+            // The memory is taken now, so that what else is placed in this round leaves it to them.
+            fleet.place_on(state, &Ask { memory, ..ask }, node);
+            fleet.note_home(self.env_id, manifest, node);
+            return Ok(node);
+        }
+        Err(PlacementError::NoNode(Unplaced::of(reasons)))
     }
 
     /// A shared volume of the target that no node can take, and why.
     pub(super) fn unplaced_shared_volume(&self) -> Option<(&'a Name, String)> {
         let volume = self.missing_shared_volume()?;
         let mut fleet = Fleet::new(self.state, self.observed, self.now);
-        Some((
-            &volume.name,
-            self.choose_node(volume, &mut fleet, &mut VolumePlacer::new(self.observed)).err()?,
-        ))
+        let mut placer = VolumePlacer::new(self.observed);
+        let error = self.choose_node(volume, &mut fleet, &mut placer).err()?;
+        Some((&volume.name, error.to_string()))
     }
+}
+
+/// The memory that is left on a node; zero if it takes no instances.
+fn free_bytes(fleet: &Fleet, node: NodeId) -> u64 {
+    fleet.find(node).map_or(0, |index| fleet.slots[index].free)
 }
 
 impl Fleet {
@@ -168,6 +199,7 @@ impl Fleet {
         if ask.count == 0 || manifest.shared_volumes_of(&ask.process).next().is_none() {
             return self.place_without_volumes(state, manifest, ask);
         }
+
         let (nodes, why) = match sharer.blockers(state).and_then(|_| sharer.node(state)) {
             Ok(node) => {
                 let (nodes, why) = self.place_on(state, ask, node.expect("it has shared volumes"));
@@ -188,6 +220,7 @@ impl Pass<'_, '_> {
         let fleet = self.round.fleet.get_or_insert_with(|| Fleet::new(state, observed, now));
         let placer = self.round.placer.get_or_insert_with(|| VolumePlacer::new(observed));
         let Ok(node) = self.inventory.choose_node(volume, fleet, placer) else { return };
+
         let name = volume.name.clone();
         let size = volume.size;
         let rooms = Rooms::of(observed);
@@ -200,26 +233,37 @@ impl Pass<'_, '_> {
     pub(super) fn hand_over_to_sharers(&mut self) -> bool {
         let Inventory { state, env, env_id, .. } = *self.inventory;
         let target = state.placed_for(env);
-        let waiting = state.instances_of(env_id).filter(|(id, it)| {
-            state.predecessors.contains_key(id) && it.is_live() && state.replica_of(*id).is_none()
-        });
+
         let mut queued = Vec::new();
-        for (instance, found) in waiting {
+        for (id, instance) in state.instances_of(env_id) {
+            let is_waiting =
+                state.predecessors.contains_key(&id) && instance.is_live() && state.replica_of(id).is_none();
+            if !is_waiting {
+                continue;
+            }
+
             // A run is placed once, and gives up by itself.
-            let is_far = |node| node != found.node && !state.is_reachable(node);
-            if !found.is_run && state.awaited(instance).any(|(_, it)| is_far(it.node)) {
-                let drain = Command::Instance(InstanceCommand::Drain { instance });
-                self.push(drain, found.changed, "it waits for an instance on an offline node");
+            if !instance.is_run && awaits_offline_node(state, id, instance) {
+                let drain = Command::Instance(InstanceCommand::Drain { instance: id });
+                self.push(drain, instance.changed, "it waits for an instance on an offline node");
                 return true;
             }
-            if state.is_queued(instance) && target.is_some_and(|target| state.is_as_of(found, target)) {
-                queued.push((instance, found));
+            if state.is_queued(id) && target.is_some_and(|target| state.is_as_of(instance, target)) {
+                queued.push((id, instance));
             }
         }
-        let are_prepared = queued.iter().all(|(id, found)| obstacle(state, *id, found).is_none());
-        let Some(&(instance, found)) = queued.first().filter(|_| are_prepared) else { return false };
-        let command = Command::Instance(InstanceCommand::HandOver { instance });
-        self.push(command, found.changed, "it is prepared, and waits for its shared volumes");
+
+        if queued.iter().any(|(id, instance)| obstacle(state, *id, instance).is_some()) {
+            return false;
+        }
+        let Some(&(id, instance)) = queued.first() else { return false };
+        let command = Command::Instance(InstanceCommand::HandOver { instance: id });
+        self.push(command, instance.changed, "it is prepared, and waits for its shared volumes");
         true
     }
+}
+
+/// Whether an instance waits for the volumes of an instance on another node, which is offline.
+pub(super) fn awaits_offline_node(state: &State, id: InstanceId, instance: &Instance) -> bool {
+    state.awaited(id).any(|(_, other)| other.node != instance.node && !state.is_reachable(other.node))
 }

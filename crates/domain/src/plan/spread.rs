@@ -17,30 +17,43 @@ impl State {
     /// Instances with volumes stay where these are.
     pub fn misplaced(&self, env: EnvId) -> BTreeSet<InstanceId> {
         let mut misplaced = BTreeSet::new();
-        let target = self.envs.get(&env).and_then(|env| self.placed_for(env));
-        let Some((target, release)) = target.zip(self.release_of(target)) else { return misplaced };
+        let Some(target) = self.envs.get(&env).and_then(|env| self.placed_for(env)) else { return misplaced };
+        let Some(release) = self.release_of(Some(target)) else { return misplaced };
+
         if let Some(Home::Fixed(home) | Home::Current(home)) = self.home(env, &release.manifest) {
-            let away = self
-                .replicas_of(env)
-                .filter(|(id, it)| it.is_live() && it.node != home && !self.has_volumes(*id));
-            return away.map(|(id, _)| id).collect();
+            for (id, instance) in self.replicas_of(env) {
+                if instance.is_live() && instance.node != home && !self.has_volumes(id) {
+                    misplaced.insert(id);
+                }
+            }
+            return misplaced;
         }
+
         for (name, process) in &release.manifest.processes {
             let rules = &process.placement;
-            let stays = release.manifest.mounts_of(name).next().is_some();
-            if stays || (rules.require.is_empty() && !rules.one_per_host) {
+            let has_mounts = release.manifest.mounts_of(name).next().is_some();
+            let has_hard_rules = !rules.require.is_empty() || rules.one_per_host;
+            if has_mounts || !has_hard_rules {
                 continue;
             }
-            let live = self.replicas_of(env).filter(|(_, found)| found.is_live() && found.process == *name);
-            let mut best_first: Vec<_> = live.collect();
-            best_first.sort_by_cached_key(|(_, found)| {
-                let is_ready = found.state == InstanceState::Ready;
-                Reverse((self.is_as_of(found, target), is_ready, found.deploy == target))
+
+            // With `one_per_host` the first instance on a host stays, so the best ones go first.
+            let mut best_first: Vec<_> = self
+                .replicas_of(env)
+                .filter(|(_, instance)| instance.is_live() && instance.process == *name)
+                .collect();
+            best_first.sort_by_cached_key(|(_, instance)| {
+                let is_ready = instance.state == InstanceState::Ready;
+                Reverse((self.is_as_of(instance, target), is_ready, instance.deploy == target))
             });
-            let mut taken = BTreeSet::new();
-            for (id, found) in best_first {
-                let is_allowed = self.nodes.get(&found.node).is_none_or(|node| rules.allows(&node.labels));
-                if !is_allowed || (rules.one_per_host && !taken.insert(found.node)) {
+
+            let mut taken_nodes = BTreeSet::new();
+            for (id, instance) in best_first {
+                let is_allowed = self.nodes.get(&instance.node).is_none_or(|node| rules.allows(&node.labels));
+                let is_second_on_host = rules.one_per_host && taken_nodes.contains(&instance.node);
+                if is_allowed && !is_second_on_host {
+                    taken_nodes.insert(instance.node);
+                } else {
                     misplaced.insert(id);
                 }
             }
@@ -56,23 +69,34 @@ pub(super) fn crowding(
     name: &Name,
     group: &Group<'_>,
 ) -> BTreeMap<InstanceId, (usize, u32, u32)> {
-    fn next<K: Ord>(counts: &mut BTreeMap<K, u32>, key: K) -> u32 {
-        *counts.entry(key).and_modify(|count| *count += 1).or_default()
+    let mut per_host = BTreeMap::new();
+    let mut order: Vec<(u32, InstanceId, NodeId)> = Vec::new();
+    for replica in &group.keep {
+        let node = replica.instance.node;
+        let index_on_host = next_index(&mut per_host, node);
+        order.push((index_on_host, replica.id, node));
     }
-    let mut hosts = BTreeMap::new();
-    let mut zones = BTreeMap::new();
-    let on_host =
-        |replica: &Replica<'_>| (next(&mut hosts, replica.instance.node), replica.id, replica.instance.node);
-    let mut order: Vec<(u32, InstanceId, NodeId)> = group.keep.iter().map(on_host).collect();
     order.sort_unstable();
+
     let rules = inventory.process(name).map(|process| &process.placement);
-    let rank = |(on_host, id, node)| {
+    let mut per_zone = BTreeMap::new();
+    let mut ranks = BTreeMap::new();
+    for (index_on_host, id, node) in order {
         let labels = inventory.state.nodes.get(&node).map(|node| &node.labels);
-        let misses = rules.zip(labels).map_or(0, |(rules, labels)| rules.missing_preferred(labels).count());
+        let missing_labels = match (rules, labels) {
+            (Some(rules), Some(labels)) => rules.missing_preferred(labels).count(),
+            _ => 0,
+        };
         let zone = labels.and_then(|labels| labels.get(ZONE_LABEL));
-        (id, (misses, next(&mut zones, (misses, zone)), on_host))
-    };
-    order.into_iter().map(rank).collect()
+        let index_in_zone = next_index(&mut per_zone, (missing_labels, zone));
+        ranks.insert(id, (missing_labels, index_in_zone, index_on_host));
+    }
+    ranks
+}
+
+/// Counts a key, and returns how often it was counted before.
+fn next_index<K: Ord>(counts: &mut BTreeMap<K, u32>, key: K) -> u32 {
+    *counts.entry(key).and_modify(|count| *count += 1).or_default()
 }
 
 /// The order in which old instances make way.
@@ -90,15 +114,16 @@ pub(super) fn turn(inventory: &Inventory<'_>, group: &Group<'_>, old: &Replica<'
     if group.keep.iter().any(|kept| kept.instance.node == old.instance.node) {
         return Turn::Doubled;
     }
-    match inventory.state.nodes.get(&old.instance.node).zip(inventory.process(&old.instance.process)) {
-        Some((node, new))
-            if node.takes_instances()
-                && new.placement.allows(&node.labels)
-                && node.free()
-                    < inventory.state.replica_memory(inventory.env_id, &old.instance.process, new) =>
-        {
-            Turn::Blocking
-        }
-        _ => Turn::Other,
+
+    let state = inventory.state;
+    let name = &old.instance.process;
+    if let Some(node) = state.nodes.get(&old.instance.node)
+        && let Some(process) = inventory.process(name)
+        && node.takes_instances()
+        && process.placement.allows(&node.labels)
+        && node.free() < state.replica_memory(inventory.env_id, name, process)
+    {
+        return Turn::Blocking;
     }
+    Turn::Other
 }

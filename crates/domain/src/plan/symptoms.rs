@@ -15,7 +15,7 @@ use crate::{
 };
 use holdfast_types::{
     EnvHealth::{Degraded, Down, Healthy, Unknown},
-    InstanceNote, Name, NodeId, NoteKind, Timestamp, VolumeId,
+    EnvId, InstanceNote, Name, NodeId, NoteKind, Timestamp, VolumeId,
     advice::{ANY_NODE, Advice},
     env_fault::{EnvFault, Symptom, Unreachable, VolumeFault},
     limits,
@@ -42,48 +42,58 @@ pub(super) struct Network {
 
 impl Network {
     pub(super) fn new(state: &State, observed: &Observed, links: &DeadLinks, now: Timestamp) -> Self {
-        let contact = |id: NodeId, role| observed.contact(state, id, role, now);
-        let edges = state.nodes.iter().filter_map(|(id, node)| {
-            let contact = contact(*id, NodeRole::Edge);
+        let mut edges = BTreeMap::new();
+        for (id, node) in state.nodes.iter().filter(|(_, node)| node.roles.contains(&NodeRole::Edge)) {
+            let contact = observed.contact(state, *id, NodeRole::Edge, now);
             let is_given_up = node.state == NodeState::Draining || state.scheduler.is_lost(*id);
             let is_off = node.state == NodeState::Disabled
                 || node.is_revoked
                 || (is_given_up && contact != Contact::Live);
-            (node.roles.contains(&NodeRole::Edge) && !is_off).then_some((*id, contact))
-        });
-        let is_live = |id: NodeId| {
-            [NodeRole::Agent, NodeRole::Edge].into_iter().any(|role| contact(id, role) == Contact::Live)
-        };
-        let mut cuts = DeadLinks::new();
-        for (one, peers) in links.iter().filter(|(one, _)| is_live(**one)) {
-            for other in peers.iter().filter(|other| *other != one && is_live(**other)) {
-                cuts.entry(*one).or_default().insert(*other);
-                cuts.entry(*other).or_default().insert(*one);
+            if !is_off {
+                edges.insert(*id, contact);
             }
         }
-        let is_new = now < observed.since.plus(limits::LEASE_OFFLINE);
-        let is_expected =
-            |id: &NodeId| is_new && state.overlay.announced(*id).is_some() && !links.contains_key(id);
-        Self {
-            edges: edges.collect(),
-            cuts,
-            unreported: state.nodes.keys().copied().filter(is_expected).collect(),
-            is_suspicious: suspicion(state, observed, now).is_some(),
+
+        let mut cuts = DeadLinks::new();
+        for (node, peers) in links.iter().filter(|(node, _)| is_live(state, observed, **node, now)) {
+            for peer in peers {
+                if peer != node && is_live(state, observed, *peer, now) {
+                    cuts.entry(*node).or_default().insert(*peer);
+                    cuts.entry(*peer).or_default().insert(*node);
+                }
+            }
         }
+
+        let mut unreported = BTreeSet::new();
+        let is_new_leader = now < observed.since.plus(limits::LEASE_OFFLINE);
+        if is_new_leader {
+            let in_overlay = state.nodes.keys().copied().filter(|id| state.overlay.announced(*id).is_some());
+            unreported.extend(in_overlay.filter(|id| !links.contains_key(id)));
+        }
+
+        Self { edges, cuts, unreported, is_suspicious: suspicion(state, observed, now).is_some() }
     }
 
-    /// What keeps clients and other processes from the instances of an environment, besides the `known` reasons.
-    pub(super) fn symptoms(&self, inventory: &Inventory<'_>, known: &[Difference]) -> Vec<Difference> {
+    /// What keeps clients and other processes from the instances of an environment, besides these `differences`.
+    pub(super) fn symptoms(&self, inventory: &Inventory<'_>, differences: &[Difference]) -> Vec<Difference> {
         let routes: Vec<&Route> =
             inventory.state.routes_of(inventory.env_id).map(|(_, route)| route).collect();
-        let mut lines: Vec<Difference> =
-            routes.iter().filter_map(|route| self.route_line(inventory, route, known)).collect();
+
+        let mut lines = Vec::new();
+        for route in &routes {
+            let Some(cause) = self.unreachable_cause(inventory, route, differences) else { continue };
+            let is_cut_off = matches!(cause, Unreachable::CutOff { .. });
+            let fault = EnvFault::RouteUnreachable { route: route.matches.clone(), cause };
+            lines.push(if is_cut_off { inventory.line(Down, fault) } else { inventory.note(Down, fault) });
+        }
+
         if !routes.is_empty() {
             let absent = self.edges.iter().filter(|(_, contact)| **contact != Contact::Live);
             for (id, contact) in absent.take(LISTED_MAX) {
                 lines.push(self.edge_line(inventory, *id, *contact));
             }
         }
+
         lines.extend(self.link_lines(inventory, &routes));
         lines
     }
@@ -92,8 +102,8 @@ impl Network {
         self.edges.iter().filter(|(_, contact)| **contact == Contact::Live).map(|(id, _)| *id)
     }
 
-    fn is_cut(&self, one: NodeId, other: NodeId) -> bool {
-        self.cuts.get(&one).is_some_and(|peers| peers.contains(&other))
+    fn is_cut(&self, node: NodeId, peer: NodeId) -> bool {
+        self.cuts.get(&node).is_some_and(|peers| peers.contains(&peer))
     }
 
     fn edge_line(&self, inventory: &Inventory<'_>, id: NodeId, contact: Contact) -> Difference {
@@ -105,46 +115,52 @@ impl Network {
         }
     }
 
-    /// A route that answers no one.
-    fn route_line(
+    /// Why a route answers no client; none if it may answer some.
+    fn unreachable_cause(
         &self,
         inventory: &Inventory<'_>,
         route: &Route,
-        known: &[Difference],
-    ) -> Option<Difference> {
-        let fault = |cause| EnvFault::RouteUnreachable { route: route.matches.clone(), cause };
-        let down = |cause| Some(inventory.note(Down, fault(cause)));
+        differences: &[Difference],
+    ) -> Option<Unreachable> {
         if self.edges.is_empty() {
-            return down(Unreachable::NoEdge);
+            return Some(Unreachable::NoEdge);
         }
         if !self.is_suspicious && self.edges.values().all(|contact| *contact == Contact::Silent) {
-            return down(Unreachable::EdgesSilent);
+            return Some(Unreachable::EdgesSilent);
         }
+
         let (name, group) = group_of(inventory, route)?;
         if inventory.env.stopped.contains(name) {
             return None;
         }
         let process = name.clone();
         if group.desired == 0 {
-            return down(Unreachable::ScaledToZero { process });
+            return Some(Unreachable::ScaledToZero { process });
         }
-        if known.iter().any(|line| line.fault.is_of_process(name) && line.health == Down) {
-            return down(Unreachable::NoReadyInstance { process });
+        if differences.iter().any(|line| line.fault.is_of_process(name) && line.health == Down) {
+            return Some(Unreachable::NoReadyInstance { process });
         }
+
+        // The other causes lie between a live edge and a ready instance.
         let ready: Vec<&Replica<'_>> = group.ready().collect();
         if ready.is_empty() || self.live_edges().next().is_none() {
             return None;
         }
+
         let mismatch = match route.matches.host() {
             Some(host) => NoteKind::WrongProtocol { host: host.to_string() },
             None => NoteKind::PortClosed { mode: route.matches.mode(), port: route.port.clone()? },
         };
         if ready.iter().all(|replica| notes(inventory, replica).iter().any(|note| note.kind == mismatch)) {
-            return down(Unreachable::WrongProtocol { process });
+            return Some(Unreachable::WrongProtocol { process });
         }
-        let reaches = |edge: NodeId| ready.iter().any(|replica| !self.is_cut(edge, replica.instance.node));
-        (!self.live_edges().any(reaches))
-            .then(|| inventory.line(Down, fault(Unreachable::CutOff { process })))
+
+        for edge in self.live_edges() {
+            if ready.iter().any(|replica| !self.is_cut(edge, replica.instance.node)) {
+                return None;
+            }
+        }
+        Some(Unreachable::CutOff { process })
     }
 
     /// Dead links from edges to the hosts of routed processes, and from its hosts to those of processes that it may call.
@@ -154,45 +170,67 @@ impl Network {
         }
         let state = inventory.state;
         let env = inventory.env_id;
-        let callers: BTreeSet<NodeId> =
-            state.instances_of(env).filter(|(_, it)| it.is_live()).map(|(_, it)| it.node).collect();
-        let mut listeners = BTreeSet::new();
-        for target in state.targets(env).into_iter().chain([env]) {
-            let listening = state.replicas_of(target).filter(|(_, it)| {
-                let has_ports = state.releases.get(&it.release).is_some_and(|release| {
-                    release
-                        .manifest
-                        .processes
-                        .get(&it.process)
-                        .is_some_and(|process| !process.ports.is_empty())
-                        || !release.images.get(Some(&it.process)).defaults.ports.is_empty()
-                });
-                it.is_live() && has_ports
-            });
-            listeners.extend(listening.map(|(_, it)| it.node));
+
+        let callers: BTreeSet<NodeId> = state
+            .instances_of(env)
+            .filter(|(_, instance)| instance.is_live())
+            .map(|(_, instance)| instance.node)
+            .collect();
+        let mut listeners = listening_nodes(state, env);
+        for target in state.targets(env) {
+            listeners.extend(listening_nodes(state, target));
         }
-        let groups = routes.iter().filter_map(|route| group_of(inventory, route));
-        let routed: BTreeSet<NodeId> =
-            groups.flat_map(|(_, group)| group.ready()).map(|replica| replica.instance.node).collect();
-        let mut dead = BTreeSet::new();
-        for to in &listeners {
-            let is_edge = |from: &NodeId| routed.contains(to) && self.edges.contains_key(from);
-            let cut = self.cuts.get(to).into_iter().flatten();
-            let needed = cut.filter(|from| callers.contains(*from) || is_edge(from));
-            dead.extend(needed.map(|from| ((*from).min(*to), (*from).max(*to))));
+        let mut routed = BTreeSet::new();
+        for (_, group) in routes.iter().filter_map(|route| group_of(inventory, route)) {
+            routed.extend(group.ready().map(|replica| replica.instance.node));
         }
-        let line = |(one, other): (NodeId, NodeId)| {
-            let mut nodes = [one, other].map(|id| state.node_name(id));
+
+        // A link is stored with its lower node first, so that both directions count as one.
+        let mut dead_links = BTreeSet::new();
+        for &listener in &listeners {
+            let Some(peers) = self.cuts.get(&listener) else { continue };
+            for &peer in peers {
+                let is_edge_link = routed.contains(&listener) && self.edges.contains_key(&peer);
+                if callers.contains(&peer) || is_edge_link {
+                    dead_links.insert([peer.min(listener), peer.max(listener)]);
+                }
+            }
+        }
+
+        let mut lines = Vec::new();
+        for link in dead_links.into_iter().take(LISTED_MAX) {
+            let mut nodes = link.map(|id| state.node_name(id));
             nodes.sort();
-            inventory.note(Degraded, EnvFault::LinkDown { nodes })
-        };
-        let mut lines: Vec<Difference> = dead.into_iter().take(LISTED_MAX).map(line).collect();
+            lines.push(inventory.note(Degraded, EnvFault::LinkDown { nodes }));
+        }
+
         let needs_links = callers.len() > 1 || (!routed.is_empty() && self.edges.len() > 1);
         if needs_links && !listeners.is_disjoint(&self.unreported) {
             lines.push(inventory.note(Unknown, EnvFault::LinksUnknown));
         }
         lines
     }
+}
+
+/// Whether the agent or the edge of a node reports.
+fn is_live(state: &State, observed: &Observed, node: NodeId, now: Timestamp) -> bool {
+    observed.contact(state, node, NodeRole::Agent, now) == Contact::Live
+        || observed.contact(state, node, NodeRole::Edge, now) == Contact::Live
+}
+
+/// The nodes on which an environment has live instances with ports, by its manifest or by their image.
+fn listening_nodes(state: &State, env: EnvId) -> BTreeSet<NodeId> {
+    let mut nodes = BTreeSet::new();
+    for (_, instance) in state.replicas_of(env) {
+        let Some(release) = state.releases.get(&instance.release) else { continue };
+        let process = release.manifest.processes.get(&instance.process);
+        let has_ports = process.is_some_and(|process| !process.ports.is_empty())
+            || !release.images.get(Some(&instance.process)).defaults.ports.is_empty();
+        if instance.is_live() && has_ports {
+            nodes.insert(instance.node);
+        }
+    }
+    nodes
 }
 
 /// The process behind a route, if the environment declares it.
@@ -236,18 +274,16 @@ pub(super) fn of_instances(inventory: &Inventory<'_>) -> Vec<Difference> {
 /// Why an environment that may sleep does not wake, or does not sleep.
 pub(super) fn of_sleep(inventory: &Inventory<'_>) -> Option<Difference> {
     let Inventory { state, env_id, observed, .. } = *inventory;
-    let sleepers = state.replicas_of(env_id).filter(|(_, it)| it.may_sleep() && it.is_live());
-    let (_, instance) = sleepers.max_by_key(|(_, it)| state.is_routed(env_id, &it.process))?;
-    let note = |health, symptom, detail: &str| {
-        inventory.note(
-            health,
-            EnvFault::Symptom { process: instance.process.clone(), symptom, detail: detail.to_owned() },
-        )
-    };
+    let sleepers =
+        state.replicas_of(env_id).filter(|(_, instance)| instance.may_sleep() && instance.is_live());
+    let (_, instance) = sleepers.max_by_key(|(_, instance)| state.is_routed(env_id, &instance.process))?;
+    let process = instance.process.clone();
+
     if observed.sleep_state(instance) == Some(SleepState::PoolFull) {
         let detail = "when it was last needed, apps in use had all the memory for your org's sleeping apps. Requests get 503 \
                       until one of those is idle. Lower memory caps let more apps be awake at once";
-        return Some(note(Degraded, Symptom::NoRoomToWake, detail));
+        let fault = EnvFault::Symptom { process, symptom: Symptom::NoRoomToWake, detail: detail.to_owned() };
+        return Some(inventory.note(Degraded, fault));
     }
     if inventory.env.rolling.is_some() || !state.is_split(env_id) {
         return None;
@@ -257,7 +293,7 @@ pub(super) fn of_sleep(inventory: &Inventory<'_>) -> Option<Difference> {
     let detail = format!(
         "an app sleeps only while it runs on one host. If its volumes are on several hosts, bring them together with {steps}"
     );
-    Some(note(Healthy, Symptom::CannotSleep, &detail))
+    Some(inventory.note(Healthy, EnvFault::Symptom { process, symptom: Symptom::CannotSleep, detail }))
 }
 
 /// The alerts of declared volumes, except those that are differences too, and their jobs that are held up.

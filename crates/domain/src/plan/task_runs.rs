@@ -47,13 +47,14 @@ impl<'a> Inventory<'a> {
     /// The task that a process waits for. All do, but those that a task of the deploy needs and that do not need it.
     /// A task may also block only its dependents.
     pub(super) fn awaited_task(&self, process: &Name) -> Option<&'a Name> {
-        let pending = self.migrations();
+        let pending: Vec<&Name> = self.migrations().into_iter().map(|(task, _)| task).collect();
         let manifest = &self.release?.manifest;
-        let mut pending = pending.iter().map(|(task, _)| *task);
-        if pending.clone().any(|task| manifest.dependencies(task).contains(&process)) {
-            return pending.find(|task| manifest.dependencies(process).contains(task));
+
+        let is_needed_by_task = pending.iter().any(|task| manifest.dependencies(task).contains(&process));
+        if is_needed_by_task {
+            return pending.into_iter().find(|task| manifest.dependencies(process).contains(task));
         }
-        pending.find(|task| {
+        pending.into_iter().find(|task| {
             manifest.tasks[*task].blocks == Blocks::All || manifest.dependencies(process).contains(task)
         })
     }
@@ -85,10 +86,13 @@ impl<'a> Inventory<'a> {
     pub(super) fn migration_wait(&self) -> Option<DeployWait> {
         let (task, migration) = self.next_migration().or_else(|| self.migrations().into_iter().next())?;
         let (Migration::Waits(id, run) | Migration::Failed(id, run)) = migration else {
-            let dependency = self.pending_dependency(task);
-            let wait = dependency.map_or(TaskWait::Due, |on| TaskWait::Dependency { on: on.clone() });
+            let wait = match self.pending_dependency(task) {
+                Some(dependency) => TaskWait::Dependency { on: dependency.clone() },
+                None => TaskWait::Due,
+            };
             return Some(DeployWait::Task { task: task.clone(), wait });
         };
+
         let wait = match (&run.end, run_wait(self.state, self.observed, self.now, id)) {
             (Some(end), _) if end.outcome == Outcome::Unknown => {
                 TaskWait::Unknown { run: id, detail: end.detail.clone() }
@@ -109,20 +113,26 @@ impl<'a> Inventory<'a> {
     /// The times at which runs change without an event.
     pub(super) fn run_wakes(&self) -> Vec<Timestamp> {
         let Self { state, env_id, now, .. } = *self;
-        let instants = state.scheduled(env_id).filter_map(|(task, _)| state.next_instant(env_id, task));
-        let is_waiting = state.runs.of(env_id).any(|(_, run)| run.end.is_none());
-        instants.chain(is_waiting.then(|| now.plus(PLACEMENT_RETRY))).collect()
+        let mut times: Vec<Timestamp> =
+            state.scheduled(env_id).filter_map(|(task, _)| state.next_instant(env_id, task)).collect();
+        if state.runs.of(env_id).any(|(_, run)| run.end.is_none()) {
+            times.push(now.plus(PLACEMENT_RETRY));
+        }
+        times
     }
 
     /// Why a run that is placed has to stop at once.
     fn eviction(&self, id: InstanceId) -> Option<&'static str> {
         let instance = self.state.instances.get(&id).filter(|instance| instance.is_live())?;
-        let reasons = [
-            (self.state.is_deleted(self.env_id), "its environment is deleted"),
-            (self.state.is_disabled(instance.node), "its node is disabled"),
-            (self.state.scheduler.is_lost(instance.node), "its node is confirmed as lost"),
-        ];
-        reasons.into_iter().find_map(|(holds, why)| holds.then_some(why))
+        if self.state.is_deleted(self.env_id) {
+            Some("its environment is deleted")
+        } else if self.state.is_disabled(instance.node) {
+            Some("its node is disabled")
+        } else if self.state.scheduler.is_lost(instance.node) {
+            Some("its node is confirmed as lost")
+        } else {
+            None
+        }
     }
 
     /// Why the end of a run that is placed cannot be known for now.
@@ -132,12 +142,15 @@ impl<'a> Inventory<'a> {
         let node = state.nodes.get(&id)?;
         let agent = observed.agent(id);
         let grace = state.workload_of(run)?.stop_grace;
-        let due = run.started.map(|at| at.plus(run.of.timeout).plus(grace).max(observed.since));
+        let agent_expiry = observed.expiry(agent).max(observed.last(agent).plus(limits::LEASE_OFFLINE));
+        let latest_end =
+            run.started.map(|started| started.plus(run.of.timeout).plus(grace).max(observed.since));
+
         let what = if is_offline(observed, id, node, now) {
             "is offline"
-        } else if now >= observed.expiry(agent).max(observed.last(agent).plus(limits::LEASE_OFFLINE)) {
+        } else if now >= agent_expiry {
             "has a silent agent"
-        } else if due.is_some_and(|due| now >= due.plus(END_REPORT_WAIT)) {
+        } else if latest_end.is_some_and(|end| now >= end.plus(END_REPORT_WAIT)) {
             "has not reported its end"
         } else {
             return None;
@@ -162,12 +175,15 @@ impl<'a> Inventory<'a> {
             };
             return Some(why.to_owned());
         };
+
         // No process is stopped for a run of an earlier release, so that run would wait in vain.
-        if self.state.is_queued(id) && self.state.instances.get(&id).is_some_and(|it| it.release != release) {
+        let is_outdated = self.state.instances.get(&id).is_some_and(|instance| instance.release != release);
+        if self.state.is_queued(id) && is_outdated {
             return Some(
                 "another release serves now, and no longer shares its volume with this run".to_owned(),
             );
         }
+
         let wait = match run.of.cause {
             Cause::Request if run.is_pending() => run.of.start_within.min(REQUEST_PLACEMENT_WAIT),
             _ => run.of.start_within,
@@ -189,21 +205,28 @@ impl<'a> Inventory<'a> {
         if state.is_deleted(self.env_id) {
             return Some("its environment is deleted".to_owned());
         }
-        let lacks_host = run.is_pending()
-            && now >= observed.since.max(run.created).plus(REQUEST_PLACEMENT_WAIT)
-            && matches!(
-                choose_host(state, observed, &Fleet::new(state, observed, now), now, (id, run)),
-                Err(BuildWait::NoHost(_))
-            );
-        self.gives_up(id, run, if lacks_host { REQUEST_PLACEMENT_WAIT } else { run.of.start_within })
+
+        let mut wait = run.of.start_within;
+        if run.is_pending() && now >= observed.since.max(run.created).plus(REQUEST_PLACEMENT_WAIT) {
+            let fleet = Fleet::new(state, observed, now);
+            if let Err(BuildWait::NoHost(_)) = choose_host(state, observed, &fleet, now, (id, run)) {
+                wait = REQUEST_PLACEMENT_WAIT;
+            }
+        }
+        self.gives_up(id, run, wait)
     }
 
     /// What a run has waited for, once it has waited this long.
     fn gives_up(&self, id: InstanceId, run: &Run, wait: DurationMs) -> Option<String> {
-        (self.now >= run.created.plus(wait)).then(|| {
-            let why = run_wait(self.state, self.observed, self.now, id).map(|why| format!(": {why}"));
-            format!("gave up after {}{}", wait.roughly(), why.unwrap_or_default())
-        })
+        if self.now < run.created.plus(wait) {
+            return None;
+        }
+
+        let mut text = format!("gave up after {}", wait.roughly());
+        if let Some(why) = run_wait(self.state, self.observed, self.now, id) {
+            text.push_str(&format!(": {why}"));
+        }
+        Some(text)
     }
 }
 
@@ -214,44 +237,49 @@ impl Pass<'_, '_> {
         for task in state.stale_alerts(env) {
             self.push_run(RunCommand::Alert { env, task: task.clone() }, "its last verdict has changed");
         }
+
         for (id, run) in state.runs.of(env) {
             if let Some(why) = inventory.eviction(id) {
                 self.push_run(RunCommand::Stop { run: id, why: why.to_owned() }, why);
-            } else if let Some(why) = inventory.silence(run).filter(|_| run.end.is_none()) {
+            } else if run.end.is_none()
+                && let Some(why) = inventory.silence(run)
+            {
                 self.push_run(RunCommand::Lose { run: id, why: why.clone() }, why);
             } else if run.is_open_build() && inventory.is_disowned(run) {
                 self.stop_build(id, run, DISOWNED);
-            } else if let Some(why) = run.may_start().then(|| inventory.expiry(id, run)).flatten() {
+            } else if run.may_start()
+                && let Some(why) = inventory.expiry(id, run)
+            {
                 self.push_run(RunCommand::Withdraw { run: id, why: why.clone() }, why);
             } else if run.is_pending() {
-                let fleet =
-                    self.round.fleet.get_or_insert_with(|| Fleet::new(state, inventory.observed, now));
-                if run.of.build.is_some() {
-                    if let Ok((node, limits)) = choose_host(state, inventory.observed, fleet, now, (id, run))
-                    {
-                        self.push_run(
-                            RunCommand::PlaceBuild { run: id, node, limits },
-                            "an image is to be built",
-                        );
-                    }
-                } else if let Ok(node) = choose_node(state, inventory.observed, fleet, now, id, run) {
-                    self.push_run(RunCommand::Place { run: id, node }, format!("{} is to run", run.of.name));
-                }
+                self.place_run(id, run);
             } else if run.of.build.is_some() && run.end.is_none() {
                 self.make_way(id, run);
             } else if is_due_for_hand_over(state, id) {
                 let command = Command::Instance(InstanceCommand::HandOver { instance: id });
-                self.push(
-                    command,
-                    inventory.env.changed,
-                    "it is prepared, and waits for the volumes of its process",
-                );
+                let why = "it is prepared, and waits for the volumes of its process";
+                self.push(command, inventory.env.changed, why);
             }
         }
+
         for (task, _) in state.scheduled(env) {
             if state.retry_due(env, task).is_some() || state.due(env, task, now).is_some() {
                 self.push_run(RunCommand::Schedule { env, task: task.clone() }, "it is due");
             }
+        }
+    }
+
+    /// Places a pending run, if a node takes it now.
+    fn place_run(&mut self, id: InstanceId, run: &Run) {
+        let Inventory { state, observed, now, .. } = *self.inventory;
+        let fleet = self.round.fleet.get_or_insert_with(|| Fleet::new(state, observed, now));
+
+        if run.of.build.is_some() {
+            if let Ok((node, limits)) = choose_host(state, observed, fleet, now, (id, run)) {
+                self.push_run(RunCommand::PlaceBuild { run: id, node, limits }, "an image is to be built");
+            }
+        } else if let Ok(node) = choose_node(state, observed, fleet, now, id, run) {
+            self.push_run(RunCommand::Place { run: id, node }, format!("{} is to run", run.of.name));
         }
     }
 
@@ -315,40 +343,54 @@ fn choose_node(
     if run.of.attempt > 1 && now < earliest {
         return Err(format!("attempt {} starts at {earliest}", run.of.attempt));
     }
+
     if let Some((other, blocker)) = state.blocking_run(id, run) {
-        let offline =
-            blocker.node.filter(|node| !state.is_reachable(*node)).map(|node| state.node_name(node));
-        let hint = offline.map(|node| format!("; if {node} is off: holdfast nodes confirm-lost {node}"));
-        return Err(format!("run {other} of {} has not ended{}", blocker.of.name, hint.unwrap_or_default()));
+        let mut why = format!("run {other} of {} has not ended", blocker.of.name);
+        if let Some(node_id) = blocker.node
+            && !state.is_reachable(node_id)
+        {
+            let node = state.node_name(node_id);
+            why.push_str(&format!("; if {node} is off: holdfast nodes confirm-lost {node}"));
+        }
+        return Err(why);
     }
+
     let release = state.target_of(run).and_then(|(_, release)| state.releases.get(&release));
     let manifest = &release.ok_or("it is not declared")?.manifest;
     let workload = manifest.workload(&run.of.name).ok_or("it is not declared")?;
+
     if let Some(loan) = Loan::of(&run.of, manifest) {
         // The process gets the volumes back, so the node is the one that the process would get.
         let inventory = Inventory::new(state, run.of.env, observed, now).ok_or("it is not declared")?;
-        let node = VolumePlacer::new(observed).take(&inventory, fleet, loan.lender, &[])?;
-        return loan.predecessors(state, node).map(|_| node).map_err(|rejection| rejection.to_string());
+        let mut placer = VolumePlacer::new(observed);
+        let node = placer.take(&inventory, fleet, loan.lender, &[]).map_err(|error| error.to_string())?;
+        loan.predecessors(state, node).map_err(|rejection| rejection.to_string())?;
+        return Ok(node);
     }
+
     let ask = Ask {
         memory: workload.host_memory(state.required_microvm(run.of.env)),
         source: MemorySource::of_run(manifest),
         ..Ask::new(state, run.of.env, &run.of.name, workload, 1)
     };
-    let placed = fleet.place_workload(state, manifest, &ask);
-    placed.nodes.first().copied().ok_or_else(|| placed.unplaced.map(|it| it.to_string()).unwrap_or_default())
+    let assignment = fleet.place_workload(state, manifest, &ask);
+    match assignment.nodes.first() {
+        Some(node) => Ok(*node),
+        None => Err(assignment.unplaced.map(|unplaced| unplaced.to_string()).unwrap_or_default()),
+    }
 }
 
 /// What keeps a run from starting; none if nothing does, or it has started.
 pub fn run_wait(state: &State, observed: &Observed, now: Timestamp, id: InstanceId) -> Option<String> {
     let run = state.runs.get(id).filter(|run| run.started.is_none() && run.end.is_none())?;
-    match state.instances.get(&id) {
-        Some(instance) => instance.reason.as_ref().map(|(reason, detail)| format!("{reason}: {detail}")),
-        None if run.of.build.is_some() => {
-            choose_host(state, observed, &Fleet::new(state, observed, now), now, (id, run))
-                .err()
-                .map(|wait| wait.to_string())
-        }
-        None => choose_node(state, observed, &mut Fleet::new(state, observed, now), now, id, run).err(),
+    if let Some(instance) = state.instances.get(&id) {
+        return instance.reason.as_ref().map(|(reason, detail)| format!("{reason}: {detail}"));
     }
+
+    let mut fleet = Fleet::new(state, observed, now);
+    if run.of.build.is_some() {
+        let wait = choose_host(state, observed, &fleet, now, (id, run)).err()?;
+        return Some(wait.to_string());
+    }
+    choose_node(state, observed, &mut fleet, now, id, run).err()
 }

@@ -69,6 +69,7 @@ impl<'a> Verdicts<'a> {
     pub fn of(&self, env: EnvId) -> Option<EnvVerdict> {
         let inventory =
             Inventory::with_edges(self.state, env, self.observed, self.now, Arc::clone(&self.edges))?;
+
         let mut reasons = differences(&inventory, &self.shortfalls);
         reasons.extend(symptoms::of_volumes(&inventory));
         if let Some(network) = &self.network {
@@ -80,20 +81,28 @@ impl<'a> Verdicts<'a> {
             reasons.retain(|reason| !matches!(reason.fault, EnvFault::Node { state: HostFault::Silent, .. }));
             reasons.insert(0, inventory.line(EnvHealth::Unknown, EnvFault::NotLeader));
         }
+
         let is_stopped = is_stopped(&inventory);
         if is_stopped {
             reasons.retain(|reason| !is_about_serving(&reason.fault));
         }
+
+        // An environment is down only if the leader knows that nothing of it answers.
         let has_down = reasons.iter().any(|reason| reason.health == EnvHealth::Down);
         if has_down && (self.network.is_none() || serves(&inventory, &reasons)) {
-            let down = reasons.iter_mut().filter(|reason| reason.health == EnvHealth::Down);
-            down.for_each(|reason| reason.health = EnvHealth::Degraded);
+            for reason in reasons.iter_mut().filter(|reason| reason.health == EnvHealth::Down) {
+                reason.health = EnvHealth::Degraded;
+            }
         }
+
         reasons.sort_by_key(|reason| Reverse((reason.health, reason.severity)));
-        let health = reasons.first().map_or(EnvHealth::Healthy, |worst| worst.health);
-        let health = if is_stopped { health.max(EnvHealth::Stopped) } else { health };
-        let is_asleep = self.observed.is_asleep(self.state, env);
-        let health = if is_asleep { health.max(EnvHealth::Asleep) } else { health };
+        let mut health = reasons.first().map_or(EnvHealth::Healthy, |worst| worst.health);
+        if is_stopped {
+            health = health.max(EnvHealth::Stopped);
+        }
+        if self.observed.is_asleep(self.state, env) {
+            health = health.max(EnvHealth::Asleep);
+        }
         Some(EnvVerdict { health, summary: summary(&inventory, health), reasons })
     }
 }
@@ -138,15 +147,24 @@ fn partly_stopped_summary(inventory: &Inventory<'_>, label: &str) -> Option<Stri
 
 /// Whether a route to one of its processes answers or, without such routes, one of its processes runs.
 fn serves(inventory: &Inventory<'_>, reasons: &[Difference]) -> bool {
-    let down =
-        || reasons.iter().filter(|reason| reason.health == EnvHealth::Down).map(|reason| &reason.fault);
-    let routes = inventory.state.routes_of(inventory.env_id).map(|(_, route)| route);
-    let mut routes = routes.filter(|route| symptoms::group_of(inventory, route).is_some()).peekable();
-    if routes.peek().is_some() {
-        return routes.any(|route| down().all(|fault| fault.route() != Some(&route.matches)));
+    let outages: Vec<&EnvFault> = reasons
+        .iter()
+        .filter(|reason| reason.health == EnvHealth::Down)
+        .map(|reason| &reason.fault)
+        .collect();
+
+    let routes: Vec<_> = inventory
+        .state
+        .routes_of(inventory.env_id)
+        .map(|(_, route)| route)
+        .filter(|route| symptoms::group_of(inventory, route).is_some())
+        .collect();
+    if !routes.is_empty() {
+        return routes.iter().any(|route| outages.iter().all(|fault| fault.route() != Some(&route.matches)));
     }
+
     let mut wanted = inventory.groups.iter().filter(|(_, group)| group.desired > 0);
-    wanted.any(|(name, _)| down().all(|fault| !fault.is_of_process(name)))
+    wanted.any(|(name, _)| outages.iter().all(|fault| !fault.is_of_process(name)))
 }
 
 fn summary(inventory: &Inventory<'_>, health: EnvHealth) -> String {
@@ -158,10 +176,10 @@ fn summary(inventory: &Inventory<'_>, health: EnvHealth) -> String {
     }
     match (health, inventory.release) {
         (EnvHealth::Stopped, _) => {
-            let name = label
-                .split_once('/')
-                .filter(|(_, env)| *env == PRODUCTION)
-                .map_or(label.as_str(), |(app, _)| app);
+            let name = match label.split_once('/') {
+                Some((app, env)) if env == PRODUCTION => app,
+                _ => label.as_str(),
+            };
             let start = inventory.state.start_command(inventory.env_id, &[]);
             format!("{name} is stopped. Start it with: {start}")
         }

@@ -25,8 +25,10 @@ pub(crate) fn steps(state: &State, observed: &Observed, now: Timestamp) -> Vec<S
             continue;
         }
         for (alert, finding) in findings(state, observed, id, volume, now) {
-            let text =
-                finding.filter(|_| volume.is_current()).map(|it| format!("volume {} {it}", volume.label));
+            let text = match finding {
+                Some(finding) if volume.is_current() => Some(format!("volume {} {finding}", volume.label)),
+                _ => None,
+            };
             if text.is_some() != volume.alerts.contains_key(&alert) {
                 let command = Command::Volume(VolumeCommand::Alert { volume: id, alert, text });
                 steps.push(Step { command, cause: state.head, why: alert.name().to_owned() });
@@ -52,6 +54,7 @@ fn findings(
         }
         _ => None,
     };
+
     let mut lost = None;
     if volume.offline.is_some() {
         let node = state.node_name(volume.node);
@@ -60,6 +63,7 @@ fn findings(
             newest_copy(state, observed, id, volume)
         ));
     }
+
     let failed = match &volume.report.backup_failure {
         Some(failure) => Some(format!("could not be backed up: {}", failure.error)),
         None if volume.backup.is_some() && state.volumes.store_of(volume.org).is_none() => {
@@ -67,37 +71,50 @@ fn findings(
         }
         None => None,
     };
+
     let unproven = match &volume.report.verify_failure {
         Some(failure) => {
             Some(format!("failed its verification: {}; {}", failure.error, last_proven_copy(volume)))
         }
-        None => volume
-            .proof_due()
-            .filter(|due| now > *due)
-            .map(|_| format!("is overdue for verification: {}", last_proven_copy(volume))),
-    };
-    let is_raised = volume.alerts.contains_key(&Alert::VolumeFull);
-    let hysteresis = if is_raised { VOLUME_FULL_HYSTERESIS_PERCENT } else { 0 };
-    let from = VOLUME_NEARLY_FULL_PERCENT - hysteresis;
-    let usage = observed.agent(volume.node).and_then(|agent| agent.volumes.as_ref()?.usage.get(&id));
-    let full = match usage.map(|usage| (usage.percent(), usage.inode_percent())) {
-        Some((used, _)) if used >= from => {
-            Some(format!("is {used} % full; grow it with holdfast volumes grow NAME --size SIZE"))
+        None if volume.proof_due().is_some_and(|due| now > due) => {
+            Some(format!("is overdue for verification: {}", last_proven_copy(volume)))
         }
-        Some((_, inodes)) => (inodes >= from).then(|| {
-            format!("has used {inodes} % of its inodes; delete files, or grow it with holdfast volumes grow NAME --size SIZE")
-        }),
-        // Without a lease nothing is known, and nothing changes.
-        None => is_raised.then(String::new),
+        None => None,
     };
+
     [
         (Alert::VolumeDamaged, damage),
         (Alert::VolumeNodeLost, lost),
         (Alert::VolumeBackupFailed, failed),
         (Alert::VolumeUnproven, unproven),
-        (Alert::VolumeFull, full),
+        (Alert::VolumeFull, fullness(observed, id, volume)),
         (Alert::DatabaseArchive, volume.archive_problem()),
     ]
+}
+
+/// How full a volume is, if it is nearly out of space or of inodes.
+fn fullness(observed: &Observed, id: VolumeId, volume: &Volume) -> Option<String> {
+    let is_raised = volume.alerts.contains_key(&Alert::VolumeFull);
+    let hysteresis = if is_raised { VOLUME_FULL_HYSTERESIS_PERCENT } else { 0 };
+    let threshold = VOLUME_NEARLY_FULL_PERCENT - hysteresis;
+
+    let report = observed.agent(volume.node).and_then(|agent| agent.volumes.as_ref());
+    let Some(usage) = report.and_then(|report| report.usage.get(&id)) else {
+        // Without a lease nothing is known, and nothing changes.
+        return if is_raised { Some(String::new()) } else { None };
+    };
+
+    let used = usage.percent();
+    let inodes = usage.inode_percent();
+    if used >= threshold {
+        Some(format!("is {used} % full; grow it with holdfast volumes grow NAME --size SIZE"))
+    } else if inodes >= threshold {
+        Some(format!(
+            "has used {inodes} % of its inodes; delete files, or grow it with holdfast volumes grow NAME --size SIZE"
+        ))
+    } else {
+        None
+    }
 }
 
 fn newest_copy(state: &State, observed: &Observed, id: VolumeId, volume: &Volume) -> String {
@@ -114,15 +131,18 @@ fn last_proven_copy(volume: &Volume) -> String {
 impl Volume {
     /// What is wrong with the archive of its database, as a sentence without its subject.
     pub fn archive_problem(&self) -> Option<String> {
+        // Only a volume with a backup policy has an archive.
+        self.backup.as_ref()?;
+
         let archive = &self.report.archive;
-        let gap = archive
-            .gap
-            .as_ref()
-            .map(|why| format!("has a gap in the times that it can be restored to: {why}"));
-        let behind = archive.failure.as_ref().map(|why| format!("has WAL that is not archived: {why}"));
-        self.backup
-            .as_ref()
-            .and(gap.into_iter().chain(behind).reduce(|gap, behind| format!("{gap}. It also {behind}")))
+        let mut problems = Vec::new();
+        if let Some(why) = &archive.gap {
+            problems.push(format!("has a gap in the times that it can be restored to: {why}"));
+        }
+        if let Some(why) = &archive.failure {
+            problems.push(format!("has WAL that is not archived: {why}"));
+        }
+        if problems.is_empty() { None } else { Some(problems.join(". It also ")) }
     }
 
     /// When its last proven copy is too old: after twice the time that its policy takes for a backup and its proof.

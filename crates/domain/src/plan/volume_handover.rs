@@ -3,8 +3,9 @@
 
 use super::{
     PLAN_STEPS,
-    environment_inventory::{Group, Inventory, Mode, Replica},
+    environment_inventory::{Group, Inventory, Replica},
     rollout::Pass,
+    shared_volumes::awaits_offline_node,
     volume_placement::VolumePlacer,
 };
 use crate::{
@@ -25,19 +26,21 @@ impl<'a> Inventory<'a> {
 
     /// The wanted replicas that have no instance of the target. One on an offline node keeps its place.
     pub(super) fn vacancies(&self, group: &Group<'_>) -> Vec<u32> {
-        let stranded = group.stranded.iter().filter(|it| self.state.is_pinned(it.id, it.instance));
-        let taken: BTreeSet<u32> = group.keep.iter().chain(stranded).filter_map(|it| it.index).collect();
+        let pinned =
+            group.stranded.iter().filter(|replica| self.state.is_pinned(replica.id, replica.instance));
+        let taken: BTreeSet<u32> =
+            group.keep.iter().chain(pinned).filter_map(|replica| replica.index).collect();
         (0..group.desired).filter(|replica| !taken.contains(replica)).collect()
     }
 
     /// Whether instances with volumes wait, because with `recreate` the old ones of other processes stop first.
     pub(super) fn awaits_others(&self) -> bool {
-        let lingers = |group: &Group<'_>| {
-            !group.has_volumes && !group.awaits_task && (group.lingering > 0 || !group.old.is_empty())
-        };
         self.strategy == Strategy::Recreate
-            && matches!(self.mode, Mode::Rolling(..))
-            && self.groups.values().any(lingers)
+            && self.is_rolling()
+            && self
+                .groups
+                .values()
+                .any(|group| !group.has_volumes && !group.awaits_task && group.has_outgoing())
     }
 
     /// Why an instance that waits for a hand-over does not get it now; none if it does.
@@ -51,24 +54,32 @@ impl<'a> Inventory<'a> {
         if self.awaits_others() {
             return Some("old instances of other processes stop first (recreate)".to_owned());
         }
-        let mut started = group.keep.iter().filter(|it| !self.state.is_queued(it.id)).peekable();
-        let first = *started.peek()?;
-        let unproven = (!group.is_proven(self.now)).then_some(first);
-        let before = started.find(|it| !it.available).or(unproven)?;
-        Some(format!("one replica at a time: {} is not stable yet", before.id.short()))
+
+        let started: Vec<_> = group.keep.iter().filter(|replica| !self.state.is_queued(replica.id)).collect();
+        let unstable = match started.iter().find(|replica| !replica.available) {
+            Some(unavailable) => unavailable,
+            None if group.is_proven(self.now) => return None,
+            None => started.first()?,
+        };
+        Some(format!("one replica at a time: {} is not stable yet", unstable.id.short()))
     }
 
     /// The volumes of wanted replicas that are smaller than the target declares, each with that size.
     pub(super) fn undersized(&self) -> Vec<(VolumeId, &'a Volume, ByteSize)> {
-        let declared = self.release.into_iter().flat_map(|release| &release.manifest.volumes);
-        let each = declared.flat_map(|declared| {
-            let replicas = 0..declared.count(&self.state.wanted(self.env));
-            let own =
-                replicas.filter_map(|replica| self.state.volumes.named(self.env_id, &declared.name, replica));
-            own.map(|(id, volume)| (id, volume.as_ref(), declared.size))
-        });
-        each.filter(|(_, volume, size)| volume.size < *size && volume.report.condition == Condition::Ready)
-            .collect()
+        let Some(release) = self.release else { return Vec::new() };
+
+        let mut undersized = Vec::new();
+        for declared in &release.manifest.volumes {
+            for replica in 0..declared.count(&self.state.wanted(self.env)) {
+                if let Some((id, volume)) = self.state.volumes.named(self.env_id, &declared.name, replica)
+                    && volume.size < declared.size
+                    && volume.report.condition == Condition::Ready
+                {
+                    undersized.push((id, volume.as_ref(), declared.size));
+                }
+            }
+        }
+        undersized
     }
 }
 
@@ -76,11 +87,11 @@ impl Pass<'_, '_> {
     /// Grows one volume to its declared size. The next pass sees what room is left then.
     pub(super) fn grow_volume(&mut self) {
         let Inventory { state, observed, env, .. } = *self.inventory;
-        for (volume, found, size) in self.inventory.undersized() {
+        for (id, volume, size) in self.inventory.undersized() {
             let rooms = Rooms::of(observed);
-            let more = ByteSize::from_bytes(size.bytes() - found.size.bytes());
-            if rooms.fits(state, found.node, more).is_ok() {
-                let command = Command::Volume(VolumeCommand::Grow { volume, size, rooms });
+            let more = ByteSize::from_bytes(size.bytes() - volume.size.bytes());
+            if rooms.fits(state, volume.node, more).is_ok() {
+                let command = Command::Volume(VolumeCommand::Grow { volume: id, size, rooms });
                 return self.push(command, env.changed, format!("the manifest declares {size}"));
             }
         }
@@ -89,10 +100,13 @@ impl Pass<'_, '_> {
     pub(super) fn reconcile_volumes(&mut self, name: &Name, group: &Group<'_>, target: DeployId) {
         self.retire(group);
         self.fill(name, group, target);
+
         let inventory = self.inventory;
-        let mut queued =
-            group.keep.iter().filter(|it| inventory.state.is_queued(it.id) && !is_surplus(it, group.max));
-        if let Some(next) = queued.find(|it| inventory.hand_over_wait(group, it).is_none()) {
+        let mut queued = group
+            .keep
+            .iter()
+            .filter(|replica| inventory.state.is_queued(replica.id) && !is_surplus(replica, group.max));
+        if let Some(next) = queued.find(|replica| inventory.hand_over_wait(group, replica).is_none()) {
             let command = Command::Instance(InstanceCommand::HandOver { instance: next.id });
             self.push(command, next.instance.changed, "it is prepared, and waits for its volumes");
         }
@@ -101,25 +115,26 @@ impl Pass<'_, '_> {
     /// Stops what no hand-over replaces. Volumes are only detached.
     fn retire(&mut self, group: &Group<'_>) {
         let Inventory { state, now, .. } = *self.inventory;
-        let wanted = group.keep.iter().filter(|it| it.available && !is_surplus(it, group.desired));
-        let is_replaced = wanted.count() as u32 >= group.desired && group.is_proven(now);
-        let surplus = |it: &Replica<'_>| {
-            format!("{} wanted, and it is replica {}", group.desired, it.index.unwrap_or(0))
-        };
-        let mut available = group.available();
         for replica in &group.keep {
-            let is_far = |node| node != replica.instance.node && !state.is_reachable(node);
             if is_surplus(replica, group.max) {
-                self.drain(replica, surplus(replica));
-            } else if state.awaited(replica.id).any(|(_, other)| is_far(other.node)) {
+                self.drain(replica, surplus_text(group, replica));
+            } else if awaits_offline_node(state, replica.id, replica.instance) {
                 self.drain(replica, "it waits for an instance on an offline node");
             }
         }
-        for replica in group.old.iter().filter(|it| !state.is_awaited(it.id)) {
+
+        // Until the new instances have replaced the old ones, as many may stay as there were before.
+        let serving =
+            group.keep.iter().filter(|replica| replica.available && !is_surplus(replica, group.desired));
+        let is_replaced = serving.count() as u32 >= group.desired && group.is_proven(now);
+        let allowed_count = if is_replaced { group.desired } else { group.max };
+
+        let mut available = group.available();
+        for replica in group.old.iter().filter(|replica| !state.is_awaited(replica.id)) {
             if state.is_queued(replica.id) {
                 self.drain(replica, "it waits for a hand-over, and is no longer wanted");
-            } else if is_surplus(replica, if is_replaced { group.desired } else { group.max }) {
-                self.drain(replica, surplus(replica));
+            } else if is_surplus(replica, allowed_count) {
+                self.drain(replica, surplus_text(group, replica));
             } else if is_replaced
                 && !state.is_pinned(replica.id, replica.instance)
                 && available.spare(replica).is_some()
@@ -127,7 +142,9 @@ impl Pass<'_, '_> {
                 self.drain(replica, "the instances with volumes have replaced it");
             }
         }
-        for replica in group.stranded.iter().filter(|it| !state.is_pinned(it.id, it.instance)) {
+
+        for replica in group.stranded.iter().filter(|replica| !state.is_pinned(replica.id, replica.instance))
+        {
             let why = if state.scheduler.is_lost(replica.instance.node) {
                 "its node is confirmed as lost"
             } else if available.spare(replica).is_some() {
@@ -147,13 +164,14 @@ impl Pass<'_, '_> {
         if group.held_back.is_some() || inventory.held_until().is_some() || inventory.awaits_others() {
             return;
         }
+
         let mut chosen = Vec::new();
         for replica in inventory.vacancies(group) {
-            let Some(replica_slot) =
-                inventory.replica_slot(name, replica).filter(|_| self.steps.len() < PLAN_STEPS)
-            else {
+            if self.steps.len() >= PLAN_STEPS {
                 return;
-            };
+            }
+            let Some(replica_slot) = inventory.replica_slot(name, replica) else { return };
+
             let fleet = self.round.fleet.get_or_insert_with(|| Fleet::new(state, observed, now));
             let placer = self.round.placer.get_or_insert_with(|| VolumePlacer::new(observed));
             let Ok(node) = placer.take(inventory, fleet, replica_slot, &chosen) else {
@@ -163,6 +181,7 @@ impl Pass<'_, '_> {
                 }
                 continue;
             };
+
             chosen.push((replica, node));
             let command =
                 InstanceCommand::AllocateReplica { env, process: name.clone(), replica, deploy, node };
@@ -171,12 +190,17 @@ impl Pass<'_, '_> {
                 inventory.env.changed,
                 format!("replica {replica} of {name} is wanted"),
             );
+
             // Which instance without volumes is left for the next replica shows in the next pass.
-            if group.old.iter().any(|it| it.index.is_none() && !state.is_awaited(it.id)) {
+            if group.old.iter().any(|old| old.index.is_none() && !state.is_awaited(old.id)) {
                 return;
             }
         }
     }
+}
+
+fn surplus_text(group: &Group<'_>, replica: &Replica<'_>) -> String {
+    format!("{} wanted, and it is replica {}", group.desired, replica.index.unwrap_or(0))
 }
 
 fn is_surplus(replica: &Replica<'_>, count: u32) -> bool {

@@ -10,10 +10,10 @@ use crate::{
     placement::{Ask, Fleet, Unplaced},
     short_list::distinct_obstacles,
     state::State,
-    volumes::{Rooms, VolumeRefusal, decide::may_create},
+    volumes::{Rooms, Volume, VolumeRefusal, decide::may_create},
 };
 use holdfast_types::{
-    ByteSize, EnvId, InstanceId, Name, NodeId, OrgId, limits,
+    ByteSize, EnvId, InstanceId, Name, NodeId, OrgId, VolumeId, limits,
     manifest::{self, Manifest, Placement},
     plan::NodeRole,
     volume::Condition,
@@ -28,6 +28,19 @@ pub(super) struct VolumePlacer {
     rooms: Rooms,
     /// Bytes that were promised since the state was read.
     promised: BTreeMap<NodeId, u64>,
+}
+
+/// Why a volume, or a replica with volumes, has no node now.
+#[derive(Debug, thiserror::Error)]
+pub(super) enum PlacementError {
+    #[error(transparent)]
+    Rejected(#[from] Rejection),
+    #[error("volume {volume} is damaged")]
+    Damaged { volume: String },
+    #[error("it runs only on the node of volume {volume}: {why}")]
+    UnfitNode { volume: String, why: String },
+    #[error("{0}")]
+    NoNode(Unplaced),
 }
 
 /// A replica to place, with the node of its volumes and the instances that must stop first.
@@ -50,46 +63,50 @@ impl VolumePlacer {
         fleet: &mut Fleet,
         replica_slot: ReplicaSlot<'_>,
         chosen: &[(u32, NodeId)],
-    ) -> Result<NodeId, String> {
+    ) -> Result<NodeId, PlacementError> {
         let state = inventory.state;
-        let text = |rejection: Rejection| rejection.to_string();
-        let affinity = replica_slot.affinity(state).map_err(text)?;
-        replica_slot.check_mounts(state).map_err(text)?;
-        let volumes = [replica_slot.volumes(state), replica_slot.sharer().volumes(state)].concat();
-        if let Some((_, it)) = volumes
-            .iter()
-            .find(|(_, it)| matches!(it.report.condition, Condition::Damaged(_) | Condition::Deleted))
-        {
-            return Err(format!("volume {} is damaged", it.short_name()));
+        let ReplicaSlot { env, manifest, process, .. } = replica_slot;
+        let affinity = replica_slot.affinity(state)?;
+        replica_slot.check_mounts(state)?;
+
+        let mut volumes = replica_slot.volumes(state);
+        volumes.extend(replica_slot.sharer().volumes(state));
+        for (_, volume) in &volumes {
+            if matches!(volume.report.condition, Condition::Damaged(_) | Condition::Deleted) {
+                return Err(PlacementError::Damaged { volume: volume.short_name() });
+            }
         }
         if affinity.missing.bytes() > 0 {
-            may_create(state, replica_slot.env, limits::VOLUME_MIN).map_err(text)?;
+            may_create(state, env, limits::VOLUME_MIN)?;
         }
-        let ReplicaSlot { env, manifest, process, .. } = replica_slot;
-        let ask = Ask::new(state, env, process, &manifest.processes[process], 1);
+
+        // Volumes that exist decide the node.
+        let mut ask = Ask::new(state, env, process, &manifest.processes[process], 1);
         if let Some(node) = affinity.node {
-            let bound =
-                |why| format!("it runs only on the node of volume {}: {why}", volumes[0].1.short_name());
-            check_node(state, replica_slot.rules(), &affinity, node).map_err(text).map_err(bound)?;
-            let blockers = replica_slot.blockers(state).map_err(text)?;
-            check_agent(inventory, node, &blockers, &ask).map_err(bound)?;
+            check_node(state, replica_slot.rules(), &affinity, node)
+                .map_err(|rejection| unfit_node(&volumes, rejection.to_string()))?;
+            let blockers = replica_slot.blockers(state)?;
+            check_agent(inventory, node, &blockers, &ask).map_err(|why| unfit_node(&volumes, why))?;
+
             let pending = PendingReplica { replica_slot, affinity: &affinity, blockers: &blockers };
-            let reserved = self.reserve_on(state, fleet, pending, node);
-            return reserved.map_err(|why| bound(format!("{} {why}", state.node_name(node))));
+            return self
+                .reserve_on(state, fleet, pending, node)
+                .map_err(|why| unfit_node(&volumes, format!("{} {why}", state.node_name(node))));
         }
-        let blockers = replica_slot.blockers(state).map_err(text)?;
-        let mut kept: BTreeMap<u32, NodeId> = chosen.iter().copied().collect();
-        let declared =
-            |name: &Name| replica_slot.manifest.volumes_of(replica_slot.process).any(|it| it.name == *name);
-        let siblings =
-            state.volumes.of_env(replica_slot.env).filter(|(_, it)| it.is_current() && declared(&it.name));
-        kept.extend(siblings.map(|(_, it)| (it.replica, it.node)));
-        // What it needs of memory depends on the node, where it may take over from a predecessor.
-        let ask = Ask { kept: kept.into_values().collect(), memory: ByteSize::default(), ..ask };
+
+        let blockers = replica_slot.blockers(state)?;
         let pending = PendingReplica { replica_slot, affinity: &affinity, blockers: &blockers };
+        ask.kept = nodes_of_replicas(state, replica_slot, chosen).into_values().collect();
+        // What it needs of memory depends on the node, where it may take over from a predecessor.
+        ask.memory = ByteSize::default();
+
         let mut reasons = Vec::new();
-        for (node, excluded) in fleet.verdicts_for(state, manifest, &ask) {
-            match excluded.map_or_else(|| self.reserve_on(state, fleet, pending, node), Err) {
+        for (node, obstacle) in fleet.verdicts_for(state, manifest, &ask) {
+            if let Some(why) = obstacle {
+                reasons.push(why);
+                continue;
+            }
+            match self.reserve_on(state, fleet, pending, node) {
                 Ok(node) => {
                     fleet.note_home(env, manifest, node);
                     return Ok(node);
@@ -97,7 +114,7 @@ impl VolumePlacer {
                 Err(why) => reasons.push(why),
             }
         }
-        Err(Unplaced::of(reasons).to_string())
+        Err(PlacementError::NoNode(Unplaced::of(reasons)))
     }
 
     /// Takes the memory and the room that a replica needs on a node. The error is a sentence without its subject.
@@ -109,23 +126,23 @@ impl VolumePlacer {
         node: NodeId,
     ) -> Result<NodeId, String> {
         let PendingReplica { replica_slot, affinity, blockers } = pending;
+        let ReplicaSlot { env, manifest, process, .. } = replica_slot;
+
+        let predecessors = replica_slot.predecessors(state, blockers, node);
+        let memory = replica_slot.charge(state, &predecessors, node);
         let slot = fleet.find(node);
-        let found = &state.nodes[&node];
-        let memory = replica_slot.charge(state, &replica_slot.predecessors(state, blockers, node), node);
-        let free = slot.map_or(found.free(), |slot| ByteSize::from_bytes(fleet.slots[slot].free));
+        let free = match slot {
+            Some(index) => ByteSize::from_bytes(fleet.slots[index].free),
+            None => state.nodes[&node].free(),
+        };
         if free < memory {
             return Err(format!("has less than {memory} of memory left"));
         }
+
         self.reserve(state, node, affinity.missing).map_err(|rejection| Rooms::obstacle(&rejection))?;
-        if let Some(slot) = slot {
-            let ask = Ask::new(
-                state,
-                replica_slot.env,
-                replica_slot.process,
-                &replica_slot.manifest.processes[replica_slot.process],
-                1,
-            );
-            fleet.slots[slot].take(&Ask { memory, ..ask });
+        if let Some(index) = slot {
+            let ask = Ask::new(state, env, process, &manifest.processes[process], 1);
+            fleet.slots[index].take(&Ask { memory, ..ask });
         }
         Ok(node)
     }
@@ -142,6 +159,28 @@ impl VolumePlacer {
     }
 }
 
+/// The error of a replica that cannot run on the node of its volumes.
+fn unfit_node(volumes: &[(VolumeId, &Arc<Volume>)], why: String) -> PlacementError {
+    let (_, first_volume) = volumes[0];
+    PlacementError::UnfitNode { volume: first_volume.short_name(), why }
+}
+
+/// The node of each replica of a process that has volumes already, or was just placed.
+fn nodes_of_replicas(
+    state: &State,
+    replica_slot: ReplicaSlot<'_>,
+    chosen: &[(u32, NodeId)],
+) -> BTreeMap<u32, NodeId> {
+    let ReplicaSlot { env, manifest, process, .. } = replica_slot;
+    let mut nodes: BTreeMap<u32, NodeId> = chosen.iter().copied().collect();
+    for (_, volume) in state.volumes.of_env(env) {
+        if volume.is_current() && manifest.volumes_of(process).any(|declared| declared.name == volume.name) {
+            nodes.insert(volume.replica, volume.node);
+        }
+    }
+    nodes
+}
+
 /// Rejects an agent that is silent or cannot run the instance, and one under pressure unless the replica is down: it can
 /// run nowhere else.
 fn check_agent(
@@ -152,16 +191,23 @@ fn check_agent(
 ) -> Result<(), String> {
     let agent = inventory.observed.agent(node);
     let name = inventory.state.node_name(node);
-    let of_runtime = match ask.microvm {
+    if !fresh(agent, inventory.now) {
+        return Err(format!("{name} has not reported recently"));
+    }
+
+    if let Some(pressure) = agent.and_then(|agent| agent.pressure)
+        && blockers.iter().any(|id| inventory.state.instances[id].is_live())
+    {
+        return Err(format!("{name} is short of resources ({pressure})"));
+    }
+
+    let runtime_obstacle = match ask.microvm {
         Some(microvm) => inventory.observed.microvm_obstacle(node, microvm),
         None => crate::observed::container_obstacle(agent),
     };
-    match agent.and_then(|seen| seen.pressure) {
-        _ if !fresh(agent, inventory.now) => Err(format!("{name} has not reported recently")),
-        Some(pressure) if blockers.iter().any(|id| inventory.state.instances[id].is_live()) => {
-            Err(format!("{name} is short of resources ({pressure})"))
-        }
-        _ => of_runtime.map_or(Ok(()), |why| Err(format!("{name} {why}"))),
+    match runtime_obstacle {
+        Some(why) => Err(format!("{name} {why}")),
+        None => Ok(()),
     }
 }
 
@@ -178,26 +224,34 @@ pub fn check_volumes(
     manifest: &Manifest,
 ) -> Result<(), Rejection> {
     let app = state.app_names.get(&(org, manifest.app.clone()));
-    let env = app.and_then(|app| state.env_names.get(&(*app, env.clone()))).copied();
+    let existing_env = app.and_then(|app| state.env_names.get(&(*app, env.clone()))).copied();
     // An environment that does not exist yet has no volumes.
-    let env = env.unwrap_or(EnvId::from_u128(0));
+    let env = existing_env.unwrap_or(EnvId::from_u128(0));
     let state = &state.with_renames(env, manifest);
     let counts = state.replicas(state.envs.get(&env).map(Arc::as_ref), manifest);
+
     let mut placer = VolumePlacer::new(observed);
     for declared in &manifest.volumes {
-        (0..declared.count(&counts))
-            .try_for_each(|replica| placer.check_size(state, observed, env, declared, replica))?;
-    }
-    let mut colocated = BTreeSet::new();
-    for declared in manifest.volumes.iter().filter(|it| it.is_shared()) {
-        if declared.users().all(|(user, _)| !colocated.contains(user)) {
-            let users = Colocation::of(env, manifest, declared);
-            placer.check_room(state, observed, users.affinity(state, &counts)?, &users.ask(state).rules)?;
-            colocated.extend(users.users);
+        for replica in 0..declared.count(&counts) {
+            placer.check_size(state, observed, env, declared, replica)?;
         }
     }
-    let has_own = |name: &Name| manifest.volumes_of(name).next().is_some() && !colocated.contains(name);
-    for (process, count) in counts.iter().filter(|(name, _)| has_own(name)) {
+
+    // Processes that shared volumes tie together need room for all their volumes on one node.
+    let mut colocated = BTreeSet::new();
+    for declared in manifest.volumes.iter().filter(|volume| volume.is_shared()) {
+        if declared.users().all(|(user, _)| !colocated.contains(user)) {
+            let colocation = Colocation::of(env, manifest, declared);
+            let affinity = colocation.affinity(state, &counts)?;
+            placer.check_room(state, observed, affinity, &colocation.ask(state).rules)?;
+            colocated.extend(colocation.users);
+        }
+    }
+
+    for (process, count) in &counts {
+        if manifest.volumes_of(process).next().is_none() || colocated.contains(process) {
+            continue;
+        }
         for replica in 0..*count {
             let replica_slot = ReplicaSlot { env, manifest, process, replica };
             placer.check_room(state, observed, replica_slot.affinity(state)?, replica_slot.rules())?;
@@ -215,13 +269,15 @@ impl VolumePlacer {
         declared: &manifest::Volume,
         replica: u32,
     ) -> Result<(), Rejection> {
-        let is_new = state.declared_volume(env, &declared.name).is_none_or(|it| it.size != declared.size);
-        let found = state.volumes.named(env, &declared.name, replica).filter(|_| is_new);
-        let Some((id, volume)) = found else { return Ok(()) };
-        let Some(seen) = observed.agent(volume.node).and_then(|agent| agent.volumes.as_ref()) else {
+        if state.declared_volume(env, &declared.name).is_some_and(|current| current.size == declared.size) {
+            return Ok(());
+        }
+        let Some((id, volume)) = state.volumes.named(env, &declared.name, replica) else { return Ok(()) };
+        let Some(report) = observed.agent(volume.node).and_then(|agent| agent.volumes.as_ref()) else {
             return Ok(());
         };
-        let used = seen.usage.get(&id).map(|usage| usage.used);
+
+        let used = report.usage.get(&id).map(|usage| usage.used);
         let wanted = declared.size;
         if used.is_some_and(|used| used > wanted) {
             return Err(VolumeRefusal::Smaller {
@@ -232,6 +288,7 @@ impl VolumePlacer {
             }
             .into());
         }
+
         if wanted > volume.size {
             let promised = self.promised.entry(volume.node).or_default();
             *promised += wanted.bytes() - volume.size.bytes();
@@ -248,12 +305,16 @@ impl VolumePlacer {
         rules: &Placement,
     ) -> Result<(), Rejection> {
         let VolumeAffinity { node: required_node, missing } = affinity;
+        if missing.bytes() == 0 {
+            return Ok(());
+        }
+
         let nodes = state.nodes.iter().filter(|(id, node)| match required_node {
             Some(required_node) => required_node == **id,
             None => node.roles.contains(&NodeRole::Agent) && rules.allows(&node.labels),
         });
         let mut refusals = Vec::new();
-        for (id, _) in nodes.filter(|_| missing.bytes() > 0) {
+        for (id, _) in nodes {
             match self.reserve(state, *id, missing) {
                 Err(refusal) if observed.agent(*id).is_some() || !state.is_reachable(*id) => {
                     refusals.push(Rooms::obstacle(&refusal));
@@ -261,6 +322,7 @@ impl VolumePlacer {
                 _ => return Ok(()),
             }
         }
+
         let refusals = distinct_obstacles(refusals);
         if refusals.is_empty() {
             Ok(())

@@ -28,8 +28,11 @@ pub fn deploy_waits(state: &State, id: DeployId, observed: &Observed, now: Times
     let Some(deploy) = state.deploys.get(&id).filter(|deploy| deploy.state.is_active()) else {
         return Vec::new();
     };
-    let inventory = Inventory::new(state, deploy.env, observed, now);
-    let Some(inventory) = inventory.filter(|it| it.env.latest == Some(id)) else { return Vec::new() };
+    let Some(inventory) = Inventory::new(state, deploy.env, observed, now) else { return Vec::new() };
+    if inventory.env.latest != Some(id) {
+        return Vec::new();
+    }
+
     if deploy.state != DeployState::Cutover && inventory.waiting.is_some_and(|(waiting, _)| waiting == id) {
         return vec![secrets_wait(state, deploy)];
     }
@@ -67,10 +70,12 @@ pub(super) fn waiting(inventory: &Inventory<'_>) -> String {
 
 /// What the deploy that is rolling out waits for. A cause comes before what waits for it, because texts are cut.
 pub(super) fn rollout_waits(inventory: &Inventory<'_>) -> Vec<DeployWait> {
-    let volume = inventory.unplaced_shared_volume();
-    let mut waits =
-        Vec::from_iter(volume.map(|(name, detail)| DeployWait::Volume { volume: name.clone(), detail }));
+    let mut waits = Vec::new();
+    if let Some((name, detail)) = inventory.unplaced_shared_volume() {
+        waits.push(DeployWait::Volume { volume: name.clone(), detail });
+    }
     waits.extend(inventory.migration_wait());
+
     if inventory.is_cut_over() {
         waits.extend(cutover_waits(inventory));
     } else {
@@ -84,6 +89,7 @@ pub(super) fn rollout_waits(inventory: &Inventory<'_>) -> Vec<DeployWait> {
             waits: group_waits(inventory, name, group),
         }));
     }
+
     waits.extend(inventory.uncertified().map(|host| DeployWait::Certificate { host }));
     if waits.is_empty() {
         waits.push(DeployWait::Planner);
@@ -122,11 +128,13 @@ pub(super) fn group_waits(inventory: &Inventory<'_>, name: &Name, group: &Group<
     let others = old.chain(&group.evicted).chain(&group.failed).chain(&group.draining);
     let mut named: Vec<&Replica<'_>> = unready.chain(others).collect();
     named.sort_by_key(|replica| replica.instance.reason.is_none());
+
     let listed = named.iter().take(LISTED_INSTANCES_MAX);
     let mut waits: Vec<ProcessWait> = listed.map(|replica| instance_wait(inventory, replica)).collect();
     if named.len() > LISTED_INSTANCES_MAX {
         waits.push(ProcessWait::MoreInstances { count: (named.len() - LISTED_INSTANCES_MAX) as u32 });
     }
+
     waits.extend(placement_wait(inventory, name, group));
     waits.extend(hand_over_wait(inventory, group));
     if !group.has_volumes {
@@ -152,12 +160,13 @@ pub(super) fn placement_wait(
     if group.held_back.is_some() && (group.keep.len() as u32) < group.desired {
         return group.held_back.clone();
     }
-    if !group.has_volumes
-        && (inventory.strategy == Strategy::Recreate || group.unique)
-        && !group.old.is_empty()
-    {
-        return Some(ProcessWait::RoomWithoutOld { detail: inventory.unplaced_without_old()?.to_string() });
+
+    let stops_old_first = inventory.strategy == Strategy::Recreate || group.unique;
+    if stops_old_first && !group.has_volumes && !group.old.is_empty() {
+        let unplaced = inventory.unplaced_without_old()?;
+        return Some(ProcessWait::RoomWithoutOld { detail: unplaced.to_string() });
     }
+
     if inventory.room(group) == 0 {
         return None;
     }
@@ -167,9 +176,10 @@ pub(super) fn placement_wait(
     if group.has_volumes {
         return replica_wait(inventory, name, group);
     }
+
     let mut fleet = Fleet::new(inventory.state, inventory.observed, inventory.now);
-    let placed = inventory.place(&mut fleet, &ask(inventory, name, inventory.room(group))?);
-    let detail = placed.unplaced?.to_string();
+    let ask = ask(inventory, name, inventory.room(group))?;
+    let detail = inventory.place(&mut fleet, &ask).unplaced?.to_string();
     let is_cramped = inventory.strategy == Strategy::Rolling
         && !group.old.is_empty()
         && inventory.unplaced_without_old().is_none();
@@ -181,13 +191,15 @@ fn replica_wait(inventory: &Inventory<'_>, name: &Name, group: &Group<'_>) -> Op
     if inventory.awaits_others() {
         return Some(ProcessWait::OtherProcesses);
     }
+
     let mut fleet = Fleet::new(inventory.state, inventory.observed, inventory.now);
     let mut placer = VolumePlacer::new(inventory.observed);
     let mut chosen = Vec::new();
     for replica in inventory.vacancies(group).into_iter().take(PLAN_STEPS) {
-        match placer.take(inventory, &mut fleet, inventory.replica_slot(name, replica)?, &chosen) {
+        let replica_slot = inventory.replica_slot(name, replica)?;
+        match placer.take(inventory, &mut fleet, replica_slot, &chosen) {
             Ok(node) => chosen.push((replica, node)),
-            Err(detail) => return Some(ProcessWait::RoomForReplica { replica, detail }),
+            Err(error) => return Some(ProcessWait::RoomForReplica { replica, detail: error.to_string() }),
         }
     }
     None
@@ -195,18 +207,26 @@ fn replica_wait(inventory: &Inventory<'_>, name: &Name, group: &Group<'_>) -> Op
 
 /// What the next hand-over waits for.
 fn hand_over_wait(inventory: &Inventory<'_>, group: &Group<'_>) -> Option<ProcessWait> {
-    let next = group.keep.iter().find(|it| inventory.state.awaited(it.id).next().is_some())?;
-    let (old, found) = inventory.state.awaited(next.id).max_by_key(|(_, it)| it.is_live())?;
-    Some(match inventory.hand_over_wait(group, next).filter(|_| found.is_live()) {
-        Some(detail) => ProcessWait::HandOver { old, new: next.id, detail },
-        None => ProcessWait::Predecessor { old, new: next.id },
-    })
+    let next = group.keep.iter().find(|replica| inventory.state.awaited(replica.id).next().is_some())?;
+    let (old, predecessor) =
+        inventory.state.awaited(next.id).max_by_key(|(_, instance)| instance.is_live())?;
+    if predecessor.is_live()
+        && let Some(detail) = inventory.hand_over_wait(group, next)
+    {
+        return Some(ProcessWait::HandOver { old, new: next.id, detail });
+    }
+    Some(ProcessWait::Predecessor { old, new: next.id })
 }
 
 /// What a unique process waits for before it starts again.
 fn unique_wait(inventory: &Inventory<'_>, group: &Group<'_>) -> Option<ProcessWait> {
-    let instance = group.blocker.filter(|_| (group.keep.len() as u32) < group.desired)?;
-    let node = inventory.state.nodes.get(&inventory.state.instances.get(&instance)?.node)?;
+    if group.keep.len() as u32 >= group.desired {
+        return None;
+    }
+
+    let instance = group.blocker?;
+    let node_id = inventory.state.instances.get(&instance)?.node;
+    let node = inventory.state.nodes.get(&node_id)?;
     Some(ProcessWait::Unique {
         instance,
         node: node.name.clone(),
@@ -222,6 +242,7 @@ fn move_wait(inventory: &Inventory<'_>, name: &Name, group: &Group<'_>) -> Optio
         let node = &inventory.state.nodes[&id];
         return Some(ProcessWait::DrainTurn { node: node.name.clone(), parallel: node.drain_parallel });
     }
+
     let rules = &inventory.process(name)?.placement;
     let replica = group.old.iter().find(|replica| inventory.misplaced.contains(&replica.id))?;
     let node = inventory.state.nodes.get(&replica.instance.node)?;
@@ -242,10 +263,10 @@ pub(super) fn instance_wait(inventory: &Inventory<'_>, replica: &Replica<'_>) ->
         _ => unready_text(instance),
     };
     let mut detail = format!("on {} {activity}", inventory.state.node_name(instance.node));
-    let agent = inventory.observed.nodes.get(&instance.node).and_then(|node| node.agent.as_ref());
-    let notes = agent.and_then(|agent| agent.notes.get(&replica.id));
-    if let Some(note) =
-        notes.and_then(|notes| notes.first()).filter(|_| instance.state != InstanceState::Ready)
+
+    if instance.state != InstanceState::Ready
+        && let Some(agent) = inventory.observed.agent(instance.node)
+        && let Some(note) = agent.notes.get(&replica.id).and_then(|notes| notes.first())
     {
         detail.push_str(&format!(": {note}"));
     }

@@ -2,7 +2,7 @@
 
 use super::{
     author_of, check_length, check_text, event, find_change, find_namespace, one_event,
-    release::{has_room, may_release, outdated, prepare_edits},
+    release::{check_org_room, may_release, outdated, prepare_edits},
     review::{
         approved, caller_is_writer, is_reviewer, is_writer, may_approve, needed, require_reviewer,
         require_writer,
@@ -38,16 +38,19 @@ pub(super) fn draft(
     edits: &[Edit],
     context: &Context,
 ) -> Result<Decision, Rejection> {
-    let found = find_namespace(state, namespace)?;
+    let record = find_namespace(state, namespace)?;
     require_writer(state, &state.config.policy(namespace), namespace, "draft changes", context)?;
     check_text("the title of a change", title)?;
+
     let count = state.config.open_of(namespace).count() as u64;
-    at_most(format!("open changes of {}", found.path), count + 1, CONFIG_OPEN_CHANGES as u64)?;
-    let edits = prepare_edits(state, namespace, found, edits)?;
+    at_most(format!("open changes of {}", record.path), count + 1, CONFIG_OPEN_CHANGES as u64)?;
+
+    let edits = prepare_edits(state, namespace, record, edits)?;
     // Proposed values count towards the limits like published ones.
-    has_room(state, found, edits.iter().map(VersionedEdit::size).sum())?;
+    check_org_room(state, record, edits.iter().map(VersionedEdit::size).sum())?;
+
     let change = ChangeId::from_parts(context.now, context.random_bits(0));
-    let summary = format!("drafted {change} for {}", found.path);
+    let summary = format!("drafted {change} for {}", record.path);
     let by = author_of(state, context.actor);
     Ok(one_event(ConfigEvent::Drafted { change, namespace, by, title: title.clone(), edits }, summary))
 }
@@ -75,6 +78,7 @@ pub(super) fn step(
     let policy = state.config.policy(change.namespace);
     let by = author_of(state, context.actor);
     let change_context = ChangeContext { state, id, change, namespace, policy, context, by };
+
     match step {
         ChangeStep::Edit { title, edits, drop, rebase } => {
             change_context.edit(title.as_ref(), edits, drop, *rebase)
@@ -93,7 +97,7 @@ pub(super) fn step(
 }
 
 impl ChangeContext<'_> {
-    fn at(&self) -> NamespaceId {
+    fn namespace_id(&self) -> NamespaceId {
         self.change.namespace
     }
 
@@ -103,7 +107,7 @@ impl ChangeContext<'_> {
     }
 
     /// Checks that the lifecycle allows this transition.
-    fn may_go(&self, to: Stage, cannot: &'static str) -> Result<(), Rejection> {
+    fn check_transition(&self, to: Stage, cannot: &'static str) -> Result<(), Rejection> {
         if self.change.stage != to && self.change.stage.may_go(to) {
             return Ok(());
         }
@@ -111,13 +115,13 @@ impl ChangeContext<'_> {
         Err(conflict(what, self.change.stage.as_str(), cannot))
     }
 
-    fn is_reviewed(&self, cannot: &'static str) -> Result<(), Rejection> {
+    fn check_reviewed(&self, cannot: &'static str) -> Result<(), Rejection> {
         if self.change.stage.is_reviewed() {
             return Ok(());
         }
         // If a release moved its base, say that instead.
         if self.change.moved.is_some() {
-            self.is_on_base()?;
+            self.check_base()?;
         }
         let what = format!("change {}", self.id);
         Err(conflict(what, self.change.stage.as_str(), cannot))
@@ -127,7 +131,7 @@ impl ChangeContext<'_> {
         self.change.edits.values().map(|proposed| &proposed.edit).collect()
     }
 
-    fn is_on_base(&self) -> Result<(), Rejection> {
+    fn check_base(&self) -> Result<(), Rejection> {
         let moved = outdated(self.namespace, self.edits().into_iter());
         if moved.is_empty() { Ok(()) } else { Err(ConfigRefusal::BaseMoved(moved).into()) }
     }
@@ -139,64 +143,66 @@ impl ChangeContext<'_> {
         dropped: &[ConfigKey],
         rebase: bool,
     ) -> Result<Decision, Rejection> {
-        require_writer(self.state, &self.policy, self.at(), "edit changes", self.context)?;
-        title.map_or(Ok(()), |title| check_text("the title of a change", title))?;
-        at_most(
-            "edits of one change",
-            u64::from(self.change.steps) + 1,
-            u64::from(CONFIG_CHANGE_REVISIONS_MAX),
-        )?;
-        at_most(
-            "keys removed from one change",
-            dropped.len() as u64,
-            limits::CONFIG_KEYS_PER_WRITE_MAX as u64,
-        )?;
-        let edits = prepare_edits(self.state, self.at(), self.namespace, edits)?;
-        let stays = |key: &ConfigKey| !dropped.contains(key) && !edits.iter().any(|edit| edit.key == *key);
-        let kept = || self.edits().into_iter().filter(|edit| stays(&edit.key));
+        require_writer(self.state, &self.policy, self.namespace_id(), "edit changes", self.context)?;
+        if let Some(title) = title {
+            check_text("the title of a change", title)?;
+        }
+        let edit_count = u64::from(self.change.steps) + 1;
+        at_most("edits of one change", edit_count, u64::from(CONFIG_CHANGE_REVISIONS_MAX))?;
+        let keys_max = limits::CONFIG_KEYS_PER_WRITE_MAX as u64;
+        at_most("keys removed from one change", dropped.len() as u64, keys_max)?;
+
+        let edits = prepare_edits(self.state, self.namespace_id(), self.namespace, edits)?;
         if let Some(unknown) = dropped.iter().find(|key| !self.change.edits.contains_key(*key)) {
             let what = format!("the key {unknown}");
             return Err(Rejection::Invalid { what, why: "is not in the change" });
         }
-        at_most(
-            "keys of one change",
-            (kept().count() + edits.len()) as u64,
-            limits::CONFIG_KEYS_PER_WRITE_MAX as u64,
-        )?;
-        let bytes: u64 = kept().chain(&edits).map(VersionedEdit::size).sum();
+
+        // The limits are for the whole change, so they include the earlier edits that stay.
+        let mut untouched = self.edits();
+        untouched.retain(|old| !dropped.contains(&old.key) && !edits.iter().any(|new| new.key == old.key));
+        at_most("keys of one change", (untouched.len() + edits.len()) as u64, keys_max)?;
+        let bytes: u64 = untouched.iter().copied().chain(&edits).map(VersionedEdit::size).sum();
         at_most("bytes of the values of one change", bytes, limits::CONFIG_CHANGE_BYTES as u64)?;
-        has_room(self.state, self.namespace, bytes.saturating_sub(self.change.bytes))?;
-        let version = |key: &ConfigKey| self.namespace.entries.get(key).map_or(0, |entry| entry.version);
-        let rebased: Vec<(ConfigKey, u32)> = kept()
-            .filter(|edit| rebase && version(&edit.key) != edit.base)
-            .map(|edit| (edit.key.clone(), version(&edit.key)))
-            .collect();
+        check_org_room(self.state, self.namespace, bytes.saturating_sub(self.change.bytes))?;
+
+        let mut rebased = Vec::new();
+        if rebase {
+            for mismatch in outdated(self.namespace, untouched.into_iter()) {
+                rebased.push((mismatch.key, mismatch.found));
+            }
+        }
         if edits.is_empty() && dropped.is_empty() && rebased.is_empty() && title.is_none() {
             return Ok(done(Vec::new(), "nothing to change"));
         }
-        let change = self.id;
-        let namespace = self.at();
-        let by = self.by;
-        let title = title.cloned();
-        let dropped = dropped.to_vec();
-        let edited = ConfigEvent::Edited { change, namespace, by, title, edits, dropped, rebased };
+
+        let edited = ConfigEvent::Edited {
+            change: self.id,
+            namespace: self.namespace_id(),
+            by: self.by,
+            title: title.cloned(),
+            edits,
+            dropped: dropped.to_vec(),
+            rebased,
+        };
         Ok(one_event(edited, format!("edited {}, which is now a draft", self.label())))
     }
 
     fn submit(&self) -> Result<Decision, Rejection> {
-        require_writer(self.state, &self.policy, self.at(), "submit changes", self.context)?;
-        self.may_go(Stage::InReview, "be submitted")?;
+        require_writer(self.state, &self.policy, self.namespace_id(), "submit changes", self.context)?;
+        self.check_transition(Stage::InReview, "be submitted")?;
         if self.change.edits.is_empty() {
             let what = format!("change {}", self.id);
             return Err(Rejection::Invalid { what, why: "changes nothing" });
         }
-        self.is_on_base()?;
-        schema::check(self.state, self.at(), &self.edits())?;
+        self.check_base()?;
+        schema::check(self.state, self.namespace_id(), &self.edits())?;
+
         let stage = if needed(&self.policy, self.change) == 0 { Stage::Approved } else { Stage::InReview };
         let revision = self.change.revision + 1;
         let hash = self.change.content_hash();
         let change = self.id;
-        let namespace = self.at();
+        let namespace = self.namespace_id();
         let by = self.by;
         let submitted = ConfigEvent::Submitted { change, namespace, by, revision, hash, stage };
         let summary = format!("submitted {}: revision {revision} is {}", self.label(), stage.as_str());
@@ -204,17 +210,20 @@ impl ChangeContext<'_> {
     }
 
     fn comment(&self, text: &Arc<str>) -> Result<Decision, Rejection> {
-        let writes = caller_is_writer(self.state, &self.policy, self.context)
+        let is_writer = caller_is_writer(self.state, &self.policy, self.context)
             || self.change.writers.contains(&self.by);
-        if !writes && require_reviewer(self.state, &self.policy, self.at(), "comment", self.context).is_err()
+        if !is_writer
+            && require_reviewer(self.state, &self.policy, self.namespace_id(), "comment", self.context)
+                .is_err()
         {
             return Err(ConfigRefusal::TakesNoPart { path: self.namespace.path.clone() }.into());
         }
         check_text("a comment", text)?;
         let count = u64::from(self.change.comments) + 1;
         at_most("comments on one change", count, u64::from(CONFIG_COMMENTS))?;
+
         let change = self.id;
-        let namespace = self.at();
+        let namespace = self.namespace_id();
         let by = self.by;
         let text = text.clone();
         let comment = ConfigEvent::Commented { change, namespace, by, text };
@@ -231,43 +240,49 @@ impl ChangeContext<'_> {
     }
 
     fn approve(&self, revision: u32, hash: [u8; 32]) -> Result<Decision, Rejection> {
-        require_reviewer(self.state, &self.policy, self.at(), "approve", self.context)?;
+        require_reviewer(self.state, &self.policy, self.namespace_id(), "approve", self.context)?;
         self.check_revision(revision)?;
-        self.is_reviewed("be approved")?;
+        self.check_reviewed("be approved")?;
         if self.change.hash != hash {
             return Err(ConfigRefusal::OtherContent { revision }.into());
         }
-        self.is_on_base()?;
-        let path = self.namespace.path.clone();
-        match may_approve(&self.policy, self.change, self.by) {
-            true => {}
-            false if matches!(self.by, Author::Person(_)) => {
-                return Err(ConfigRefusal::OwnChange { path }.into());
-            }
-            false => return Err(ConfigRefusal::NoMember { path }.into()),
+        self.check_base()?;
+
+        if !may_approve(&self.policy, self.change, self.by) {
+            let path = self.namespace.path.clone();
+            let refusal = match self.by {
+                Author::Person(_) => ConfigRefusal::OwnChange { path },
+                _ => ConfigRefusal::NoMember { path },
+            };
+            return Err(refusal.into());
         }
         if self.change.approvals.iter().any(|approval| approval.by == self.by) {
             return Ok(done(Vec::new(), "already approved"));
         }
-        let given = self.change.approvals.len() as u64 + 1;
-        at_most("approvals of one change", given, u64::from(CONFIG_APPROVALS))?;
-        let has = approved(self.state, &self.policy, self.change, self.context.now) + 1;
-        let stage = if has >= needed(&self.policy, self.change) { Stage::Approved } else { Stage::InReview };
-        let stage = stage.max(self.change.stage);
+        let all_approvals = self.change.approvals.len() as u64 + 1;
+        at_most("approvals of one change", all_approvals, u64::from(CONFIG_APPROVALS))?;
+
+        // An approval never moves a change back to an earlier stage.
+        let valid_approvals = approved(self.state, &self.policy, self.change, self.context.now) + 1;
+        let has_enough = valid_approvals >= needed(&self.policy, self.change);
+        let earned_stage = if has_enough { Stage::Approved } else { Stage::InReview };
+        let stage = earned_stage.max(self.change.stage);
+
         let change = self.id;
-        let namespace = self.at();
+        let namespace = self.namespace_id();
         let by = self.by;
         let approval_event = ConfigEvent::Approved { change, namespace, by, revision, hash, stage };
         Ok(one_event(approval_event, format!("approved {}: it is {}", self.label(), stage.as_str())))
     }
 
     fn reject(&self, revision: u32, reason: &Arc<str>) -> Result<Decision, Rejection> {
-        require_reviewer(self.state, &self.policy, self.at(), "reject", self.context)?;
+        require_reviewer(self.state, &self.policy, self.namespace_id(), "reject", self.context)?;
         self.check_revision(revision)?;
-        self.may_go(Stage::Rejected, "be rejected")?;
+        self.check_transition(Stage::Rejected, "be rejected")?;
         check_text("the reason", reason)?;
+
         let change = self.id;
-        let namespace = self.at();
+        let namespace = self.namespace_id();
         let by = self.by;
         let reason = reason.clone();
         let rejection_event = ConfigEvent::Rejected { change, namespace, by, revision, reason };
@@ -277,12 +292,15 @@ impl ChangeContext<'_> {
     fn withdraw(&self, reason: &Arc<str>) -> Result<Decision, Rejection> {
         check_length("the reason", reason, limits::CONFIG_COMMENT_BYTES)?;
         let is_own = self.change.writers.contains(&self.by);
-        if !is_own && require_reviewer(self.state, &self.policy, self.at(), "withdraw", self.context).is_err()
+        if !is_own
+            && require_reviewer(self.state, &self.policy, self.namespace_id(), "withdraw", self.context)
+                .is_err()
         {
             return Err(ConfigRefusal::NotTheAuthor { path: self.namespace.path.clone() }.into());
         }
+
         let change = self.id;
-        let namespace = self.at();
+        let namespace = self.namespace_id();
         let by = self.by;
         let reason = reason.clone();
         let withdrawal_event = ConfigEvent::Withdrawn { change, namespace, by, reason };
@@ -291,16 +309,18 @@ impl ChangeContext<'_> {
 
     fn schedule(&self, at: Option<Timestamp>) -> Result<Decision, Rejection> {
         let change = self.id;
-        let namespace = self.at();
+        let namespace = self.namespace_id();
         let by = self.by;
         let scheduled = ConfigEvent::Scheduled { change, namespace, by, at };
+
         let Some(at) = at else {
-            self.publishes(self.by)?;
+            self.check_publisher(self.by)?;
             return Ok(match self.change.schedule {
                 Some(_) => one_event(scheduled, format!("{} is no longer scheduled", self.label())),
                 None => done(Vec::new(), "nothing to change"),
             });
         };
+
         self.may_publish(self.by)?;
         let now = self.context.now;
         if at <= now || at > now.plus(CONFIG_SCHEDULE_DELAY_MAX) {
@@ -311,38 +331,40 @@ impl ChangeContext<'_> {
     }
 
     /// Checks that `by` may publish here: reviewers may, and writers where direct writes are allowed.
-    fn publishes(&self, by: Author) -> Result<(), Rejection> {
+    fn check_publisher(&self, by: Author) -> Result<(), Rejection> {
         let state = self.state;
         let now = self.context.now;
+
         // A scheduled change is published by the platform in the name of the user who scheduled it.
-        let (writes, reviews_here) = if by == self.by {
-            (caller_is_writer(state, &self.policy, self.context), false)
+        let is_allowed = if by == self.by {
+            self.policy.direct && caller_is_writer(state, &self.policy, self.context)
         } else {
-            (is_writer(state, &self.policy, by, now), is_reviewer(state, &self.policy, by, now))
+            (self.policy.direct && is_writer(state, &self.policy, by, now))
+                || is_reviewer(state, &self.policy, by, now)
         };
-        if self.policy.direct && writes || reviews_here {
+        if is_allowed {
             return Ok(());
         }
-        require_reviewer(self.state, &self.policy, self.at(), "publish", self.context)
+        require_reviewer(self.state, &self.policy, self.namespace_id(), "publish", self.context)
     }
 
     /// Checks that the change may be published now by `by`.
     fn may_publish(&self, by: Author) -> Result<(), Rejection> {
-        self.publishes(by)?;
-        self.is_reviewed("be published")?;
+        self.check_publisher(by)?;
+        self.check_reviewed("be published")?;
         // Settings and reviewers may have changed since the approvals were given.
         let needed = needed(&self.policy, self.change);
         let has = approved(self.state, &self.policy, self.change, self.context.now);
         if has < needed {
             Err(ConfigRefusal::TooFewApprovals { needed, has }.into())
         } else {
-            self.is_on_base()
+            self.check_base()
         }
     }
 
     fn publish(&self, stages: &Stages) -> Result<Decision, Rejection> {
         self.may_publish(self.by)?;
-        self.released(self.by, None, stages)
+        self.release(self.by, None, stages)
     }
 
     fn break_glass(&self, shown: &Content, confirmed: &Confirmed) -> Result<Decision, Rejection> {
@@ -353,30 +375,34 @@ impl ChangeContext<'_> {
             let what = format!("change {}", self.id);
             return Err(Rejection::Invalid { what, why: "changes nothing" });
         }
-        self.is_on_base()?;
+        self.check_base()?;
         // Break-glass changes go to all clients at once.
-        self.released(self.by, Some(confirmed.clone()), &Stages::default())
+        self.release(self.by, Some(confirmed.clone()), &Stages::default())
     }
 
-    fn released(
+    fn release(
         &self,
         by: Author,
         break_glass: Option<Confirmed>,
         stages: &Stages,
     ) -> Result<Decision, Rejection> {
-        let others = may_release(self.state, self.at(), &self.edits(), Some(self.id))?;
+        let reopened = may_release(self.state, self.namespace_id(), &self.edits(), Some(self.id))?;
+
         let change = self.id;
-        let namespace = self.at();
+        let namespace = self.namespace_id();
         let release = self.namespace.release + 1;
-        let break_glass_note =
-            break_glass.as_ref().map(|given| format!(" without review ({})", given.reason));
-        let break_glass_note = break_glass_note.unwrap_or_default();
+        let break_glass_note = match &break_glass {
+            Some(confirmed) => format!(" without review ({})", confirmed.reason),
+            None => String::new(),
+        };
         let summary =
             format!("published {change}{break_glass_note}: release {release} of {}", self.namespace.path);
-        let published = ConfigEvent::Published { change, namespace, by, release, break_glass };
+
         // The proposed values already count towards the limits; the previous values take over that room.
-        let begun = rollout_event(self.namespace, namespace, by, stages);
-        let events: Vec<Event> = begun.into_iter().chain([event(published)]).chain(others).collect();
+        let mut events: Vec<Event> = Vec::new();
+        events.extend(rollout_event(self.namespace, namespace, by, stages));
+        events.push(event(ConfigEvent::Published { change, namespace, by, release, break_glass }));
+        events.extend(reopened);
         Ok(done(events, summary))
     }
 
@@ -392,17 +418,16 @@ impl ChangeContext<'_> {
             let summary = format!("waits for the rollout of release {}", rollout.release);
             return done(Vec::new(), summary);
         }
-        let publish = || {
-            self.may_publish(schedule.by)?;
-            self.released(schedule.by, None, &self.policy.stages)
-        };
-        match publish() {
+
+        let by = schedule.by;
+        let outcome = self.may_publish(by).and_then(|()| self.release(by, None, &self.policy.stages));
+        match outcome {
             Ok(published) => published,
             // The publication is retried shortly, and continues with the remaining schemas.
             Err(why) if why.is_undecided() => done(Vec::new(), "waits until schemas are read"),
             Err(why) => {
                 let change = self.id;
-                let namespace = self.at();
+                let namespace = self.namespace_id();
                 let why = Arc::from(why.to_string());
                 one_event(
                     ConfigEvent::Suspended { change, namespace, why },

@@ -16,7 +16,7 @@ use super::{Author, ConfigCommand, ConfigEvent, ConfigRefusal};
 use crate::{
     decide::{Context, Decision, Rejection, at_most, done, missing, user_of},
     event::{Actor, Event},
-    state::{Change, Entry, Namespace, State},
+    state::{Change, Namespace, State},
 };
 use holdfast_types::{ChangeId, ConfigKey, EventId, NamespaceId, ValueKind, limits};
 use namespace::NewNamespace;
@@ -40,10 +40,14 @@ pub(crate) fn decide(
 ) -> Result<Decision, Rejection> {
     match command {
         ConfigCommand::CreateNamespace { org, path, inherits, description, settings, writers } => {
-            let org = *org;
-            let inherits = *inherits;
-            let writers = writers.as_ref();
-            let new = NewNamespace { org, path, inherits, description, settings, writers };
+            let new = NewNamespace {
+                org: *org,
+                path,
+                inherits: *inherits,
+                description,
+                settings,
+                writers: writers.as_ref(),
+            };
             namespace::create(state, new, context)
         }
         ConfigCommand::SetNamespace { namespace, change } => namespace::set(state, *namespace, change),
@@ -54,6 +58,7 @@ pub(crate) fn decide(
             check_unchanged(find_namespace(state, *namespace)?, expect.as_deref())?;
             schema::set(state, *namespace, schema.as_ref(), forced.as_ref())
         }
+
         ConfigCommand::Write { namespace, edits, note } => {
             release::write(state, *namespace, DirectWrite { edits, note, stages: None }, context)
         }
@@ -65,6 +70,7 @@ pub(crate) fn decide(
             release::check_versions(state, *namespace, versions)?;
             decide(state, write, context)
         }
+
         ConfigCommand::SetStages { namespace, stages, expect } => {
             check_unchanged(find_namespace(state, *namespace)?, expect.as_deref())?;
             rollouts::set(state, *namespace, stages.as_ref())
@@ -72,6 +78,7 @@ pub(crate) fn decide(
         ConfigCommand::Rollout { namespace, release, step } => {
             rollouts::step(state, *namespace, *release, step, context)
         }
+
         ConfigCommand::Draft { namespace, title, edits } => {
             change::draft(state, *namespace, title, edits, context)
         }
@@ -99,11 +106,14 @@ fn reveal(
 ) -> Result<Decision, Rejection> {
     let SecretRef { from, key, version } = secret;
     let requested = find_namespace(state, namespace)?;
-    let is_secret = |entry: &Entry| entry.value().is_some_and(|value| value.kind == ValueKind::Secret);
-    let found = state.config.effective(from, key);
-    if !found.is_some_and(|(id, entry)| id == from && is_secret(entry) && version <= entry.version) {
+    let exists = state.config.effective(from, key).is_some_and(|(owner, entry)| {
+        let is_secret = entry.value().is_some_and(|value| value.kind == ValueKind::Secret);
+        owner == from && is_secret && version <= entry.version
+    });
+    if !exists {
         return Err(missing(format!("secret {key} of {}", requested.path)));
     }
+
     let by = author_of(state, context.actor);
     let summary = format!("revealed {key} of {}", requested.path);
     Ok(one_event(ConfigEvent::Revealed { namespace: from, by, key: key.clone(), version }, summary))
@@ -135,12 +145,12 @@ fn find_namespace(state: &State, id: NamespaceId) -> Result<&Arc<Namespace>, Rej
 }
 
 /// Checks that the namespace was last changed by one of the expected events.
-fn check_unchanged(found: &Namespace, expect: Option<&[EventId]>) -> Result<(), Rejection> {
-    if expect.is_none_or(|seen| seen.contains(&found.changed)) {
+fn check_unchanged(record: &Namespace, expect: Option<&[EventId]>) -> Result<(), Rejection> {
+    if expect.is_none_or(|seen| seen.contains(&record.changed)) {
         return Ok(());
     }
-    let what = found.path.to_string();
-    let event = Some(found.changed);
+    let what = record.path.to_string();
+    let event = Some(record.changed);
     Err(ConfigRefusal::OtherState { what, event }.into())
 }
 

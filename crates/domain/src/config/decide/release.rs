@@ -32,56 +32,62 @@ pub(super) fn write(
     context: &Context,
 ) -> Result<Decision, Rejection> {
     let DirectWrite { edits, note, stages } = write;
-    let found = find_namespace(state, namespace)?;
+    let record = find_namespace(state, namespace)?;
     check_length("a note", note, limits::CONFIG_COMMENT_BYTES)?;
+
     let policy = state.config.policy(namespace);
     require_writer(state, &policy, namespace, "write values", context)?;
     if !policy.direct {
-        return Err(ConfigRefusal::ReviewOnly { path: found.path.clone() }.into());
+        return Err(ConfigRefusal::ReviewOnly { path: record.path.clone() }.into());
     }
-    let mut edits = prepare_edits(state, namespace, found, edits)?;
-    edits.retain(|edit| changes_something(found.entries.get(&edit.key), &edit.put));
+
+    let mut edits = prepare_edits(state, namespace, record, edits)?;
+    edits.retain(|edit| changes_something(record.entries.get(&edit.key), &edit.put));
     if edits.is_empty() {
         return Ok(done(Vec::new(), "nothing to change"));
     }
+
     let by = author_of(state, context.actor);
-    let release = found.release + 1;
-    let borrowed: Vec<&VersionedEdit> = edits.iter().collect();
-    let others = may_release(state, namespace, &borrowed, None)?;
-    let begun = rollout_event(found, namespace, by, stages.unwrap_or(&policy.stages));
-    if begun.is_some() {
+    let borrowed_edits: Vec<&VersionedEdit> = edits.iter().collect();
+    let reopened = may_release(state, namespace, &borrowed_edits, None)?;
+    let rollout_started = rollout_event(record, namespace, by, stages.unwrap_or(&policy.stages));
+    if rollout_started.is_some() {
         // The older values are kept until all clients have the new ones.
-        has_room(state, found, edits.iter().map(VersionedEdit::size).sum())?;
+        check_org_room(state, record, edits.iter().map(VersionedEdit::size).sum())?;
     }
-    let summary = match &edits[..] {
+
+    let release = record.release + 1;
+    let action = match &edits[..] {
         [VersionedEdit { key, base, put: Put::Set(_) }] => format!("set {key} to version {}", base + 1),
         [VersionedEdit { key, .. }] => format!("deleted {key}"),
         several => format!("wrote {} keys", several.len()),
     };
-    let summary = format!("{summary}: release {release} of {}", found.path);
-    let written = ConfigEvent::Written { namespace, by, release, edits, note: note.clone() };
-    Ok(done(begun.into_iter().chain([event(written)]).chain(others).collect(), summary))
+    let summary = format!("{action}: release {release} of {}", record.path);
+
+    let mut events = Vec::from_iter(rollout_started);
+    events.push(event(ConfigEvent::Written { namespace, by, release, edits, note: note.clone() }));
+    events.extend(reopened);
+    Ok(done(events, summary))
 }
 
 /// Bases the edits on the current versions, and checks each one.
 pub(super) fn prepare_edits(
     state: &State,
     namespace: NamespaceId,
-    found: &Namespace,
+    record: &Namespace,
     edits: &[Edit],
 ) -> Result<Vec<VersionedEdit>, Rejection> {
     at_most("keys of one change", edits.len() as u64, limits::CONFIG_KEYS_PER_WRITE_MAX as u64)?;
-    let mut seen = BTreeSet::new();
+
+    let mut keys = BTreeSet::new();
     let mut mismatches = Vec::new();
-    let mut based = Vec::with_capacity(edits.len());
-    let mut bytes = 0;
+    let mut versioned_edits = Vec::with_capacity(edits.len());
     for Edit { key, put, expect } in edits {
-        if !seen.insert(key) {
+        if !keys.insert(key) {
             return Err(Rejection::Invalid { what: format!("the key {key}"), why: "is given twice" });
         }
-        let base = found.entries.get(key).map_or(0, |entry| entry.version);
         match expect {
-            Some(Expect::Version(wanted)) => mismatches.extend(version_mismatch(found, key, *wanted)),
+            Some(Expect::Version(wanted)) => mismatches.extend(version_mismatch(record, key, *wanted)),
             None => {}
             Some(expect) => check_expected(state, namespace, key, expect)?,
         }
@@ -89,14 +95,24 @@ pub(super) fn prepare_edits(
             Put::Set(value) => {
                 value.check().map_err(|why| ConfigRefusal::InvalidValue { key: key.clone(), why })?
             }
-            Put::Delete | Put::Inherit => check_exists(state, found, key)?,
+            Put::Delete | Put::Inherit => check_exists(state, record, key)?,
         }
-        let edit = VersionedEdit { key: key.clone(), base, put: put.clone() };
-        bytes += edit.size();
-        based.push(edit);
+
+        let base = current_version(record, key);
+        versioned_edits.push(VersionedEdit { key: key.clone(), base, put: put.clone() });
     }
+
+    let bytes: u64 = versioned_edits.iter().map(VersionedEdit::size).sum();
     at_most("bytes of the values of one change", bytes, limits::CONFIG_CHANGE_BYTES as u64)?;
-    if mismatches.is_empty() { Ok(based) } else { Err(ConfigRefusal::Versions(mismatches).into()) }
+    if !mismatches.is_empty() {
+        return Err(ConfigRefusal::Versions(mismatches).into());
+    }
+    Ok(versioned_edits)
+}
+
+/// The version of a key in a namespace; zero if it never had one.
+fn current_version(namespace: &Namespace, key: &ConfigKey) -> u32 {
+    namespace.entries.get(key).map_or(0, |entry| entry.version)
 }
 
 /// Keys that are compared and not written are in these versions.
@@ -105,20 +121,23 @@ pub(super) fn check_versions(
     namespace: NamespaceId,
     versions: &[(ConfigKey, u32)],
 ) -> Result<(), Rejection> {
-    let found = find_namespace(state, namespace)?;
+    let record = find_namespace(state, namespace)?;
     at_most("keys in one comparison", versions.len() as u64, limits::CONFIG_KEYS_PER_WRITE_MAX as u64)?;
-    let others = versions.iter().filter_map(|(key, wanted)| version_mismatch(found, key, *wanted));
-    let mismatches: Vec<Mismatch> = others.collect();
+    let mismatches: Vec<Mismatch> =
+        versions.iter().filter_map(|(key, wanted)| version_mismatch(record, key, *wanted)).collect();
     if mismatches.is_empty() { Ok(()) } else { Err(ConfigRefusal::Versions(mismatches).into()) }
 }
 
 /// The version of a key, if it differs from the expected one.
-fn version_mismatch(found: &Namespace, key: &ConfigKey, wanted: u32) -> Option<Mismatch> {
-    let entry = found.entries.get(key);
-    let version = entry.map_or(0, |entry| entry.version);
+fn version_mismatch(record: &Namespace, key: &ConfigKey, wanted: u32) -> Option<Mismatch> {
+    let version = current_version(record, key);
+    let has_value = record.entries.get(key).is_some_and(|entry| entry.value().is_some());
+
     // Expecting version zero means expecting no value.
-    let is_met = wanted == version || wanted == 0 && entry.is_none_or(|entry| entry.value().is_none());
-    (!is_met).then(|| Mismatch { key: key.clone(), wanted, found: version })
+    if wanted == version || (wanted == 0 && !has_value) {
+        return None;
+    }
+    Some(Mismatch { key: key.clone(), wanted, found: version })
 }
 
 /// Checks that the effective value is the expected one.
@@ -138,12 +157,13 @@ fn check_expected(
 }
 
 /// A key that is deleted was there, or is inherited.
-fn check_exists(state: &State, found: &Namespace, key: &ConfigKey) -> Result<(), Rejection> {
-    let inherited = || found.parent.is_some_and(|parent| state.config.exists_for_all_readers(parent, key));
-    if found.entries.contains_key(key) || inherited() {
+fn check_exists(state: &State, record: &Namespace, key: &ConfigKey) -> Result<(), Rejection> {
+    if record.entries.contains_key(key)
+        || record.parent.is_some_and(|parent| state.config.exists_for_all_readers(parent, key))
+    {
         Ok(())
     } else {
-        Err(missing(format!("key {key} of {}", found.path)))
+        Err(missing(format!("key {key} of {}", record.path)))
     }
 }
 
@@ -159,14 +179,17 @@ fn changes_something(entry: Option<&Entry>, put: &Put) -> bool {
 
 /// The edits whose base version is no longer current.
 pub(super) fn outdated<'e>(
-    found: &Namespace,
+    record: &Namespace,
     edits: impl Iterator<Item = &'e VersionedEdit>,
 ) -> Vec<Mismatch> {
-    let version = |key| found.entries.get(key).map_or(0, |entry: &Entry| entry.version);
-    let stale = edits.filter(|edit| version(&edit.key) != edit.base);
-    stale
-        .map(|edit| Mismatch { key: edit.key.clone(), wanted: edit.base, found: version(&edit.key) })
-        .collect()
+    let mut mismatches = Vec::new();
+    for edit in edits {
+        let version = current_version(record, &edit.key);
+        if version != edit.base {
+            mismatches.push(Mismatch { key: edit.key.clone(), wanted: edit.base, found: version });
+        }
+    }
+    mismatches
 }
 
 /// Checks these edits against limits and schemas. Returns the events for other changes that are based on the same keys.
@@ -176,23 +199,31 @@ pub(super) fn may_release(
     edits: &[&VersionedEdit],
     own: Option<ChangeId>,
 ) -> Result<Vec<Event>, Rejection> {
-    let found = find_namespace(state, namespace)?;
-    if let Some(rollout) = &found.rollout {
-        let path = found.path.clone();
+    let record = find_namespace(state, namespace)?;
+    if let Some(rollout) = &record.rollout {
+        let path = record.path.clone();
         let release = rollout.release;
         return Err(ConfigRefusal::GoesOut { path, release }.into());
     }
-    fits(state, namespace, found, edits, own)?;
+    check_limits(state, namespace, record, edits, own)?;
     schema::check(state, namespace, edits)?;
-    Ok(reopened(state, namespace, found.release + 1, edits, own))
+    Ok(reopened(state, namespace, record.release + 1, edits, own))
 }
 
 /// Checks that an org has room for this many more bytes.
-pub(super) fn has_room(state: &State, found: &Namespace, more: u64) -> Result<(), Rejection> {
-    let used = state.config.usage.get(&found.org).map_or(0, |usage| usage.bytes);
-    let size = |namespace: &Namespace| namespace.bytes + namespace.schema_bytes();
-    let max = CONFIG_ORG_BYTES.bytes();
-    check_share(state, (found.org, &found.path), "bytes of values and schemas", (used, more, max), size)
+pub(super) fn check_org_room(state: &State, record: &Namespace, more: u64) -> Result<(), Rejection> {
+    let used = state.config.usage.get(&record.org).map_or(0, |usage| usage.bytes);
+    let usage = OrgUsage { used, more, max: CONFIG_ORG_BYTES.bytes() };
+    check_share(state, (record.org, &record.path), "bytes of values and schemas", usage, |namespace| {
+        namespace.bytes + namespace.schema_bytes()
+    })
+}
+
+/// How much an org uses of one limit, and how much a command adds.
+pub(super) struct OrgUsage {
+    pub(super) used: u64,
+    pub(super) more: u64,
+    pub(super) max: u64,
 }
 
 /// Checks a limit of an org. Once half is used, the namespaces under one top-level name have a share of it.
@@ -200,35 +231,51 @@ pub(super) fn check_share(
     state: &State,
     (org, path): (OrgId, &NamespacePath),
     what: &str,
-    (used, more, max): (u64, u64, u64),
+    usage: OrgUsage,
     size: impl Fn(&Namespace) -> u64,
 ) -> Result<(), Rejection> {
+    let OrgUsage { used, more, max } = usage;
     at_most(format!("{what} of an org"), used + more, max)?;
     if more == 0 || used + more <= max / 2 {
         return Ok(());
     }
-    let top = |path: &NamespacePath| path.as_str().split('/').next().unwrap_or_default().to_owned();
-    let own = top(path);
-    let all = state.config.paths.iter().filter(|((of, path), _)| *of == org && top(path) == own);
-    let held: u64 = all.filter_map(|(_, id)| state.config.namespaces.get(id)).map(|found| size(found)).sum();
-    at_most(format!("{what} under {own}"), held + more, share(held, max.saturating_sub(used)))
+
+    let top = top_level_name(path);
+    let mut held = 0;
+    for ((other_org, other_path), id) in &state.config.paths {
+        if *other_org == org
+            && top_level_name(other_path) == top
+            && let Some(namespace) = state.config.namespaces.get(id)
+        {
+            held += size(namespace);
+        }
+    }
+    at_most(format!("{what} under {top}"), held + more, share(held, max.saturating_sub(used)))
+}
+
+fn top_level_name(path: &NamespacePath) -> &str {
+    path.as_str().split('/').next().unwrap_or_default()
 }
 
 /// Whether a namespace and its org have room for these edits.
-fn fits(
+fn check_limits(
     state: &State,
     namespace: NamespaceId,
-    found: &Namespace,
+    record: &Namespace,
     edits: &[&VersionedEdit],
     own: Option<ChangeId>,
 ) -> Result<(), Rejection> {
     let policy = state.config.policy(namespace);
-    let mut values = found.values;
-    let mut bytes = found.bytes;
-    let mut keys = found.entries.len();
+
+    // Count what the namespace would hold after the edits.
+    let mut values = record.values;
+    let mut bytes = record.bytes;
+    let mut keys = record.entries.len();
     for edit in edits {
-        let entry = found.entries.get(&edit.key);
-        keys += usize::from(entry.is_none());
+        let entry = record.entries.get(&edit.key);
+        if entry.is_none() {
+            keys += 1;
+        }
         if let Some(old) = entry.and_then(Entry::value) {
             values -= 1;
             bytes -= old.size();
@@ -238,19 +285,22 @@ fn fits(
             bytes += value.size();
         }
     }
+
     // A reduction is always allowed, even above the limit.
-    if values > found.values {
-        at_most(format!("values of {}", found.path), u64::from(values), u64::from(policy.entries))?;
+    if values > record.values {
+        at_most(format!("values of {}", record.path), u64::from(values), u64::from(policy.entries))?;
     }
     at_most(
-        format!("current and deleted keys of {}", found.path),
+        format!("current and deleted keys of {}", record.path),
         keys as u64,
         limits::CONFIG_LIFETIME_KEYS_MAX as u64,
     )?;
-    if bytes > found.bytes {
-        at_most(format!("bytes of values of {}", found.path), bytes, policy.bytes)?;
+    if bytes > record.bytes {
+        at_most(format!("bytes of values of {}", record.path), bytes, policy.bytes)?;
+
+        // The values of a change have counted towards the org's limit since they were proposed.
         let proposed = own.and_then(|id| state.config.changes.get(&id)).map_or(0, |change| change.bytes);
-        has_room(state, found, (bytes - found.bytes).saturating_sub(proposed))?;
+        check_org_room(state, record, (bytes - record.bytes).saturating_sub(proposed))?;
     }
     Ok(())
 }
@@ -263,15 +313,18 @@ pub(super) fn reopened(
     edits: &[&VersionedEdit],
     own: Option<ChangeId>,
 ) -> Vec<Event> {
-    let touching = |key| state.config.touching(namespace, key).filter(|id| Some(*id) != own);
-    let ids: BTreeSet<ChangeId> = edits.iter().flat_map(|edit| touching(&edit.key)).collect();
-    let reviewed =
-        |id: &ChangeId| state.config.changes.get(id).is_some_and(|change| change.stage.is_reviewed());
-    let reopen = |change: ChangeId| {
-        let proposed = state.config.changes.get(&change).map(|change| &change.edits);
-        let moved = edits.iter().filter(|edit| proposed.is_some_and(|all| all.contains_key(&edit.key)));
-        let keys = moved.map(|edit| edit.key.clone()).collect();
-        event(ConfigEvent::Reopened { change, namespace, release, keys })
-    };
-    ids.into_iter().filter(reviewed).map(reopen).collect()
+    let overlapping: BTreeSet<ChangeId> =
+        edits.iter().flat_map(|edit| state.config.touching(namespace, &edit.key)).collect();
+
+    let mut events = Vec::new();
+    for id in overlapping {
+        let Some(change) = state.config.changes.get(&id) else { continue };
+        if Some(id) == own || !change.stage.is_reviewed() {
+            continue;
+        }
+        let shared_edits = edits.iter().filter(|edit| change.edits.contains_key(&edit.key));
+        let keys = shared_edits.map(|edit| edit.key.clone()).collect();
+        events.push(event(ConfigEvent::Reopened { change: id, namespace, release, keys }));
+    }
+    events
 }

@@ -38,13 +38,14 @@ pub fn can_approve(state: &State, change: &Change, actor: Actor, now: Timestamp)
 
 /// How many approvals of a change count now: those of users who could still give one.
 pub(super) fn approved(state: &State, policy: &Policy, change: &Change, now: Timestamp) -> u8 {
-    let counts = |by: Author| is_reviewer(state, policy, by, now) && may_approve(policy, change, by);
-    change.approvals.iter().filter(|approval| counts(approval.by)).count() as u8
+    let approvers = change.approvals.iter().map(|approval| approval.by);
+    approvers.filter(|by| is_reviewer(state, policy, *by, now) && may_approve(policy, change, *by)).count()
+        as u8
 }
 
 /// Whether an approval by `by` counts, provided that it is a reviewer.
 pub(super) fn may_approve(policy: &Policy, change: &Change, by: Author) -> bool {
-    !policy.four_eyes || matches!(by, Author::Person(_)) && !change.writers.contains(&by)
+    !policy.four_eyes || (matches!(by, Author::Person(_)) && !change.writers.contains(&by))
 }
 
 /// Whether `by` is a reviewer.
@@ -66,18 +67,21 @@ fn is_one_of(
     by: Author,
     now: Timestamp,
 ) -> bool {
-    let (actor, is_valid, is_named) = match by {
-        Author::Person(id) => (
-            Actor::Person(id),
-            state.people.get(&id).is_some_and(Person::is_present),
-            group.people.contains(&id),
-        ),
-        Author::Token(id) => {
-            (Actor::Token(id), state.tokens.get(&id).is_some_and(|token| token.lives(now)), false)
+    match by {
+        Author::Person(id) => {
+            let is_present = state.people.get(&id).is_some_and(Person::is_present);
+            let is_named = group.people.contains(&id);
+            is_present
+                && has_role(state, policy, Actor::Person(id), |role| {
+                    group.has(role) || (is_named && named.contains(&role))
+                })
         }
-        Author::Platform => return false,
-    };
-    is_valid && has_role(state, policy, actor, |role| group.has(role) || is_named && named.contains(&role))
+        Author::Token(id) => {
+            let is_valid = state.tokens.get(&id).is_some_and(|token| token.lives(now));
+            is_valid && has_role(state, policy, Actor::Token(id), |role| group.has(role))
+        }
+        Author::Platform => false,
+    }
 }
 
 fn has_role(state: &State, policy: &Policy, actor: Actor, fits: impl Fn(Role) -> bool) -> bool {
@@ -87,9 +91,11 @@ fn has_role(state: &State, policy: &Policy, actor: Actor, fits: impl Fn(Role) ->
 /// Whether the caller is a writer, with the rights of its token.
 pub(super) fn caller_is_writer(state: &State, policy: &Policy, context: &Context) -> bool {
     let Context { actor, now, .. } = *context;
-    actor == Actor::System
-        || caller_is_one_of(state, policy, &policy.writers, actor)
-            && is_writer(state, policy, author_of(state, actor), now)
+    if actor == Actor::System {
+        return true;
+    }
+    caller_is_one_of(state, policy, &policy.writers, actor)
+        && is_writer(state, policy, author_of(state, actor), now)
 }
 
 /// Rejects a caller who is not a writer.
@@ -120,9 +126,15 @@ fn caller_is_reviewer(state: &State, policy: &Policy, actor: Actor, now: Timesta
 
 /// Whether the caller is one of these. A token with a lower role than its user counts with its own role.
 fn caller_is_one_of(state: &State, policy: &Policy, group: &Reviewers, actor: Actor) -> bool {
-    let whole = |id| state.people.get(&id).map(|person| person.role) == state.role_of(actor);
-    let named = actor_person(state, actor).is_some_and(|id| group.people.contains(&id) && whole(id));
-    named || has_role(state, policy, actor, |role| group.has(role))
+    if let Some(id) = actor_person(state, actor)
+        && group.people.contains(&id)
+    {
+        let role_of_user = state.people.get(&id).map(|person| person.role);
+        if role_of_user == state.role_of(actor) {
+            return true;
+        }
+    }
+    has_role(state, policy, actor, |role| group.has(role))
 }
 
 /// Rejects a caller who is not a reviewer.
@@ -141,11 +153,10 @@ pub(super) fn require_reviewer(
 }
 
 fn names_of(state: &State, group: &Reviewers) -> String {
-    let roles = group.roles.iter().map(|role| format!("the role {role}"));
-    let name = |person: &Person| person.name.to_string();
-    let people = group.people.iter().filter_map(|id| state.people.get(id).map(name));
-    let all: Vec<String> = roles.chain(people).collect();
-    all.join(", ")
+    let mut names: Vec<String> = group.roles.iter().map(|role| format!("the role {role}")).collect();
+    let people = group.people.iter().filter_map(|id| state.people.get(id));
+    names.extend(people.map(|person| person.name.to_string()));
+    names.join(", ")
 }
 
 impl Reviewers {

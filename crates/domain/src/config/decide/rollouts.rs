@@ -9,21 +9,23 @@ use crate::{
     config::{Author, ConfigEvent, ConfigRefusal, Put, RolloutStep, VersionedEdit},
     decide::{Context, Decision, Rejection, conflict, done},
     event::{Actor, Event},
-    state::{Change, Namespace, Rollout, State},
+    state::{Namespace, Rollout, State},
 };
 use holdfast_types::{NamespaceId, Stages, Timestamp, limits};
 use std::sync::Arc;
 
 /// The event that precedes a staged release.
 pub(super) fn rollout_event(
-    found: &Namespace,
+    record: &Namespace,
     namespace: NamespaceId,
     by: Author,
     stages: &Stages,
 ) -> Option<Event> {
-    let release = found.release + 1;
-    let stages = stages.clone();
-    (!stages.is_empty()).then(|| event(ConfigEvent::RolloutStarted { namespace, by, release, stages }))
+    if stages.is_empty() {
+        return None;
+    }
+    let release = record.release + 1;
+    Some(event(ConfigEvent::RolloutStarted { namespace, by, release, stages: stages.clone() }))
 }
 
 /// Says how the releases of a namespace go out.
@@ -32,8 +34,8 @@ pub(super) fn set(
     namespace: NamespaceId,
     stages: Option<&Stages>,
 ) -> Result<Decision, Rejection> {
-    let found = find_namespace(state, namespace)?;
-    if found.stages.as_ref() == stages {
+    let record = find_namespace(state, namespace)?;
+    if record.stages.as_ref() == stages {
         return Ok(done(Vec::new(), "nothing to change"));
     }
     let how = match stages {
@@ -41,7 +43,7 @@ pub(super) fn set(
         Some(stages) if stages.is_empty() => "to all clients at once".to_owned(),
         Some(stages) => format!("in stages: {stages}"),
     };
-    let summary = format!("releases of {} roll out {how}", found.path);
+    let summary = format!("releases of {} roll out {how}", record.path);
     Ok(one_event(ConfigEvent::StagesSet { namespace, stages: stages.cloned() }, summary))
 }
 
@@ -53,24 +55,27 @@ pub(super) fn step(
     step: &RolloutStep,
     context: &Context,
 ) -> Result<Decision, Rejection> {
-    let found = find_namespace(state, namespace)?;
-    let nothing = || ConfigRefusal::NothingGoesOut { path: found.path.clone() };
-    let rollout = found.rollout.as_deref().ok_or_else(nothing)?;
+    let record = find_namespace(state, namespace)?;
+    let Some(rollout) = record.rollout.as_deref() else {
+        return Err(ConfigRefusal::NothingGoesOut { path: record.path.clone() }.into());
+    };
     if rollout.release != release {
-        return Err(stage_mismatch(found, rollout, format!("release {release}")));
+        return Err(stage_mismatch(record, rollout, format!("release {release}")));
     }
-    let policy = state.config.policy(namespace);
-    let writes = policy.direct && caller_is_writer(state, &policy, context);
+
     // During a rollout nothing else can be published, not even by break-glass. So operators may pause or
     // abort it without a review: no client gets new values by that.
+    let policy = state.config.policy(namespace);
     let is_stop = matches!(step, RolloutStep::Pause { .. } | RolloutStep::Abort { .. });
-    let stops = is_stop && caller_is_operator(state, &policy, context.actor);
-    if context.actor != Actor::System && !writes && !stops {
+    let is_stop_by_operator = is_stop && caller_is_operator(state, &policy, context.actor);
+    let may_write_directly = policy.direct && caller_is_writer(state, &policy, context);
+    if context.actor != Actor::System && !may_write_directly && !is_stop_by_operator {
         require_reviewer(state, &policy, namespace, "control rollouts", context)?;
     }
+
     let by = author_of(state, context.actor);
-    let path = &found.path;
-    let active = ActiveRollout { namespace, found, rollout };
+    let path = &record.path;
+    let active = ActiveRollout { namespace, record, rollout };
     match step {
         RolloutStep::Promote { stage } => promote(active, *stage, by),
         RolloutStep::Finish => {
@@ -97,31 +102,33 @@ pub(super) fn step(
     }
 }
 
-fn stage_mismatch(found: &Namespace, rollout: &Rollout, seen: String) -> Rejection {
+fn stage_mismatch(record: &Namespace, rollout: &Rollout, seen: String) -> Rejection {
     let now = format!("stage {} of release {}", rollout.stage + 1, rollout.release);
-    ConfigRefusal::OtherStage { path: found.path.clone(), seen, now }.into()
+    ConfigRefusal::OtherStage { path: record.path.clone(), seen, now }.into()
 }
 
 /// A rollout in progress, with its namespace.
 struct ActiveRollout<'a> {
     namespace: NamespaceId,
-    found: &'a Namespace,
+    record: &'a Namespace,
     rollout: &'a Rollout,
 }
 
 fn promote(active: ActiveRollout<'_>, seen: u8, by: Author) -> Result<Decision, Rejection> {
-    let ActiveRollout { namespace, found, rollout } = active;
+    let ActiveRollout { namespace, record, rollout } = active;
     let release = rollout.release;
-    let path = &found.path;
+    let path = &record.path;
     if rollout.stage != seen {
         let seen = format!("stage {} of release {release}", u32::from(seen) + 1);
-        return Err(stage_mismatch(found, rollout, seen));
+        return Err(stage_mismatch(record, rollout, seen));
     }
+
     // The platform never overrides a pause.
     if by == Author::Platform && rollout.paused.is_some() {
         let what = format!("release {release} of {path}");
         return Err(conflict(what, "paused", "be promoted by the platform"));
     }
+
     let stage = rollout.stage + 1;
     if usize::from(stage) >= rollout.stages.as_slice().len() {
         let finished = ConfigEvent::RolloutFinished { namespace, by, release };
@@ -133,30 +140,36 @@ fn promote(active: ActiveRollout<'_>, seen: u8, by: Author) -> Result<Decision, 
 
 /// An abort skips limits and schemas: the previous values satisfied them.
 fn abort(state: &State, active: ActiveRollout<'_>, why: &Arc<str>, by: Author, now: Timestamp) -> Decision {
-    let ActiveRollout { namespace, found, rollout } = active;
-    let release = found.release + 1;
-    let edits: Vec<VersionedEdit> = (rollout.before.keys())
-        .map(|key| VersionedEdit { key: key.clone(), base: 0, put: Put::Inherit })
-        .collect();
-    let others = reopened(state, namespace, release, &edits.iter().collect::<Vec<_>>(), None);
+    let ActiveRollout { namespace, record, rollout } = active;
+    let release = record.release + 1;
     let keys = rollout.before.keys().cloned().collect();
-    let aborted = ConfigEvent::RolloutAborted { namespace, by, release, keys, why: why.clone() };
-    let summary = format!(
-        "aborted release {} of {}: release {release} restores the previous values",
-        rollout.release, found.path
-    );
+    let mut events =
+        vec![event(ConfigEvent::RolloutAborted { namespace, by, release, keys, why: why.clone() })];
+
+    // Only the keys of these edits matter.
+    let mut edits = Vec::new();
+    for key in rollout.before.keys() {
+        edits.push(VersionedEdit { key: key.clone(), base: 0, put: Put::Inherit });
+    }
+    let borrowed_edits: Vec<&VersionedEdit> = edits.iter().collect();
+    events.extend(reopened(state, namespace, release, &borrowed_edits, None));
+
     // Changes scheduled to follow the aborted release are suspended until a user looks at them.
-    let release = rollout.release;
-    let reason = format!(
-        "release {release}, which it waited for, was aborted: publish the change or schedule it again"
-    );
-    let reason: Arc<str> = reason.into();
-    let waits = |change: &Change| {
+    let aborted = rollout.release;
+    let reason: Arc<str> = format!(
+        "release {aborted}, which it waited for, was aborted: publish the change or schedule it again"
+    )
+    .into();
+    for (id, change) in state.config.open_of(namespace) {
         let is_reopened = change.edits.keys().any(|key| rollout.before.contains_key(key));
-        !is_reopened && state.config.blocking_rollout(change, now).is_some()
-    };
-    let waiting = state.config.open_of(namespace).filter(|(_, change)| waits(change));
-    let suspended =
-        waiting.map(|(change, _)| event(ConfigEvent::Suspended { change, namespace, why: reason.clone() }));
-    done(std::iter::once(event(aborted)).chain(others).chain(suspended).collect(), summary)
+        if !is_reopened && state.config.blocking_rollout(change, now).is_some() {
+            events.push(event(ConfigEvent::Suspended { change: id, namespace, why: reason.clone() }));
+        }
+    }
+
+    let summary = format!(
+        "aborted release {aborted} of {}: release {release} restores the previous values",
+        record.path
+    );
+    done(events, summary)
 }

@@ -2,7 +2,7 @@
 
 use super::{
     CONFIG_REQUIRED_CHECKS_MAX, CONFIG_SCHEMA_COMPILE_BYTES, CONFIG_SCHEMA_TOTAL_STEPS, find_namespace,
-    one_event, release::has_room,
+    one_event, release::check_org_room,
 };
 use crate::{
     config::{ConfigEvent, ConfigRefusal, Put, Schema, Value, VersionedEdit},
@@ -29,13 +29,19 @@ pub(crate) struct SchemaViolation {
     pub(crate) why: String,
 }
 
+impl SchemaViolation {
+    fn new(path: &NamespacePath, key: &ConfigKey, why: String) -> Self {
+        Self { location: format!("{path} {key}"), why }
+    }
+}
+
 impl Content {
     /// Lists the values that a schema would reject.
     pub fn of_schema(state: &State, id: NamespaceId, schema: &Schema) -> Self {
         let mut content = Self::default();
-        find_violations(&state.config, id, schema)
-            .into_iter()
-            .for_each(|violation| content.add(violation.location, violation.why));
+        for violation in find_violations(&state.config, id, schema) {
+            content.add(violation.location, violation.why);
+        }
         content
     }
 }
@@ -47,34 +53,37 @@ pub(super) fn set(
     text: Option<&Arc<str>>,
     forced: Option<&(Content, Confirmed)>,
 ) -> Result<Decision, Rejection> {
-    let found = find_namespace(state, namespace)?;
-    if found.schema.as_ref().map(|(schema, _)| schema.text()) == text {
+    let record = find_namespace(state, namespace)?;
+    if record.schema.as_ref().map(|(schema, _)| schema.text()) == text {
         return Ok(done(Vec::new(), "nothing to change"));
     }
-    let own = text.map(Schema::parse).transpose().map_err(ConfigRefusal::InvalidSchema)?;
-    let more = text.map_or(0, |text| text.len() as u64).saturating_sub(found.schema_bytes());
-    if more > 0 {
-        has_room(state, found, more)?;
+
+    let own_schema = text.map(Schema::parse).transpose().map_err(ConfigRefusal::InvalidSchema)?;
+    let new_bytes = text.map_or(0, |text| text.len() as u64);
+    if new_bytes > record.schema_bytes() {
+        check_org_room(state, record, new_bytes - record.schema_bytes())?;
     }
-    let above = || Some(state.config.schema(found.parent?)?.1);
-    let confirmed = match (own.as_ref().or_else(above), forced) {
-        (None, _) => None,
-        (Some(schema), Some((shown, given))) => {
-            given.check()?;
+
+    // The present values must satisfy the schema that will apply, unless the user has confirmed their violations.
+    let inherited_schema =
+        record.parent.and_then(|parent| state.config.schema(parent)).map(|(_, schema)| schema);
+    let mut confirmed = None;
+    if let Some(schema) = own_schema.as_ref().or(inherited_schema) {
+        if let Some((shown, confirmation)) = forced {
+            confirmation.check()?;
             Content::of_schema(state, namespace, schema).unchanged_since(shown)?;
-            Some(given.clone())
-        }
-        (Some(schema), None) => {
+            confirmed = Some(confirmation.clone());
+        } else {
             let violations = find_violations(&state.config, namespace, schema);
             if !violations.is_empty() {
                 return Err(ConfigRefusal::Breaks { violations: listed(&violations) }.into());
             }
-            None
         }
-    };
+    }
+
     let summary = match text {
-        Some(_) => format!("set the schema of {}", found.path),
-        None => format!("removed the schema of {}", found.path),
+        Some(_) => format!("set the schema of {}", record.path),
+        None => format!("removed the schema of {}", record.path),
     };
     Ok(one_event(ConfigEvent::SchemaSet { namespace, schema: text.cloned(), confirmed }, summary))
 }
@@ -89,47 +98,62 @@ fn listed(violations: &[SchemaViolation]) -> String {
 /// Limited to what one response lists, plus a last entry that says there are more.
 fn find_violations(config: &Config, namespace: NamespaceId, schema: &Schema) -> Vec<SchemaViolation> {
     let mut violations = Vec::new();
-    let mut left = CONFIG_SCHEMA_VALUES;
+    let mut values_checked = 0;
+    let mut required_checked = 0;
     let mut work = 0;
-    let mut checked = 0;
-    let mut waiting = vec![namespace];
-    let and_more = |mut violations: Vec<SchemaViolation>, why: &str| {
-        violations.truncate(CONFIG_VIOLATIONS);
-        violations.push(SchemaViolation {
-            location: "and maybe more".into(),
-            why: format!("not all values were checked{why}"),
-        });
-        violations
-    };
-    while let Some(id) = waiting.pop() {
-        let Some(found) = config.namespaces.get(&id) else { continue };
-        let location = |key: &ConfigKey| format!("{} {key}", found.path);
+
+    let mut pending = vec![namespace];
+    while let Some(id) = pending.pop() {
+        let Some(record) = config.namespaces.get(&id) else { continue };
+
         // Inherited values pass through the first namespace, and are checked there.
-        let inherited = (id == namespace).then(|| config.inherited(id)).into_iter().flatten();
-        for (key, value) in found.held().chain(inherited.map(|(_, key, value)| (key, value))) {
+        let inherited = if id == namespace { Some(config.inherited(id)) } else { None };
+        let inherited_values = inherited.into_iter().flatten().map(|(_, key, value)| (key, value));
+        for (key, value) in record.held().chain(inherited_values) {
             work += schema.work(key, value);
-            let takes_long = work > CONFIG_SCHEMA_TOTAL_STEPS;
-            if takes_long || left == 0 || violations.len() >= CONFIG_VIOLATIONS {
-                return and_more(violations, if takes_long { " because it would take too long" } else { "" });
+            if work > CONFIG_SCHEMA_TOTAL_STEPS {
+                return cut_short(violations, " because it would take too long");
             }
-            left -= 1;
-            let violation = schema.against(key, value);
-            violations.extend(
-                violation.map(|violation| SchemaViolation { location: location(key), why: violation.why }),
-            );
+            if values_checked == CONFIG_SCHEMA_VALUES || violations.len() >= CONFIG_VIOLATIONS {
+                return cut_short(violations, "");
+            }
+
+            values_checked += 1;
+            if let Some(violation) = schema.against(key, value) {
+                violations.push(SchemaViolation::new(&record.path, key, violation.why));
+            }
         }
-        checked += schema.required().len() as u64;
-        if checked > CONFIG_REQUIRED_CHECKS_MAX {
-            return and_more(violations, "");
+
+        required_checked += schema.required().len() as u64;
+        if required_checked > CONFIG_REQUIRED_CHECKS_MAX {
+            return cut_short(violations, "");
         }
-        let missing = schema.required().iter().filter(|key| !config.exists_for_all_readers(id, key));
-        let why = || "it is required and has no value".to_owned();
-        violations.extend(missing.map(|key| SchemaViolation { location: location(key), why: why() }));
-        let of_own =
-            |child: &NamespaceId| config.namespaces.get(child).is_some_and(|own| own.schema.is_some());
-        waiting.extend(config.children_of(id).filter(|child| !of_own(child)));
+        for key in schema.required() {
+            if !config.exists_for_all_readers(id, key) {
+                let why = "it is required and has no value".to_owned();
+                violations.push(SchemaViolation::new(&record.path, key, why));
+            }
+        }
+
+        // A child with a schema of its own is not subject to this one.
+        for child in config.children_of(id) {
+            if config.namespaces.get(&child).is_none_or(|child| child.schema.is_none()) {
+                pending.push(child);
+            }
+        }
     }
+
     violations.truncate(CONFIG_VIOLATIONS);
+    violations
+}
+
+/// Ends a list of violations with an entry that says that the search gave up.
+fn cut_short(mut violations: Vec<SchemaViolation>, why: &str) -> Vec<SchemaViolation> {
+    violations.truncate(CONFIG_VIOLATIONS);
+    violations.push(SchemaViolation {
+        location: "and maybe more".into(),
+        why: format!("not all values were checked{why}"),
+    });
     violations
 }
 
@@ -141,8 +165,10 @@ fn affected_schemas(
 ) -> impl Iterator<Item = (NamespaceId, &NamespacePath, &Schema)> {
     let here = config.schema(namespace).map(|(owner, schema)| (namespace, owner, schema));
     let below = config.schemas_below(namespace).map(|(id, schema)| (id, id, schema));
-    let path = |owner: NamespaceId| config.namespaces.get(&owner).map(|found| &found.path);
-    here.into_iter().chain(below).filter_map(move |(id, owner, schema)| Some((id, path(owner)?, schema)))
+    here.into_iter().chain(below).filter_map(|(id, owner, schema)| {
+        let path = &config.namespaces.get(&owner)?.path;
+        Some((id, path, schema))
+    })
 }
 
 /// Checks a change of inheritance that results in `after`: no required value is lost, and newly visible values are
@@ -153,10 +179,15 @@ pub(super) fn allows_move(state: &State, after: &Config, namespace: NamespaceId)
     }
     check_required(state, after, namespace, None)?;
     check_new_schema(state, after, namespace)?;
-    let before = state.config.seen_by_all(namespace);
-    let was_read = |from, key: &ConfigKey| before.iter().any(|seen| seen.reads(from, key));
-    let shown = after.inherited(namespace).filter(|(from, key, _)| !was_read(*from, key));
-    fits(after, namespace, &shown.map(|(_, key, value)| (key, value)).collect::<Vec<_>>())
+
+    let views_before = state.config.seen_by_all(namespace);
+    let mut newly_visible = Vec::new();
+    for (from, key, value) in after.inherited(namespace) {
+        if !views_before.iter().any(|view| view.reads(from, key)) {
+            newly_visible.push((key, value));
+        }
+    }
+    check_values(after, namespace, &newly_visible)
 }
 
 /// Rejects a change that would put a namespace under another schema that its values violate.
@@ -185,23 +216,28 @@ pub(super) fn check(
     if affected_schemas(&state.config, namespace).next().is_none() {
         return Ok(());
     }
-    let shown = edits.iter().flat_map(|edit| shown_by(&state.config, namespace, edit));
-    fits(&state.config, namespace, &shown.collect::<Vec<_>>())?;
-    let gone = edits.iter().filter(|edit| !matches!(edit.put, Put::Set(_))).map(|edit| &edit.key);
-    let gone: Vec<&ConfigKey> = gone.collect();
+
+    let newly_visible: Vec<_> =
+        edits.iter().flat_map(|edit| shown_by(&state.config, namespace, edit)).collect();
+    check_values(&state.config, namespace, &newly_visible)?;
+
+    let gone: Vec<&ConfigKey> =
+        edits.iter().filter(|edit| !matches!(edit.put, Put::Set(_))).map(|edit| &edit.key).collect();
     if gone.is_empty() {
         return Ok(());
     }
+
+    // The removals are tried on a copy, to see whether a required value would be lost.
     let mut after = state.config.clone();
-    if let Some(found) = after.namespaces.get_mut(&namespace).map(Arc::make_mut) {
+    if let Some(record) = after.namespaces.get_mut(&namespace).map(Arc::make_mut) {
         for VersionedEdit { key, base, put } in edits {
             let held = match put {
                 Put::Set(_) => continue,
                 Put::Delete => EntryContent::Deleted,
                 Put::Inherit => EntryContent::Inherited,
             };
-            let entry = Entry { version: base + 1, release: found.release + 1, event: EventId::ZERO, held };
-            found.entries.insert(key.clone(), entry);
+            let entry = Entry { version: base + 1, release: record.release + 1, event: EventId::ZERO, held };
+            record.entries.insert(key.clone(), entry);
         }
     }
     check_required(state, &after, namespace, Some(&gone))
@@ -218,9 +254,9 @@ fn shown_by<'c>(
         Put::Set(value) => vec![value],
         Put::Delete => Vec::new(),
         Put::Inherit => {
-            let parent = config.namespaces.get(&namespace).and_then(|found| found.parent);
-            let seen = parent.into_iter().flat_map(|parent| config.seen_by_all(parent));
-            seen.filter_map(|seen| seen.effective(key)?.1.value()).collect()
+            let parent = config.namespaces.get(&namespace).and_then(|record| record.parent);
+            let Some(parent) = parent else { return Vec::new() };
+            config.seen_by_all(parent).iter().filter_map(|view| view.effective(key)?.1.value()).collect()
         }
     };
     values.dedup();
@@ -249,13 +285,13 @@ fn check_required(
         at_most(what, checked, CONFIG_REQUIRED_CHECKS_MAX)?;
         checks.push((id, path, keys));
     }
+
     for (id, path, keys) in checks {
-        let is_lost = |key: &&ConfigKey| {
-            state.config.exists_for_all_readers(id, key) && !after.exists_for_all_readers(id, key)
-        };
-        if let Some(key) = keys.into_iter().find(is_lost) {
-            let violations = format!("{key}: it is required and would be removed");
-            return Err(ConfigRefusal::Violates { path: path.clone(), violations }.into());
+        for key in keys {
+            if state.config.exists_for_all_readers(id, key) && !after.exists_for_all_readers(id, key) {
+                let violations = format!("{key}: it is required and would be removed");
+                return Err(ConfigRefusal::Violates { path: path.clone(), violations }.into());
+            }
         }
     }
     Ok(())
@@ -274,7 +310,7 @@ impl Steps {
 }
 
 /// Checks newly visible values against the namespace's schema, and those of descendants that do not override them.
-fn fits(
+fn check_values(
     config: &Config,
     namespace: NamespaceId,
     shown: &[(&ConfigKey, &Arc<Value>)],
@@ -283,10 +319,13 @@ fn fits(
     let mut unread = 0;
     for (id, path, schema) in affected_schemas(config, namespace) {
         steps.take(INHERITANCE_CHECK_STEPS * shown.len() as u64)?;
-        let seen = config.seen_by_all(id);
-        let is_read = |key: &ConfigKey| seen.iter().any(|seen| seen.reads(namespace, key));
+        let views = config.seen_by_all(id);
+
         let mut violations = Vec::new();
-        for (key, value) in shown.iter().copied().filter(|(key, _)| is_read(key)) {
+        for &(key, value) in shown {
+            if !views.iter().any(|view| view.reads(namespace, key)) {
+                continue;
+            }
             unread += schema.unread();
             if unread > CONFIG_SCHEMA_COMPILE_BYTES {
                 return Err(ConfigRefusal::Unread.into());
@@ -294,6 +333,7 @@ fn fits(
             steps.take(schema.work(key, value))?;
             violations.extend(schema.against(key, value).map(|violation| violation.to_string()));
         }
+
         if !violations.is_empty() {
             let path = path.clone();
             let violations = joined(violations);

@@ -179,22 +179,26 @@ impl Config {
 
     /// Whose a namespace is, and where it is.
     pub fn org_and_path(&self, id: NamespaceId) -> Option<(OrgId, NamespacePath)> {
-        self.namespaces.get(&id).map(|found| (found.org, found.path.clone()))
+        self.namespaces.get(&id).map(|record| (record.org, record.path.clone()))
     }
 
     /// A namespace and those it inherits from, the nearest first.
     pub fn chain(&self, id: NamespaceId) -> impl Iterator<Item = (NamespaceId, &Arc<Namespace>)> {
-        let found = |id: NamespaceId| self.namespaces.get(&id).map(|namespace| (id, namespace));
-        std::iter::successors(found(id), move |(_, namespace)| namespace.parent.and_then(found))
+        let first = self.with_id(id);
+        std::iter::successors(first, |(_, namespace)| self.with_id(namespace.parent?))
             .take(limits::CONFIG_INHERITANCE_DEPTH_MAX)
+    }
+
+    fn with_id(&self, id: NamespaceId) -> Option<(NamespaceId, &Arc<Namespace>)> {
+        self.namespaces.get(&id).map(|namespace| (id, namespace))
     }
 
     /// The effective settings of a namespace, each from the nearest one that sets it.
     pub fn policy(&self, id: NamespaceId) -> Policy {
-        let parent = self.namespaces.get(&id).and_then(|found| found.parent);
+        let parent = self.namespaces.get(&id).and_then(|record| record.parent);
         let chain: Vec<&Settings> = self.chain(id).map(|(_, namespace)| &*namespace.settings).collect();
         let Rules { direct, approvals, four_eyes, reviewers, .. } = Rules::of(parent, &chain);
-        let writers = self.chain(id).find_map(|(_, found)| found.writers.clone());
+        let writers = self.chain(id).find_map(|(_, record)| record.writers.clone());
         Policy {
             namespace: id,
             direct,
@@ -204,7 +208,7 @@ impl Config {
             writers: writers.unwrap_or_else(Reviewers::writers_by_role),
             entries: chain.iter().find_map(|own| own.entries).unwrap_or(limits::CONFIG_ENTRIES),
             bytes: chain.iter().find_map(|own| own.bytes).unwrap_or(limits::CONFIG_BYTES).bytes(),
-            stages: self.chain(id).find_map(|(_, found)| found.stages.clone()).unwrap_or_default(),
+            stages: self.chain(id).find_map(|(_, record)| record.stages.clone()).unwrap_or_default(),
         }
     }
 
@@ -234,8 +238,8 @@ impl Config {
 
     /// The changes of a namespace that touch a key.
     pub fn touching(&self, id: NamespaceId, key: &ConfigKey) -> impl Iterator<Item = ChangeId> {
-        let ends = [ChangeId::from_u128(0), ChangeId::from_u128(u128::MAX)];
-        let [from, to] = ends.map(|change| (id, key.clone(), change));
+        let from = (id, key.clone(), ChangeId::from_u128(0));
+        let to = (id, key.clone(), ChangeId::from_u128(u128::MAX));
         self.touched.range(from..=to).map(|(_, _, change)| *change)
     }
 
@@ -248,12 +252,19 @@ impl Config {
             | ConfigEvent::StagesSet { .. }
             | ConfigEvent::WritersSet { .. }
             | ConfigEvent::NamespaceDeleted { .. } => self.apply_namespace(event, envelope),
+
             ConfigEvent::Written { namespace, release, edits, .. } => {
-                if let Some(found) = self.namespaces.get_mut(namespace) {
-                    Arc::make_mut(found).sequence = envelope.sequence;
-                }
+                self.set_sequence(*namespace, envelope);
                 self.publish(*namespace, *release, edits.iter(), envelope);
             }
+            ConfigEvent::Revealed { namespace, .. } => self.set_sequence(*namespace, envelope),
+
+            ConfigEvent::RolloutStarted { .. }
+            | ConfigEvent::RolloutAdvanced { .. }
+            | ConfigEvent::RolloutPaused { .. }
+            | ConfigEvent::RolloutFinished { .. }
+            | ConfigEvent::RolloutAborted { .. } => self.apply_rollout(event, envelope),
+
             ConfigEvent::Drafted { change, namespace, by, title, edits } => {
                 self.apply_drafted(*change, *namespace, *by, title, edits, envelope);
             }
@@ -263,25 +274,23 @@ impl Config {
                     self.publish(*namespace, *release, edits, envelope);
                 }
             }
-            ConfigEvent::Withdrawn { change, .. } => drop(self.close(*change)),
-            ConfigEvent::Revealed { namespace, .. } => {
-                if let Some(found) = self.namespaces.get_mut(namespace) {
-                    Arc::make_mut(found).sequence = envelope.sequence;
-                }
+            ConfigEvent::Withdrawn { change, .. } => {
+                self.close(*change);
             }
-            ConfigEvent::RolloutStarted { .. }
-            | ConfigEvent::RolloutAdvanced { .. }
-            | ConfigEvent::RolloutPaused { .. }
-            | ConfigEvent::RolloutFinished { .. }
-            | ConfigEvent::RolloutAborted { .. } => self.apply_rollout(event, envelope),
             _ => self.apply_step(event, envelope),
+        }
+    }
+
+    fn set_sequence(&mut self, id: NamespaceId, envelope: &Envelope) {
+        if let Some(namespace) = self.namespaces.get_mut(&id) {
+            Arc::make_mut(namespace).sequence = envelope.sequence;
         }
     }
 
     fn apply_namespace(&mut self, event: &ConfigEvent, envelope: &Envelope) {
         match event {
             ConfigEvent::NamespaceCreated { namespace, org, path, parent, description, settings } => {
-                let made = Namespace {
+                let record = Namespace {
                     org: *org,
                     path: path.clone(),
                     parent: *parent,
@@ -300,41 +309,51 @@ impl Config {
                     changed: envelope.id,
                     sequence: envelope.sequence,
                 };
-                self.namespaces.insert(*namespace, Arc::new(made));
+                self.namespaces.insert(*namespace, Arc::new(record));
+
                 self.paths.insert((*org, path.clone()), *namespace);
                 self.owners.insert(*namespace, *org);
-                self.children.extend(parent.map(|parent| (parent, *namespace)));
+                if let Some(parent) = parent {
+                    self.children.insert((*parent, *namespace));
+                }
                 self.usage.entry(*org).or_default().namespaces += 1;
             }
             ConfigEvent::NamespaceSet { namespace, parent, description, settings } => {
+                // The index of schemas follows inheritance, so it is made anew around a change of the parent.
                 self.unindex_schemas(*namespace);
-                let Some(found) = self.change_namespace(*namespace, envelope) else { return };
-                found.description = description.clone();
-                found.settings = settings.clone();
-                let before = std::mem::replace(&mut found.parent, *parent);
-                before.map(|before| self.children.remove(&(before, *namespace)));
-                self.children.extend(parent.map(|parent| (parent, *namespace)));
+                let Some(record) = self.change_namespace(*namespace, envelope) else { return };
+                record.description = description.clone();
+                record.settings = settings.clone();
+
+                let old_parent = std::mem::replace(&mut record.parent, *parent);
+                if let Some(old_parent) = old_parent {
+                    self.children.remove(&(old_parent, *namespace));
+                }
+                if let Some(parent) = parent {
+                    self.children.insert((*parent, *namespace));
+                }
                 self.index_schemas(*namespace);
             }
             ConfigEvent::SchemaSet { namespace, schema, .. } => {
                 self.unindex_schemas(*namespace);
-                let Some(found) = self.change_namespace(*namespace, envelope) else { return };
-                let before = found.schema_bytes();
-                found.schema = schema.clone().map(|text| (Schema::stored(text), envelope.id));
-                let org = found.org;
-                let after = found.schema_bytes();
+                let Some(record) = self.change_namespace(*namespace, envelope) else { return };
+                let org = record.org;
+                let bytes_before = record.schema_bytes();
+                record.schema = schema.clone().map(|text| (Schema::stored(text), envelope.id));
+                let bytes_after = record.schema_bytes();
+
                 let usage = self.usage.entry(org).or_default();
-                usage.bytes = (usage.bytes + after) - before;
+                usage.bytes = (usage.bytes + bytes_after) - bytes_before;
                 self.index_schemas(*namespace);
             }
             ConfigEvent::StagesSet { namespace, stages } => {
-                if let Some(found) = self.change_namespace(*namespace, envelope) {
-                    found.stages.clone_from(stages);
+                if let Some(record) = self.change_namespace(*namespace, envelope) {
+                    record.stages.clone_from(stages);
                 }
             }
             ConfigEvent::WritersSet { namespace, writers } => {
-                if let Some(found) = self.change_namespace(*namespace, envelope) {
-                    found.writers.clone_from(writers);
+                if let Some(record) = self.change_namespace(*namespace, envelope) {
+                    record.writers.clone_from(writers);
                 }
             }
             ConfigEvent::NamespaceDeleted { namespace, .. } => self.forget(*namespace),
@@ -344,20 +363,26 @@ impl Config {
 
     /// A namespace, marked as changed by this event.
     fn change_namespace(&mut self, id: NamespaceId, envelope: &Envelope) -> Option<&mut Namespace> {
-        let found = self.namespaces.get_mut(&id).map(Arc::make_mut)?;
-        found.changed = envelope.id;
-        found.sequence = envelope.sequence;
-        Some(found)
+        let record = self.namespaces.get_mut(&id).map(Arc::make_mut)?;
+        record.changed = envelope.id;
+        record.sequence = envelope.sequence;
+        Some(record)
     }
 
     fn forget(&mut self, id: NamespaceId) {
         let open: Vec<ChangeId> = self.open_of(id).map(|(change, _)| change).collect();
-        open.into_iter().for_each(|change| drop(self.close(change)));
+        for change in open {
+            self.close(change);
+        }
         self.end_rollout(id);
         self.unindex_schemas(id);
+
         let Some(gone) = self.namespaces.remove(&id) else { return };
         self.paths.remove(&(gone.org, gone.path.clone()));
-        gone.parent.map(|parent| self.children.remove(&(parent, id)));
+        if let Some(parent) = gone.parent {
+            self.children.remove(&(parent, id));
+        }
+
         let usage = self.usage.entry(gone.org).or_default();
         usage.namespaces -= 1;
         usage.bytes -= gone.bytes + gone.schema_bytes();
@@ -365,16 +390,22 @@ impl Config {
 
     /// The schemas of a namespace and further down, each with all that are above the namespace.
     fn schemas_from(&self, id: NamespaceId) -> Vec<(NamespaceId, NamespaceId)> {
-        let own = self.namespaces.get(&id).filter(|found| found.schema.is_some()).map(|_| id);
-        let below = self.schemas_below(id).map(|(below, _)| below);
-        let owners: Vec<NamespaceId> = own.into_iter().chain(below).collect();
-        let above = self.chain(id).skip(1);
-        above.flat_map(|(above, _)| owners.iter().map(move |owner| (above, *owner))).collect()
+        let mut owners = Vec::new();
+        if self.namespaces.get(&id).is_some_and(|namespace| namespace.schema.is_some()) {
+            owners.push(id);
+        }
+        owners.extend(self.schemas_below(id).map(|(below, _)| below));
+
+        let mut pairs = Vec::new();
+        for (ancestor, _) in self.chain(id).skip(1) {
+            pairs.extend(owners.iter().map(|owner| (ancestor, *owner)));
+        }
+        pairs
     }
 
     fn index_schemas(&mut self, id: NamespaceId) {
-        let found = self.schemas_from(id);
-        self.schemas.extend(found);
+        let pairs = self.schemas_from(id);
+        self.schemas.extend(pairs);
     }
 
     fn unindex_schemas(&mut self, id: NamespaceId) {
@@ -391,11 +422,11 @@ impl Config {
         envelope: &Envelope,
     ) {
         let Some(namespace) = self.namespaces.get_mut(&id).map(Arc::make_mut) else { return };
-        let before = namespace.bytes;
-        let mut kept = 0;
+        let bytes_before = namespace.bytes;
         namespace.release = release;
         namespace.released = envelope.id;
-        let mut rollout = namespace.rollout.take();
+
+        let mut retained_bytes = 0;
         for VersionedEdit { key, base, put } in edits {
             let held = match put {
                 Put::Set(value) => EntryContent::Value(value.clone()),
@@ -407,25 +438,27 @@ impl Config {
                 namespace.bytes += value.size();
                 namespace.remember(key, value.kind);
             }
+
             let entry = Entry { version: base + 1, release, event: envelope.id, held };
-            let old = namespace.entries.insert(key.clone(), entry);
-            if let Some(value) = old.as_ref().and_then(Entry::value) {
+            let old_entry = namespace.entries.insert(key.clone(), entry);
+            let old_size = old_entry.as_ref().and_then(Entry::value).map(|value| value.size());
+            if let Some(size) = old_size {
                 namespace.values -= 1;
-                namespace.bytes -= value.size();
+                namespace.bytes -= size;
             }
-            if let Some(rollout) = rollout.as_mut().map(Arc::make_mut) {
-                kept += old.as_ref().and_then(Entry::value).map_or(0, |value| value.size());
-                rollout.before.insert(key.clone(), old);
+
+            // Clients that the rollout has not reached still read the old value.
+            if let Some(rollout) = namespace.rollout.as_mut().map(Arc::make_mut) {
+                retained_bytes += old_size.unwrap_or(0);
+                rollout.before.insert(key.clone(), old_entry);
             }
         }
-        if let Some(rollout) = &mut rollout {
-            Arc::make_mut(rollout).bytes += kept;
+
+        if let Some(rollout) = &mut namespace.rollout {
+            Arc::make_mut(rollout).bytes += retained_bytes;
         }
-        namespace.rollout = rollout;
-        let org = namespace.org;
-        let after = namespace.bytes;
-        let usage = self.usage.entry(org).or_default();
-        usage.bytes = (usage.bytes + after + kept) - before;
+        let usage = self.usage.entry(namespace.org).or_default();
+        usage.bytes = (usage.bytes + namespace.bytes + retained_bytes) - bytes_before;
     }
 
     fn apply_drafted(
@@ -458,6 +491,7 @@ impl Config {
             sequence: envelope.sequence,
         };
         change.take(edits, envelope.id);
+
         self.changes.insert(id, Arc::new(change));
         self.open.insert((namespace, id));
         self.index(id);
@@ -486,7 +520,9 @@ impl Config {
     fn index(&mut self, id: ChangeId) {
         let Some(change) = self.changes.get(&id) else { return };
         self.touched.extend(change.edits.keys().map(|key| (change.namespace, key.clone(), id)));
-        self.due.extend(change.schedule.map(|schedule| (schedule.at, id)));
+        if let Some(schedule) = change.schedule {
+            self.due.insert((schedule.at, id));
+        }
         if let Some(org) = self.owners.get(&change.namespace) {
             self.usage.entry(*org).or_default().bytes += change.bytes;
         }
@@ -497,7 +533,9 @@ impl Config {
         for key in change.edits.keys() {
             self.touched.remove(&(change.namespace, key.clone(), id));
         }
-        change.schedule.map(|schedule| self.due.remove(&(schedule.at, id)));
+        if let Some(schedule) = change.schedule {
+            self.due.remove(&(schedule.at, id));
+        }
         if let Some(org) = self.owners.get(&change.namespace) {
             self.usage.entry(*org).or_default().bytes -= change.bytes;
         }
@@ -513,8 +551,13 @@ impl Change {
                 self.moved = None;
                 self.suspended = None;
                 Arc::make_mut(&mut self.writers).insert(*by);
-                self.title = title.clone().unwrap_or_else(|| self.title.clone());
-                dropped.iter().for_each(|key| self.drop_key(key));
+
+                if let Some(title) = title {
+                    self.title = title.clone();
+                }
+                for key in dropped {
+                    self.drop_key(key);
+                }
                 self.take(edits, envelope.id);
                 for (key, base) in rebased {
                     if let Some(proposed) = self.edits.get_mut(key) {

@@ -160,15 +160,21 @@ impl<'c> ReaderView<'c> {
 impl Config {
     /// The namespaces that depend on this one: those that inherit from it, and those below its path.
     pub fn dependents_of(&self, id: NamespaceId) -> impl Iterator<Item = &NamespacePath> {
-        let own = self.namespaces.get(&id).map(|found| (found.org, found.path.clone()));
+        let own = self.namespaces.get(&id).map(|record| (record.org, record.path.clone()));
         let children = self.children_of(id).filter_map(move |child| Some(&self.namespaces.get(&child)?.path));
+
+        // The paths that begin with this one follow it in the index, but `shop-old` is not below `shop`.
         let after = own.clone().map_or(Bound::Unbounded, Bound::Excluded);
-        let inside = self.paths.range((after, Bound::Unbounded)).map_while(move |((org, path), _)| {
-            let (of, own) = own.as_ref()?;
-            let rest = path.as_str().strip_prefix(own.as_str()).filter(|_| org == of)?;
-            Some(rest.starts_with('/').then_some(path))
+        let with_prefix = self.paths.range((after, Bound::Unbounded)).map_while(move |((org, path), _)| {
+            let (own_org, own_path) = own.as_ref()?;
+            if org != own_org {
+                return None;
+            }
+            let rest = path.as_str().strip_prefix(own_path.as_str())?;
+            Some((path, rest))
         });
-        children.chain(inside.flatten())
+        let below = with_prefix.filter(|(_, rest)| rest.starts_with('/')).map(|(path, _)| path);
+        children.chain(below)
     }
 
     /// A namespace and what it inherits, as a reader sees them.
@@ -190,7 +196,7 @@ impl Config {
         let seen = self.seen_by_all(id);
         let above = self.chain(id).skip(1);
         let values =
-            above.flat_map(|(above, found)| found.held().map(move |(key, value)| (above, key, value)));
+            above.flat_map(|(above, record)| record.held().map(move |(key, value)| (above, key, value)));
         values.filter(move |(above, key, _)| seen.iter().any(|seen| seen.reads(*above, key)))
     }
 

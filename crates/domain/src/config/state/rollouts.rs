@@ -56,8 +56,11 @@ pub fn bucket(namespace: NamespaceId, release: u32, client: &str) -> u8 {
 /// The stage, counted from zero, in which a client gets a release; none if it gets it at the end.
 pub fn reached_in(stages: &Stages, namespace: NamespaceId, release: u32, client: &str) -> Option<u8> {
     let client_bucket = bucket(namespace, release, client);
-    let has = |stage: &RolloutStage| client_bucket < stage.percent || stage.clients.contains(client);
-    stages.as_slice().iter().position(has).map(|stage| stage as u8)
+    let index = stages
+        .as_slice()
+        .iter()
+        .position(|stage| client_bucket < stage.percent || stage.clients.contains(client))?;
+    Some(index as u8)
 }
 
 impl Rollout {
@@ -96,12 +99,13 @@ impl Config {
 
     pub(super) fn apply_rollout(&mut self, event: &ConfigEvent, envelope: &Envelope) {
         let id = event.namespace();
-        let Some(found) = self.namespaces.get_mut(&id).map(Arc::make_mut) else { return };
-        found.sequence = envelope.sequence;
+        let Some(record) = self.namespaces.get_mut(&id).map(Arc::make_mut) else { return };
+        record.sequence = envelope.sequence;
+
         if let ConfigEvent::RolloutStarted { by, release, stages, .. } = event {
-            let begun = Rollout {
+            let rollout = Rollout {
                 release: *release,
-                older: (found.release, found.released),
+                older: (record.release, record.released),
                 stages: stages.clone(),
                 stage: 0,
                 since: envelope.at,
@@ -113,11 +117,12 @@ impl Config {
                 begun: envelope.id,
                 changed: envelope.id,
             };
-            found.rollout = Some(Arc::new(begun));
+            record.rollout = Some(Arc::new(rollout));
             self.staged.insert(id);
             return;
         }
-        let Some(rollout) = found.rollout.as_mut().map(Arc::make_mut) else { return };
+
+        let Some(rollout) = record.rollout.as_mut().map(Arc::make_mut) else { return };
         rollout.changed = envelope.id;
         match event {
             ConfigEvent::RolloutAdvanced { stage, .. } => {
@@ -130,7 +135,9 @@ impl Config {
                 rollout.since = envelope.at;
                 rollout.paused = why.clone();
             }
-            ConfigEvent::RolloutFinished { .. } => drop(self.end_rollout(id)),
+            ConfigEvent::RolloutFinished { .. } => {
+                self.end_rollout(id);
+            }
             ConfigEvent::RolloutAborted { release, .. } => self.restore(id, *release, envelope),
             _ => {}
         }
@@ -138,39 +145,43 @@ impl Config {
 
     /// Takes out what some clients still read.
     pub(super) fn end_rollout(&mut self, id: NamespaceId) -> Option<Arc<Rollout>> {
-        let found = self.namespaces.get_mut(&id).filter(|found| found.rollout.is_some())?;
-        let found = Arc::make_mut(found);
-        let ended = found.rollout.take()?;
+        let record = self.namespaces.get_mut(&id).filter(|record| record.rollout.is_some())?;
+        let record = Arc::make_mut(record);
+        let ended = record.rollout.take()?;
         self.staged.remove(&id);
-        self.usage.entry(found.org).or_default().bytes -= ended.bytes;
+        self.usage.entry(record.org).or_default().bytes -= ended.bytes;
         Some(ended)
     }
 
     /// Creates a release that restores the values from before the rollout.
     fn restore(&mut self, id: NamespaceId, release: u32, envelope: &Envelope) {
         let Some(ended) = self.end_rollout(id) else { return };
-        let Some(found) = self.namespaces.get_mut(&id).map(Arc::make_mut) else { return };
-        let bytes = found.bytes;
-        found.release = release;
-        found.released = envelope.id;
+        let Some(record) = self.namespaces.get_mut(&id).map(Arc::make_mut) else { return };
+        let bytes_before = record.bytes;
+        record.release = release;
+        record.released = envelope.id;
+
         for (key, before) in &ended.before {
-            let Some(now) = found.entries.get(key) else { continue };
-            if let Some(value) = now.value() {
-                found.values -= 1;
-                found.bytes -= value.size();
+            let Some(current) = record.entries.get(key) else { continue };
+            if let Some(value) = current.value() {
+                record.values -= 1;
+                record.bytes -= value.size();
             }
-            let held = before.as_ref().map_or(EntryContent::Inherited, |entry| entry.held.clone());
-            let entry = Entry { version: now.version + 1, release, event: envelope.id, held };
+
+            let held = match before {
+                Some(entry) => entry.held.clone(),
+                None => EntryContent::Inherited,
+            };
+            let entry = Entry { version: current.version + 1, release, event: envelope.id, held };
             if let Some(value) = entry.value() {
-                found.values += 1;
-                found.bytes += value.size();
-                found.remember(key, value.kind);
+                record.values += 1;
+                record.bytes += value.size();
+                record.remember(key, value.kind);
             }
-            found.entries.insert(key.clone(), entry);
+            record.entries.insert(key.clone(), entry);
         }
-        let org = found.org;
-        let after = found.bytes;
-        let usage = self.usage.entry(org).or_default();
-        usage.bytes = (usage.bytes + after) - bytes;
+
+        let usage = self.usage.entry(record.org).or_default();
+        usage.bytes = (usage.bytes + record.bytes) - bytes_before;
     }
 }
