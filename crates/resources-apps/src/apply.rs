@@ -9,50 +9,56 @@ use crate::{
     variables, volumes,
 };
 use axum::{
-    extract::State,
+    extract,
     response::{IntoResponse, Response},
 };
 use holdfast_api::{
     ApplyRequest, HIDDEN_FILE, PlanAnswer, PlanQuery, ReleaseManifest, memory_caps::with_unused,
 };
 use holdfast_domain::{
-    Author, Command, Context, DeployCommand, Draft, Ports, Rejection, memory_caps::shortage_after,
+    Author, Command, Context, DeployCommand, Draft, Ports, Rejection, State, memory_caps::shortage_after,
     routes::ports::PortRefusal, state::Environment,
 };
 use holdfast_server_http::{
     Caller, Http, Path, Prepared, Query, RawRequest, Read, Result, Versioned, image_pinning, instance_access,
     lookup::EnvironmentRef, missing, submission, write,
 };
-use holdfast_types::{Name, OrgId, manifest::Manifest};
+use holdfast_types::{Name, OrgId, image::Pins, manifest::Manifest};
 use std::{collections::BTreeSet, sync::Arc};
 
 /// `POST …/apply`: with `?plan=true` nothing is written, and no request id is needed.
 pub(crate) async fn apply(
-    State(http): State<Http>,
+    extract::State(http): extract::State<Http>,
     caller: Caller,
-    Path(org): Path<String>,
+    Path(org_name): Path<String>,
     Query(query): Query<PlanQuery>,
     request: RawRequest,
 ) -> Result<Response> {
-    let org = caller.org(&http.core.state(), &org)?;
-    let body = || {
-        let state = http.core.state();
-        let mut body = request.json::<ApplyRequest>()?;
-        previews::generate_route_passwords(&state, org, &mut body);
-        previews::must_apply(&state, &caller, org, &body).map(|()| body)
-    };
+    let org = caller.org(&http.core.state(), &org_name)?;
     let author = Author::Actor(caller.actor());
     if query.plan {
-        return Ok(plan(&http, &caller, author, org, body()?).await?.into_response());
+        let body = read_body(&http, &caller, org, &request)?;
+        let answer = plan(&http, &caller, author, org, body).await?;
+        return Ok(answer.into_response());
     }
+
     let receipt = write::once(&http, &caller, &request, async |submission| {
-        let request = body()?;
-        check(&request.manifest)?;
-        let version = existing(&http.core.state(), org, &request).map(|env| env.changed);
+        let body = read_body(&http, &caller, org, &request)?;
+        check(&body.manifest)?;
+        let version = existing(&http.core.state(), org, &body).map(|env| env.changed);
         submission.precondition.check(version)?;
-        prepare(&http, &caller, author, org, request).await
+        prepare(&http, &caller, author, org, body).await
     });
     Ok(receipt.await?.into_response())
+}
+
+/// Parses the body of an apply, and checks that the caller may apply it.
+fn read_body(http: &Http, caller: &Caller, org: OrgId, request: &RawRequest) -> Result<ApplyRequest> {
+    let state = http.core.state();
+    let mut body = request.json::<ApplyRequest>()?;
+    previews::generate_route_passwords(&state, org, &mut body);
+    previews::must_apply(&state, caller, org, &body)?;
+    Ok(body)
 }
 
 /// The command for an apply whose manifest is valid.
@@ -64,39 +70,41 @@ pub(crate) async fn prepare(
     request: ApplyRequest,
 ) -> Result<Prepared> {
     check_volumes(http, org, &request)?;
-    let shown =
-        |name: Option<&Name>| name.map_or(request.digest.as_ref(), |it| request.digests.get(it)).cloned();
-    let images = image_pinning::pin(http, caller, org, &request.manifest, shown).await?;
+    let images =
+        image_pinning::pin(http, caller, org, &request.manifest, |workload: Option<&Name>| match workload {
+            Some(name) => request.digests.get(name).cloned(),
+            None => request.digest.clone(),
+        })
+        .await?;
 
     let state = http.core.state();
     volumes::empty_starts::check(&state, org, &request)?;
     volumes::uncovered::check(&state, org, &request, &images)?;
-    // The decision refuses a manifest that has no draft.
+    // A manifest without a draft needs no check here, because the decision refuses it later.
     if let Ok(draft) = state.draft(org, &request.env, &request.manifest, &images, ports::now(http).edges) {
         undone_changes::check_routes(&state, &Applier::new(&state, author, org, &request), &draft.manifest)?;
     }
 
     let expires = request.expires;
     let project = request.project.clone();
-    let given = request.secrets.clone();
-    let prepared = secrets::with_generated(http, command(http, org, request, images).await, given).await;
-    prepared.map(|prepared| {
-        prepared.map(|apply| projects::with_project(previews::with_expiry(apply, expires), project))
-    })
+    let given_secrets = request.secrets.clone();
+    let apply = command(http, org, request, images).await;
+    let prepared = secrets::with_generated(http, apply, given_secrets).await?;
+    Ok(prepared.map(|apply| projects::with_project(previews::with_expiry(apply, expires), project)))
 }
 
-/// Makes each file of a planned manifest differ from the present one, unless the caller may read those. Otherwise plans could
-/// test guesses at their content. Returns whether it has done so.
+/// Overwrites the files of a planned manifest if the caller may not read the files of the environment's releases.
+/// Otherwise the caller could use plans to test guesses at their content. Returns whether any file was overwritten.
 fn mask_hidden_files(
-    state: &holdfast_domain::State,
+    state: &State,
     caller: &Caller,
     env: Option<&Environment>,
     manifest: &mut Manifest,
     warnings: &mut Vec<String>,
 ) -> bool {
     let releases = env.iter().flat_map(|env| &env.releases).filter_map(|id| state.releases.get(id));
-    let mut with_files =
-        releases.filter(|release| release.manifest.workloads().any(|(_, it)| !it.files.is_empty()));
+    let mut with_files = releases
+        .filter(|release| release.manifest.workloads().any(|(_, workload)| !workload.files.is_empty()));
     if with_files.all(|release| instance_access::may_read_files(state, caller, release)) {
         return false;
     }
@@ -130,6 +138,7 @@ pub(crate) async fn manifest(read: Read, env: EnvironmentRef) -> Result<ReleaseM
     Ok(ReleaseManifest { release: u64::from(release.number), manifest, are_files_hidden })
 }
 
+/// Describes what an apply would change and what it warns about. It fails as the apply would, and writes nothing.
 pub(crate) async fn plan(
     http: &Http,
     caller: &Caller,
@@ -140,96 +149,141 @@ pub(crate) async fn plan(
     check(&request.manifest)?;
     check_volumes(http, org, &request)?;
     let images = image_pinning::pin(http, caller, org, &request.manifest, |_| None).await?;
-    let (state, ports) = ports::for_manifest(http, &request.manifest).await;
-    let mut ports = Ports { confirmed: request.take_ports.clone(), ..ports };
-    let refusals = ports.refusals(&state, caller.actor(), &request.manifest);
-    let unconfirmed = refusals.iter().filter_map(|refusal| match refusal {
-        PortRefusal::Unconfirmed { port, .. } => Some((*port, refusal.to_string())),
-        _ => None,
-    });
-    let (ports_in_use, port_warnings): (BTreeSet<_>, Vec<_>) = unconfirmed.unzip();
-    ports.confirmed.extend(&ports_in_use);
-    let env = request.env.clone();
-    let mut manifest = Box::new(request.manifest.clone());
+
+    // A plan lists the ports that need a confirmation, and then goes on as if they had one.
+    let (state, mut ports) = ports::for_manifest(http, &request.manifest).await;
+    ports.confirmed = request.take_ports.clone();
+    let unconfirmed = UnconfirmedPorts::find(&state, caller, &ports, &request.manifest);
+    ports.confirmed.extend(&unconfirmed.ports);
+
+    // A plan shows whether a given value equals the stored secret, so the caller must be allowed to know that.
     let env_id = existing_id(&state, org, &request);
-    if let Some(env) = env_id
+    if let Some(env_id) = env_id
         && !request.secrets.is_empty()
     {
-        // The plan tells whether a value is that of a secret.
-        instance_access::check_inputs(&state, caller, env)?;
+        instance_access::check_inputs(&state, caller, env_id)?;
     }
-    let (given, about_given) =
-        secrets::plan_given(http, org, env_id, &request.secrets, &mut manifest).await?;
+    let mut requested_manifest = Box::new(request.manifest.clone());
+    let (given_secret_changes, given_secret_warnings) =
+        secrets::plan_given(http, org, env_id, &request.secrets, &mut requested_manifest).await?;
+
+    // The command is decided but not submitted, so that the plan is refused whenever the apply would be.
     let draft = state.draft(org, &request.env, &request.manifest, &images, ports.edges);
-    let apply = DeployCommand::Apply { org, env, manifest, images: images.clone(), ports };
-    let apply = previews::with_expiry(Command::Deploy(apply), request.expires);
-    instance_access::check_command(http, caller, &apply).await?;
-    let no_room = check_decision(http, caller, org, &apply)?;
+    let apply =
+        DeployCommand::Apply { org, env: request.env.clone(), manifest: requested_manifest, images, ports };
+    let command = previews::with_expiry(Command::Deploy(apply), request.expires);
+    instance_access::check_command(http, caller, &command).await?;
+    let memory_warning = check_decision(http, caller, org, &command)?;
     let Draft { declared, mut manifest, images, mut warnings } =
         draft.map_err(|error| submission::would_be_refused(&error))?;
+
     let env = existing(&state, org, &request).map(Arc::as_ref);
-    let releases = env.iter().flat_map(|env| &env.releases).filter_map(|id| state.releases.get(id));
-    let mut same = releases.filter(|release| *release.declared() == declared);
     let is_masked = mask_hidden_files(&state, caller, env, &mut manifest, &mut warnings);
-    let release_exists = !is_masked
-        && same
-            .any(|release| manifest.workloads().all(|(name, _)| release.image_of(name) == images.of(name)));
+    let release_exists =
+        !is_masked && env.is_some_and(|env| has_release(&state, env, &declared, &manifest, &images));
+
+    // Two manifests that run alike may still be written differently.
     let mut changes = manifest_diff::changes(&state, env, &manifest, &images);
-    if let Some(now) = env.and_then(|env| manifest_diff::target(&state, env)).filter(|_| changes.is_empty()) {
-        changes = manifest_diff::declared_changes(now.declared(), &declared);
+    if changes.is_empty()
+        && let Some(current) = env.and_then(|env| manifest_diff::target(&state, env))
+    {
+        changes = manifest_diff::declared_changes(current.declared(), &declared);
     }
-    let rolling = env.and_then(|env| env.rolling);
+
     warnings.extend(manifest_diff::warnings(&state, env, &manifest, &images));
     let observed = http.core.heartbeats().snapshot();
     warnings.extend(volumes::warnings::of_apply(&state, &observed, env_id, &manifest, &images));
     warnings.extend(volumes::hidden_files::of_apply(http, caller, org, env_id, &manifest, &images).await);
     warnings.extend(volumes::store_check::of_apply(http, &state, org, &request).await);
     warnings.extend(microvms::warnings(&state, &observed, (org, &request.env, env_id), &manifest));
-    let (generated, unused) = secrets::plan(&state, env_id, &manifest);
-    changes.extend(generated.into_iter().filter(|it| given.iter().all(|other| other.path != it.path)));
-    changes.extend(given);
-    warnings.extend(unused.into_iter().chain(about_given));
+
+    // A secret that the request gives a value is not generated.
+    let (mut generated_secret_changes, unused_secret_warnings) = secrets::plan(&state, env_id, &manifest);
+    generated_secret_changes
+        .retain(|generated| given_secret_changes.iter().all(|given| given.path != generated.path));
+    changes.extend(generated_secret_changes);
+    changes.extend(given_secret_changes);
+    warnings.extend(unused_secret_warnings);
+    warnings.extend(given_secret_warnings);
     warnings.extend(variables::warnings(&state, env_id, &declared, &images));
-    // Applying what is being rolled out starts no second deploy.
+
+    // An apply without changes starts no second deploy, so it supersedes nothing.
+    let rolling = env.and_then(|env| env.rolling);
     if rolling.is_some() && !changes.is_empty() {
         warnings.push("a deploy is in progress: this one supersedes it".to_owned());
     }
-    let (expiry, is_preview) = previews::plan(&state, env_id, request.expires);
-    changes.extend(expiry);
-    warnings.extend(is_preview);
-    warnings.extend(port_warnings);
-    warnings.extend(env_id.and_then(|env| volumes::warnings::of_new_namespace(&state, env, &manifest)));
+
+    let (expiry_change, preview_warning) = previews::plan(&state, env_id, request.expires);
+    changes.extend(expiry_change);
+    warnings.extend(preview_warning);
+
+    warnings.extend(unconfirmed.warnings);
+    if let Some(env_id) = env_id {
+        warnings.extend(volumes::warnings::of_new_namespace(&state, env_id, &manifest));
+    }
     warnings.extend(crate::keeping::warning_of_apply(&state, caller, org, &request));
-    warnings.extend(no_room.filter(|_| !changes.is_empty()));
+    if !changes.is_empty() {
+        warnings.extend(memory_warning);
+    }
     warnings.extend(routes::missing_passwords(&state, env_id, &request));
     let applier = Applier::new(&state, author, org, &request);
     warnings.extend(undone_changes::warnings(&state, &applier, &changes));
-    let reopened_routes = undone_changes::reopened_routes(&state, &applier, &manifest);
-    let uncovered = volumes::uncovered::paths(&state, org, &request, &images);
-    let is_of_other_project = projects::is_of_other(&state, caller, org, &request);
-    let app_secrets = secrets::reaching_app(&state, env_id, &manifest, &images);
-    let image = images.main().clone();
-    let images = images.by_workload(&manifest);
+
     let answer = PlanAnswer {
         changes: manifest_diff::without_file_hashes(changes),
-        image,
-        images,
+        image: images.main().clone(),
+        images: images.by_workload(&manifest),
         release_exists,
         rolling,
-        ports_in_use,
-        uncovered,
+        ports_in_use: unconfirmed.ports,
+        uncovered: volumes::uncovered::paths(&state, org, &request, &images),
         empty_starts: volumes::empty_starts::find(&state, org, &request),
-        reopened_routes,
+        reopened_routes: undone_changes::reopened_routes(&state, &applier, &manifest),
         has_unseen_changes: applier.has_unseen_changes(&state),
-        is_of_other_project,
-        app_secrets,
+        is_of_other_project: projects::is_of_other(&state, caller, org, &request),
+        app_secrets: secrets::reaching_app(&state, env_id, &manifest, &images),
         warnings,
     };
     Ok(Versioned::new(state.head, answer))
 }
 
-/// Fails as the apply would fail, if everything that can be confirmed is confirmed. Returns a warning if the hosts
-/// have too little memory for it.
+/// The ports that a manifest may take only with the caller's confirmation, with a warning for each.
+#[derive(Default)]
+struct UnconfirmedPorts {
+    ports: BTreeSet<u16>,
+    warnings: Vec<String>,
+}
+
+impl UnconfirmedPorts {
+    fn find(state: &State, caller: &Caller, ports: &Ports, manifest: &Manifest) -> Self {
+        let mut unconfirmed = Self::default();
+        for refusal in ports.refusals(state, caller.actor(), manifest) {
+            if let PortRefusal::Unconfirmed { port, .. } = &refusal {
+                unconfirmed.ports.insert(*port);
+                unconfirmed.warnings.push(refusal.to_string());
+            }
+        }
+        unconfirmed
+    }
+}
+
+/// Whether an environment already has a release with this declared manifest and these images.
+fn has_release(
+    state: &State,
+    env: &Environment,
+    declared: &Manifest,
+    manifest: &Manifest,
+    images: &Pins,
+) -> bool {
+    let mut releases = env.releases.iter().filter_map(|id| state.releases.get(id));
+    releases.any(|release| {
+        release.declared() == declared
+            && manifest.workloads().all(|(name, _)| release.image_of(name) == images.of(name))
+    })
+}
+
+/// Decides a command without submitting it, and returns its rejection as an error. Returns a warning if the hosts have
+/// too little memory for it.
 pub(crate) fn check_decision(
     http: &Http,
     caller: &Caller,
@@ -241,14 +295,21 @@ pub(crate) fn check_decision(
     let judged = Some(caller.judged);
     let context = Context { now, actor, judged, request: None, cause: None, random: 0 };
     let state = http.core.state();
-    let unused = || memory_caps::unused(http, caller, org);
-    let decision = holdfast_domain::decide(&state, command, &context).map_err(|rejection| {
-        let mut error = submission::would_be_refused(&rejection);
-        if matches!(rejection, Rejection::NoRoomBeside { .. }) {
-            error.problem.detail = with_unused(rejection.to_string(), &unused());
+
+    let decision = match holdfast_domain::decide(&state, command, &context) {
+        Ok(decision) => decision,
+        Err(rejection) => {
+            let mut error = submission::would_be_refused(&rejection);
+            if matches!(rejection, Rejection::NoRoomBeside { .. }) {
+                let unused_memory = memory_caps::unused(http, caller, org);
+                error.problem.detail = with_unused(rejection.to_string(), &unused_memory);
+            }
+            return Err(error);
         }
-        error
-    })?;
-    let shortage = decision.done.env.and_then(|env| shortage_after(&state, env, &decision.events, &context));
-    Ok(shortage.map(|shortage| memory_caps::warning(&shortage, &unused())))
+    };
+
+    let Some(env) = decision.done.env else { return Ok(None) };
+    let Some(shortage) = shortage_after(&state, env, &decision.events, &context) else { return Ok(None) };
+    let unused_memory = memory_caps::unused(http, caller, org);
+    Ok(Some(memory_caps::warning(&shortage, &unused_memory)))
 }

@@ -2,8 +2,7 @@
 
 use crate::{environments::status, git, previews, secrets};
 use axum::{
-    Json,
-    extract::State,
+    Json, extract,
     response::{IntoResponse as _, Response},
 };
 use holdfast_api::{
@@ -11,17 +10,17 @@ use holdfast_api::{
     builds::{BuildCall, BuildJob, BuildRequest, Checkout, CommitApply},
 };
 use holdfast_domain::{
-    Command, Feature,
-    git::{GitCommand, GitStep},
+    Command, Feature, State,
+    git::{Connection, GitCommand, GitStep, Push},
     plan::NO_BUILDER,
     runs::RunCommand,
 };
 use holdfast_server_http::{
-    Caller, FromPath as _, Http, PathParams, RawRequest, Read, Result, Write,
+    ApiError, Caller, FromPath as _, Http, PathParams, RawRequest, Read, Result, Write,
     lookup::{NodeBuild, parsed},
     missing, refused, submission,
 };
-use holdfast_types::{Digest, OrgId, git::PushState, manifest::EnvLabel};
+use holdfast_types::{Digest, EnvId, OrgId, git::PushState, manifest::EnvLabel};
 use std::collections::BTreeMap;
 
 /// `POST …/builds`
@@ -33,9 +32,51 @@ pub(crate) async fn start(write: Write<BuildRequest>, org: OrgId) -> Result<Comm
     Ok(previews::with_expiry(Command::Run(RunCommand::Build { org, label, push: None }), write.body.expires))
 }
 
-/// `POST /v1/node/builds/{run}`
+/// The push from Git that a build was started for.
+#[derive(Clone, Copy)]
+struct BuiltPush<'a> {
+    /// The environment that has the connection. The build itself may be for a preview of it.
+    env: EnvId,
+    number: u64,
+    connection: &'a Connection,
+    push: &'a Push,
+}
+
+impl<'a> BuiltPush<'a> {
+    /// Finds the push of a build; none if a user started the build. Fails if the push no longer belongs to it.
+    fn find(state: &'a State, build: &NodeBuild) -> Result<Option<Self>> {
+        let Some((env, number)) = build.push else { return Ok(None) };
+        if let Some(connection) = state.git.get(&env)
+            && let Some(push) = connection.pushes.get(&number)
+            && push.run == Some((build.run, build.env.id))
+        {
+            return Ok(Some(Self { env, number, connection, push }));
+        }
+        Err(missing_push())
+    }
+
+    /// Records a step of the push. It counts against the environment's allowance, and not against the node's share.
+    async fn report(self, http: &Http, build: &NodeBuild, step: GitStep) -> Result<()> {
+        let command = Command::Git(GitCommand::Step(self.env, step));
+        submission::decide(http, build.owner.actor(), None, command).await?;
+        Ok(())
+    }
+
+    /// Whether the push is being built, by the newest state.
+    fn is_still_building(self, http: &Http) -> bool {
+        let state = http.core.state();
+        let push = state.git.get(&self.env).and_then(|connection| connection.pushes.get(&self.number));
+        push.is_some_and(|push| push.state == PushState::Building)
+    }
+}
+
+fn missing_push() -> ApiError {
+    missing("the push of this build")
+}
+
+/// `POST /v1/node/builds/{run}`: answers the calls that an agent makes while it runs a build.
 pub(crate) async fn of_node(
-    State(http): State<Http>,
+    extract::State(http): extract::State<Http>,
     caller: Caller,
     path: PathParams,
     request: RawRequest,
@@ -43,83 +84,91 @@ pub(crate) async fn of_node(
     let state = http.core.state();
     let build = NodeBuild::find(&state, &caller, &path)?;
     let org = build.env.org;
-    let of_push = build.push.and_then(|(env, number)| {
-        let connection = state.git.get(&env)?;
-        let push =
-            connection.pushes.get(&number).filter(|push| push.run == Some((build.run, build.env.id)))?;
-        Some((env, number, connection, push))
-    });
-    let gone = || missing("the push of this build");
-    if build.push.is_some() && of_push.is_none() {
-        return Err(gone());
-    }
-    let is_of_fork = of_push.is_some_and(|(.., push)| push.is_of_fork());
-    // The environment's allowance pays for each report, and not the node's share.
-    let owner = build.owner.actor();
-    let report =
-        |env, step| submission::decide(&http, owner, None, Command::Git(GitCommand::Step(env, step)));
-    Ok(match (request.json()?, of_push) {
-        (BuildCall::Job, _) => {
-            if of_push.is_some_and(|(.., push)| push.pull.is_some()) && !is_of_fork {
-                secrets::give_to_preview(&http, &build.owner, &build.env).await?;
+    let source = BuiltPush::find(&state, &build)?;
+
+    match request.json()? {
+        BuildCall::Job => {
+            let job = describe_job(&http, build, source, path).await?;
+            Ok(Json(job).into_response())
+        }
+        BuildCall::Secrets(names) => {
+            if source.is_some_and(|source| source.push.is_of_fork()) {
+                return Err(refused(
+                    Code::Forbidden,
+                    "the build of a pull request from a fork gets no secrets",
+                ));
             }
-            let state = http.core.state();
             check_value_authors(&state, &build)?;
-            let read = Read {
-                http: http.clone(),
-                caller: build.owner,
-                state: state.clone(),
-                path,
-                query: <_>::default(),
-            };
-            let job = BuildJob {
-                org: build.repository.org,
-                app: build.repository.app,
-                env: build.env.record.name.clone(),
-                variables: secrets::plain_values(&http, &state, &build.env).await,
-                checkout: of_push.map(|(_, _, connection, push)| Checkout {
-                    source: connection.settings.source.clone(),
-                    commit: push.commit.id.clone(),
-                    pull: push.pull,
-                    submodules: git::submodules_for(&state, connection, push),
-                }),
-                status: of_push.map(|_| status::of(&read, &build.env)).transpose()?,
-            };
-            Json(job).into_response()
+            let values = secrets::of_build(&http, &state, &build.env, names).await?;
+            Ok(Json(values).into_response())
         }
-        (BuildCall::Secrets(_), _) if is_of_fork => {
-            return Err(refused(Code::Forbidden, "the build of a pull request from a fork gets no secrets"));
+        BuildCall::Credentials => {
+            let source = source.ok_or_else(missing_push)?;
+            let remote = git::keys::remote(&http, org, &source.connection.settings).await?;
+            Ok(Json(remote.credentials).into_response())
         }
-        (BuildCall::Secrets(names), _) => {
-            check_value_authors(&state, &build)?;
-            Json(secrets::of_build(&http, &state, &build.env, names).await?).into_response()
-        }
-        (_, None) => return Err(gone()),
-        (BuildCall::Credentials, Some((_, _, connection, _))) => {
-            Json(git::keys::remote(&http, org, &connection.settings).await?.credentials).into_response()
-        }
-        (BuildCall::Fetched { commit, files }, Some((env, number, _, push))) => {
-            if push.state == PushState::Building {
-                report(env, GitStep::Fetched { push: number, commit, files }).await?;
+        BuildCall::Fetched { commit, files } => {
+            let source = source.ok_or_else(missing_push)?;
+            if source.push.state == PushState::Building {
+                source.report(&http, &build, GitStep::Fetched { push: source.number, commit, files }).await?;
             }
-            let now = http.core.state().git.get(&env).and_then(|it| Some(it.pushes.get(&number)?.state));
-            Json(now == Some(PushState::Building)).into_response()
+            Ok(Json(source.is_still_building(&http)).into_response())
         }
-        (BuildCall::Built { request, images }, Some((env, number, _, push))) => {
-            if push.state == PushState::Building {
-                let CommitApply { request, notes, build_secrets } = *request;
-                let request = with_images(&build, request, &images)?;
-                let apply = CommitApply { request, notes, build_secrets };
+        BuildCall::Built { request: reported, images } => {
+            let source = source.ok_or_else(missing_push)?;
+            if source.push.state == PushState::Building {
+                let mut apply: CommitApply = *reported;
+                apply.request = with_images(&build, apply.request, &images)?;
                 let sealed = git::keys::seal_request(&http, org, &apply).await?;
-                report(env, GitStep::Built { push: number, sealed }).await?;
+                source.report(&http, &build, GitStep::Built { push: source.number, sealed }).await?;
             }
-            Json(()).into_response()
+            Ok(Json(()).into_response())
         }
-    })
+    }
 }
 
-/// Refuses the values of an environment to a build whose cache was chosen for those of other authors.
-fn check_value_authors(state: &holdfast_domain::State, build: &NodeBuild) -> Result<()> {
+/// Tells an agent what to build. The preview of a pull request gets its secrets first, unless it comes from a fork.
+async fn describe_job(
+    http: &Http,
+    build: NodeBuild,
+    source: Option<BuiltPush<'_>>,
+    path: PathParams,
+) -> Result<BuildJob> {
+    if let Some(BuiltPush { push, .. }) = source
+        && push.pull.is_some()
+        && !push.is_of_fork()
+    {
+        secrets::give_to_preview(http, &build.owner, &build.env).await?;
+    }
+
+    // The state is read again, because the preview may just have got its values.
+    let state = http.core.state();
+    check_value_authors(&state, &build)?;
+    let mut job = BuildJob {
+        org: build.repository.org,
+        app: build.repository.app,
+        env: build.env.record.name.clone(),
+        variables: secrets::plain_values(http, &state, &build.env).await,
+        checkout: None,
+        status: None,
+    };
+
+    if let Some(BuiltPush { connection, push, .. }) = source {
+        job.checkout = Some(Checkout {
+            source: connection.settings.source.clone(),
+            commit: push.commit.id.clone(),
+            pull: push.pull,
+            submodules: git::submodules_for(&state, connection, push),
+        });
+        let read = Read { http: http.clone(), caller: build.owner, state, path, query: Default::default() };
+        job.status = Some(status::of(&read, &build.env)?);
+    }
+    Ok(job)
+}
+
+/// Refuses to give a build the values of its environment if they have an author who was not known when it started.
+/// The build's cache was chosen for the authors at that time.
+fn check_value_authors(state: &State, build: &NodeBuild) -> Result<()> {
     let expected = state.runs.get(build.run).map(|run| &run.value_authors);
     let is_as_expected =
         expected.is_some_and(|expected| state.value_authors(build.env.id).is_subset(expected));
@@ -132,8 +181,8 @@ fn check_value_authors(state: &holdfast_domain::State, build: &NodeBuild) -> Res
     ))
 }
 
-/// The apply of a commit. Of what the builder reports only the manifest, its values and its project count,
-/// and only for its environment.
+/// Makes the apply of a commit from the request that its builder reports, with the images that were built. Only the
+/// manifest, the secrets and the project are taken from the report. The app and the environment are those of the build.
 fn with_images(
     build: &NodeBuild,
     reported: ApplyRequest,
@@ -141,20 +190,28 @@ fn with_images(
 ) -> Result<ApplyRequest> {
     let ApplyRequest { mut manifest, secrets, project, .. } = reported;
     manifest.app = build.repository.app.clone();
-    let replace = |reference: &mut String| {
-        if let Some(digest) = images.get(reference) {
-            *reference = build.repository.reference(digest);
-        }
-    };
-    replace(&mut manifest.image.reference);
-    manifest.workloads_mut().filter_map(|(_, workload)| workload.image.as_mut()).for_each(replace);
-    // Such a reference means a folder or an image on its author's machine, and never one of the server.
-    let is_on_disk =
-        |image: &str| ["oci:", "local:", "build:"].iter().any(|prefix| image.starts_with(prefix));
+
+    use_built_image(&mut manifest.image.reference, build, images);
+    for reference in manifest.workloads_mut().filter_map(|(_, workload)| workload.image.as_mut()) {
+        use_built_image(reference, build, images);
+    }
+
     if let Some((_, image)) = manifest.images().find(|(_, image)| is_on_disk(image)) {
         let detail = format!("a push cannot deploy {image}; build the image, or name one in a registry");
         return Err(refused(Code::InvalidManifest, detail));
     }
     crate::deploy_command::check(&manifest)?;
     Ok(ApplyRequest { secrets, project, ..ApplyRequest::new(build.env.record.name.clone(), manifest) })
+}
+
+/// Replaces a reference by that of the image in the cluster's registry, if the build has made one for it.
+fn use_built_image(reference: &mut String, build: &NodeBuild, images: &BTreeMap<String, Digest>) {
+    if let Some(digest) = images.get(reference) {
+        *reference = build.repository.reference(digest);
+    }
+}
+
+/// Whether a reference means a folder or an image on its author's machine. It never means one of the server.
+fn is_on_disk(image: &str) -> bool {
+    ["oci:", "local:", "build:"].iter().any(|prefix| image.starts_with(prefix))
 }

@@ -1,7 +1,7 @@
 //! Certificates: list, upload, renew, delete. A private key leaves the server only for an edge whose plan names it.
 
 use axum::{
-    extract::State,
+    extract,
     response::{IntoResponse as _, Response},
 };
 use holdfast_api::{
@@ -9,7 +9,7 @@ use holdfast_api::{
     Code, NodeCertificates, NodeCertificatesQuery, Page, PageQuery, Problem,
 };
 use holdfast_domain::{
-    Command,
+    Command, State,
     certificates::{ACME_OFF, Age, Certificate, CertificateCommand, NO_ORG, Stored},
     state::NodeState,
 };
@@ -42,62 +42,100 @@ pub(crate) async fn list(read: Read<CertificatesQuery>, org: OrgId) -> Result<Pa
     Ok(page(rows, &query, Order::Ascending))
 }
 
-/// The names of an org that the caller may see, with their certificates.
+/// Lists the host names of an org that the caller may see, each with its certificate.
 pub(crate) fn rows<Q>(read: &Read<Q>, org: OrgId, selection: Selection) -> Vec<CertificateRow> {
     let state = &read.state;
-    let acme = &read.http.acme;
     let now = read.http.core.now();
-    let stored = &state.certificates;
-    let names = state.http_hosts().chain(stored.all().map(|((of, name), _)| (*of, name)));
-    let sees_all = read.caller.reaches(state, state.org_scope(org));
-    let routes = state.routes.values().filter(|route| !sees_all && read.shows(org, route.env));
-    let own: BTreeSet<HostPattern> = routes.filter_map(|route| route.matches.host()).collect();
-    let names = names.filter(|(of, name)| *of == org && (sees_all || own.contains(*name)));
-    let mut names: BTreeMap<&HostPattern, OrgId> = names.map(|(_, name)| (name, org)).collect();
-    // The console is of no org: operators of the cluster see it in the list of each.
-    if acme.is_on() && state.operates_cluster(read.caller.actor()) {
-        names.extend(stored.console.iter().map(|name| (name, NO_ORG)));
+
+    let mut owners = visible_names(read, org);
+    if selection == Selection::Failing {
+        owners.retain(|name, owner| is_failing(state, *owner, name, now));
     }
-    names.retain(|name, org| selection == Selection::All || is_failing(state, *org, name, now));
-    // Mostly none is failing, and the search for those in use is saved.
-    let mut served = BTreeSet::<&Digest>::new();
-    if !names.is_empty() {
-        let in_use = state.in_use().filter(|(of, ..)| *of == org || *of == NO_ORG);
-        served.extend(in_use.map(|(.., certificate)| &certificate.facts().fingerprint));
+    // Usually no name is failing, which saves the search for the certificates in use.
+    if owners.is_empty() {
+        return Vec::new();
     }
-    let rows = names.into_iter().map(|(name, org)| {
-        let chosen = stored.chosen(org, name);
-        let wanted = (acme.is_on() && state.needs_acme(org, name)).then(|| acme.wanted(state, org, name));
-        let renewal = wanted.as_ref().map(|wanted| &wanted.renewal);
-        let error = match renewal {
-            Some(renewal) => renewal.failure().map(|failure| failure.message.clone()),
-            None => state.needs_acme(org, name).then(|| ACME_OFF.to_owned()),
-        };
-        // Wrong settings are not tried again until they change.
-        let is_planned = |it: &&holdfast_acme::Wanted| {
-            it.renewal.failure().is_none_or(|failure| failure.cause != Cause::Setup)
-        };
-        CertificateRow {
-            name: name.clone(),
-            state: match chosen {
-                Some(certificate) if !served.contains(&certificate.facts().fingerprint) => {
-                    CertificateState::Unused
-                }
-                chosen => state_of(chosen, now),
-            },
-            certificate: chosen.map(details),
-            last_try: renewal.and_then(|renewal| Some(renewal.last_try.as_ref()?.at)),
-            error,
-            next_try: wanted
-                .as_ref()
-                .filter(is_planned)
-                .map(|it| it.renewal.due(it.certificate.as_ref()).max(now)),
+
+    let mut in_use = BTreeSet::new();
+    for (owner, _, certificate) in state.in_use() {
+        if owner == org || owner == NO_ORG {
+            in_use.insert(&certificate.facts().fingerprint);
         }
-    });
-    rows.collect()
+    }
+    owners.into_iter().map(|(name, owner)| row(read, owner, name, &in_use, now)).collect()
 }
 
-fn is_failing(state: &holdfast_domain::State, org: OrgId, name: &HostPattern, now: Timestamp) -> bool {
+/// The host names of routes and of stored certificates that the caller may see, each with the org that owns it.
+fn visible_names<Q>(read: &Read<Q>, org: OrgId) -> BTreeMap<&HostPattern, OrgId> {
+    let state = &read.state;
+
+    // A caller without a role on the whole org sees only the hosts of its own environments.
+    let sees_all = read.caller.reaches(state, state.org_scope(org));
+    let mut own_hosts = BTreeSet::new();
+    if !sees_all {
+        let own_routes = state.routes.values().filter(|route| read.shows(org, route.env));
+        own_hosts.extend(own_routes.filter_map(|route| route.matches.host()));
+    }
+
+    let mut owners = BTreeMap::new();
+    let stored_names = state.certificates.all().map(|((owner, name), _)| (*owner, name));
+    for (owner, name) in state.http_hosts().chain(stored_names) {
+        if owner == org && (sees_all || own_hosts.contains(name)) {
+            owners.insert(name, org);
+        }
+    }
+
+    // The console belongs to no org, so operators of the cluster see it in the list of every org.
+    if read.http.acme.is_on()
+        && state.operates_cluster(read.caller.actor())
+        && let Some(console) = &state.certificates.console
+    {
+        owners.insert(console, NO_ORG);
+    }
+    owners
+}
+
+fn row<Q>(
+    read: &Read<Q>,
+    org: OrgId,
+    name: &HostPattern,
+    in_use: &BTreeSet<&Digest>,
+    now: Timestamp,
+) -> CertificateRow {
+    let state = &read.state;
+    let chosen = state.certificates.chosen(org, name);
+    let is_unused = chosen.is_some_and(|certificate| !in_use.contains(&certificate.facts().fingerprint));
+    let mut row = CertificateRow {
+        name: name.clone(),
+        state: if is_unused { CertificateState::Unused } else { state_of(chosen, now) },
+        certificate: chosen.map(details),
+        last_try: None,
+        error: None,
+        next_try: None,
+    };
+
+    if !state.needs_acme(org, name) {
+        return row;
+    }
+    if !read.http.acme.is_on() {
+        row.error = Some(ACME_OFF.to_owned());
+        return row;
+    }
+
+    let wanted = read.http.acme.wanted(state, org, name);
+    let failure = wanted.renewal.failure();
+    row.last_try = wanted.renewal.last_try.as_ref().map(|attempt| attempt.at);
+    row.error = failure.map(|failure| failure.message.clone());
+
+    // Wrong settings are not tried again until they change.
+    let has_wrong_settings = failure.is_some_and(|failure| failure.cause == Cause::Setup);
+    if !has_wrong_settings {
+        row.next_try = Some(wanted.renewal.due(wanted.certificate.as_ref()).max(now));
+    }
+    row
+}
+
+fn is_failing(state: &State, org: OrgId, name: &HostPattern, now: Timestamp) -> bool {
     let renewal = state.certificates.renewals.get(&(org, name.clone()));
     renewal.is_some_and(|renewal| renewal.failure().is_some())
         || state_of(state.certificates.chosen(org, name), now) != CertificateState::Valid
@@ -129,9 +167,9 @@ fn details(stored: &Stored) -> CertificateDetails {
 pub(crate) async fn upload(write: Write<CertificateRequest>, org: OrgId) -> Result<Command> {
     let core = &write.http.core;
     let CertificateRequest { chain, key } = &write.body;
-    let read = holdfast_acme::check_upload(chain.reveal(), key.reveal(), core.now());
-    let read = read.map_err(|error| refused(Code::InvalidValue, error.to_string()))?;
-    let certificate = seal(core, org, read).await.map_err(Problem::from)?;
+    let uploaded = holdfast_acme::check_upload(chain.reveal(), key.reveal(), core.now())
+        .map_err(|error| refused(Code::InvalidValue, error.to_string()))?;
+    let certificate = seal(core, org, uploaded).await.map_err(Problem::from)?;
     Ok(Command::Certificate(CertificateCommand::Upload { org, certificate }))
 }
 
@@ -150,25 +188,31 @@ pub(crate) async fn renew(write: Write, org: OrgId) -> Result<Command> {
 pub(crate) async fn delete(write: Write<ActRequest>, org: OrgId) -> Result<GuardedAction> {
     let state = &write.state;
     let host = host_of(&write.path)?;
-    let stored = state.certificates.chosen(org, &host);
-    let facts = stored.ok_or_else(|| missing(format_args!("a certificate for {host}")))?.facts();
+    let Some(certificate) = state.certificates.chosen(org, &host) else {
+        return Err(missing(format_args!("a certificate for {host}")));
+    };
+    let facts = certificate.facts();
     let fingerprint = facts.fingerprint.clone();
-    let served =
-        state.served().filter(|(of, _, stored)| *of == org && stored.facts().fingerprint == fingerprint);
-    let served: Vec<&HostPattern> = served.map(|(_, host, _)| host).collect();
-    let then = if write.http.acme.is_on() {
+
+    let served: Vec<&HostPattern> = state
+        .served()
+        .filter(|(owner, _, stored)| *owner == org && stored.facts().fingerprint == fingerprint)
+        .map(|(_, host, _)| host)
+        .collect();
+    let consequence = if write.http.acme.is_on() {
         "Without another certificate, HTTPS fails there until the CA has issued one."
     } else {
         "Without another certificate, HTTPS fails there until you upload one."
     };
     let effect = match served.as_slice() {
         [] => "No route uses it.".to_owned(),
-        [one] => format!("It is no longer served for {one}. {then}"),
+        [only] => format!("It is no longer served for {only}. {consequence}"),
         [first, more @ ..] => {
-            format!("It is no longer served for {first} and {} more hosts. {then}", more.len())
+            format!("It is no longer served for {first} and {} more hosts. {consequence}", more.len())
         }
     };
-    let shown = ActionPreview {
+
+    let preview = ActionPreview {
         will: vec![
             format!(
                 "This deletes the certificate for {host}, which {} issued and which is valid until {}.",
@@ -180,9 +224,9 @@ pub(crate) async fn delete(write: Write<ActRequest>, org: OrgId) -> Result<Guard
         state: serde_json::json!({ "certificate": fingerprint, "hosts": served.len() }),
         ..ActionPreview::default()
     };
-    let command =
-        move |confirmed| Command::Certificate(CertificateCommand::Delete { org, fingerprint, confirmed });
-    Ok(GuardedAction::new(format!("certs delete {host}"), Ok(shown), command))
+    Ok(GuardedAction::new(format!("certs delete {host}"), Ok(preview), move |confirmed| {
+        Command::Certificate(CertificateCommand::Delete { org, fingerprint, confirmed })
+    }))
 }
 
 fn host_of(path: &PathParams) -> Result<HostPattern> {
@@ -190,9 +234,9 @@ fn host_of(path: &PathParams) -> Result<HostPattern> {
     host.parse().map_err(|_| missing(format_args!("host {host}")))
 }
 
-/// `GET /v1/node/certificates`
+/// `GET /v1/node/certificates`: gives an edge the certificates that it asks for, with their private keys.
 pub(crate) async fn of_node(
-    State(http): State<Http>,
+    extract::State(http): extract::State<Http>,
     caller: Caller,
     Query(query): Query<NodeCertificatesQuery>,
     request: RawRequest,
@@ -200,34 +244,47 @@ pub(crate) async fn of_node(
     let node = caller.node()?;
     let state = http.core.state();
     check_role(&state, node, NodeRole::Edge)?;
+
     let requested: BTreeSet<&str> = query.fingerprints.split_terminator(',').collect();
     if requested.len() > limits::CERTIFICATE_FETCH_BATCH_MAX {
         let why =
             format!("at most {} certificates can be fetched at once", limits::CERTIFICATE_FETCH_BATCH_MAX);
         return Err(refused(Code::InvalidRequest, why));
     }
-    // The plan of a disabled node is empty.
-    let has_plan = state.nodes.get(&node).is_some_and(|found| found.state != NodeState::Disabled);
-    let planned = state.served().map(|(org, _, found)| (found.facts().fingerprint.as_str(), (org, found)));
-    let planned: BTreeMap<_, _> =
-        planned.filter(|(print, _)| has_plan && requested.contains(print)).collect();
-    let opened = async {
-        let mut certificates = Vec::new();
-        for (org, found) in planned.values() {
-            certificates.push(open(&http.core, *org, &found.certificate).await?);
+
+    // An edge gets only what its plan names, and the plan of a disabled node is empty.
+    let has_plan = state.nodes.get(&node).is_some_and(|record| record.state != NodeState::Disabled);
+    let mut planned = BTreeMap::new();
+    for (org, _, stored) in state.served() {
+        let fingerprint = stored.facts().fingerprint.as_str();
+        if has_plan && requested.contains(fingerprint) {
+            planned.insert(fingerprint, (org, stored));
         }
-        Ok::<_, KeyError>(certificates)
-    };
-    let opened = opened.await;
-    // This server may be behind the plan of the edge, or lack the master key.
-    if (opened.is_err() || planned.len() < requested.len())
+    }
+    let opened = open_all(&http.core, &planned).await;
+
+    // This server may be behind the plan of the edge, or lack the master key. The leader then answers instead.
+    let is_incomplete = opened.is_err() || planned.len() < requested.len();
+    if is_incomplete
         && !http.core.leads()
         && let Some(answer) = forwarding::instead(&http, &request).await
     {
         return Ok(answer);
     }
+
     let certificates = opened.map_err(Problem::from)?;
     Ok(Versioned::new(state.head, NodeCertificates { certificates }).into_response())
+}
+
+async fn open_all(
+    core: &Core,
+    by_fingerprint: &BTreeMap<&str, (OrgId, &Stored)>,
+) -> std::result::Result<Vec<CertifiedKey>, KeyError> {
+    let mut certificates = Vec::new();
+    for (org, stored) in by_fingerprint.values() {
+        certificates.push(open(core, *org, &stored.certificate).await?);
+    }
+    Ok(certificates)
 }
 
 async fn open(core: &Core, org: OrgId, stored: &Certificate) -> std::result::Result<CertifiedKey, KeyError> {

@@ -7,6 +7,7 @@ use crate::{
 use holdfast_api::{ApplyRequest, Code, DatabaseRestoreRequest, DatabaseUpgradeRequest};
 use holdfast_domain::{
     Command, State,
+    state::Release,
     volumes::{Restoration, Restore, Source, Volume, VolumeCommand},
 };
 use holdfast_server_http::{
@@ -26,47 +27,72 @@ use std::sync::Arc;
 const RESTORE_DEADLINE: DurationMs = DurationMs::from_secs(86_400);
 
 fn server_of(volume: &Volume) -> Result<&DatabaseServer> {
-    let none = || refused(Code::Conflict, format!("the volume {} holds no database", volume.short_name()));
-    volume.database.as_deref().ok_or_else(none)
+    let server = volume.database.as_deref();
+    server.ok_or_else(|| {
+        refused(Code::Conflict, format!("the volume {} holds no database", volume.short_name()))
+    })
 }
 
-/// A manifest with nothing but the database of a volume, isolated, with this image and version.
+/// Makes a manifest that runs only the database of a volume, isolated, with this image and version.
 fn only_database(state: &State, volume: &VolumeRef, image: &str, version: u32) -> Result<Manifest> {
     let name = &volume.record.name;
-    let env = &volume.env.record;
-    let last = env.volume_releases.get(name).and_then(|id| state.releases.get(id));
-    let mut releases = state.release_of(env.serving).into_iter().chain(last);
-    let release =
-        releases.find(|it| volume.record.env == volume.env.id && it.database_server(name).is_some());
-    let undeclared =
-        || refused(Code::Conflict, format!("no release of this environment has that database {name}"));
-    let mut manifest = release.ok_or_else(undeclared)?.declared().clone();
-    manifest.processes.retain(|other, _| other == name);
-    manifest.volumes.retain(|other| other.name == *name);
+    let Some(release) = release_with_database(state, volume) else {
+        return Err(refused(
+            Code::Conflict,
+            format!("no release of this environment has that database {name}"),
+        ));
+    };
+
+    // The configuration namespaces stay in the manifest, so that the copy is closed to the same users as the original.
+    let mut manifest = release.declared().clone();
+    manifest.processes.retain(|process, _| process == name);
+    manifest.volumes.retain(|declared| declared.name == *name);
     manifest.secrets.generate = login_secrets(name).into();
     manifest.secrets.formats.retain(|secret, _| login_secrets(name).contains(secret));
-    (manifest.image, manifest.tasks, manifest.routes, manifest.sleep_after) = Default::default();
-    // Its namespaces stay, so that the copy is closed to the same people as the original.
-    (manifest.secrets.required, manifest.network) = Default::default();
+    manifest.secrets.required.clear();
+    manifest.image = Default::default();
+    manifest.tasks.clear();
+    manifest.routes.clear();
+    manifest.sleep_after = None;
+    manifest.network = Default::default();
     manifest.deploy = DeployPolicy {
         deadline: RESTORE_DEADLINE,
         stable: DurationMs::from_ms(0),
         ..DeployPolicy::default()
     };
+
     for process in manifest.processes.values_mut() {
         process.image = Some(image.to_owned());
         process.keep_awake = false;
-        // It has the extensions of its time.
-        let own = process.database.take().map(|it| Database { extensions: Vec::new(), ..it });
-        process.database = own.map(|it| Database {
-            version,
-            isolated: true,
-            copy_from: None,
-            copy_to_previews: false,
-            ..it
-        });
+        if let Some(database) = &mut process.database {
+            database.version = version;
+            database.isolated = true;
+            database.copy_from = None;
+            database.copy_to_previews = false;
+            // The restored data already has the extensions that were installed at its time.
+            database.extensions.clear();
+        }
     }
-    deploy_command::check(&manifest).map(|()| manifest)
+
+    deploy_command::check(&manifest)?;
+    Ok(manifest)
+}
+
+/// The release that declares the database of a volume: the one that serves, or else the last one that had the volume.
+fn release_with_database<'a>(state: &'a State, volume: &VolumeRef) -> Option<&'a Arc<Release>> {
+    if volume.record.env != volume.env.id {
+        return None;
+    }
+
+    let name = &volume.record.name;
+    let env = &volume.env.record;
+    if let Some(serving) = state.release_of(env.serving)
+        && serving.database_server(name).is_some()
+    {
+        return Some(serving);
+    }
+    let last = state.releases.get(env.volume_releases.get(name)?);
+    last.filter(|release| release.database_server(name).is_some())
 }
 
 fn restore_of(volume: &VolumeRef, from: Source) -> Restore {
@@ -92,7 +118,7 @@ pub(crate) async fn restore_beside(
 ) -> Result<Prepared> {
     let Write { http, caller, state, body, .. } = &write;
     let VolumeRef { env, record, .. } = &volume;
-    let present = server_of(record)?;
+    let current_server = server_of(record)?;
     caller.must_reach(state, state.named_env_scope(env.org, &env.app, &body.into))?;
     if state.env_names.contains_key(&(env.record.app, body.into.clone())) {
         let hint =
@@ -101,17 +127,25 @@ pub(crate) async fn restore_beside(
             refused(Code::NameTaken, format!("the environment {} exists already", body.into)).with_hint(hint)
         );
     }
+
+    // By default the copy goes to the node of the original, if that has room.
     let rooms = rooms(http);
-    let own_node = Some(record.node).filter(|node| rooms.takes(state, *node, record.size).is_ok());
-    let to = body.to.as_ref().map(|text| lookup::node_named(state, text)).transpose()?.or(own_node);
+    let to = match &body.to {
+        Some(node_name) => Some(lookup::node_named(state, node_name)?),
+        None if rooms.takes(state, record.node, record.size).is_ok() => Some(record.node),
+        None => None,
+    };
     let restore = Restore { to, ..restore_of(&volume, source(body)?) };
-    let server = restore.database(state, &rooms).map_err(|rejection| would_be_refused(&rejection))?;
-    let server = server.as_deref().unwrap_or(present);
+
+    let restored_server =
+        restore.database(state, &rooms).map_err(|rejection| would_be_refused(&rejection))?;
+    let server = restored_server.as_deref().unwrap_or(current_server);
     let manifest = only_database(state, &volume, &server.image.reference, server.database.version)?;
     let images = Pins::new(&manifest, |_, _| Arc::new(server.image.clone().into()));
-    let apply =
-        deploy_command::command(http, env.org, ApplyRequest::new(body.into.clone(), manifest), images).await;
-    let prepared = secrets::with_generated(http, apply, <_>::default()).await?;
+
+    let request = ApplyRequest::new(body.into.clone(), manifest);
+    let apply = deploy_command::command(http, env.org, request, images).await;
+    let prepared = secrets::with_generated(http, apply, Default::default()).await?;
     Ok(prepared.map(|apply| {
         Command::Volume(VolumeCommand::RestoreBeside { apply: Box::new(apply), restore, rooms })
     }))
@@ -125,36 +159,46 @@ pub(crate) async fn upgrade(
     let Write { http, caller, state, body, .. } = &write;
     let VolumeRef { env, record, .. } = &volume;
     let old = server_of(record)?;
+
+    // Only for the official image is it known which image has the new version.
     let is_official = old.image.reference == Database::default_image(old.database.version);
-    let reference =
-        body.image.clone().or(is_official.then(|| Database::default_image(body.version))).ok_or_else(
-            || {
-                let detail = format!(
-                    "the database runs {}, so name the image with version {}",
-                    old.image.reference, body.version
-                );
-                refused(Code::InvalidRequest, detail).with_hint("the same command with --image REF")
-            },
-        )?;
+    let reference = match &body.image {
+        Some(reference) => reference.clone(),
+        None if is_official => Database::default_image(body.version),
+        None => {
+            let detail = format!(
+                "the database runs {}, so name the image with version {}",
+                old.image.reference, body.version
+            );
+            return Err(refused(Code::InvalidRequest, detail).with_hint("the same command with --image REF"));
+        }
+    };
+
     let manifest = only_database(state, &volume, &reference, body.version)?;
     let images = image_pinning::pin(http, caller, env.org, &manifest, |_| None).await?;
-    let server = DatabaseServer {
+    let new = DatabaseServer {
         database: Database { version: body.version, ..old.database.clone() },
         image: images.main().clone(),
         restricted_pull: !state.restricted_images(caller.actor(), env.id, &images).is_empty(),
         ..old.clone()
     };
-    let restore = restore_of(&volume, Source::Upgrade(Box::new(server.clone())));
+
+    let restore = restore_of(&volume, Source::Upgrade(Box::new(new.clone())));
     let rooms = rooms(http);
-    let planned = restore.plan(state, &rooms).map_err(|rejection| would_be_refused(&rejection));
-    let shown = planned.as_ref().map(|planned| planned.content.clone()).unwrap_or_default();
-    let explained = planned.map(|planned| upgrading(state, record, old.database.version, &server, &planned));
-    let command =
-        move |confirmed| Command::Volume(VolumeCommand::Restore { restore, rooms, shown, confirmed });
-    Ok(GuardedAction::new(format!("db upgrade {}", record.label), explained, command))
+    let (shown, preview) = match restore.plan(state, &rooms) {
+        Ok(planned) => {
+            let preview = preview_upgrade(state, record, old.database.version, &new, &planned);
+            (planned.content, Ok(preview))
+        }
+        Err(rejection) => (Default::default(), Err(would_be_refused(&rejection))),
+    };
+    Ok(GuardedAction::new(format!("db upgrade {}", record.label), preview, move |confirmed| {
+        Command::Volume(VolumeCommand::Restore { restore, rooms, shown, confirmed })
+    }))
 }
 
-fn upgrading(
+/// Describes an upgrade from the major version `from` for the user who has to confirm it.
+fn preview_upgrade(
     state: &State,
     volume: &Volume,
     from: u32,
@@ -162,10 +206,14 @@ fn upgrading(
     planned: &Restoration,
 ) -> ActionPreview {
     let to = new.database.version;
-    let (before, after) = match volume.backup {
-        Some(_) => ("It is backed up first, and the", ", a check and a new base backup"),
-        None => ("It has no backups, so none is made. The", " and a check"),
+    let has_backups = volume.backup.is_some();
+    let before = if has_backups {
+        "It is backed up first, and the"
+    } else {
+        "It has no backups, so none is made. The"
     };
+    let after = if has_backups { ", a check and a new base backup" } else { " and a check" };
+
     ActionPreview {
         will: vec![
             format!(

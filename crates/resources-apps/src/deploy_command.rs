@@ -2,7 +2,7 @@
 
 use crate::routes::ports;
 use holdfast_api::{ApplyRequest, Code, HIDDEN_FILE, Problem};
-use holdfast_domain::{Command, DeployCommand, Ports, State as Decided, state::Environment};
+use holdfast_domain::{Command, DeployCommand, Ports, State, state::Environment};
 use holdfast_server_http::{Http, Result, refused, submission};
 use holdfast_types::{EnvId, OrgId, image::Pins, limits, manifest::Manifest};
 use std::sync::Arc;
@@ -55,14 +55,14 @@ pub(crate) fn check(manifest: &Manifest) -> Result<()> {
 }
 
 pub(crate) fn existing<'a>(
-    state: &'a Decided,
+    state: &'a State,
     org: OrgId,
     request: &ApplyRequest,
 ) -> Option<&'a Arc<Environment>> {
     state.envs.get(&existing_id(state, org, request)?)
 }
 
-pub(crate) fn existing_id(state: &Decided, org: OrgId, request: &ApplyRequest) -> Option<EnvId> {
+pub(crate) fn existing_id(state: &State, org: OrgId, request: &ApplyRequest) -> Option<EnvId> {
     let app = state.app_names.get(&(org, request.manifest.app.clone()))?;
     state.env_names.get(&(*app, request.env.clone())).copied()
 }

@@ -5,78 +5,103 @@ use holdfast_api::{DeployTimeline, PhaseKind, TimelineBar, TimelinePhase};
 use holdfast_domain::{
     DeployFailure, State,
     state::DeployState,
-    view::{Bar, InstancePlacement, Phase},
+    view::{Bar, DeployHistory, DeployRow, InstancePlacement, Phase},
 };
 use holdfast_server_http::{Read, Result, lookup::EnvironmentRef, missing, read::fresh};
-use holdfast_types::{DeployId, Timestamp};
+use holdfast_types::{DeployId, EnvId, Timestamp};
 
 /// `GET …/deploys/{deploy}/timeline`
 pub(crate) async fn show(read: Read, env: EnvironmentRef) -> Result<DeployTimeline> {
     fresh(&read.http, Some(read.state.head)).await?;
     let history = read.http.core.with_views(|views| views.deploys().clone());
-    // Taken after the view, so that it lacks no release or node for being too new.
+    // The state is read after the history, so that it has every release and node that the history names.
     let state = read.http.core.state();
+
     let text = &read.path["deploy"];
-    let find = |id: DeployId| Some((id, history.deploys.get(&id).filter(|deploy| deploy.env == env.id)?));
-    let (id, deploy) =
-        text.parse().ok().and_then(find).ok_or_else(|| missing(format_args!("deploy {text}")))?;
-    let ended = deploy.steps.last().filter(|step| !step.state.is_active());
-    let to = ended.map_or_else(|| read.http.core.now(), |step| step.mark.at);
-    let earlier =
-        history.envs.get(&env.id).into_iter().flatten().rev().skip_while(|other| **other != id).skip(1);
-    let served =
-        earlier.filter_map(|other| history.deploys.get(other)).find(|it| it.state == DeployState::Succeeded);
-    let before = served.and_then(|served| state.releases.get(&served.release));
-    let releases = before.zip(state.releases.get(&deploy.release));
-    let changes = releases.map(|(before, after)| manifest_diff::between(before, after)).unwrap_or_default();
+    let Some((id, deploy)) = find_deploy(&history, env.id, text) else {
+        return Err(missing(format_args!("deploy {text}")));
+    };
+    let end = match deploy.steps.last() {
+        Some(step) if !step.state.is_active() => step.mark.at,
+        _ => read.http.core.now(),
+    };
+
+    // The changes are those since the last deploy that succeeded, as long as both releases are kept.
+    let previous = last_success_before(&history, env.id, id);
+    let old_release = previous.and_then(|previous| state.releases.get(&previous.release));
+    let releases = old_release.zip(state.releases.get(&deploy.release));
+    let changes = match releases {
+        Some((old, new)) => manifest_diff::between(old, new),
+        None => Vec::new(),
+    };
+
+    let failed = match &deploy.failure {
+        Some(DeployFailure::Task { run, .. }) => Some(*run),
+        Some(DeployFailure::Attempts { .. } | DeployFailure::Deadline { .. }) => deploy.timeline.suspect(),
+        Some(DeployFailure::Superseded { .. } | DeployFailure::Deleted) | None => None,
+    };
+    let previous_release = previous.and_then(|previous| state.release_number(env.id, previous.release));
     Ok(DeployTimeline {
         from: started(deploy),
-        to,
-        bars: deploy.timeline.bars.iter().map(|bar| to_api(&state, bar, to)).collect(),
+        to: end,
+        bars: deploy.timeline.bars.iter().map(|bar| to_api(&state, bar, end)).collect(),
         is_partial: deploy.timeline.is_partial,
-        failed: match &deploy.failure {
-            Some(DeployFailure::Task { run, .. }) => Some(*run),
-            Some(DeployFailure::Attempts { .. } | DeployFailure::Deadline { .. }) => {
-                deploy.timeline.suspect()
-            }
-            Some(DeployFailure::Superseded { .. } | DeployFailure::Deleted) | None => None,
-        },
-        previous_release: served
-            .and_then(|served| state.release_number(env.id, served.release))
-            .map(u64::from),
-        are_changes_forgotten: served.is_some() && releases.is_none(),
+        failed,
+        previous_release: previous_release.map(u64::from),
+        are_changes_forgotten: previous.is_some() && releases.is_none(),
         changes: manifest_diff::without_file_hashes(changes),
     })
 }
 
+/// Finds a deploy of an environment by the text of its id.
+fn find_deploy<'a>(history: &'a DeployHistory, env: EnvId, text: &str) -> Option<(DeployId, &'a DeployRow)> {
+    let id = text.parse().ok()?;
+    let deploy = history.deploys.get(&id).filter(|deploy| deploy.env == env)?;
+    Some((id, deploy))
+}
+
+fn last_success_before(history: &DeployHistory, env: EnvId, id: DeployId) -> Option<&DeployRow> {
+    let ids = history.envs.get(&env)?;
+    let index = ids.iter().rposition(|other| *other == id)?;
+    let earlier = ids[..index].iter().filter_map(|other| history.deploys.get(other));
+    earlier.map(AsRef::as_ref).rfind(|deploy: &&DeployRow| deploy.state == DeployState::Succeeded)
+}
+
+/// Converts the bar of one instance. Each phase lasts until the next one begins, and the last one until `end`.
 fn to_api(state: &State, bar: &Bar, end: Timestamp) -> TimelineBar {
-    let InstancePlacement { process, release, node, .. } = bar.placed.as_ref();
-    let release = state.releases.get(release);
+    let InstancePlacement { process, release: release_id, node, .. } = bar.placed.as_ref();
+    let release = state.releases.get(release_id);
     let is_task = release.is_some_and(|release| release.manifest.tasks.contains_key(process));
     let settling = release.map(|release| release.settling(process)).unwrap_or_default();
+
     let mut phases = Vec::new();
-    let mut push = |name, from, to| phases.push(TimelinePhase { name, from, to });
     for (index, &(phase, from)) in bar.phases.iter().enumerate() {
-        let to = bar.phases.get(index + 1).map_or(end, |next| next.1).max(from);
-        match phase {
-            Phase::Waiting => push(PhaseKind::Waiting, from, to),
-            Phase::Pulling => push(PhaseKind::Pulling, from, to),
-            Phase::Starting if is_task => push(PhaseKind::Running, from, to),
-            Phase::Starting => push(PhaseKind::Starting, from, to),
+        let next_start = bar.phases.get(index + 1).map_or(end, |(_, start)| *start);
+        let to = next_start.max(from);
+
+        let name = match phase {
+            Phase::Waiting => PhaseKind::Waiting,
+            Phase::Pulling => PhaseKind::Pulling,
+            Phase::Starting if is_task => PhaseKind::Running,
+            Phase::Starting => PhaseKind::Starting,
+            Phase::Failed => PhaseKind::Failed,
+            Phase::Draining => PhaseKind::Draining,
+            Phase::Ended => continue,
             Phase::Ready => {
-                let stable = from.plus(settling);
-                if stable > from {
-                    push(PhaseKind::Ready, from, stable.min(to));
+                // The phase is split at the time when the instance has been ready for long enough to be stable.
+                let stable_from = from.plus(settling);
+                if stable_from > from {
+                    phases.push(TimelinePhase { name: PhaseKind::Ready, from, to: stable_from.min(to) });
                 }
-                if stable <= to {
-                    push(PhaseKind::Stable, stable, to);
+                if stable_from <= to {
+                    phases.push(TimelinePhase { name: PhaseKind::Stable, from: stable_from, to });
                 }
+                continue;
             }
-            Phase::Failed => push(PhaseKind::Failed, from, to),
-            Phase::Draining => push(PhaseKind::Draining, from, to),
-            Phase::Ended => {}
-        }
+        };
+        phases.push(TimelinePhase { name, from, to });
     }
+
     TimelineBar {
         instance: bar.instance,
         process: process.clone(),

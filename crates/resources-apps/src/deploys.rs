@@ -6,7 +6,7 @@ use holdfast_domain::{
     memory_caps::waiting_for_room,
     plan::{self, Observed},
     runs::Cause,
-    state::{Deploy, DeployState, Instance, InstanceState},
+    state::{Deploy, DeployState, InstanceState},
     view::DeployHistory,
 };
 use holdfast_server_http::{Order, Read, Result, lookup::EnvironmentRef, missing, page};
@@ -14,7 +14,7 @@ use holdfast_server_services::actor_names::name_of;
 use holdfast_types::{DeployId, EnvId, Timestamp, env_fault::EnvFault};
 use std::{collections::BTreeSet, sync::Arc};
 
-/// Such lines in the status of an environment.
+/// The maximum number of notes of one kind in the status of an environment.
 pub(crate) const STATUS_NOTES: usize = 16;
 
 /// What the status of environments and deploys is made from.
@@ -37,15 +37,18 @@ impl Snapshot {
 /// `GET …/deploys`, newest first.
 pub(crate) async fn list(read: Read, env: EnvironmentRef) -> Result<Page<DeployRow>> {
     let snapshot = Snapshot::of(&read);
-    let known = snapshot.history.envs.get(&env.id);
-    let mut ids: BTreeSet<DeployId> = known.into_iter().flatten().copied().collect();
+    let mut ids: BTreeSet<DeployId> =
+        snapshot.history.envs.get(&env.id).into_iter().flatten().copied().collect();
     ids.extend(env.record.latest);
-    // By the event that started each. One that the view does not have yet is the newest.
-    let started = |id: &DeployId| Some(snapshot.history.deploys.get(id)?.steps.first()?.mark.event.get());
-    let rows = ids
-        .into_iter()
-        .rev()
-        .filter_map(|id| Some((format!("{:020}", started(&id).unwrap_or(u64::MAX)), row(&snapshot, id)?)));
+
+    // Rows are ordered by the event that started each deploy. A deploy that the history does not have yet is the newest.
+    let mut rows = Vec::new();
+    for id in ids.into_iter().rev() {
+        let Some(row) = row(&snapshot, id) else { continue };
+        let first_step = snapshot.history.deploys.get(&id).and_then(|deploy| deploy.steps.first());
+        let first_event = first_step.map_or(u64::MAX, |step| step.mark.event.get());
+        rows.push((format!("{first_event:020}"), row));
+    }
     Ok(page(rows, &read.query, Order::Descending))
 }
 
@@ -53,40 +56,53 @@ pub(crate) async fn list(read: Read, env: EnvironmentRef) -> Result<Page<DeployR
 pub(crate) async fn show(read: Read, env: EnvironmentRef) -> Result<DeployRow> {
     let text = &read.path["deploy"];
     let snapshot = Snapshot::of(&read);
-    let find = |id: DeployId| {
-        let owner = snapshot.state.deploys.get(&id).map(|deploy| deploy.env);
-        let owner = owner.or_else(|| Some(snapshot.history.deploys.get(&id)?.env));
-        row(&snapshot, id).filter(|_| owner == Some(env.id))
-    };
-    text.parse().ok().and_then(find).ok_or_else(|| missing(format_args!("deploy {text}")))
+    if let Ok(id) = text.parse()
+        && env_of(&snapshot, id) == Some(env.id)
+        && let Some(row) = row(&snapshot, id)
+    {
+        return Ok(row);
+    }
+    Err(missing(format_args!("deploy {text}")))
 }
 
-/// The deploy that brought the release which serves in an environment.
+fn env_of(snapshot: &Snapshot, id: DeployId) -> Option<EnvId> {
+    match snapshot.state.deploys.get(&id) {
+        Some(deploy) => Some(deploy.env),
+        None => snapshot.history.deploys.get(&id).map(|deploy| deploy.env),
+    }
+}
+
+/// Finds the deploy that brought the release which serves in an environment.
 pub(crate) fn serving(Snapshot { state, history, .. }: &Snapshot, env: EnvId) -> Option<Deployed> {
-    let id = state.envs.get(&env)?.serving?;
-    let deploy = state.deploys.get(&id)?;
-    let release = u64::from(state.releases.get(&deploy.release)?.number);
-    // The view may lag behind the state.
-    let mut found = Deployed { release, deploy: id, by: "unknown".to_owned(), at: deploy.started };
-    for earlier in history.envs.get(&env).into_iter().flatten().rev().skip_while(|other| **other != id) {
-        let kept = history.deploys.get(earlier);
-        let Some(kept) = kept.filter(|kept| *earlier == id || kept.state == DeployState::Succeeded) else {
+    let serving_id = state.envs.get(&env)?.serving?;
+    let serving = state.deploys.get(&serving_id)?;
+    let release = u64::from(state.releases.get(&serving.release)?.number);
+
+    // The history may lag behind the state, and then does not know the author yet.
+    let mut origin = Deployed { release, deploy: serving_id, by: "unknown".to_owned(), at: serving.started };
+
+    // Restarts and changes of secrets keep the release, so go back past them to the apply or the rollback.
+    let newest_first = history.envs.get(&env).into_iter().flatten().rev();
+    for &id in newest_first.skip_while(|id| **id != serving_id) {
+        let Some(deploy) = history.deploys.get(&id) else { continue };
+        if id != serving_id && deploy.state != DeployState::Succeeded {
             continue;
-        };
-        if kept.release != deploy.release {
+        }
+        if deploy.release != serving.release {
             break;
         }
-        found = Deployed { release, deploy: *earlier, by: name_of(state, kept.by), at: started(kept) };
-        if matches!(kept.kind, DeployKind::Apply | DeployKind::Rollback) {
+
+        origin = Deployed { release, deploy: id, by: name_of(state, deploy.by), at: started(deploy) };
+        if matches!(deploy.kind, DeployKind::Apply | DeployKind::Rollback) {
             break;
         }
     }
-    Some(found)
+    Some(origin)
 }
 
-/// When a deploy of the view started.
-pub(crate) fn started(kept: &holdfast_domain::view::DeployRow) -> Timestamp {
-    kept.steps.first().map(|step| step.mark.at).unwrap_or_default()
+/// When a deploy of the history started.
+pub(crate) fn started(deploy: &holdfast_domain::view::DeployRow) -> Timestamp {
+    deploy.steps.first().map(|step| step.mark.at).unwrap_or_default()
 }
 
 pub(crate) const fn state_to_api(state: DeployState) -> holdfast_api::DeployState {
@@ -102,31 +118,30 @@ pub(crate) const fn state_to_api(state: DeployState) -> holdfast_api::DeployStat
 
 /// A deploy: from the state, or from the view if the state has forgotten it.
 pub(crate) fn row(snapshot: &Snapshot, id: DeployId) -> Option<DeployRow> {
-    let kept = snapshot.history.deploys.get(&id);
-    let deploy = match (snapshot.state.deploys.get(&id), kept) {
-        (Some(deploy), _) => deploy.as_ref().clone(),
-        (None, Some(kept)) => from_view(kept),
-        (None, None) => return None,
+    let recorded = snapshot.history.deploys.get(&id);
+    let deploy = match snapshot.state.deploys.get(&id) {
+        Some(deploy) => deploy.as_ref().clone(),
+        None => from_view(recorded?),
     };
-    let last = kept.and_then(|kept| kept.steps.last());
-    let ended = last.filter(|step| !step.state.is_active()).map(|step| step.mark.at);
+    let last_step = recorded.and_then(|recorded| recorded.steps.last());
+    let ended = last_step.filter(|step| !step.state.is_active()).map(|step| step.mark.at);
     Some(row_of(snapshot, id, &deploy, ended))
 }
 
-fn from_view(kept: &holdfast_domain::view::DeployRow) -> Deploy {
+fn from_view(recorded: &holdfast_domain::view::DeployRow) -> Deploy {
     Deploy {
-        env: kept.env,
-        release: kept.release,
-        kind: kept.kind,
+        env: recorded.env,
+        release: recorded.release,
+        kind: recorded.kind,
         only: None,
-        state: kept.state,
-        started: started(kept),
-        deadline: kept.deadline,
-        attempts: kept.attempts,
+        state: recorded.state,
+        started: started(recorded),
+        deadline: recorded.deadline,
+        attempts: recorded.attempts,
         failures: 0,
         crashes: 0,
         last_failure: None,
-        failure: kept.failure.clone(),
+        failure: recorded.failure.clone(),
         ended: None,
         secrets: None,
         scale: Default::default(),
@@ -143,22 +158,33 @@ fn row_of(snapshot: &Snapshot, id: DeployId, deploy: &Deploy, ended: Option<Time
         DeployKind::Restart => ApiKind::Restart,
         DeployKind::Secrets => ApiKind::Secrets,
     };
+
     let is_latest = state.envs.get(&deploy.env).is_some_and(|env| env.latest == Some(id));
-    let reason = match &deploy.failure {
-        Some(_) => deploy.failure_description(),
-        None if deploy.state.is_active() && is_latest => {
-            let lines = plan::explain(state, deploy.env, observed, *now);
-            lines
-                .into_iter()
-                .find(|line| matches!(line.fault, EnvFault::Deploy { .. }))
-                .map(|line| line.fault.why())
-        }
-        None => (deploy.crashes > 0).then(|| crashes(deploy)),
+    let reason = if deploy.failure.is_some() {
+        deploy.failure_description()
+    } else if deploy.state.is_active() && is_latest {
+        let lines = plan::explain(state, deploy.env, observed, *now);
+        let deploy_line = lines.iter().find(|line| matches!(line.fault, EnvFault::Deploy { .. }));
+        deploy_line.map(|line| line.fault.why())
+    } else if deploy.crashes > 0 {
+        Some(describe_crashes(deploy))
+    } else {
+        None
     };
+
+    let superseded_by = match deploy.failure {
+        Some(DeployFailure::Superseded { by }) => Some(by),
+        _ => None,
+    };
+    let way_back = match superseded_by {
+        Some(by) => Some(format!("holdfast wait {by}")),
+        None => plan::rollback_hint(state, id),
+    };
+
     DeployRow {
         id,
         kind,
-        by: history.deploys.get(&id).map(|kept| name_of(state, kept.by)).unwrap_or_default(),
+        by: history.deploys.get(&id).map(|recorded| name_of(state, recorded.by)).unwrap_or_default(),
         release: state.release_number(deploy.env, deploy.release).map_or(0, u64::from),
         state: state_to_api(deploy.state),
         started: deploy.started,
@@ -167,31 +193,25 @@ fn row_of(snapshot: &Snapshot, id: DeployId, deploy: &Deploy, ended: Option<Time
         failures: deploy.failures,
         attempts: deploy.attempts,
         reason,
-        way_back: match &deploy.failure {
-            Some(DeployFailure::Superseded { by }) => Some(format!("holdfast wait {by}")),
-            _ => plan::rollback_hint(state, id),
-        },
-        stable: release.map_or_else(Default::default, |release| release.manifest.deploy.settling()),
+        way_back,
+        stable: release.map(|release| release.manifest.deploy.settling()).unwrap_or_default(),
         last_failed: deploy.last_failure.as_ref().map(|last| FailedInstance {
             id: last.instance,
             reason: last.reason,
             detail: last.detail.clone(),
         }),
-        superseded_by: match deploy.failure {
-            Some(DeployFailure::Superseded { by }) => Some(by),
-            _ => None,
-        },
+        superseded_by,
         steps: steps(state, id, deploy),
         waits: plan::deploy_waits(state, id, observed, *now),
     }
 }
 
-/// The crashes after a deploy had succeeded.
-fn crashes(deploy: &Deploy) -> String {
-    let last = deploy.last_failure.as_ref();
-    let last = last.map_or_else(String::new, |last| {
-        format!("; the last time it {}", last.reason.predicate(&last.detail))
-    });
+/// Describes the crashes after a deploy had succeeded.
+fn describe_crashes(deploy: &Deploy) -> String {
+    let last = match &deploy.last_failure {
+        Some(failure) => format!("; the last time it {}", failure.reason.predicate(&failure.detail)),
+        None => String::new(),
+    };
     let times = if deploy.crashes == 1 { "once".to_owned() } else { format!("{} times", deploy.crashes) };
     format!("it succeeded, but an instance has stopped unexpectedly {times} since{last}")
 }
@@ -208,31 +228,42 @@ fn handovers(state: &State, id: DeployId, deploy: &Deploy) -> impl Iterator<Item
 
 /// The runs of the tasks that a deploy has waited for.
 fn migrations(state: &State, deploy: &Deploy) -> impl Iterator<Item = DeployStep> {
-    let own = state.runs.of(deploy.env).filter(|(_, run)| {
-        (run.of.cause, run.of.release) == (Cause::Deploy, deploy.release)
-            && run.ended.is_none_or(|(at, _)| at >= deploy.started)
-            && deploy.ended.is_none_or(|at| run.created <= at)
+    let runs = state.runs.of(deploy.env).filter(|(_, run)| {
+        let is_of_release = run.of.cause == Cause::Deploy && run.of.release == deploy.release;
+        let ended_earlier = run.ended.is_some_and(|(ended, _)| ended < deploy.started);
+        let began_later = deploy.ended.is_some_and(|ended| run.created > ended);
+        is_of_release && !ended_earlier && !began_later
     });
-    own.map(|(id, run)| DeployStep::Task {
+    runs.map(|(id, run)| DeployStep::Task {
         task: run.of.name.clone(),
         run: id,
         state: crate::tasks::state_of(run),
     })
 }
 
-/// What has happened and what comes next.
+/// Lists what has happened in a deploy so far, and ends with its next step.
 fn steps(state: &State, id: DeployId, deploy: &Deploy) -> Vec<DeployStep> {
-    let of_env: Vec<&Arc<Instance>> = state.replicas_of(deploy.env).map(|(_, instance)| instance).collect();
-    let new = of_env.iter().filter(|instance| instance.is_live() && state.is_as_of(instance, id));
-    let ready = new.clone().filter(|instance| state.counts_as_ready(instance)).count() as u32;
+    let mut placed = 0;
+    let mut ready = 0;
+    let mut draining = 0;
+    for (_, instance) in state.replicas_of(deploy.env) {
+        if instance.is_live() && state.is_as_of(instance, id) {
+            placed += 1;
+            if state.counts_as_ready(instance) {
+                ready += 1;
+            }
+        }
+        if instance.deploy != id && instance.state == InstanceState::Draining {
+            draining += 1;
+        }
+    }
     let stopped = state.envs.get(&deploy.env).map(|env| env.stopped.clone()).unwrap_or_default();
     let desired: u32 = stopped.limit(deploy.scale.clone()).values().sum();
-    let old = of_env.iter().filter(|instance| instance.deploy != id);
-    let draining = old.filter(|instance| instance.state == InstanceState::Draining).count() as u32;
+
     let mut steps = vec![DeployStep::Decided { at: deploy.started }];
     steps.extend(migrations(state, deploy));
     if deploy.state >= DeployState::Rolling {
-        steps.push(DeployStep::Instances { ready, desired, placed: new.count() as u32 });
+        steps.push(DeployStep::Instances { ready, desired, placed });
     }
     if deploy.failures > 0 {
         steps.push(DeployStep::Failures { failures: deploy.failures, attempts: deploy.attempts });
@@ -241,23 +272,31 @@ fn steps(state: &State, id: DeployId, deploy: &Deploy) -> Vec<DeployStep> {
         steps.push(DeployStep::Draining { count: draining });
     }
     steps.extend(handovers(state, id, deploy));
-    if matches!(deploy.state, DeployState::Started | DeployState::Rolling) {
-        let shortage = waiting_for_room(state, deploy.env);
-        steps.extend(shortage.map(|it| DeployStep::WaitForRoom { process: it.process, memory: it.memory }));
+
+    if matches!(deploy.state, DeployState::Started | DeployState::Rolling)
+        && let Some(shortage) = waiting_for_room(state, deploy.env)
+    {
+        steps.push(DeployStep::WaitForRoom { process: shortage.process, memory: shortage.memory });
     }
-    let missing = state.missing_secrets(deploy);
-    steps.push(match deploy.state {
-        _ if !missing.is_empty() => DeployStep::SetSecrets { names: missing.into_iter().collect() },
+    steps.push(next_step(state, deploy));
+    steps
+}
+
+fn next_step(state: &State, deploy: &Deploy) -> DeployStep {
+    let missing_secrets = state.missing_secrets(deploy);
+    if !missing_secrets.is_empty() {
+        return DeployStep::SetSecrets { names: missing_secrets.into_iter().collect() };
+    }
+
+    match deploy.state {
         DeployState::Started => DeployStep::Place,
         DeployState::Rolling => {
             let release = state.releases.get(&deploy.release);
-            DeployStep::CutOver {
-                stable: release.map(|release| release.manifest.deploy.settling()).unwrap_or_default(),
-            }
+            let stable = release.map(|release| release.manifest.deploy.settling()).unwrap_or_default();
+            DeployStep::CutOver { stable }
         }
         DeployState::Cutover => DeployStep::Drain,
         DeployState::Succeeded => DeployStep::Done,
         DeployState::Failed => DeployStep::GivenUp { detail: plan::serves(state, deploy.env) },
-    });
-    steps
+    }
 }

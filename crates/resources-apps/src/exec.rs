@@ -5,7 +5,7 @@
 
 use crate::{instance_state::state_to_api, logs::AGENT_REQUEST_TIMEOUT, remote_agents};
 use axum::{
-    extract::{FromRequestParts as _, State},
+    extract::{self, FromRequestParts as _},
     http::{HeaderValue, StatusCode, header, request::Parts},
     response::{IntoResponse, Response},
 };
@@ -16,7 +16,7 @@ use holdfast_api::{
     exec::{Action, Ask, Frame, Grant, Request},
 };
 use holdfast_domain::{
-    Feature, NodeHealth, State as Decided,
+    Feature, NodeHealth, State,
     runs::Run,
     state::{Instance, InstanceState},
 };
@@ -33,7 +33,7 @@ use holdfast_server_http::{
     websocket::{Socket, Upgrade},
 };
 use holdfast_types::{DurationMs, InstanceId, Name, NodeId, limits};
-use std::sync::Arc;
+use std::{collections::BTreeSet, sync::Arc};
 use tokio::time::{Instant, timeout, timeout_at};
 use tokio_websockets::Message;
 
@@ -41,12 +41,12 @@ use tokio_websockets::Message;
 const LAST_FRAME_WAIT: DurationMs = DurationMs::from_secs(2);
 /// How long a session waits for an agent that is not connected, as just after its restart or that of a server.
 const RECONNECT_WAIT: DurationMs = DurationMs::from_secs(5);
-/// The header with the node for whose agent one server has another pass an ask on.
+/// The header that names a node when one server asks another to pass an ask on to that node's agent.
 const NODE: &str = "holdfast-node";
 
 /// `GET …/envs/{env}/exec`
 pub(crate) async fn open(
-    State(http): State<Http>,
+    extract::State(http): extract::State<Http>,
     caller: Caller,
     stopping: Stopping,
     path: PathParams,
@@ -55,25 +55,30 @@ pub(crate) async fn open(
     if let Some(Forwarded { by }) = parts.extensions.get().copied() {
         return pass_on(&http, by, &parts);
     }
-    // Any page can open a WebSocket, with the browser's cookies but without this header.
+
+    // Any web page can open a WebSocket with the browser's cookies, but it cannot set this header. A browser must
+    // therefore redeem a grant, which limits it to a shell in one instance.
     let is_browser = !parts.headers.contains_key(header::AUTHORIZATION);
-    let only_shell_in = is_browser.then(|| shells::redeem(&http.auth, &caller, &parts)).transpose()?;
+    let only_shell_in = if is_browser { Some(shells::redeem(&http.auth, &caller, &parts)?) } else { None };
+
     let state = http.core.state();
     let env = EnvironmentRef::find(&state, &caller, &path)?;
     if forwarding::cut_off(&http).is_some() {
         let detail = "this server has no recent contact with a leader, so it may not know of revoked tokens";
         return Err(refused(Code::NoQuorum, detail).with_hint("holdfast cluster status"));
     }
+
     let permit = http.streams.take(&state, &caller)?;
     let upgrade = Upgrade::from_request_parts(&mut parts, &()).await?;
     Ok(upgrade.then(move |mut client| async move {
         let session = Session { http, caller, env, parts, only_shell_in };
-        let ended = tokio::select! {
-            ended = session.run(&mut client) => ended,
+        let outcome = tokio::select! {
+            outcome = session.run(&mut client) => outcome,
             () = stopping.stopped() => Err(refused(Code::Unavailable, "the server is stopping")),
         };
         drop(session);
-        if let Err(error) = ended {
+
+        if let Err(error) = outcome {
             send_last(&mut client, Frame::Failed(error.problem)).await;
         }
         drop(permit);
@@ -82,13 +87,14 @@ pub(crate) async fn open(
 
 /// `GET /v1/node/asks/{ask}/session`
 pub(crate) async fn answer(
-    State(http): State<Http>,
+    extract::State(http): extract::State<Http>,
     caller: Caller,
     Path(ask): Path<u64>,
     upgrade: Upgrade,
 ) -> Result<Response> {
-    let waiting = http.log_relay.take_session(ask, caller.node()?);
-    let waiting = waiting.ok_or_else(|| missing(format_args!("ask {ask}")))?;
+    let Some(waiting) = http.log_relay.take_session(ask, caller.node()?) else {
+        return Err(missing(format_args!("ask {ask}")));
+    };
     Ok(upgrade.then(move |socket| async move {
         let _client_has_left = waiting.send((socket, caller));
     }))
@@ -97,10 +103,12 @@ pub(crate) async fn answer(
 /// Sends the ask of the server `by` to an agent that is connected here.
 fn pass_on(http: &Http, by: NodeId, parts: &Parts) -> Result<Response> {
     let (ask, server) = remote_agents::received(http, by, parts)?;
-    let node = parts.headers.get(NODE).and_then(|node| node.to_str().ok()?.parse().ok());
+    let header = parts.headers.get(NODE).and_then(|value| value.to_str().ok());
+    let node = header.and_then(|text| text.parse().ok()).ok_or_else(|| missing("the node"))?;
+
     let request = AgentRequest::Exec(Ask { ask, server: Some(server) });
-    let sent = http.log_relay.send(node.ok_or_else(|| missing("the node"))?, request);
-    sent.map(|()| StatusCode::NO_CONTENT.into_response()).map_err(|why| refused(Code::Unavailable, why))
+    http.log_relay.send(node, request).map_err(|why| refused(Code::Unavailable, why))?;
+    Ok(StatusCode::NO_CONTENT.into_response())
 }
 
 /// The session of a client that may exec in its environment.
@@ -114,43 +122,51 @@ struct Session {
 }
 
 impl Session {
+    /// Reads the client's request, grants it, and then relays frames until the client or the agent leaves.
     async fn run(&self, client: &mut Socket) -> Result<()> {
         let Some(Frame::Request(request)) = receive(client).await.and_then(Frame::decode) else {
             return Err(refused(Code::InvalidRequest, "the first frame must be a valid request"));
         };
-        let begun = tokio::select! {
+
+        let granted = tokio::select! {
             biased;
-            why = revoked(&self.http, &self.caller) => return Err(why),
+            error = revoked(&self.http, &self.caller) => return Err(error),
             () = keep_waiting(client) => return Ok(()),
-            begun = self.begin(&request) => begun,
+            granted = self.begin(&request) => granted,
         };
-        if let Err(error) = &begun {
+        if let Err(error) = &granted {
             audit::refusal(&self.http, &self.caller, &self.parts, &request, &error.problem).await;
         }
-        let (grant, agent) = begun?;
-        let first = Frame::Grant(grant);
-        let (Ok(()), Some((mut agent, node_caller))) = (client.send(first.encode()).await, agent) else {
+        let (grant, connection) = granted?;
+
+        // Both ends get the grant as their first frame. A dry run has no agent, and ends here.
+        let grant_frame = Frame::Grant(grant);
+        if client.send(grant_frame.encode()).await.is_err() {
             return Ok(());
-        };
+        }
+        let Some((mut agent, node_caller)) = connection else { return Ok(()) };
         let node = node_caller.node()?;
-        let lost = || {
-            let detail = format!("the connection to the agent on node {} was lost", self.name_of(node));
-            refused(Code::UnknownOutcome, detail).with_hint("holdfast nodes")
-        };
-        agent.send(first.encode()).await.map_err(|_| lost())?;
+        agent.send(grant_frame.encode()).await.map_err(|_| self.agent_lost(node))?;
+
         let (to_client, from_client) = client.split();
         let (to_agent, from_agent) = (&mut agent).split();
-        let ended = tokio::select! {
-            why = revoked(&self.http, &self.caller) => Err(why),
+        let outcome = tokio::select! {
+            error = revoked(&self.http, &self.caller) => Err(error),
             () = relay(from_client, to_agent) => Ok(()),
-            () = relay(from_agent, to_client) => return Err(lost()),
-            _ = revoked(&self.http, &node_caller) => return Err(lost()),
+            () = relay(from_agent, to_client) => return Err(self.agent_lost(node)),
+            _ = revoked(&self.http, &node_caller) => return Err(self.agent_lost(node)),
         };
-        // Not if this server stops.
-        if ended.is_ok() || self.caller.still(&self.http).is_err() {
+
+        // The agent is told if the client has left or has lost its credential, but not if this server stops.
+        if outcome.is_ok() || self.caller.still(&self.http).is_err() {
             send_last(&mut agent, Frame::Left).await;
         }
-        ended
+        outcome
+    }
+
+    fn agent_lost(&self, node: NodeId) -> ApiError {
+        let detail = format!("the connection to the agent on node {} was lost", self.name_of(node));
+        refused(Code::UnknownOutcome, detail).with_hint("holdfast nodes")
     }
 
     /// Grants a request, and records that once its agent is there. A dry run has no agent.
@@ -167,33 +183,40 @@ impl Session {
         Ok((grant, Some(agent)))
     }
 
-    /// Checks a request, and chooses its instance. Returns the node of that too.
+    /// Checks a request, and chooses its instance. Returns the grant and the node of that instance.
     async fn grant(&self, request: &Request) -> Result<(Grant, NodeId)> {
         let Request { action, terminal, .. } = request.clone();
-        if self.only_shell_in.is_some_and(|id| request.instance != Some(id) || action != Action::Shell) {
-            return Err(refused(
-                Code::Forbidden,
-                "the grant of a browser opens only a shell in its instance",
-            ));
+        if let Some(id) = self.only_shell_in {
+            let is_granted_shell = action == Action::Shell && request.instance == Some(id);
+            if !is_granted_shell {
+                return Err(refused(
+                    Code::Forbidden,
+                    "the grant of a browser opens only a shell in its instance",
+                ));
+            }
         }
-        let words = match &action {
-            Action::Command(words) if words.first().is_none_or(String::is_empty) => {
+
+        let mut has_nul = terminal.as_ref().is_some_and(|terminal| terminal.term.contains('\0'));
+        if let Action::Command(words) = &action {
+            if words.first().is_none_or(String::is_empty) {
                 return Err(refused(Code::InvalidRequest, "the command is empty"));
             }
-            Action::Command(words) => &words[..],
-            _ => &[],
-        };
-        if words.iter().chain(terminal.iter().map(|it| &it.term)).any(|word| word.contains('\0')) {
+            has_nul |= words.iter().any(|word| word.contains('\0'));
+        }
+        if has_nul {
             return Err(refused(Code::InvalidRequest, "the command contains a NUL character"));
         }
+
         if action == Action::Attach {
-            self.await_run(request.instance.ok_or_else(|| missing("the run"))?).await?;
+            let run = request.instance.ok_or_else(|| missing("the run"))?;
+            self.await_run(run).await?;
         }
         let state = self.http.core.state();
         if action == Action::Import {
             // An agent of version 1.0 cannot read this grant.
             state.require(Feature::V1_1).map_err(|why| would_be_refused(&why))?;
         }
+
         let (id, instance) = match self.own_build(&state, request) {
             Some(build) => build,
             None => {
@@ -203,20 +226,23 @@ impl Session {
                 (id, instance)
             }
         };
+
         let process = instance.process.clone();
         let user = self.caller.share_holder(&state).to_string();
         Ok((Grant { instance: id, process, user, action, terminal }, instance.node))
     }
 
     /// The build that this caller has started, if the request is to send its files. Nothing else reaches into a build.
-    fn own_build<'a>(
-        &self,
-        state: &'a Decided,
-        request: &Request,
-    ) -> Option<(InstanceId, &'a Arc<Instance>)> {
-        let id = request.instance.filter(|_| request.action == Action::Port(FILES_PORT))?;
-        state.build(id).filter(|build| build.push.is_none() && build.by == self.caller.actor())?;
-        Some((id, state.instances.get(&id).filter(|instance| instance.env == self.env.id)?))
+    fn own_build<'a>(&self, state: &'a State, request: &Request) -> Option<(InstanceId, &'a Arc<Instance>)> {
+        if request.action != Action::Port(FILES_PORT) {
+            return None;
+        }
+
+        let id = request.instance?;
+        let build = state.build(id)?;
+        let instance = state.instances.get(&id)?;
+        let is_own = build.push.is_none() && build.by == self.caller.actor();
+        if is_own && instance.env == self.env.id { Some((id, instance)) } else { None }
     }
 
     /// Waits until the instance of a run is prepared. The planner ends a run that takes too long for that.
@@ -236,12 +262,14 @@ impl Session {
                 Some(run) if run.started.is_some() => return Ok(()),
                 _ => {}
             }
-            let changed = match run {
-                Some(_) => Ok(applied.changed().await),
-                // This server may not have the event of a new run yet.
-                None => timeout_at(deadline, applied.changed()).await,
+
+            // This server may not have the event of a new run yet, so it waits for an unknown run, but not for long.
+            let has_changed = if run.is_some() {
+                applied.changed().await.is_ok()
+            } else {
+                matches!(timeout_at(deadline, applied.changed()).await, Ok(Ok(())))
             };
-            if !matches!(changed, Ok(Ok(()))) {
+            if !has_changed {
                 return Err(missing(format_args!("run {id}")));
             }
         }
@@ -252,26 +280,35 @@ impl Session {
         let relay = &self.http.log_relay;
         let ask = relay.number();
         let (agent, _withdraw) = relay.offer_session(ask, node);
+
         let call = async {
-            let deadline = Instant::now() + RECONNECT_WAIT.into();
-            while let Err(why) = relay.send(node, AgentRequest::Exec(Ask { ask, server: None })) {
-                let mut parts = self.parts.clone();
-                let name = HeaderValue::from_str(&node.to_string()).expect("an id can stand in a header");
-                parts.headers.insert(NODE, name);
-                match remote_agents::broadcast(&self.http, ask, parts, why).await {
-                    Ok(()) => break,
-                    Err(why) if Instant::now() >= deadline => return Err(why.to_owned()),
-                    Err(_) => tokio::time::sleep(limits::WAIT_POLL.into()).await,
-                }
-            }
-            agent.await.map_err(|_| "gave no answer".to_owned())
+            self.deliver_ask(node, ask).await?;
+            agent.await.map_err(|_| "gave no answer")
         };
-        let answered = timeout(AGENT_REQUEST_TIMEOUT.into(), call).await;
-        let late = |_| Err(format!("did not answer this server within {AGENT_REQUEST_TIMEOUT}"));
-        answered.unwrap_or_else(late).map_err(|why| {
-            let detail = format!("the agent on node {} {why}, so nothing was started", self.name_of(node));
-            refused(Code::Unavailable, detail).with_hint("holdfast nodes")
-        })
+        let why = match timeout(AGENT_REQUEST_TIMEOUT.into(), call).await {
+            Ok(Ok(connection)) => return Ok(connection),
+            Ok(Err(why)) => why.to_owned(),
+            Err(_) => format!("did not answer this server within {AGENT_REQUEST_TIMEOUT}"),
+        };
+        let detail = format!("the agent on node {} {why}, so nothing was started", self.name_of(node));
+        Err(refused(Code::Unavailable, detail).with_hint("holdfast nodes"))
+    }
+
+    /// Sends an ask to the agent of a node, through another server if it is connected there. Tries again for a while if
+    /// the agent is connected to no server.
+    async fn deliver_ask(&self, node: NodeId, ask: u64) -> std::result::Result<(), &'static str> {
+        let deadline = Instant::now() + RECONNECT_WAIT.into();
+        while let Err(why) = self.http.log_relay.send(node, AgentRequest::Exec(Ask { ask, server: None })) {
+            let mut parts = self.parts.clone();
+            let name = HeaderValue::from_str(&node.to_string()).expect("an id can stand in a header");
+            parts.headers.insert(NODE, name);
+            match remote_agents::broadcast(&self.http, ask, parts, why).await {
+                Ok(()) => break,
+                Err(why) if Instant::now() >= deadline => return Err(why),
+                Err(_) => tokio::time::sleep(limits::WAIT_POLL.into()).await,
+            }
+        }
+        Ok(())
     }
 
     fn name_of(&self, node: NodeId) -> String {
@@ -279,63 +316,92 @@ impl Session {
     }
 }
 
-/// The instance that a request names. Otherwise the newest of its process that runs: a ready one if there is one.
+/// Finds the instance that a request names. Without one, chooses the newest running instance of its process, and prefers
+/// one that is ready.
 fn choose<'a>(
-    state: &'a Decided,
+    state: &'a State,
     env: &EnvironmentRef,
     request: &Request,
 ) -> Result<(InstanceId, &'a Arc<Instance>)> {
-    use InstanceState::{Booting, Draining, Ready};
     let label = state.env_label(env.id);
-    let runs = |it: &Instance| matches!(it.state, Booting | Ready | Draining);
-    let mut all = state.instances_of(env.id);
     if let Some(id) = request.instance {
-        let is_it = |it: &Instance| request.process.as_ref().is_none_or(|process| *process == it.process);
-        let found = all.find(|(other, instance)| *other == id && is_it(instance));
-        let (_, instance) = found.ok_or_else(|| missing(format_args!("instance {id} in {label}")))?;
-        let detail = || format!("instance {id} is not running: it is {}", state_to_api(instance.state));
-        return if runs(instance) { Ok((id, instance)) } else { Err(refused(Code::Conflict, detail())) };
+        let named = state.instances_of(env.id).find(|(other, instance)| {
+            *other == id && request.process.as_ref().is_none_or(|process| *process == instance.process)
+        });
+        let (_, instance) = named.ok_or_else(|| missing(format_args!("instance {id} in {label}")))?;
+        if !is_running(instance) {
+            let detail = format!("instance {id} is not running: it is {}", state_to_api(instance.state));
+            return Err(refused(Code::Conflict, detail));
+        }
+        return Ok((id, instance));
     }
+
     let process = process_of(state, env, request.process.as_ref())?;
-    let running =
-        all.filter(|(_, instance)| instance.process == process && !instance.is_run && runs(instance));
+    let running = state
+        .instances_of(env.id)
+        .filter(|(_, instance)| instance.process == process && !instance.is_run && is_running(instance));
     let best = running.max_by_key(|(_, instance)| {
         let is_online =
             state.nodes.get(&instance.node).is_some_and(|node| node.health != NodeHealth::Offline);
-        (is_online, instance.state == Ready, instance.state == Booting, instance.allocated)
+        let is_ready = instance.state == InstanceState::Ready;
+        let is_booting = instance.state == InstanceState::Booting;
+        (is_online, is_ready, is_booting, instance.allocated)
     });
-    best.ok_or_else(|| {
-        if env.record.stopped.contains(&process) {
-            let only = Vec::from_iter((!env.record.stopped.is_everything()).then_some(&process));
-            let stopped = refused(Code::Conflict, format!("{process} of {label} is stopped"));
-            return stopped.with_hint(state.start_command(env.id, &only));
-        }
-        refused(Code::Conflict, format!("{label} has no running instance of {process}"))
-    })
+    if let Some(best) = best {
+        return Ok(best);
+    }
+
+    if env.record.stopped.contains(&process) {
+        let start_command = if env.record.stopped.is_everything() {
+            state.start_command(env.id, &[])
+        } else {
+            state.start_command(env.id, &[&process])
+        };
+        return Err(
+            refused(Code::Conflict, format!("{process} of {label} is stopped")).with_hint(start_command)
+        );
+    }
+    Err(refused(Code::Conflict, format!("{label} has no running instance of {process}")))
 }
 
-/// The process with this name; without one, the only process or `web`.
-pub(crate) fn process_of(state: &Decided, env: &EnvironmentRef, name: Option<&Name>) -> Result<Name> {
-    let releases = [env.record.serving, env.record.latest].into_iter().filter_map(|it| state.release_of(it));
-    let processes: Vec<_> = releases.flat_map(|it| &it.manifest.processes).collect();
-    // A database is not the default of an app that has anything else.
-    let may_be_database = name.is_some() || processes.iter().all(|(_, it)| it.database.is_some());
-    let all: std::collections::BTreeSet<&Name> = processes
-        .into_iter()
-        .filter(|(_, it)| may_be_database || it.database.is_none())
-        .map(|(name, _)| name)
-        .collect();
-    let is_it = |other: &Name| name.map_or(all.len() == 1 || other.as_str() == "web", |name| name == other);
-    all.iter().copied().find(|other| is_it(other)).cloned().ok_or_else(|| {
-        let label = state.env_label(env.id);
-        let names = all.iter().map(|it| it.as_str()).collect::<Vec<_>>();
-        let error = match name {
-            _ if all.is_empty() => return refused(Code::Conflict, format!("nothing is deployed in {label}")),
-            Some(name) => refused(Code::NoSuchProcess, format!("{label} has no process {name}")),
-            None => refused(Code::InvalidRequest, format!("{label} has several processes")),
-        };
-        error.with_hint(format!("name one of: {}", names.join(", ")))
-    })
+fn is_running(instance: &Instance) -> bool {
+    matches!(instance.state, InstanceState::Booting | InstanceState::Ready | InstanceState::Draining)
+}
+
+/// Finds the process with this name. Without a name, chooses the only process, or else `web`.
+pub(crate) fn process_of(state: &State, env: &EnvironmentRef, name: Option<&Name>) -> Result<Name> {
+    let mut processes = Vec::new();
+    for deploy in [env.record.serving, env.record.latest] {
+        if let Some(release) = state.release_of(deploy) {
+            processes.extend(&release.manifest.processes);
+        }
+    }
+
+    // A database is not the default of an app that has any other process.
+    if name.is_none() && processes.iter().any(|(_, process)| process.database.is_none()) {
+        processes.retain(|(_, process)| process.database.is_none());
+    }
+    let candidates: BTreeSet<&Name> = processes.into_iter().map(|(name, _)| name).collect();
+
+    let chosen = match name {
+        Some(name) => candidates.get(name),
+        None if candidates.len() == 1 => candidates.first(),
+        None => candidates.iter().find(|candidate| candidate.as_str() == "web"),
+    };
+    if let Some(&process) = chosen {
+        return Ok(process.clone());
+    }
+
+    let label = state.env_label(env.id);
+    if candidates.is_empty() {
+        return Err(refused(Code::Conflict, format!("nothing is deployed in {label}")));
+    }
+    let error = match name {
+        Some(name) => refused(Code::NoSuchProcess, format!("{label} has no process {name}")),
+        None => refused(Code::InvalidRequest, format!("{label} has several processes")),
+    };
+    let names: Vec<&str> = candidates.into_iter().map(Name::as_str).collect();
+    Err(error.with_hint(format!("name one of: {}", names.join(", "))))
 }
 
 /// Waits until a credential is no longer valid, by an event, a logout or time.

@@ -23,6 +23,7 @@ pub(crate) async fn of_env(read: Read<GraphQuery>, env: EnvironmentRef) -> Resul
         let table = load(&read, Selection::One(key)).await?;
         return Ok(graph_set(&read, &table, usage(&table), Some(env.id)));
     }
+
     let mut routes = routes(&read, env.id);
     let names: Vec<String> = routes.iter().map(|route| route.name.clone()).collect();
     if let Some(name) = &read.query.route {
@@ -32,6 +33,7 @@ pub(crate) async fn of_env(read: Read<GraphQuery>, env: EnvironmentRef) -> Resul
         }
     }
     routes.truncate(ROUTES_MAX);
+
     let ids: Vec<RouteId> = routes.iter().map(|route| route.id).collect();
     let table = load(&read, Selection::Env(env.id, ids)).await?;
     let mut graphs = if read.query.route.is_none() { usage(&table) } else { Vec::new() };
@@ -116,31 +118,43 @@ fn usage(table: &Table) -> Vec<Graph> {
         };
         memory.push(size_line(name, rows));
         let limits = if *series == Series::Host { values(rows, |row| Some(row.mean(1))) } else { Vec::new() };
-        cpu.push(GraphLine { limits, ..line(name, rows, |row| Some(row.mean(0))) });
+        cpu.push(GraphLine { limits, ..mean_line(name, rows, 0) });
     }
-    let graph = |title: &str, unit, lines| Graph { title: title.to_owned(), route: None, unit, lines };
-    vec![graph("Memory", GraphUnit::Bytes, memory), graph("CPU", GraphUnit::Cores, cpu)]
+    vec![
+        Graph { title: "Memory".to_owned(), route: None, unit: GraphUnit::Bytes, lines: memory },
+        Graph { title: "CPU".to_owned(), route: None, unit: GraphUnit::Cores, lines: cpu },
+    ]
 }
 
+/// Makes the graphs of a route. Its rows have all traffic in column 0, errors in column 1, and then latency buckets.
 fn traffic(table: &Table, route: &NamedRoute) -> Vec<Graph> {
     let rows = table.series.get(&Series::Route(route.id)).map(Vec::as_slice).unwrap_or_default();
-    let graph = |title: &str, unit, mut lines: Vec<GraphLine>| {
-        lines.retain(|line| line.values.iter().any(Option::is_some));
-        Graph { title: title.to_owned(), route: Some(route.name.clone()), unit, lines }
-    };
-    let rate = |title: &str, name: &str, index: usize| {
-        graph(title, GraphUnit::PerSecond, vec![line(name, rows, |row| Some(row.mean(index)))])
-    };
     if route.mode != RouteMode::Http {
-        return vec![rate("Connections", "new", 0), rate("Errors", "refused", 1)];
+        return vec![
+            route_graph(route, "Connections", GraphUnit::PerSecond, vec![mean_line("new", rows, 0)]),
+            route_graph(route, "Errors", GraphUnit::PerSecond, vec![mean_line("refused", rows, 1)]),
+        ];
     }
-    let latency = [("p50", 0.5), ("p95", 0.95), ("p99", 0.99)]
-        .map(|(name, part)| line(name, rows, |row| quantile(row.sums.get(2..)?, part)));
+
+    let mut latencies = Vec::new();
+    for (name, part) in [("p50", 0.5), ("p95", 0.95), ("p99", 0.99)] {
+        latencies.push(line(name, rows, |row| quantile(row.sums.get(2..)?, part)));
+    }
     vec![
-        rate("Requests", "all", 0),
-        rate("Errors", "5xx", 1),
-        graph("Latency", GraphUnit::Seconds, latency.into()),
+        route_graph(route, "Requests", GraphUnit::PerSecond, vec![mean_line("all", rows, 0)]),
+        route_graph(route, "Errors", GraphUnit::PerSecond, vec![mean_line("5xx", rows, 1)]),
+        route_graph(route, "Latency", GraphUnit::Seconds, latencies),
     ]
+}
+
+/// Makes a graph of the lines that have any value.
+fn route_graph(route: &NamedRoute, title: &str, unit: GraphUnit, mut lines: Vec<GraphLine>) -> Graph {
+    lines.retain(|line| line.values.iter().any(Option::is_some));
+    Graph { title: title.to_owned(), route: Some(route.name.clone()), unit, lines }
+}
+
+fn mean_line(name: &str, rows: &[Option<Row>], column: usize) -> GraphLine {
+    line(name, rows, |row| Some(row.mean(column)))
 }
 
 fn size_line(name: &str, rows: &[Option<Row>]) -> GraphLine {

@@ -15,11 +15,13 @@ pub(crate) async fn list(read: Read, (): ()) -> Result<Page<NodeImages>> {
     let core = &read.http.core;
     let reported = core.heartbeats().images();
     let identity = core.cluster_id();
-    Ok(read.page(reported.iter().filter_map(|(id, stored)| {
+
+    let rows = reported.iter().filter_map(|(id, stored)| {
         let name = &state.nodes.get(id)?.name;
         let plan = node_plan(state, &identity, *id)?;
         Some((name.to_string(), row(name.clone(), stored, &plan)))
-    })))
+    });
+    Ok(read.page(rows))
 }
 
 fn row(node: Name, stored: &StoredImages, plan: &NodePlan) -> NodeImages {
@@ -27,18 +29,22 @@ fn row(node: Name, stored: &StoredImages, plan: &NodePlan) -> NodeImages {
     for spec in plan.instances.values().map(|planned| &planned.spec) {
         running.entry(&spec.image.digest).or_default().insert(format!("{}/{}", spec.app, spec.env));
     }
-    let image = |image: &StoredImage| {
+
+    let mut images = Vec::new();
+    for image in stored.images.iter() {
         let environments: Vec<String> = running.get(&image.digest).into_iter().flatten().cloned().collect();
-        let needed = match (environments.is_empty(), plan.kept_images.contains(&image.digest)) {
-            (false, _) => ImageNeed::Runs,
-            (true, true) => ImageNeed::Rollback,
-            (true, false) => ImageNeed::Unused,
+        let needed = if !environments.is_empty() {
+            ImageNeed::Runs
+        } else if plan.kept_images.contains(&image.digest) {
+            ImageNeed::Rollback
+        } else {
+            ImageNeed::Unused
         };
         let StoredImage { reference, digest, size, own, used } = image.clone();
-        ImageRow { reference, digest, size, own, needed, environments, used }
-    };
-    let images: Vec<ImageRow> = stored.images.iter().map(image).collect();
-    let unused = images.iter().filter(|image| image.needed == ImageNeed::Unused);
-    let unused = ByteSize::from_bytes(unused.map(|image| image.own.bytes()).sum());
+        images.push(ImageRow { reference, digest, size, own, needed, environments, used });
+    }
+
+    let unused_images = images.iter().filter(|image| image.needed == ImageNeed::Unused);
+    let unused = ByteSize::from_bytes(unused_images.map(|image| image.own.bytes()).sum());
     NodeImages { node, disk: stored.disk, unused, images }
 }

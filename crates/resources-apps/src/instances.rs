@@ -15,31 +15,44 @@ use std::sync::Arc;
 /// `GET …/instances`
 pub(crate) async fn list(read: Read, env: EnvironmentRef) -> Result<Page<InstanceRow>> {
     let observed = read.http.core.heartbeats().snapshot();
-    let all = read.state.instances_of(env.id);
-    Ok(read
-        .page(all.filter_map(|(id, instance)| Some((id.to_string(), row(&read, &observed, id, instance)?)))))
+    let rows = read.state.instances_of(env.id).filter_map(|(id, instance)| {
+        let row = row(&read, &observed, id, instance)?;
+        Some((id.to_string(), row))
+    });
+    Ok(read.page(rows))
 }
 
-/// `GET /v1/instances`. A role on the cluster does not open apps: of others it learns only the counts in `GET /v1/nodes`.
+/// `GET /v1/instances`. A role on the cluster gives no access to apps, so the caller gets only the instances of the
+/// environments that it may read. For the others, `GET /v1/nodes` has the counts.
 pub(crate) async fn by_node(read: Read, (): ()) -> Result<Page<NodeInstances>> {
     let state = &read.state;
     let observed = read.http.core.heartbeats().snapshot();
-    let placed = |(id, instance): (InstanceId, &Arc<Instance>)| {
-        let scope = state.env_scope(instance.env)?;
-        if !instance.holds_memory() || !read.caller.may(state, Permission::Read, &scope) {
-            return None;
-        }
-        let org = scope.org()?.clone();
-        let memory = instance.memory;
-        Some(PlacedInstance { org, memory, instance: row(&read, &observed, id, instance)? })
-    };
     let nodes =
         read.page(state.nodes.iter().map(|(id, node)| (node.name.to_string(), (*id, node.name.clone()))));
-    let rows = nodes.rows.into_iter().map(|(id, node)| NodeInstances {
-        node,
-        instances: state.instances_on(id).filter_map(placed).collect(),
-    });
-    Ok(Page { rows: rows.collect(), next: nodes.next })
+
+    let mut rows = Vec::new();
+    for (node_id, node) in nodes.rows {
+        let instances = state
+            .instances_on(node_id)
+            .filter_map(|(id, instance)| placed_row(&read, &observed, id, instance));
+        rows.push(NodeInstances { node, instances: instances.collect() });
+    }
+    Ok(Page { rows, next: nodes.next })
+}
+
+/// Describes an instance that holds memory on its node; none if the caller may not read its environment.
+fn placed_row(
+    read: &Read,
+    observed: &Observed,
+    id: InstanceId,
+    instance: &Instance,
+) -> Option<PlacedInstance> {
+    let scope = read.state.env_scope(instance.env)?;
+    if !instance.holds_memory() || !read.caller.may(&read.state, Permission::Read, &scope) {
+        return None;
+    }
+    let org = scope.org()?.clone();
+    Some(PlacedInstance { org, memory: instance.memory, instance: row(read, observed, id, instance)? })
 }
 
 /// What its agent reports about a running instance.
@@ -50,16 +63,24 @@ pub(crate) fn notes<'a>(observed: &'a Observed, id: InstanceId, instance: &Insta
 
 fn row(read: &Read, observed: &Observed, id: InstanceId, instance: &Instance) -> Option<InstanceRow> {
     let state = &read.state;
-    let heartbeats = read.http.core.heartbeats();
     let node = state.nodes.get(&instance.node)?;
     let env = state.envs.get(&instance.env)?;
     let app = state.apps.get(&env.app)?;
-    let (reason, detail) = match &instance.reason {
-        Some((reason, detail)) if instance.state != InstanceState::Ready => {
-            (Some(*reason), Some(detail.clone()))
-        }
-        _ => (None, None),
-    };
+
+    // The last failure no longer matters once the instance is ready.
+    let failure = if instance.state == InstanceState::Ready { None } else { instance.reason.as_ref() };
+    let reason = failure.map(|(reason, _)| *reason);
+    let detail = failure.map(|(_, detail)| detail.clone()).filter(|detail| !detail.is_empty());
+
+    let notes = notes(observed, id, instance);
+    let lost_at_restart = notes.iter().find(|note| note.kind == NoteKind::LostAtRestart);
+    let pull = notes.iter().find_map(|note| match note.kind {
+        NoteKind::Pulling { done_mb, total_mb } => Some(ImagePull { done_mb, total_mb }),
+        _ => None,
+    });
+    let is_offline = node.health == NodeHealth::Offline;
+    let usage = if is_offline { None } else { read.http.core.heartbeats().usage(instance.node, id) };
+
     Some(InstanceRow {
         id,
         app: app.name.clone(),
@@ -68,44 +89,52 @@ fn row(read: &Read, observed: &Observed, id: InstanceId, instance: &Instance) ->
         release: state.releases.get(&instance.release).map_or(0, |release| u64::from(release.number)),
         node: node.name.clone(),
         is_microvm: instance.microvm.is_some(),
-        state: match state.runs.get(id).filter(|_| instance.is_live()) {
-            Some(run) => crate::tasks::state_of(run).into(),
-            None if instance.is_finished() => holdfast_api::InstanceState::Succeeded,
-            None if state.counts_as_ready(instance) && observed.sleep_state(instance).is_some() => {
-                holdfast_api::InstanceState::Asleep
-            }
-            None => state_to_api(instance.state),
-        },
+        state: shown_state(state, observed, id, instance),
         reason,
-        detail: detail.filter(|text| !text.is_empty()),
+        detail,
         restarts: instance.restarts,
         address: instance.address,
         since: instance.since,
         secrets: instance.secrets,
-        notes: notes(observed, id, instance).iter().map(ToString::to_string).collect(),
-        lost_at_restart: notes(observed, id, instance)
-            .iter()
-            .find(|note| note.kind == NoteKind::LostAtRestart)
-            .map(ToString::to_string),
-        pull: notes(observed, id, instance).iter().find_map(|note| match note.kind {
-            NoteKind::Pulling { done_mb, total_mb } => Some(ImagePull { done_mb, total_mb }),
-            _ => None,
-        }),
-        usage: heartbeats.usage(instance.node, id).filter(|_| node.health != NodeHealth::Offline),
+        notes: notes.iter().map(ToString::to_string).collect(),
+        lost_at_restart: lost_at_restart.map(ToString::to_string),
+        pull,
+        usage,
     })
+}
+
+/// The state of an instance as users see it, which also covers runs and sleep.
+fn shown_state(
+    state: &State,
+    observed: &Observed,
+    id: InstanceId,
+    instance: &Instance,
+) -> holdfast_api::InstanceState {
+    if instance.is_live()
+        && let Some(run) = state.runs.get(id)
+    {
+        crate::tasks::state_of(run).into()
+    } else if instance.is_finished() {
+        holdfast_api::InstanceState::Succeeded
+    } else if state.counts_as_ready(instance) && observed.sleep_state(instance).is_some() {
+        holdfast_api::InstanceState::Asleep
+    } else {
+        state_to_api(instance.state)
+    }
 }
 
 /// Instances in the explanation of a guarded action.
 pub fn facts<'a>(state: &State, instances: impl Iterator<Item = (InstanceId, &'a Arc<Instance>)>) -> Value {
-    let row = |(id, instance): (InstanceId, &Arc<Instance>)| {
-        json!({
+    let mut rows = Vec::new();
+    for (id, instance) in instances {
+        rows.push(json!({
             "instance": id.to_string(),
             "of": format!("{}/{}", state.env_label(instance.env), instance.process),
             "node": state.nodes.get(&instance.node).map(|node| node.name.to_string()),
             "state": state_to_api(instance.state),
-        })
-    };
-    let mut rows: Vec<Value> = instances.map(row).collect();
+        }));
+    }
+
     let more = rows.len().saturating_sub(ACTION_LISTED_INSTANCES_MAX);
     rows.truncate(ACTION_LISTED_INSTANCES_MAX);
     if more > 0 {

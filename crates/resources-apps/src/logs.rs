@@ -17,7 +17,7 @@
 use crate::remote_agents;
 use axum::{
     Json,
-    extract::{Request, State},
+    extract::{self, Request},
     http::{StatusCode, header, request::Parts},
     response::{IntoResponse, Response},
 };
@@ -25,13 +25,14 @@ use base64::{Engine as _, engine::general_purpose::STANDARD};
 use bytes::Bytes;
 use futures_util::{StreamExt, future::join_all, stream::FuturesUnordered};
 use holdfast_api::{Code, LogList, LogRow, LogSelect, LogsAsk, LogsQuery, RemoteLogsAsk};
+use holdfast_domain::State;
 use holdfast_server_cluster::Forwarded;
 use holdfast_server_http::{
     ApiError, Caller, FromPath as _, Http, Path, PathParams, Producer, Query, RawRequest, Result, Stopping,
     StreamPermit, agent_relay::AgentRequest, layers::forwarding, lookup::EnvironmentRef, missing, refused,
     streams,
 };
-use holdfast_types::{ByteSize, DurationMs, EnvId, EventId, InstanceId, Name, NodeId, limits};
+use holdfast_types::{ByteSize, DurationMs, EnvId, EventId, InstanceId, Name, NodeId, OrgId, limits};
 use std::{collections::BTreeMap, time::Duration};
 use tokio::sync::{mpsc, oneshot, watch};
 
@@ -44,57 +45,95 @@ const TAIL: u32 = 100;
 
 /// `GET …/instances/{id}/logs`
 pub(crate) async fn logs(
-    State(http): State<Http>,
+    extract::State(http): extract::State<Http>,
     caller: Caller,
     stopping: Stopping,
-    Path((org, id)): Path<(String, String)>,
+    Path((org_name, id)): Path<(String, String)>,
     Query(query): Query<LogsQuery>,
     parts: Parts,
 ) -> Result<Response> {
     let state = http.core.state();
-    let org = caller.org(&state, &org)?;
-    let not_found = || missing(format_args!("instance {id}"));
-    let instance: InstanceId = id.parse().map_err(|_| not_found())?;
-    let is_in_scope = |env| state.org_of(env) == Some(org) && caller.reaches(&state, state.env_scope(env));
-    let existing = state.instances.get(&instance).map(|found| (found.env, found.node));
-    // The log of a deleted instance still exists. The list of logs has its node.
-    let listed = query.env.zip(query.node).filter(|(env, node)| has_hosted(&state, *node, *env));
-    // An instance of another tenant is treated like one that does not exist. The agent finds it in no other environment.
-    let (env, node) =
-        existing.into_iter().chain(listed).find(|(env, _)| is_in_scope(*env)).ok_or_else(not_found)?;
-    let node_name = state.nodes.get(&node).map_or_else(|| node.to_string(), |node| node.name.to_string());
-    let form = if query.follow && streams::wants_events(&parts.headers) { Form::Events } else { Form::Text };
-    let LogsQuery { lines, previous, since, until, stream, .. } = query;
+    let org = caller.org(&state, &org_name)?;
+    let Some(LogLocation { instance, env, node }) = locate_log(&state, &caller, org, &id, &query) else {
+        return Err(missing(format_args!("instance {id}")));
+    };
+
+    // The ask gets its number when it is sent.
+    let LogsQuery { lines, previous, since, until, stream, follow, .. } = query;
     let select = LogSelect { env, list: false, lines, previous, since, until, stream };
     let tail_lines = query.tail.unwrap_or(TAIL);
-    let follow = query.follow;
     let request = LogsAsk { ask: 0, instance, tail_lines, follow, select: Some(select) };
+
+    // Another server has the client, and wants the agent to upload the log there.
     let forwarded = parts.extensions.get::<Forwarded>().copied();
-    if let Some(Forwarded { by }) = forwarded.filter(|_| parts.headers.contains_key(remote_agents::ASK)) {
+    if let Some(Forwarded { by }) = forwarded
+        && parts.headers.contains_key(remote_agents::ASK)
+    {
         let (ask, server) = remote_agents::received(&http, by, &parts)?;
-        let ask = RemoteLogsAsk { request: LogsAsk { ask, ..request }, server };
-        let sent = http.log_relay.send(node, AgentRequest::RemoteLogs(ask));
-        return sent
-            .map(|()| StatusCode::NO_CONTENT.into_response())
-            .map_err(|why| refused(Code::Unavailable, why));
+        let remote_ask = RemoteLogsAsk { request: LogsAsk { ask, ..request }, server };
+        http.log_relay
+            .send(node, AgentRequest::RemoteLogs(remote_ask))
+            .map_err(|why| refused(Code::Unavailable, why))?;
+        return Ok(StatusCode::NO_CONTENT.into_response());
     }
+
+    let form = if follow && streams::wants_events(&parts.headers) { Form::Events } else { Form::Text };
     let permit = http.streams.take(&state, &caller)?;
-    let mut sent = send_to_agent(&http, &stopping, node, request, None).await;
-    if forwarded.is_none() && matches!(sent, Err(NoAnswer::NotConnected(_))) {
+    let mut upload = send_to_agent(&http, &stopping, node, request, None).await;
+
+    // The agent may be connected to another server. That server can forward a short log; any other is uploaded here.
+    if forwarded.is_none() && matches!(upload, Err(NoAnswer::NotConnected(_))) {
         if !follow && let Some(answer) = from_other_members(&http, parts.clone()).await {
             return Ok(answer);
         }
-        sent = send_to_agent(&http, &stopping, node, request, Some(parts)).await;
+        upload = send_to_agent(&http, &stopping, node, request, Some(parts)).await;
     }
-    let read = match sent {
+
+    let node_name = state.nodes.get(&node).map_or_else(|| node.to_string(), |node| node.name.to_string());
+    let read = match upload {
         Ok(read) => read,
         Err(NoAnswer::NotConnected(why)) => return Err(no_answer(&node_name, why)),
         Err(NoAnswer::Silent(why)) => return Err(no_answer(&node_name, &why)),
         Err(NoAnswer::Stopping) => return Err(refused(Code::Unavailable, "the server is stopping")),
     };
     let applied = http.core.applied();
-    let reading = LogStream { http: http.clone(), caller, form, read, applied, stopping, _permit: permit };
-    Ok(respond(reading))
+    Ok(respond(LogStream { http: http.clone(), caller, form, read, applied, stopping, _permit: permit }))
+}
+
+/// Where the log of an instance is.
+struct LogLocation {
+    instance: InstanceId,
+    env: EnvId,
+    node: NodeId,
+}
+
+/// Finds the log of an instance. An instance that the caller may not see is treated like one that does not exist.
+fn locate_log(
+    state: &State,
+    caller: &Caller,
+    org: OrgId,
+    id: &str,
+    query: &LogsQuery,
+) -> Option<LogLocation> {
+    let instance: InstanceId = id.parse().ok()?;
+    if let Some(record) = state.instances.get(&instance)
+        && may_read_env(state, caller, org, record.env)
+    {
+        return Some(LogLocation { instance, env: record.env, node: record.node });
+    }
+
+    // The log of a deleted instance still exists, and the client knows its node from the list of logs. The agent looks
+    // for it only in the given environment.
+    let env = query.env?;
+    let node = query.node?;
+    if has_hosted(state, node, env) && may_read_env(state, caller, org, env) {
+        return Some(LogLocation { instance, env, node });
+    }
+    None
+}
+
+fn may_read_env(state: &State, caller: &Caller, org: OrgId, env: EnvId) -> bool {
+    state.org_of(env) == Some(org) && caller.reaches(state, state.env_scope(env))
 }
 
 /// Why an agent did not begin to answer.
@@ -104,7 +143,8 @@ enum NoAnswer {
     Stopping,
 }
 
-/// Sends an ask to an agent and waits until it begins to answer. With the `client`'s request, also through other servers.
+/// Sends an ask to an agent, and waits until it begins to answer. If the agent is not connected here and the `client`'s
+/// request is given, the ask goes through the other servers.
 async fn send_to_agent(
     http: &Http,
     stopping: &Stopping,
@@ -115,6 +155,7 @@ async fn send_to_agent(
     let (begun, begins) = oneshot::channel();
     let (pieces, read) = mpsc::channel(limits::AGENT_BUFFERED_CHUNKS_MAX);
     let (ask, _withdraw) = http.log_relay.register(node, begun, pieces);
+
     let exchange = async {
         if let Err(why) = http.log_relay.send(node, AgentRequest::Logs(LogsAsk { ask, ..request })) {
             let parts = client.ok_or(NoAnswer::NotConnected(why))?;
@@ -135,7 +176,7 @@ async fn send_to_agent(
 /// `GET …/envs/{env}/logs`: asks all agents that have had an instance of the environment, since they keep the logs of
 /// deleted ones. Agents that are connected to other servers are asked by those.
 pub(crate) async fn list(
-    State(http): State<Http>,
+    extract::State(http): extract::State<Http>,
     caller: Caller,
     stopping: Stopping,
     path: PathParams,
@@ -144,52 +185,62 @@ pub(crate) async fn list(
     let state = http.core.state();
     let env = EnvironmentRef::find(&state, &caller, &path)?.id;
     let _permit = http.streams.take(&state, &caller)?;
-    let agents = state.nodes.iter().filter(|(id, _)| has_hosted(&state, **id, env));
-    let mut silent: BTreeMap<NodeId, Name> = agents.map(|(id, node)| (*id, node.name.clone())).collect();
+
+    // Each node counts as silent until its agent has answered, here or at another server.
+    let hosts = state.nodes.iter().filter(|(id, _)| has_hosted(&state, **id, env));
+    let mut silent: BTreeMap<NodeId, Name> = hosts.map(|(id, node)| (*id, node.name.clone())).collect();
     let requests = silent.keys().map(|node| rows_of(&http, &stopping, *node, env));
-    let (own, others) = tokio::join!(join_all(requests), lists_of_other_members(&http, parts));
-    // An instance may have been placed while the agents answered.
+    let (agent_answers, server_lists) =
+        tokio::join!(join_all(requests), lists_of_other_members(&http, parts));
+
+    // The state is read again, because an instance may have been placed while the agents answered.
     let state = http.core.state();
     let (observed, _) = http.core.observed();
     let mut list = LogList { is_asleep: observed.is_asleep(&state, env), ..LogList::default() };
-    let found: Vec<_> = silent.clone().into_iter().zip(own).collect();
-    for ((node, name), rows) in found.into_iter().filter_map(|(node, rows)| Some((node, rows?))) {
+    for ((node, name), answer) in silent.clone().into_iter().zip(agent_answers) {
+        let Some(rows) = answer else { continue };
         silent.remove(&node);
         list.nodes.push(name);
         list.rows.extend(rows.into_iter().filter_map(|row| checked_row(&state, env, node, row)));
     }
-    for other in others {
-        silent.retain(|_, name| !other.nodes.contains(name));
-        list.nodes.extend(other.nodes);
-        list.rows.extend(other.rows);
+    for server_list in server_lists {
+        silent.retain(|_, name| !server_list.nodes.contains(name));
+        list.nodes.extend(server_list.nodes);
+        list.rows.extend(server_list.rows);
     }
-    // Plans of the first version did not have the release.
+
+    // Node plans of the first version did not name the release, so an agent may not know it.
     for row in list.rows.iter_mut().filter(|row| row.release.is_none()) {
-        let release = state.instances.get(&row.instance).and_then(|found| state.releases.get(&found.release));
+        let instance = state.instances.get(&row.instance);
+        let release = instance.and_then(|instance| state.releases.get(&instance.release));
         row.release = release.map(|release| u64::from(release.number));
     }
+
     list.rows.sort_by_key(|row| row.instance);
     list.silent = silent.into_values().collect();
     Ok(Json(list))
 }
 
 /// Whether a node has or once had an instance of an environment.
-fn has_hosted(state: &holdfast_domain::State, node: NodeId, env: EnvId) -> bool {
-    state.envs.get(&env).is_some_and(|found| found.past_hosts.contains(&node))
+fn has_hosted(state: &State, node: NodeId, env: EnvId) -> bool {
+    state.envs.get(&env).is_some_and(|record| record.past_hosts.contains(&node))
 }
 
-/// A row of a node's answer, corrected by what the log knows. `None` if it is about another environment or node.
-fn checked_row(state: &holdfast_domain::State, env: EnvId, node: NodeId, row: LogRow) -> Option<LogRow> {
+/// Corrects a row of a node's answer by what the state knows. `None` if it is about another environment or node.
+fn checked_row(state: &State, env: EnvId, node: NodeId, row: LogRow) -> Option<LogRow> {
     if row.env != env {
         return None;
     }
+
     let is_one_off = state.runs.get(row.instance).is_some_and(|run| !run.of.command.is_empty());
     let row = LogRow { node: Some(node), is_one_off, ..row };
-    let Some(instance) = state.instances.get(&row.instance) else {
-        return Some(LogRow { gone: true, running: false, ..row });
-    };
-    (instance.env == env && instance.node == node)
-        .then(|| LogRow { process: instance.process.clone(), ..row })
+    match state.instances.get(&row.instance) {
+        None => Some(LogRow { gone: true, running: false, ..row }),
+        Some(instance) if instance.env == env && instance.node == node => {
+            Some(LogRow { process: instance.process.clone(), ..row })
+        }
+        Some(_) => None,
+    }
 }
 
 /// The logs of an environment on a node; none if the agent does not answer.
@@ -199,6 +250,7 @@ async fn rows_of(http: &Http, stopping: &Stopping, node: NodeId, env: EnvId) -> 
     let instance = InstanceId::from_u128(0);
     let request = LogsAsk { ask: 0, instance, tail_lines: 0, follow: false, select: Some(select) };
     let mut read = send_to_agent(http, stopping, node, request, None).await.ok()?;
+
     let whole = async {
         let mut text = Vec::new();
         while let Some(chunk) = read.recv().await {
@@ -212,24 +264,25 @@ async fn rows_of(http: &Http, stopping: &Stopping, node: NodeId, env: EnvId) -> 
     tokio::time::timeout(AGENT_REQUEST_TIMEOUT.into(), whole).await.ok()?
 }
 
-/// The lists of the other servers, unless one of them asks.
+/// Fetches the lists of the other servers, unless the request came from one of them.
 async fn lists_of_other_members(http: &Http, parts: Parts) -> Vec<LogList> {
-    let Some(cluster) = http.cluster.as_ref().filter(|_| parts.extensions.get::<Forwarded>().is_none())
-    else {
+    let Some(cluster) = &http.cluster else { return Vec::new() };
+    if parts.extensions.get::<Forwarded>().is_some() {
         return Vec::new();
-    };
+    }
+
     let request = RawRequest { parts, body: Bytes::new() };
     let status = cluster.log().status();
     let others = status.members.keys().filter(|node| **node != status.own);
-    let requests = others.map(|node| async {
+    let fetches = others.map(|node| async {
         let answer = forwarding::to_member(cluster, *node, &request, false).await.ok()?;
         let max = usize::try_from(LOG_LIST_BYTES.bytes()).unwrap_or(usize::MAX);
         let body = axum::body::to_bytes(answer.into_body(), max).await.ok()?;
         serde_json::from_slice(&body).ok()
     });
+
     let wait = Duration::from(AGENT_REQUEST_TIMEOUT) * 2;
-    let answers =
-        requests.map(|requests| async { tokio::time::timeout(wait, requests).await.ok().flatten() });
+    let answers = fetches.map(|fetch| async { tokio::time::timeout(wait, fetch).await.ok().flatten() });
     join_all(answers).await.into_iter().flatten().collect()
 }
 
@@ -287,7 +340,10 @@ impl Producer for LogStream {
             }
             tokio::select! {
                 chunk = self.read.recv() => {
-                    let chunk = chunk.filter(|_| self.caller.lives(&self.http))?;
+                    let chunk = chunk?;
+                    if !self.caller.lives(&self.http) {
+                        return None;
+                    }
                     return Some(self.form.of(chunk));
                 }
                 changed = self.applied.changed() => changed.ok()?,
@@ -324,15 +380,15 @@ fn respond(reading: LogStream) -> Response {
 
 /// `POST /v1/node/asks/{ask}`: the upload of a log, until the client disconnects.
 pub(crate) async fn answer(
-    State(http): State<Http>,
+    extract::State(http): extract::State<Http>,
     caller: Caller,
     stopping: Stopping,
     Path(ask): Path<u64>,
     request: Request,
 ) -> Result<StatusCode> {
     let open = http.log_relay.take(ask, caller.node()?).ok_or_else(|| missing(format_args!("ask {ask}")))?;
-    let not_found = || missing(format_args!("ask {ask}"));
-    open.begun.send(()).map_err(|()| not_found())?;
+    open.begun.send(()).map_err(|()| missing(format_args!("ask {ask}")))?;
+
     let mut body = request.into_body().into_data_stream();
     loop {
         let chunk = tokio::select! {

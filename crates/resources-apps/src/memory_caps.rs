@@ -32,18 +32,21 @@ use std::{cmp::Reverse, collections::BTreeMap};
 const UNUSED_NAMED_MAX: usize = 3;
 /// How long a default that was given back stays in the list of problems.
 const RESTORED_LISTED: DurationMs = DurationMs::from_secs(24 * 3600);
-/// How long such a process gets no proposal. It may have been killed between two samples, so its peak is not known.
+/// How long a process gets no proposal after it got its default cap back. It may have been killed between two samples, so
+/// its peak is not known.
 const RESTORED_KEPT: DurationMs = DurationMs::from_secs(7 * 24 * 3600);
 
 /// `GET …/memory`
 pub(crate) async fn report(read: Read, org: OrgId) -> Result<MemoryReport> {
     let _turn = read.http.graph_turns.take(&read.caller, &read.state).await?;
     let envs = visible(&read.state, &read.caller, org);
+
     let ids = envs.values().copied().collect();
     let now = read.http.core.now();
     let needs = read.http.graphs.with_store(move |store| store.needs(&ids, now)).await;
     let needs = needs
         .map_err(|error| refused(Code::Unavailable, format!("the server cannot read its graphs: {error}")))?;
+
     let (hosts, _) = read.http.core.observed();
     let mut processes = Vec::new();
     for (label, id) in envs {
@@ -55,14 +58,17 @@ pub(crate) async fn report(read: Read, org: OrgId) -> Result<MemoryReport> {
 
 /// `POST …/memory`
 pub(crate) async fn set(write: Write<SetCapsRequest>, env: EnvironmentRef) -> Result<Command> {
-    // A host would not apply such a cap. A program that sizes itself may need less when it starts again.
-    for (id, instance) in write.state.replicas_of(env.id).filter(|(_, it)| it.is_live()) {
+    // A host would not lower a running instance's cap to near what it uses. An instance that is replaced for a new cap is
+    // not checked, because a program that sizes itself may need less when it starts again.
+    for (id, instance) in write.state.replicas_of(env.id).filter(|(_, instance)| instance.is_live()) {
         let Some(Some(cap)) = write.body.caps.get(&instance.process) else { continue };
         let Some(usage) = write.http.core.heartbeats().usage(instance.node, id) else { continue };
+
         let release = write.state.releases.get(&instance.release);
-        let is_live =
-            release.is_some_and(|it| it.resize(&instance.process, instance.microvm) == Resize::Live);
-        if is_live && *cap < instance.cap && is_near(usage.memory_needed_bytes, cap.bytes()) {
+        let is_resized_live = release
+            .is_some_and(|release| release.resize(&instance.process, instance.microvm) == Resize::Live);
+        let is_too_low = *cap < instance.cap && is_near(usage.memory_needed_bytes, cap.bytes());
+        if is_resized_live && is_too_low {
             let used = holdfast_api::rounded_size(ByteSize::from_bytes(usage.memory_needed_bytes));
             let detail =
                 format!("{} uses {used} now, which is too much for a cap of {cap}", instance.process);
@@ -110,6 +116,7 @@ pub(crate) fn problems(read: &Read, org: OrgId) -> Vec<Fault> {
                 state: MemoryFault::NoRoom { needed: memory, unused },
             });
         }
+
         for (process, cap) in &read.state.envs[&id].caps {
             let state = match cap.state {
                 CapState::Reached => MemoryFault::CapReached(cap.size),
@@ -124,39 +131,56 @@ pub(crate) fn problems(read: &Read, org: OrgId) -> Vec<Fault> {
     faults
 }
 
-/// The processes that reserve most and use least, by the last leases.
+/// Finds the processes that use less than half of what they reserve, by the last leases. The most wasteful come first.
 pub(crate) fn unused(http: &Http, caller: &Caller, org: OrgId) -> Vec<UnusedMemory> {
     let state = http.core.state();
-    let mut all = Vec::new();
-    for (env, id) in visible(&state, caller, org) {
-        let mut sums = BTreeMap::<&Name, [u64; 2]>::new();
-        for (id, instance) in state.replicas_of(id).filter(|(_, it)| it.is_live()) {
+    let mut wasteful = Vec::new();
+    for (env, env_id) in visible(&state, caller, org) {
+        let mut totals = BTreeMap::<&Name, MemoryTotal>::new();
+        for (id, instance) in state.replicas_of(env_id).filter(|(_, instance)| instance.is_live()) {
             let Some(usage) = http.core.heartbeats().usage(instance.node, id) else { continue };
-            let [reserved, used] = sums.entry(&instance.process).or_default();
-            *reserved += instance.memory.bytes();
-            *used += usage.memory_needed_bytes.min(instance.memory.bytes());
+            let total = totals.entry(&instance.process).or_default();
+            total.reserved_bytes += instance.memory.bytes();
+            total.used_bytes += usage.memory_needed_bytes.min(instance.memory.bytes());
         }
-        for (process, sums) in sums.into_iter().filter(|(_, [reserved, used])| *used < reserved / 2) {
-            let [reserved, used] = sums.map(ByteSize::from_bytes);
-            all.push(UnusedMemory { env: env.clone(), process: process.clone(), reserved, used });
+
+        for (process, total) in totals {
+            if total.used_bytes < total.reserved_bytes / 2 {
+                let reserved = ByteSize::from_bytes(total.reserved_bytes);
+                let used = ByteSize::from_bytes(total.used_bytes);
+                wasteful.push(UnusedMemory { env: env.clone(), process: process.clone(), reserved, used });
+            }
         }
     }
-    all.sort_by_key(|it| Reverse(it.reserved.bytes() - it.used.bytes()));
-    all.truncate(UNUSED_NAMED_MAX);
-    all
+
+    wasteful.sort_by_key(|memory| Reverse(memory.reserved.bytes() - memory.used.bytes()));
+    wasteful.truncate(UNUSED_NAMED_MAX);
+    wasteful
+}
+
+/// The memory of all instances of a process.
+#[derive(Default)]
+struct MemoryTotal {
+    reserved_bytes: u64,
+    used_bytes: u64,
 }
 
 /// The environments of an org that a caller may read.
 pub(crate) fn visible(state: &State, caller: &Caller, org: OrgId) -> BTreeMap<EnvLabel, EnvId> {
-    let readable = state.env_names.iter().filter_map(|((app, env), id)| {
-        let app = state.apps.get(app).filter(|app| app.org == org)?;
-        let may_read = caller.may(state, Permission::Read, &state.env_scope(*id)?);
-        may_read.then(|| (EnvLabel { app: app.name.clone(), env: env.clone() }, *id))
-    });
-    readable.collect()
+    let mut envs = BTreeMap::new();
+    for ((app_id, env), id) in &state.env_names {
+        if let Some(app) = state.apps.get(app_id)
+            && app.org == org
+            && let Some(scope) = state.env_scope(*id)
+            && caller.may(state, Permission::Read, &scope)
+        {
+            envs.insert(EnvLabel { app: app.name.clone(), env: env.clone() }, *id);
+        }
+    }
+    envs
 }
 
-/// The processes of the release that an environment is to run.
+/// Describes the memory of each process of a release: its cap, its measured peak, and a lower cap if one would do.
 fn rows(
     read: &Read,
     hosts: &Observed,
@@ -165,47 +189,63 @@ fn rows(
     needs: &Frame,
 ) -> Vec<ProcessMemory> {
     let state = &read.state;
-    let id = release.env;
-    let env = &state.envs[&id];
+    let env_id = release.env;
+    let env = &state.envs[&env_id];
     let may_deploy =
-        state.env_scope(id).is_some_and(|scope| read.caller.may(state, Permission::Deploy, &scope));
-    let shortage = waiting_for_room(state, id).or_else(|| shortage(state, id));
+        state.env_scope(env_id).is_some_and(|scope| read.caller.may(state, Permission::Deploy, &scope));
+    let shortage = waiting_for_room(state, env_id).or_else(|| shortage(state, env_id));
+
     let mut rows = Vec::new();
     for (name, process) in &release.manifest.processes {
-        let replicas = state.replicas_of(id).map(|(_, it)| it.as_ref());
-        let placed: Vec<&Instance> = replicas.filter(|it| it.process == *name && it.holds_memory()).collect();
-        let own = env.own_cap(name, process);
+        let own_cap = env.own_cap(name, process);
         let cap = env.cap_of(name, process);
-        let resize = release.resize(name, process.microvm(state.required_microvm(id)));
-        let need = needs.get(&Key { owner: id.as_u128(), series: Series::Need(name.clone()) });
-        // An instance that was killed at its cap has had no last measurement.
-        let reached = own.filter(|own| own.state == CapState::Reached).map(|own| own.size);
-        let peak = need.map(|row| ByteSize::from_bytes(row.peaks[0])).max(reached);
-        let observed = DurationMs::from_ms(need.map_or(0, |row| row.samples) * GraphRange::Hour.step_ms());
-        let is_known = observed >= OBSERVATION_MIN && !own.is_some_and(|own| was_outgrown(read, own));
-        let lower = peak.map(|peak| fitted(peak, resize)).filter(|lower| is_known && *lower < cap);
-        let is_chosen = process.memory.is_some() || own.is_some_and(|own| own.state == CapState::Manual);
-        let is_starting = |it: &Instance| resize == Resize::Replace && it.is_live() && !it.was_ready;
-        let is_unapplied = state
-            .replicas_of(id)
-            .any(|(id, it)| it.process == *name && it.is_live() && hosts.applies_cap(id, it) == Some(false));
+        let resize = release.resize(name, process.microvm(state.required_microvm(env_id)));
+
+        // The last moment of an instance that was killed at its cap was not measured, so that cap counts as a peak.
+        let samples = needs.get(&Key { owner: env_id.as_u128(), series: Series::Need(name.clone()) });
+        let measured_peak = samples.map(|row| ByteSize::from_bytes(row.peaks[0]));
+        let reached_cap = own_cap.filter(|own| own.state == CapState::Reached).map(|own| own.size);
+        let peak = measured_peak.max(reached_cap);
+        let observed = DurationMs::from_ms(samples.map_or(0, |row| row.samples) * GraphRange::Hour.step_ms());
+
+        // A lower cap is only advice if a user has chosen the present one.
+        let is_peak_reliable =
+            observed >= OBSERVATION_MIN && own_cap.is_none_or(|own| !was_outgrown(read, own));
+        let lower_cap =
+            peak.map(|peak| fitted(peak, resize)).filter(|fitted| is_peak_reliable && *fitted < cap);
+        let is_chosen = process.memory.is_some() || own_cap.is_some_and(|own| own.state == CapState::Manual);
+        let proposal = if may_deploy && !is_chosen { lower_cap } else { None };
+        let advice = if is_chosen { lower_cap } else { None };
+
+        let placed: Vec<&Instance> = state
+            .replicas_of(env_id)
+            .map(|(_, instance)| instance.as_ref())
+            .filter(|instance| instance.process == *name && instance.holds_memory())
+            .collect();
+        let host_lags = state.replicas_of(env_id).any(|(id, instance)| {
+            instance.process == *name && instance.is_live() && hosts.applies_cap(id, instance) == Some(false)
+        });
+        let instance_lags = placed.iter().any(|instance| {
+            let is_starting = resize == Resize::Replace && instance.is_live() && !instance.was_ready;
+            instance.cap != cap || instance.awaits_cap() || is_starting
+        });
+
         rows.push(ProcessMemory {
             env: label.clone(),
             process: name.clone(),
-            instances: placed.iter().filter(|it| it.is_live()).count() as u32,
+            instances: placed.iter().filter(|instance| instance.is_live()).count() as u32,
             cap,
-            reserved: ByteSize::from_bytes(placed.iter().map(|it| it.memory.bytes()).sum()),
-            may_sleep: placed.iter().any(|it| it.may_sleep()),
+            reserved: ByteSize::from_bytes(placed.iter().map(|instance| instance.memory.bytes()).sum()),
+            may_sleep: placed.iter().any(|instance| instance.may_sleep()),
             is_declared: process.memory.is_some(),
-            state: own.map(|own| own.state),
+            state: own_cap.map(|own| own.state),
             peak,
             observed,
-            proposal: lower.filter(|_| !is_chosen && may_deploy),
-            advice: lower.filter(|_| is_chosen),
+            proposal,
+            advice,
             resize,
-            is_changing: is_unapplied
-                || placed.iter().any(|it| it.cap != cap || it.awaits_cap() || is_starting(it)),
-            lacks_room: shortage.as_ref().is_some_and(|it| it.process == *name),
+            is_changing: host_lags || instance_lags,
+            lacks_room: shortage.as_ref().is_some_and(|shortage| shortage.process == *name),
         });
     }
     rows

@@ -14,8 +14,9 @@ use holdfast_domain::{
 use holdfast_server_http::{Read, Result, status_cache::Freshness};
 use holdfast_types::{
     EnvHealth, HostPattern, OrgId, Timestamp,
-    env_fault::{ClosureCause, EnvFault},
+    env_fault::{ClosureCause, EnvFault, RouteClosure},
     manifest::EnvLabel,
+    plan::RouteMatch,
 };
 use std::{cmp::Reverse, collections::BTreeMap};
 
@@ -24,22 +25,26 @@ pub async fn add(read: &Read, org: OrgId, list: &mut ProblemList) -> Result<()> 
     let status = org_status::cached(read, org, Freshness::Current).await?;
     let mut entries = org_status::visible(read, org, &status);
     entries.sort_by_key(|entry| Reverse(entry.summary.health));
+
     if read.http.core.leads() {
         list.passed.push(Passed::Apps { count: entries.len() as u32 });
     }
     list.problems.extend(memory_caps::problems(read, org).into_iter().map(Into::into));
     list.problems.extend(git::problems(read, org).into_iter().map(Into::into));
+
+    // The certificates are added first, so that closed routes can be counted with them.
     let mut grouping = Grouping::new(list);
-    if !read.http.core.heartbeats().with_leases(|observed| proxies_have_certificates(&read.state, observed)) {
-        grouping.add_certificates(
-            &certificates::rows(read, org, certificates::Selection::Failing),
-            read.http.core.now(),
-        );
+    let proxies_end_tls =
+        read.http.core.heartbeats().with_leases(|observed| proxies_have_certificates(&read.state, observed));
+    if !proxies_end_tls {
+        let failing = certificates::rows(read, org, certificates::Selection::Failing);
+        grouping.add_certificates(&failing, read.http.core.now());
     }
     for entry in entries {
         let label = EnvLabel { app: entry.summary.app.clone(), env: entry.summary.env.clone() };
         grouping.add_environment(&label, &entry.faults);
     }
+
     list.passed.push(Passed::Certificates);
     add_routes(read, org, list);
     add_backup_store(read, org, list).await;
@@ -136,52 +141,57 @@ impl<'a> Grouping<'a> {
         let mut listed = BTreeMap::<&str, usize>::new();
         for row in rows {
             let Some(fault) = certificate_fault(row, now) else { continue };
-            let key = row.certificate.as_ref().map_or(row.name.as_str(), |it| it.fingerprint.as_str());
+            let key = match &row.certificate {
+                Some(certificate) => certificate.fingerprint.as_str(),
+                None => row.name.as_str(),
+            };
             let index = *listed.entry(key).or_insert_with(|| self.push(fault));
             self.causes.insert(SharedCause::Certificate(row.name.clone()), index);
         }
     }
 
     pub fn add_environment(&mut self, env: &EnvLabel, faults: &[Difference]) {
-        let is_stopped = |line: &Difference| {
-            matches!(line.fault, EnvFault::Process { .. }) && line.health == EnvHealth::Down
-        };
-        let has_stopped_process = faults.iter().any(is_stopped);
+        let has_process_down = faults
+            .iter()
+            .any(|line| matches!(line.fault, EnvFault::Process { .. }) && line.health == EnvHealth::Down);
+
         for Difference { health, fault, .. } in faults {
-            let own = match (SharedCause::of_env_fault(fault), fault) {
-                (Some(cause), _) => {
-                    self.affect(cause, env, || Fault::Infrastructure { fault: fault.clone() });
-                    None
-                }
-                (None, EnvFault::RouteClosed { .. }) => self.unshared_closure(env, fault),
-                // The stopped process is the cause, and is listed.
-                (None, _) if has_stopped_process && fault.route().is_some() => None,
-                (None, _) => Some(fault.clone()),
+            if let Some(cause) = SharedCause::of_env_fault(fault) {
+                self.affect(cause, env, || Fault::Infrastructure { fault: fault.clone() });
+                continue;
+            }
+
+            let has_listed_cause = match fault {
+                EnvFault::RouteClosed { route, causes } => self.add_closed_route(env, route, causes),
+                // The process that is down is the cause of a route's fault, and is listed itself.
+                _ => has_process_down && fault.route().is_some(),
             };
-            if let Some(fault) = own {
-                self.push(Fault::Environment { env: env.clone(), health: *health, fault });
+            if !has_listed_cause {
+                self.push(Fault::Environment { env: env.clone(), health: *health, fault: fault.clone() });
             }
         }
     }
 
-    /// Counts a closed route with its edge or certificate. Returns the fault if neither explains it.
-    fn unshared_closure(&mut self, env: &EnvLabel, fault: &EnvFault) -> Option<EnvFault> {
-        let EnvFault::RouteClosed { route, causes } = fault else { return None };
-        let certificate =
-            route.host().map(SharedCause::Certificate).and_then(|it| self.causes.get(&it).copied());
+    /// Counts a closed route with the problem of its edge or certificate. Returns whether either explains it.
+    fn add_closed_route(&mut self, env: &EnvLabel, route: &RouteMatch, closures: &[RouteClosure]) -> bool {
+        let certificate_problem =
+            route.host().and_then(|host| self.causes.get(&SharedCause::Certificate(host)).copied());
+
         let mut is_explained = false;
-        for closure in causes {
-            match (closure.cause, certificate) {
-                (ClosureCause::Edge, _) => {
-                    let fault = || Fault::RoutesClosed { detail: closure.detail.clone() };
-                    self.affect(SharedCause::Edge(closure.detail.clone()), env, fault);
-                }
-                (ClosureCause::NoCertificate, Some(index)) => self.add_affected(index, env),
-                _ => continue,
+        for RouteClosure { cause, detail } in closures {
+            if *cause == ClosureCause::Edge {
+                self.affect(SharedCause::Edge(detail.clone()), env, || Fault::RoutesClosed {
+                    detail: detail.clone(),
+                });
+                is_explained = true;
+            } else if *cause == ClosureCause::NoCertificate
+                && let Some(index) = certificate_problem
+            {
+                self.add_affected(index, env);
+                is_explained = true;
             }
-            is_explained = true;
         }
-        (!is_explained).then(|| fault.clone())
+        is_explained
     }
 
     /// Counts an environment with the problem of a cause, which is added if it is not listed yet.
@@ -199,7 +209,7 @@ impl<'a> Grouping<'a> {
     }
 }
 
-/// A first order that is under way is no fault.
+/// The problem of a certificate, if it has one. A first order that is still under way is none.
 fn certificate_fault(row: &CertificateRow, now: Timestamp) -> Option<Fault> {
     let left = row.certificate.as_ref().map_or(now, |certificate| certificate.not_after).since(now);
     let state = match (row.state, &row.error) {
@@ -209,6 +219,7 @@ fn certificate_fault(row: &CertificateRow, now: Timestamp) -> Option<Fault> {
         (CertificateState::Valid, Some(_)) if row.last_try.is_some() => CertificateFault::NotRenewed(left),
         _ => return None,
     };
+
     let mut names = row.certificate.iter().flat_map(|certificate| &certificate.names);
     let name = names.find(|name| name.covers(row.name.as_str())).unwrap_or(&row.name);
     Some(Fault::Certificate { name: name.clone(), state, error: row.error.clone() })

@@ -31,7 +31,7 @@ use holdfast_server_http::{
 use holdfast_server_storage::images::{
     CHUNK_BYTES, PushedImages, Quota, Store, StoreError, Upload, blocking,
 };
-use holdfast_types::{ByteSize, Digest, DurationMs, Name, OrgId, quota::Resource, registry::Repository};
+use holdfast_types::{ByteSize, Digest, DurationMs, RoleScope, quota::Resource, registry::Repository};
 use serde::Deserialize;
 use serde_json::json;
 use std::collections::BTreeSet;
@@ -75,51 +75,51 @@ impl FromRequestParts<Http> for RegistryRequest {
 }
 
 fn quota(state: &State, repository: &Repository) -> Quota {
-    let org: Option<OrgId> = state.org_names.get(&repository.org).copied();
-    let limit = |app: Option<&Name>| state.limits(org?, app).get(&Resource::ImageSpace).copied();
-    Quota {
-        app: limit(Some(&repository.app)).unwrap_or(DEFAULT_QUOTA.bytes()),
-        org: limit(None).unwrap_or(u64::MAX),
+    let mut app_limit = None;
+    let mut org_limit = None;
+    if let Some(&org) = state.org_names.get(&repository.org) {
+        app_limit = state.limits(org, Some(&repository.app)).get(&Resource::ImageSpace).copied();
+        org_limit = state.limits(org, None).get(&Resource::ImageSpace).copied();
     }
+    Quota { app: app_limit.unwrap_or(DEFAULT_QUOTA.bytes()), org: org_limit.unwrap_or(u64::MAX) }
 }
 
-/// `GET …/apps/{app}/images`
+/// `GET …/apps/{app}/images`: the images that the caller may pull, newest first.
 pub(crate) async fn list(read: Read, repository: Repository) -> Result<holdfast_api::PushedImages> {
     let state = &read.state;
-    let Repository { org, app } = &repository;
-    let known = state.images.get(&repository).cloned().unwrap_or_default();
+    let org = read.caller.org(state, repository.org.as_str())?;
+    let stored = state.images.get(&repository).cloned().unwrap_or_default();
     let released = state.released_images(&repository);
-    let org = read.caller.org(state, org.as_str())?;
-    let is_visible = |env: &&&Name| read.caller.reaches(state, state.named_env_scope(org, app, env));
     let pullable = state.pullable_images(read.caller.actor(), &repository);
-    let rows = known.images.iter().filter(|(digest, _)| pullable.contains(digest)).map(|(digest, image)| {
-        PushedImageRow {
-            digest: digest.clone(),
-            tags: known
-                .tags
-                .iter()
-                .filter(|(_, tag)| tag.digest == *digest)
-                .map(|(name, _)| name.clone())
-                .collect(),
-            size: image.size,
-            environments: released
-                .get(digest)
-                .into_iter()
-                .flatten()
-                .filter(is_visible)
-                .map(|env| (*env).clone())
-                .collect(),
-            pushed: image.at,
+
+    let mut images = Vec::new();
+    for (digest, image) in stored.images.iter().filter(|(digest, _)| pullable.contains(digest)) {
+        let tags = stored.tags.iter().filter(|(_, tag)| tag.digest == *digest);
+
+        // An image names only those of its environments that the caller may see.
+        let mut environments = Vec::new();
+        for &env in released.get(digest).into_iter().flatten() {
+            if read.caller.reaches(state, state.named_env_scope(org, &repository.app, env)) {
+                environments.push(env.clone());
+            }
         }
-    });
-    let mut images: Vec<PushedImageRow> = rows.collect();
+
+        images.push(PushedImageRow {
+            digest: digest.clone(),
+            tags: tags.map(|(name, _)| name.clone()).collect(),
+            size: image.size,
+            environments,
+            pushed: image.at,
+        });
+    }
     images.sort_by_key(|row| std::cmp::Reverse(row.pushed));
-    let Quota { app, org } = quota(state, &repository);
+
+    let quota = quota(state, &repository);
     Ok(holdfast_api::PushedImages {
         architecture: Platform::host().architecture,
         can_build: read.http.can_build(),
         used: ByteSize::from_bytes(read.http.pushed_images()?.store.used(&repository)),
-        quota: ByteSize::from_bytes(app.min(org)),
+        quota: ByteSize::from_bytes(quota.app.min(quota.org)),
         images,
     })
 }
@@ -138,25 +138,30 @@ pub(crate) async fn ping() -> Response {
 pub(crate) async fn tags(call: RegistryRequest) -> Response {
     let state = call.http.core.state();
     let pullable = call.pullable();
-    let all = state.images.get(&call.repository).into_iter().flat_map(|known| known.tags.iter());
+    let all = state.images.get(&call.repository).into_iter().flat_map(|stored| stored.tags.iter());
     let tags: Vec<_> = all.filter(|(_, tag)| pullable.contains(&tag.digest)).map(|(name, _)| name).collect();
     Json(json!({ "name": call.repository.to_string(), "tags": tags })).into_response()
 }
 
-/// `GET /v2/…/blobs/{digest}`. `HEAD` is about this server: its client is about to push here.
+/// `GET /v2/…/blobs/{digest}`. `HEAD` looks only on this server, because its client is about to push here.
 pub(crate) async fn blob(method: Method, call: RegistryRequest) -> Result<Response> {
     let RegistryRequest { images, repository, .. } = &call;
     let digest = parsed::<Digest>(&call.path["digest"])?;
-    // The client of a push then sends the blob, and so shows that it has the content.
+
+    // A blob that is closed to the caller counts as unknown. A push then sends it, and so shows that it has the content.
     if !call.closed_blobs([digest.clone()].into()).await.is_empty() {
         return Err(call.unknown(RegistryContent::Blob, digest.as_str()));
     }
+
     let (size, body) = if method == Method::HEAD {
         (images.with_store(repository, &digest, Store::keep).await, Body::empty())
     } else {
         let chunks = images.read(repository.clone(), digest.clone(), 0).await;
         let size = images.with_store(repository, &digest, Store::blob).await.map(|(_, size)| size);
-        chunks.map_or((None, Body::empty()), |chunks| (size, Body::from_stream(chunks)))
+        match chunks {
+            Ok(chunks) => (size, Body::from_stream(chunks)),
+            Err(_) => (None, Body::empty()),
+        }
     };
     let size = size.ok_or_else(|| call.unknown(RegistryContent::Blob, digest.as_str()))?;
     Ok(content("application/octet-stream", &digest, size, body))
@@ -166,12 +171,14 @@ pub(crate) async fn blob(method: Method, call: RegistryRequest) -> Result<Respon
 pub(crate) async fn manifest(call: RegistryRequest) -> Result<Response> {
     let state = call.http.core.state();
     let reference = &call.path["reference"];
-    let digest = state.images.get(&call.repository).and_then(|known| known.find(reference));
-    let digest = digest.filter(|digest| call.pullable().contains(digest));
-    let digest = digest.ok_or_else(|| call.unknown(RegistryContent::Manifest, reference))?;
-    // Clients push a manifest only if it is not found.
-    let found = call.images.manifest(&call.repository, digest).await;
-    let (bytes, references) = found.map_err(|error| refused(Code::NotFound, error.to_string()))?;
+    let stored = state.images.get(&call.repository).and_then(|images| images.find(reference));
+    let Some(digest) = stored.filter(|digest| call.pullable().contains(digest)) else {
+        return Err(call.unknown(RegistryContent::Manifest, reference));
+    };
+
+    // Any failure is reported as not found, because only then do clients push the manifest again.
+    let manifest = call.images.manifest(&call.repository, digest).await;
+    let (bytes, references) = manifest.map_err(|error| refused(Code::NotFound, error.to_string()))?;
     Ok(content(references.media_type, digest, bytes.len() as u64, bytes.into()))
 }
 
@@ -188,11 +195,11 @@ fn content(media_type: &str, digest: &Digest, size: u64, body: Body) -> Response
 /// The query of an upload.
 #[derive(Deserialize)]
 pub(crate) struct UploadQuery {
-    /// Ends it.
+    /// The digest of the whole blob, which ends the upload.
     digest: Option<Digest>,
-    /// Ours: the blob of which the caller may have sent a part before.
+    /// An extension of Holdfast: the blob of which the caller may have sent a part before.
     resume: Option<Digest>,
-    /// Ours: its size, so that one that does not fit is refused before it is sent.
+    /// An extension of Holdfast: the size of the blob, so that one that does not fit is refused before it is sent.
     size: Option<u64>,
 }
 
@@ -221,11 +228,16 @@ pub(crate) async fn upload(
     let upload = blocking(move || lock.resume(quota))
         .await
         .ok_or_else(|| call.unknown(RegistryContent::Upload, id))?;
+
     match (method, query.digest) {
         (Method::PATCH, _) => {
-            Ok(call.progress(StatusCode::ACCEPTED, id, receive(upload, &headers, body).await?.length))
+            let upload = receive(upload, &headers, body).await?;
+            Ok(call.progress(StatusCode::ACCEPTED, id, upload.length))
         }
-        (Method::PUT, Some(digest)) => call.finish(receive(upload, &headers, body).await?, digest).await,
+        (Method::PUT, Some(digest)) => {
+            let upload = receive(upload, &headers, body).await?;
+            call.finish(upload, digest).await
+        }
         (Method::PUT, None) => Err(refused(Code::InvalidRequest, "the query has no digest")),
         (Method::DELETE, _) => {
             blocking(move || upload.cancel()).await;
@@ -250,86 +262,93 @@ pub(crate) async fn upload_whole(call: RegistryRequest, body: Body) -> Result<Re
     call.finish(receive(upload, &HeaderMap::new(), body).await?, digest).await
 }
 
-/// Adds a body to an upload. Of a body that is cut, what has arrived is kept.
+/// Appends a request's body to an upload. If the body is cut off, the part that has arrived is kept.
 async fn receive(mut upload: Upload, headers: &HeaderMap, body: Body) -> Result<Upload> {
-    let range = headers.get(header::CONTENT_RANGE).and_then(|range| range.to_str().ok());
-    let start = range
-        .map(|range| range.trim_start_matches("bytes ").split('-').next().and_then(|it| it.parse().ok()));
-    if start.is_some_and(|start| start != Some(upload.length)) {
-        let mut error =
-            refused(Code::InvalidRequest, format!("the upload goes on at byte {}", upload.length));
-        error.problem.status = StatusCode::RANGE_NOT_SATISFIABLE.as_u16();
-        return Err(error);
-    }
+    check_range(headers, upload.length)?;
+
     let mut chunks = body.into_data_stream();
     let mut buffer = Vec::new();
-    loop {
-        let end = match tokio::time::timeout(UPLOAD_STALL.into(), chunks.next()).await {
-            Ok(Some(Ok(chunk))) => {
-                buffer.extend_from_slice(&chunk);
-                None
+    let interruption = loop {
+        match tokio::time::timeout(UPLOAD_STALL.into(), chunks.next()).await {
+            Ok(Some(Ok(chunk))) => buffer.extend_from_slice(&chunk),
+            Ok(None) => break None,
+            Ok(Some(Err(error))) => break Some(error.to_string()),
+            Err(_) => break Some(format!("nothing arrived for {UPLOAD_STALL}")),
+        }
+        if buffer.len() < CHUNK_BYTES {
+            continue;
+        }
+
+        let bytes = std::mem::take(&mut buffer);
+        upload = match blocking(move || upload.append(&bytes)).await {
+            Ok(upload) => upload,
+            Err(error) => {
+                // The rest of the body is read, so that a client that is still sending gets the error.
+                let drain = async { while let Some(Ok(_)) = chunks.next().await {} };
+                let _drained = tokio::time::timeout(DRAIN_WAIT.into(), drain).await;
+                return Err(error.into());
             }
-            Ok(None) => Some(Ok(())),
-            Ok(Some(Err(error))) => Some(Err(error.to_string())),
-            Err(_) => Some(Err(format!("nothing arrived for {UPLOAD_STALL}"))),
         };
-        if end.is_some() || buffer.len() >= CHUNK_BYTES {
-            let bytes = std::mem::take(&mut buffer);
-            upload = match blocking(move || upload.append(&bytes)).await {
-                Ok(upload) => upload,
-                Err(error) => {
-                    let drain =
-                        async { while end.is_none() && matches!(chunks.next().await, Some(Ok(_))) {} };
-                    let _drained = tokio::time::timeout(DRAIN_WAIT.into(), drain).await;
-                    return Err(error.into());
-                }
-            };
-        }
-        if let Some(end) = end {
-            return end
-                .map(|()| upload)
-                .map_err(|why| refused(Code::Unavailable, format!("the upload was cut: {why}")));
-        }
+    };
+
+    upload = blocking(move || upload.append(&buffer)).await?;
+    match interruption {
+        Some(why) => Err(refused(Code::Unavailable, format!("the upload was cut: {why}"))),
+        None => Ok(upload),
     }
 }
 
-/// `PUT /v2/…/manifests/{reference}`
+/// Refuses a `Content-Range` header that does not begin at the present length of the upload.
+fn check_range(headers: &HeaderMap, length: u64) -> Result<()> {
+    let Some(range) = headers.get(header::CONTENT_RANGE).and_then(|range| range.to_str().ok()) else {
+        return Ok(());
+    };
+    let start = range.trim_start_matches("bytes ").split('-').next();
+    if start.and_then(|start| start.parse().ok()) == Some(length) {
+        return Ok(());
+    }
+
+    let mut error = refused(Code::InvalidRequest, format!("the upload goes on at byte {length}"));
+    error.problem.status = StatusCode::RANGE_NOT_SATISFIABLE.as_u16();
+    Err(error)
+}
+
+/// `PUT /v2/…/manifests/{reference}`: stores an image on this server, and has the leader record it.
 pub(crate) async fn push(call: RegistryRequest, RawRequest { parts, body }: RawRequest) -> Result<Response> {
     let RegistryRequest { http, caller, repository, .. } = &call;
     let digest = digest_of(&body);
     let references = References::parse(&body).map_err(|why| refused(Code::ImageInvalid, why))?;
-    let tag = match (&call.path["reference"], call.path["reference"].parse::<Digest>()) {
-        (_, Ok(wanted)) if wanted == digest => None,
-        (_, Ok(wanted)) => return Err(StoreError::Mismatch { wanted, found: digest }.into()),
-        // A build moves no tag.
-        (tag, _) if holdfast_oci::is_tag(tag) && call.path.get("run").is_none() => Some(tag.to_owned()),
-        _ => return Err(refused(Code::InvalidRequest, "expected a tag or a SHA-256 digest")),
+
+    // The reference is a digest or a tag. A build may not move a tag.
+    let reference = &call.path["reference"];
+    let is_of_build = call.path.get("run").is_some();
+    let tag = match reference.parse::<Digest>() {
+        Ok(wanted) if wanted == digest => None,
+        Ok(wanted) => return Err(StoreError::Mismatch { wanted, found: digest }.into()),
+        Err(_) if holdfast_oci::is_tag(reference) && !is_of_build => Some(reference.to_owned()),
+        Err(_) => return Err(refused(Code::InvalidRequest, "expected a tag or a SHA-256 digest")),
     };
-    // The server that forwards it has done this.
+
+    // A server that forwards a push has already stored the image.
     if parts.extensions.get::<Forwarded>().is_none() {
         call.store_image(&digest, body.clone(), &references).await?;
     }
+
     if let Some(cluster) = &http.cluster {
         let request = Request::from_parts(parts, body.into());
         let dispatched =
             forwarding::to_leader(http, cluster, &routes::IMAGE_PUSH.declared(), request).await?;
         if let Dispatch::Answered(answer) = dispatched {
-            // So that the client finds its tag here.
-            if let Some(event) =
-                answer.headers().get(HOLDFAST_EVENT).and_then(|it| it.to_str().ok()?.parse().ok())
-            {
+            // This server waits for the leader's event, so that the client finds its tag here afterwards.
+            let event_header = answer.headers().get(HOLDFAST_EVENT).and_then(|value| value.to_str().ok());
+            if let Some(event) = event_header.and_then(|text| text.parse().ok()) {
                 let _late = http.core.wait_for(event).await;
             }
             return Ok(*answer);
         }
     }
-    let state = http.core.state();
-    let app = repository.scope();
-    let deploying = state
-        .roles_of(caller.actor())
-        .filter(|(held, role)| held.overlaps(&app) && Permission::Deploy.is_of(*role));
-    let scopes =
-        deploying.map(|(held, _)| if held.contains(&app) { app.clone() } else { held.clone() }).collect();
+
+    let scopes = deploy_scopes(&http.core.state(), caller, repository);
     let push = Push {
         digest: digest.clone(),
         size: ByteSize::from_bytes(references.blobs.iter().map(|blob| blob.size).sum()),
@@ -340,6 +359,18 @@ pub(crate) async fn push(call: RegistryRequest, RawRequest { parts, body }: RawR
     let command = Command::Image(ImageCommand::Push(repository.clone(), push));
     let event = submission::decide(http, caller.actor(), Some(caller.judged), command).await?;
     Ok(([(HOLDFAST_EVENT, event.to_string())], call.created("manifests", &digest)).into_response())
+}
+
+/// The parts of a repository's app to which a caller may deploy.
+fn deploy_scopes(state: &State, caller: &Caller, repository: &Repository) -> Vec<RoleScope> {
+    let app = repository.scope();
+    let mut scopes = Vec::new();
+    for (scope, role) in state.roles_of(caller.actor()) {
+        if scope.overlaps(&app) && Permission::Deploy.is_of(role) {
+            scopes.push(if scope.contains(&app) { app.clone() } else { scope.clone() });
+        }
+    }
+    scopes
 }
 
 /// The query of a node's pull.
@@ -361,6 +392,8 @@ pub(crate) async fn of_node(
     let images = http.pushed_images()?;
     let repository = Repository { org: parsed(&path["org"])?, app: parsed(&path["app"])? };
     let digest: Digest = parsed(&path["digest"])?;
+
+    // A node gets a blob only if it belongs to an image in the node's plan.
     let mut refusal = refused(Code::Forbidden, format!("no image in the plan of this node has {digest}"));
     for image in state.images_of_node(node, &repository) {
         match images.manifest(&repository, image).await {
@@ -390,12 +423,13 @@ impl RegistryRequest {
         self.caller.pullable_images(&self.http.core.state(), &self.repository)
     }
 
-    /// Whether the build of a preview sends it. Those may fill half of the space, as a token for previews may.
+    /// Whether the request comes from the build of a preview. Such a build may fill only half of the space, like a token
+    /// for previews.
     fn is_for_preview(&self) -> bool {
         self.caller.delegation == Some(Delegation::Preview)
     }
 
-    /// Those of some blobs that do not exist for this caller, even if the server has them.
+    /// Selects the blobs that the caller may not know of, even if the server has them.
     async fn closed_blobs(&self, blobs: BTreeSet<Digest>) -> BTreeSet<Digest> {
         self.images.closed_blobs(&self.repository, self.pullable(), blobs).await
     }
@@ -403,9 +437,9 @@ impl RegistryRequest {
     fn quota(&self) -> Option<Quota> {
         let state = self.http.core.state();
         let Quota { app, org } = quota(&state, &self.repository);
-        let part =
+        let divisor =
             if self.is_for_preview() { 2 } else { state.image_share(self.caller.actor(), &self.repository) };
-        Some(Quota { app: app / part, org: org / part })
+        Some(Quota { app: app / divisor, org: org / divisor })
     }
 
     /// The name of this caller's upload with an id. Others who know the id cannot reach it.
@@ -434,7 +468,7 @@ impl RegistryRequest {
         (StatusCode::CREATED, [("location", location), (DIGEST, digest.to_string())]).into_response()
     }
 
-    /// Stores a manifest whose blobs are all there, and has a second server copy the image.
+    /// Checks that all blobs of a manifest are here, stores the manifest, and has a second server copy the image.
     async fn store_image(
         &self,
         digest: &Digest,
@@ -442,32 +476,39 @@ impl RegistryRequest {
         references: &References,
     ) -> Result<()> {
         let Self { images, repository, .. } = self;
-        let named: BTreeSet<Digest> = references.blobs.iter().map(|blob| blob.digest.clone()).collect();
-        let closed = self.closed_blobs(named).await;
+        let blob_digests: BTreeSet<Digest> =
+            references.blobs.iter().map(|blob| blob.digest.clone()).collect();
+        let closed = self.closed_blobs(blob_digests).await;
         for blob in &references.blobs {
-            // Behind a load balancer, another server may have got it.
+            // Behind a load balancer, another server may have received the blob.
             let _missing = images.ensure(repository, &blob.digest).await;
+
             let is_open =
                 !closed.contains(&blob.digest) || images.was_sent_elsewhere(repository, &blob.digest).await;
-            if !is_open || images.with_store(repository, &blob.digest, Store::keep).await != Some(blob.size) {
+            let stored_size =
+                if is_open { images.with_store(repository, &blob.digest, Store::keep).await } else { None };
+            if stored_size != Some(blob.size) {
                 let detail = format!("{repository} has no {} of {} bytes", blob.digest, blob.size);
                 return Err(RegistryContent::Blob
                     .unknown(Code::ImageInvalid, &detail)
                     .with_hint("push the image again"));
             }
         }
-        if images.with_store(repository, digest, Store::keep).await.is_none() {
+
+        let has_manifest = images.with_store(repository, digest, Store::keep).await.is_some();
+        if !has_manifest {
             let lock = images.store.lock(repository, digest.hex()).await;
             let quota = self.quota();
             let digest = digest.clone();
             blocking(move || {
                 let upload = lock.start(quota, 0)?;
-                // A crash may have left a part.
+                // A crash may have left the beginning of the manifest in this upload.
                 let rest = manifest.get(upload.length as usize..).unwrap_or_default();
                 upload.append(rest)?.finish(&digest)
             })
             .await?;
         }
+
         images.replicate(repository, digest).await.map_err(|why| {
             let detail =
                 format!("no second server has taken the image, so it would be lost with this one: {why}");

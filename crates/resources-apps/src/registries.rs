@@ -2,18 +2,18 @@
 //! password is given only to nodes that run an instance of the org with an image from there.
 
 use axum::{
-    extract::State,
+    extract,
     response::{IntoResponse as _, Response},
 };
 use holdfast_api::{Code, NodeRegistry, NodeRegistryQuery, Page, Problem, RegistryLoginRequest, RegistryRow};
-use holdfast_domain::{Command, registries::RegistryCommand};
+use holdfast_domain::{Command, State, registries::RegistryCommand};
 use holdfast_server_http::{
     Caller, Http, Query, RawRequest, Read, Result, Versioned, Write, image_pinning, image_resolver,
     layers::forwarding, missing, refused,
 };
 use holdfast_server_services::actor_names::name_of;
 use holdfast_types::{
-    OrgId, limits,
+    EnvId, NodeId, OrgId, limits,
     registry::{Credential, login_name, registry_name},
 };
 
@@ -36,22 +36,26 @@ pub(crate) async fn log_in(write: Write<RegistryLoginRequest>, org: OrgId) -> Re
     let RegistryLoginRequest { registry, username, password } = write.body;
     let registry = registry_name(&registry);
     let secret = password.reveal().to_owned();
-    let is_invalid = |text: &str| text.is_empty() || text.contains(['\0', '\r', '\n']);
+
     let max = limits::REGISTRY_SECRET_BYTES;
-    if is_invalid(&username) || username.contains(':') || secret.is_empty() || secret.len() > max {
+    let is_valid_name = !username.is_empty() && !username.contains(['\0', '\r', '\n', ':']);
+    if !is_valid_name || secret.is_empty() || secret.len() > max {
         let why =
             format!("a login requires a user name without a colon and a password of at most {max} bytes");
         return Err(refused(Code::InvalidValue, why));
     }
+
     let credential = Credential { username: username.clone(), secret };
     let trust = image_pinning::trust(http, &write.caller, org, &registry);
-    let checked = http.registries.check(&registry, credential, trust).await;
-    checked.map_err(|error| image_resolver::problem(&error))?;
-    let sealed = http.core.encrypt_password(org, &registry, password.reveal()).await;
-    let sealed = sealed.map_err(Problem::from)?;
-    let registry = registry.into();
-    let username = username.into();
-    Ok(Command::Registry(RegistryCommand::LogIn { org, registry, username, sealed }))
+    http.registries
+        .check(&registry, credential, trust)
+        .await
+        .map_err(|error| image_resolver::problem(&error))?;
+
+    let sealed =
+        http.core.encrypt_password(org, &registry, password.reveal()).await.map_err(Problem::from)?;
+    let login = RegistryCommand::LogIn { org, registry: registry.into(), username: username.into(), sealed };
+    Ok(Command::Registry(login))
 }
 
 /// `DELETE …/registries/{registry}`
@@ -62,38 +66,43 @@ pub(crate) async fn log_out(write: Write, org: OrgId) -> Result<Command> {
 
 /// `GET /v1/node/registry`: the login for the image of an instance that runs on the calling node.
 pub(crate) async fn of_node(
-    State(http): State<Http>,
+    extract::State(http): extract::State<Http>,
     caller: Caller,
     Query(NodeRegistryQuery { env, registry }): Query<NodeRegistryQuery>,
     request: RawRequest,
 ) -> Result<Response> {
     let node = caller.node()?;
     let state = http.core.state();
-    let is_from_there = |instance: &holdfast_domain::state::Instance| {
+    let org = match state.org_of(env) {
+        Some(org) if needs_login(&state, node, env, &registry) => org,
+        _ => {
+            return Err(missing(format_args!(
+                "instance of {env} with an image of {registry}, on this node,"
+            )));
+        }
+    };
+
+    let Some(stored) = state.logins.get(org, &registry) else {
+        return Ok(Versioned::new(state.head, NodeRegistry { login: None }).into_response());
+    };
+    match http.core.decrypt_login(org, &registry, stored).await {
+        Ok(login) => Ok(Versioned::new(state.head, NodeRegistry { login: Some(login) }).into_response()),
+        // This server may lack the master key. The leader then answers instead.
+        Err(error) => forwarding::instead(&http, &request).await.ok_or_else(|| Problem::from(error).into()),
+    }
+}
+
+/// Whether a node has to pull an image from a registry for an environment.
+fn needs_login(state: &State, node: NodeId, env: EnvId, registry: &str) -> bool {
+    // A database is restored, copied and upgraded without an instance.
+    let has_database = state.volumes.on_node(node).any(|(_, volume)| {
+        let name = volume.database.as_ref().and_then(|database| login_name(&database.image.reference));
+        volume.env == env && name.as_deref() == Some(registry)
+    });
+    let has_instance = state.instances_on(node).any(|(_, instance)| {
         let release = state.releases.get(&instance.release);
         let name = release.and_then(|release| login_name(&release.image_of(&instance.process).reference));
-        instance.env == env && instance.holds_memory() && name.as_deref() == Some(registry.as_str())
-    };
-    // A database is restored, copied and upgraded without an instance.
-    let volumes = state.volumes.on_node(node).filter(|(_, volume)| volume.env == env);
-    let is_needed = volumes
-        .filter_map(|(_, volume)| login_name(&volume.database.as_ref()?.image.reference))
-        .any(|name| *name == *registry)
-        || state.instances_on(node).any(|(_, instance)| is_from_there(instance));
-    let org = state.org_of(env).filter(|_| is_needed);
-    let org = org.ok_or_else(|| {
-        missing(format_args!("instance of {env} with an image of {registry}, on this node,"))
-    })?;
-    let login = match state.logins.get(org, &registry) {
-        None => None,
-        Some(login) => match http.core.decrypt_login(org, &registry, login).await {
-            Ok(login) => Some(login),
-            Err(closed) => {
-                return forwarding::instead(&http, &request)
-                    .await
-                    .ok_or_else(|| Problem::from(closed).into());
-            }
-        },
-    };
-    Ok(Versioned::new(state.head, NodeRegistry { login }).into_response())
+        instance.env == env && instance.holds_memory() && name.as_deref() == Some(registry)
+    });
+    has_database || has_instance
 }

@@ -23,21 +23,23 @@ pub(crate) async fn broadcast(
     mut why: &'static str,
 ) -> Result<(), &'static str> {
     let cluster = http.cluster.as_ref().ok_or(why)?;
+
     parts.headers.insert(ASK, ask.into());
     let request = RawRequest { parts, body: Bytes::new() };
     let status = cluster.log().status();
     let others = status.members.keys().filter(|node| **node != status.own);
     let mut requests: FuturesUnordered<_> =
         others.map(|node| forwarding::to_member(cluster, *node, &request, false)).collect();
+
     while let Some(answer) = requests.next().await {
         let Ok(answer) = answer else { continue };
         if answer.status().is_success() {
             return Ok(());
         }
+
         let body = axum::body::to_bytes(answer.into_body(), limits::CLIENT_RESPONSE_BYTES).await;
-        if serde_json::from_slice::<Problem>(&body.unwrap_or_default())
-            .is_ok_and(|it| it.path.as_deref() == Some(ASK))
-        {
+        let problem = serde_json::from_slice::<Problem>(&body.unwrap_or_default());
+        if problem.is_ok_and(|problem| problem.path.as_deref() == Some(ASK)) {
             why = NO_ADDRESS;
         }
     }
@@ -50,11 +52,14 @@ pub(crate) fn received(
     by: NodeId,
     parts: &Parts,
 ) -> holdfast_server_http::Result<(u64, String)> {
-    // That server's journal has the line.
+    // The other server has already written this request to its audit journal.
     Attempt::is_written(parts);
+
     let ask = parts.headers.get(ASK).and_then(|ask| ask.to_str().ok()?.parse().ok());
     let urls = http.cluster.as_ref().map(|cluster| cluster.api_addresses_of(by, http.pin).join(","));
-    // The path tells the asking server that the fault is its own, and not that of the agent.
-    let no_address = || refused(Code::Unavailable, NO_ADDRESS).with_path(ASK);
-    ask.zip(urls.filter(|urls| !urls.is_empty())).ok_or_else(no_address)
+    match (ask, urls) {
+        (Some(ask), Some(urls)) if !urls.is_empty() => Ok((ask, urls)),
+        // The path tells the asking server that the fault is its own, and not that of the agent.
+        _ => Err(refused(Code::Unavailable, NO_ADDRESS).with_path(ASK)),
+    }
 }

@@ -3,7 +3,7 @@
 
 use crate::{instance_state, variables, volumes};
 use axum::{
-    extract::State,
+    extract,
     response::{IntoResponse as _, Response},
 };
 use base64::{Engine as _, engine::general_purpose::STANDARD};
@@ -13,21 +13,21 @@ use holdfast_api::{
     git::VALUES_OF_PREVIEWS,
 };
 use holdfast_domain::{
-    Command, DeployCommand, Feature, State as Decided,
+    Command, DeployCommand, Feature, State,
     secrets::{Origin, Preparation, Sealed, SecretsCommand, VersionDetails, Workloads, Wrapped},
     state::SecretValue,
 };
 use holdfast_server_core::encryption::{AssociatedData, DataKey};
 use holdfast_server_http::{
-    Caller, FromPath as _, Http, Order, Prepared, Query, RawRequest, Read, Result, Versioned, Write,
-    layers::forwarding, lookup::EnvironmentRef, missing, page, refused,
+    ApiError, Caller, FromPath as _, Http, Order, Prepared, Query, RawRequest, Read, Result, Versioned,
+    Write, layers::forwarding, lookup::EnvironmentRef, missing, page, refused,
 };
 use holdfast_server_services::actor_names::name_of;
 use holdfast_types::{
-    EnvId, Name, OrgId, SecretKey, hex,
+    EnvId, OrgId, SecretKey, hex,
     image::Pins,
     limits,
-    manifest::{Manifest, SecretFormat},
+    manifest::{EnvLabel, Manifest, SecretFormat},
 };
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -41,69 +41,83 @@ type Values = BTreeMap<SecretKey, SecretText>;
 pub(crate) async fn list(read: Read, env: EnvironmentRef) -> Result<SecretsStatus> {
     let state = &read.state;
     let variables = variable_rows(&read.http, state, env.org, env.id).await;
-    let env = env.id;
-    let bundle = state.secrets.bundles.get(&env);
-    let found = state.envs.get(&env);
-    let rolling = found.and_then(|found| state.deploys.get(&found.rolling?));
-    let target = found.and_then(|found| state.deploys.get(&found.target()?));
-    let release = target.and_then(|target| state.releases.get(&target.release));
-    let mut required = release.map(|release| release.manifest.needed_secrets()).unwrap_or_default();
-    required.extend(release.into_iter().flat_map(|release| release.manifest.route_passwords()));
+
+    let record = state.envs.get(&env.id);
+    let target = record.and_then(|record| state.deploys.get(&record.target()?));
+    let mut required = BTreeSet::new();
+    if let Some(release) = target.and_then(|deploy| state.releases.get(&deploy.release)) {
+        required = release.manifest.needed_secrets();
+        required.extend(release.manifest.route_passwords());
+    }
+
+    let bundle = state.secrets.bundles.get(&env.id);
     let version = bundle.map_or(0, |bundle| bundle.newest());
-    let row = |(name, value): (&SecretKey, &SecretValue)| SecretRow {
-        name: name.clone(),
-        version: value.since,
-        by: name_of(state, value.by),
-        at: value.at,
-        required: required.contains(name),
-    };
-    let current = bundle.and_then(|bundle| bundle.current());
-    let instances = state.replicas_of(env).filter(|(_, instance)| instance.holds_memory());
+    let mut secrets = Vec::new();
+    if let Some(current) = bundle.and_then(|bundle| bundle.current()) {
+        for (name, value) in current.values.iter().filter(|(_, value)| !value.is_plain()) {
+            secrets.push(SecretRow {
+                name: name.clone(),
+                version: value.since,
+                by: name_of(state, value.by),
+                at: value.at,
+                required: required.contains(name),
+            });
+        }
+    }
+
+    // The deploy under way is named only if it brings the newest version.
+    let rolling_id = record.and_then(|record| record.rolling);
+    let rolling = rolling_id.and_then(|id| state.deploys.get(&id));
     let missing = rolling.map(|deploy| state.missing_secrets(deploy)).unwrap_or_default();
-    let carries = rolling.is_some_and(|deploy| deploy.secrets == Some(version));
+    let brings_newest = rolling.is_some_and(|deploy| deploy.secrets == Some(version));
+
     Ok(SecretsStatus {
         version,
-        secrets: current
-            .iter()
-            .flat_map(|it| &it.values)
-            .filter(|(_, value)| !value.is_plain())
-            .map(row)
-            .collect(),
+        secrets,
         variables,
-        process_choices: variables::process_choices(state, env),
+        process_choices: variables::process_choices(state, env.id),
         missing: missing.into_iter().collect(),
-        deploy: found.and_then(|found| found.rolling).filter(|_| carries),
-        instances: instances
-            .filter_map(|(id, instance)| {
-                Some(SecretsInstance {
-                    id,
-                    process: instance.process.clone(),
-                    node: state.nodes.get(&instance.node)?.name.clone(),
-                    state: instance_state::state_to_api(instance.state),
-                    version: state.secrets_version(instance),
-                })
-            })
-            .collect(),
+        deploy: if brings_newest { rolling_id } else { None },
+        instances: instance_rows(state, env.id),
     })
 }
 
+/// The instances of an environment, each with the version of the secrets that it has.
+fn instance_rows(state: &State, env: EnvId) -> Vec<SecretsInstance> {
+    let mut rows = Vec::new();
+    for (id, instance) in state.replicas_of(env).filter(|(_, instance)| instance.holds_memory()) {
+        let Some(node) = state.nodes.get(&instance.node) else { continue };
+        rows.push(SecretsInstance {
+            id,
+            process: instance.process.clone(),
+            node: node.name.clone(),
+            state: instance_state::state_to_api(instance.state),
+            version: state.secrets_version(instance),
+        });
+    }
+    rows
+}
+
 /// The variables of an environment. A server without the master key lists them without values.
-async fn variable_rows(http: &Http, state: &Decided, org: OrgId, env: EnvId) -> Vec<VariableRow> {
+async fn variable_rows(http: &Http, state: &State, org: OrgId, env: EnvId) -> Vec<VariableRow> {
     let Some(bundle) = state.secrets.bundles.get(&env) else { return Vec::new() };
     let Some(current) = bundle.current() else { return Vec::new() };
     let has_plain = current.values.values().any(SecretValue::is_plain);
     let key = if has_plain { opened(http, env, &bundle.key).await.ok() } else { None };
     let workloads = variables::target(state, env).map(|release| release.workloads());
+
     let mut rows = Vec::new();
     for (name, value) in &current.values {
         let Some(variable) = &value.variable else { continue };
-        let readable = key.as_ref().filter(|_| variable.is_plain);
-        let text = readable.and_then(|key| decrypt(key, (org, env), name, value).ok());
+        let text = match &key {
+            Some(key) if variable.is_plain => decrypt(key, (org, env), name, value).ok(),
+            _ => None,
+        };
         rows.push(VariableRow {
             name: name.clone(),
             value: text.map(|text| text.reveal().to_owned()),
-            processes: workloads.map(|it| it.recipients(name, variable)).unwrap_or_default(),
-            referenced: workloads.is_some_and(|it| it.places(name)),
+            processes: workloads.map(|workloads| workloads.recipients(name, variable)).unwrap_or_default(),
+            referenced: workloads.is_some_and(|workloads| workloads.places(name)),
             build_only: value.is_for_builds(),
         });
     }
@@ -113,49 +127,57 @@ async fn variable_rows(http: &Http, state: &Decided, org: OrgId, env: EnvId) -> 
 /// The names of an environment's secrets and variables, with the values of the plain ones.
 pub(crate) async fn plain_values(
     http: &Http,
-    state: &Decided,
+    state: &State,
     env: &EnvironmentRef,
 ) -> BTreeMap<SecretKey, Option<String>> {
-    let current = state.secrets.bundles.get(&env.id).and_then(|bundle| bundle.current());
-    let mut all: BTreeMap<_, _> =
-        current.iter().flat_map(|it| it.values.keys()).map(|name| (name.clone(), None)).collect();
-    all.extend(
-        variable_rows(http, state, env.org, env.id).await.into_iter().map(|row| (row.name, row.value)),
-    );
-    all
+    let mut values = BTreeMap::new();
+    if let Some(current) = state.secrets.bundles.get(&env.id).and_then(|bundle| bundle.current()) {
+        values.extend(current.values.keys().map(|name| (name.clone(), None)));
+    }
+    for row in variable_rows(http, state, env.org, env.id).await {
+        values.insert(row.name, row.value);
+    }
+    values
 }
 
-/// Copies the values of [`VALUES_OF_PREVIEWS`] to a preview, except those that the preview has got later.
+/// Copies the values of the environment [`VALUES_OF_PREVIEWS`] to a preview. A value that the preview has got later stays.
 pub(crate) async fn give_to_preview(http: &Http, caller: &Caller, env: &EnvironmentRef) -> Result<()> {
     let lock = http.core.keyring().map_err(Problem::from)?.lock().await;
     let state = http.core.state();
-    let source = state.source_of_preview_values(env.id);
-    let Some((source, bundle)) = source.and_then(|id| Some((id, state.secrets.bundles.get(&id)?))) else {
-        return Ok(());
-    };
-    let key = opened(http, source, &bundle.key).await?;
-    let own = state.secrets.bundles.get(&env.id).and_then(|it| it.current());
+    let Some(source_env) = state.source_of_preview_values(env.id) else { return Ok(()) };
+    let Some(source_bundle) = state.secrets.bundles.get(&source_env) else { return Ok(()) };
+    let source_key = opened(http, source_env, &source_bundle.key).await?;
+    let Some(source_version) = source_bundle.current() else { return Ok(()) };
+    let own_version = state.secrets.bundles.get(&env.id).and_then(|bundle| bundle.current());
+
     let mut values = Values::new();
     let mut variables = BTreeMap::new();
     let mut authors = BTreeMap::new();
-    for (name, value) in bundle.current().iter().flat_map(|it| &it.values) {
-        if own.and_then(|it| it.values.get(name)).is_none_or(|known| known.at < value.at) {
-            // A deploy checks the authors only for the namespaces that it newly binds.
-            if let Some(path) = state.closed_namespaces(value.by, env.id).first() {
-                let detail = format!(
-                    "this preview reads the namespace {path}, and {name} of the environment {VALUES_OF_PREVIEWS} was set by \
-                     someone who may not; set it again yourself, or remove it"
-                );
-                return Err(refused(Code::Forbidden, detail));
-            }
-            values.insert(name.clone(), decrypt(&key, (env.org, source), name, value)?);
-            variables.extend(value.variable.clone().map(|variable| (name.clone(), variable)));
-            authors.insert(name.clone(), value.by);
+    for (name, value) in &source_version.values {
+        let own_value = own_version.and_then(|version| version.values.get(name));
+        if own_value.is_some_and(|own| own.at >= value.at) {
+            continue;
         }
+
+        // The author is checked here, because a deploy checks authors only for the namespaces that it newly binds.
+        if let Some(path) = state.closed_namespaces(value.by, env.id).first() {
+            let detail = format!(
+                "this preview reads the namespace {path}, and {name} of the environment {VALUES_OF_PREVIEWS} was set by \
+                 someone who may not; set it again yourself, or remove it"
+            );
+            return Err(refused(Code::Forbidden, detail));
+        }
+
+        values.insert(name.clone(), decrypt(&source_key, (env.org, source_env), name, value)?);
+        if let Some(variable) = &value.variable {
+            variables.insert(name.clone(), variable.clone());
+        }
+        authors.insert(name.clone(), value.by);
     }
     if values.is_empty() {
         return Ok(());
     }
+
     let next = NextVersion::open(http, &state, env.org, Some(env.id)).await?;
     let set = next.encrypt(http, values);
     let details = if state.supports(Feature::V1_1) {
@@ -177,27 +199,24 @@ pub(crate) async fn give_to_preview(http: &Http, caller: &Caller, env: &Environm
 /// The secrets that a build names.
 pub(crate) async fn of_build(
     http: &Http,
-    state: &Decided,
+    state: &State,
     env: &EnvironmentRef,
     names: BTreeSet<SecretKey>,
 ) -> Result<Values> {
+    let bundle = state.secrets.bundles.get(&env.id);
     let mut values = Values::new();
     for name in names {
-        let found = state
-            .secrets
-            .bundles
-            .get(&env.id)
-            .and_then(|it| Some((&it.key, it.current()?.values.get(&name)?)));
-        let Some((key, value)) = found else {
+        let stored = bundle.and_then(|bundle| bundle.current()?.values.get(&name));
+        let (Some(bundle), Some(stored)) = (bundle, stored) else {
             let flags = format!("--app {} --env {}", env.app, env.record.name);
             let detail =
                 format!("it needs the secret {name}; set it with: holdfast secrets set {name} {flags}");
             return Err(refused(Code::NotFound, detail));
         };
-        values.insert(
-            name.clone(),
-            decrypt(&opened(http, env.id, key).await?, (env.org, env.id), &name, value)?,
-        );
+
+        let key = opened(http, env.id, &bundle.key).await?;
+        let value = decrypt(&key, (env.org, env.id), &name, stored)?;
+        values.insert(name, value);
     }
     Ok(values)
 }
@@ -206,131 +225,168 @@ pub(crate) async fn of_build(
 pub(crate) async fn versions(read: Read, env: EnvironmentRef) -> Result<Page<SecretsVersionRow>> {
     let state = &read.state;
     let bundle = state.secrets.bundles.get(&env.id);
-    let versions = bundle.into_iter().flat_map(|bundle| &bundle.versions);
-    let rows = versions.map(|(number, version)| {
-        let set = version.values.iter().filter(|(_, value)| value.since == *number);
+
+    let mut rows = Vec::new();
+    for (&number, version) in bundle.into_iter().flat_map(|bundle| &bundle.versions) {
+        // A value counts as restored if it is older than this version, and the previous version did not have it.
         let previous = bundle.and_then(|bundle| bundle.versions.get(&(number - 1)));
-        let restored = version.values.iter().filter(|(name, value)| {
-            let had = previous.map(|previous| previous.values.get(*name).map(|it| it.since));
-            value.since < *number && had.is_some_and(|since| since != Some(value.since))
+        let mut set = Vec::new();
+        let mut restored = Vec::new();
+        for (name, value) in &version.values {
+            if value.since == number {
+                set.push(name.clone());
+            } else if value.since < number
+                && let Some(previous) = previous
+                && previous.values.get(name).is_none_or(|old| old.since != value.since)
+            {
+                restored.push(name.clone());
+            }
+        }
+
+        let instances = state.replicas_of(env.id).filter(|(_, instance)| {
+            instance.holds_memory() && state.secrets_version(instance) == Some(number)
         });
-        let running = state.replicas_of(env.id).filter(|(_, instance)| instance.holds_memory());
         let row = SecretsVersionRow {
-            version: *number,
+            version: number,
             by: name_of(state, version.by),
             at: version.at,
             names: version.values.keys().cloned().collect(),
-            set: set.map(|(name, _)| name.clone()).collect(),
-            restored: restored.map(|(name, _)| name.clone()).collect(),
+            set,
+            restored,
             back_to: version.back_to,
-            instances: running
-                .filter(|(_, instance)| state.secrets_version(instance) == Some(*number))
-                .count() as u32,
+            instances: instances.count() as u32,
         };
-        (format!("{number:010}"), row)
-    });
+        rows.push((format!("{number:010}"), row));
+    }
     Ok(page(rows, &read.query, Order::Descending))
 }
 
-/// `POST …/secrets`: the values are encrypted for the next version. Values that do not change are left out, so that
-/// setting all secrets again starts no rollout. App and environment are created if they are new.
+/// `POST …/secrets`: encrypts values for the next version. The app and the environment are created if they are new.
 pub(crate) async fn set(write: Write<SecretsRequest>, org: OrgId) -> Result<Prepared> {
     let http = write.http;
     let SecretsRequest { mut secrets, unset, variables: options } = write.body;
-    secrets.iter().try_for_each(|(name, value)| check(name, value))?;
-    // One at a time: of two writes that encrypt for the same version, one would be refused.
+    check_values(&secrets)?;
+    let has_values = !secrets.is_empty();
+
+    // Writes take turns, because of two that encrypt for the same version, one would be refused.
     let lock = http.core.keyring().map_err(Problem::from)?.lock().await;
     let state = http.core.state();
-    let has_values = !secrets.is_empty();
-    let found = EnvironmentRef::find(&state, &write.caller, &write.path);
-    let names = write.path["app"].parse().ok().zip(write.path["env"].parse().ok());
-    if let (Err(_), Some((app, name))) = (&found, names.filter(|_| has_values && unset.is_empty())) {
-        // A role on previews creates no other environment.
-        write.caller.must_reach(&state, state.named_env_scope(org, &app, &name))?;
+    let existing = EnvironmentRef::find(&state, &write.caller, &write.path);
+
+    // A request that only sets values may create the environment.
+    let only_sets = has_values && unset.is_empty();
+    if existing.is_err()
+        && only_sets
+        && let Ok(app) = write.path["app"].parse()
+        && let Ok(env_name) = write.path["env"].parse()
+    {
+        // The scope is checked, so that a role on previews creates no other environment.
+        write.caller.must_reach(&state, state.named_env_scope(org, &app, &env_name))?;
         write.precondition.check(None)?;
+
         let next = NextVersion::open(&http, &state, org, None).await?;
         let variables = variables::choose(&state, None, &secrets, options.as_ref())?;
         let details = VersionDetails::User { variables };
-        let preparation = next.preparation(&http, (app, name), secrets, details, None);
+        let preparation = next.preparation(&http, EnvLabel { app, env: env_name }, secrets, details, None);
         return Ok((preparation, lock).into());
     }
-    let EnvironmentRef { id: env, record, .. } = found?;
+
+    let EnvironmentRef { id: env, record, .. } = existing?;
     write.precondition.check(Some(record.changed))?;
-    // A rotation sets the login only after the database has it, and not as a variable.
-    if let Some(name) = secrets.keys().find(|name| options.is_some() && state.is_database_login(env, name)) {
+
+    // Only a rotation may change the login of a database. It does so after the database has it, and gives no options.
+    if options.is_some()
+        && let Some(name) = secrets.keys().find(|name| state.is_database_login(env, name))
+    {
         let detail = format!("{name} is the login of a database, which would not know the new value");
         return Err(refused(Code::Conflict, detail).with_hint("holdfast db rotate-password"));
     }
     for (name, value) in secrets.clone() {
-        for other in state.logins_under_other_names(env, &name) {
-            secrets.entry(other).or_insert_with(|| value.clone());
+        for alias in state.logins_under_other_names(env, &name) {
+            secrets.entry(alias).or_insert_with(|| value.clone());
         }
     }
+
+    // Values that do not change are left out, so that setting all secrets again starts no rollout.
     let next = NextVersion::open(&http, &state, org, Some(env)).await?;
     let mut variables = variables::choose(&state, Some(env), &secrets, options.as_ref())?;
     if let Some(current) = state.secrets.bundles.get(&env).and_then(|bundle| bundle.current()) {
         secrets.retain(|name, value| {
-            let Some(known) = current.values.get(name) else { return true };
-            let goes_elsewhere = variables.get(name).is_some_and(|it| Some(it) != known.variable.as_ref());
-            // A name that is both set and unset is set.
-            unset.contains(name) || goes_elsewhere || next.decrypt(name, known).ok().as_ref() != Some(value)
+            let Some(stored) = current.values.get(name) else { return true };
+            let has_new_recipients =
+                variables.get(name).is_some_and(|new| Some(new) != stored.variable.as_ref());
+            let has_same_text = next.decrypt(name, stored).is_ok_and(|text| text == *value);
+            // A name that is both set and unset must stay in the request, or its value would be removed.
+            unset.contains(name) || has_new_recipients || !has_same_text
         });
     }
     variables.retain(|name, _| secrets.contains_key(name));
+
     let warnings = variables::needs_build(&state, env, &variables);
     let set = next.encrypt(&http, secrets);
     let base = next.base;
-    let command = if has_values && set.is_empty() && unset.is_empty() {
+    let is_unchanged = only_sets && set.is_empty();
+    let command = if is_unchanged {
         SecretsCommand::Carry { env, base }
     } else {
-        SecretsCommand::Change {
-            env,
-            base,
-            key: next.new_key,
-            set,
-            unset,
-            details: VersionDetails::User { variables },
-        }
+        let details = VersionDetails::User { variables };
+        SecretsCommand::Change { env, base, key: next.new_key, set, unset, details }
     };
     Ok(Prepared::from((Command::Secrets(command), lock)).with_warnings(warnings))
 }
 
-/// Adds values to an apply: those of its request that differ, and random ones for the secrets that its manifest generates
-/// and its environment lacks.
+/// Adds secrets to an apply: the `given` values that differ from the stored ones, and random values for the secrets that
+/// the manifest generates and the environment lacks.
 pub(crate) async fn with_generated(http: &Http, command: Command, given: Values) -> Result<Prepared> {
-    let Command::Deploy(apply @ DeployCommand::Apply { org, env: name, manifest, .. }) = &command else {
+    let Command::Deploy(apply @ DeployCommand::Apply { org, env: env_name, manifest, .. }) = &command else {
         return Ok(command.into());
     };
-    let lacking = |state: &Decided| {
-        let app = state.app_names.get(&(*org, manifest.app.clone()));
-        let env = app.and_then(|app| state.env_names.get(&(*app, name.clone()))).copied();
-        (env, manifest.secrets.generate.iter().filter(|it| !state.has_secret(env, it)).collect::<Vec<_>>())
-    };
-    if given.is_empty() && lacking(&http.core.state()).1.is_empty() {
-        return Ok(command.into());
+    let label = EnvLabel { app: manifest.app.clone(), env: env_name.clone() };
+
+    // Most applies bring no values, and need not wait for the lock.
+    if given.is_empty() {
+        let state = http.core.state();
+        if lacking_generated(&state, state.env_of(*org, &label), manifest).is_empty() {
+            return Ok(command.into());
+        }
     }
-    // Another apply may have set them while this one waited.
+
+    // The state is read again under the lock, because another apply may have set the values meanwhile.
     let lock = http.core.keyring().map_err(Problem::from)?.lock().await;
     let state = http.core.state();
-    let (env, names) = lacking(&state);
+    let env = state.env_of(*org, &label);
+    let lacking = lacking_generated(&state, env, manifest);
     let Comparison { changed: mut values, confirmed, .. } = compare(http, &state, *org, env, &given).await?;
-    if names.is_empty() && values.is_empty() && confirmed.is_empty() {
+    if lacking.is_empty() && values.is_empty() && confirmed.is_empty() {
         return Ok(command.into());
     }
+
     let next = NextVersion::open(http, &state, *org, env).await?;
     let mut reused = BTreeSet::new();
-    for name in names.into_iter().filter(|name| !given.contains_key(*name)) {
-        // A database may have been initialized with the earlier value.
-        let earlier = state.secrets.bundles.get(&next.env).and_then(|bundle| bundle.rolled_back(name));
-        reused.extend(earlier.map(|_| name.clone()));
-        let value = earlier.map(|known| next.decrypt(name, known)).transpose()?;
-        let value = next.login_before_rename(&state, manifest, name)?.or(value);
-        let format = manifest.secrets.formats.get(name).copied();
-        values.insert(name.clone(), value.unwrap_or_else(|| generate(http, format)));
+    for name in lacking.into_iter().filter(|name| !given.contains_key(*name)) {
+        // A value that was rolled back is used again, because a database may have been initialized with it.
+        let mut earlier_value = None;
+        if let Some(stored) = state.secrets.bundles.get(&next.env).and_then(|bundle| bundle.rolled_back(name))
+        {
+            reused.insert(name.clone());
+            earlier_value = Some(next.decrypt(name, stored)?);
+        }
+
+        let renamed_login = next.login_before_rename(&state, manifest, name)?;
+        let value = match renamed_login.or(earlier_value) {
+            Some(value) => value,
+            None => generate(http, manifest.secrets.formats.get(name).copied()),
+        };
+        values.insert(name.clone(), value);
     }
-    let names = (manifest.app.clone(), name.clone());
+
     let details = VersionDetails::Apply { confirmed, reused };
-    Ok((next.preparation(http, names, values, details, Some(apply.clone())), lock).into())
+    Ok((next.preparation(http, label, values, details, Some(apply.clone())), lock).into())
+}
+
+/// The secrets that a manifest generates, and that its environment does not have yet.
+fn lacking_generated<'m>(state: &State, env: Option<EnvId>, manifest: &'m Manifest) -> Vec<&'m SecretKey> {
+    manifest.secrets.generate.iter().filter(|name| !state.has_secret(env, name)).collect()
 }
 
 fn generate(http: &Http, format: Option<SecretFormat>) -> SecretText {
@@ -361,42 +417,52 @@ struct Comparison {
 /// Checks the values of an apply, and compares them with those of the environment.
 async fn compare(
     http: &Http,
-    state: &Decided,
+    state: &State,
     org: OrgId,
     env: Option<EnvId>,
     given: &Values,
 ) -> Result<Comparison> {
-    given.iter().try_for_each(|(name, value)| check(name, value))?;
-    let bundle =
-        env.filter(|_| !given.is_empty()).and_then(|env| Some((env, state.secrets.bundles.get(&env)?)));
-    let Some((env, bundle)) = bundle else {
+    check_values(given)?;
+    let bundle = env.and_then(|env| state.secrets.bundles.get(&env));
+    let (Some(env), Some(bundle)) = (env, bundle) else {
         return Ok(Comparison { changed: given.clone(), ..Comparison::default() });
     };
+    if given.is_empty() {
+        return Ok(Comparison::default());
+    }
+
     let key = opened(http, env, &bundle.key).await?;
     let mut comparison = Comparison::default();
     for (name, value) in given {
-        let is_given =
-            |known: &SecretValue| decrypt(&key, (org, env), name, known).is_ok_and(|it| it == *value);
-        let known = bundle.current().and_then(|current| current.values.get(name));
-        let is_current = known.is_some_and(is_given);
-        let was_applied = known.and_then(SecretValue::last_applied).is_some_and(is_given);
-        match (is_current, was_applied) {
-            (true, true) => {}
-            (true, false) => comparison.confirmed.extend([name.clone()]),
-            (false, true) => comparison.outdated.extend([name.clone()]),
-            (false, false) => {
-                comparison.changed.insert(name.clone(), value.clone());
-                comparison
-                    .replacing
-                    .extend(known.filter(|it| it.origin != Origin::Apply).map(|_| name.clone()));
+        let Some(stored) = bundle.current().and_then(|current| current.values.get(name)) else {
+            comparison.changed.insert(name.clone(), value.clone());
+            continue;
+        };
+
+        let current_text = decrypt(&key, (org, env), name, stored).ok();
+        let applied_text =
+            stored.last_applied().and_then(|applied| decrypt(&key, (org, env), name, applied).ok());
+        let is_current = current_text.as_ref() == Some(value);
+        let was_applied = applied_text.as_ref() == Some(value);
+
+        if is_current {
+            if !was_applied {
+                comparison.confirmed.insert(name.clone());
+            }
+        } else if was_applied {
+            comparison.outdated.insert(name.clone());
+        } else {
+            comparison.changed.insert(name.clone(), value.clone());
+            if stored.origin != Origin::Apply {
+                comparison.replacing.insert(name.clone());
             }
         }
     }
     Ok(comparison)
 }
 
-/// What the values of an apply would change, and the warnings about values that users have set. New ones become required
-/// in `manifest`, so that it can be decided without them.
+/// Returns the changes that the values of an apply would make, and warnings about values that users have set. New secrets
+/// are added to the required ones of `manifest`, so that the apply can be decided without their values.
 pub(crate) async fn plan_given(
     http: &Http,
     org: OrgId,
@@ -405,74 +471,99 @@ pub(crate) async fn plan_given(
     manifest: &mut Manifest,
 ) -> Result<(Vec<Difference>, Vec<String>)> {
     let state = http.core.state();
-    let mut changes = Vec::new();
     let Comparison { changed, replacing, outdated, confirmed } =
         compare(http, &state, org, env, given).await?;
-    let restarts = volumes::warnings::of_changed_secrets(&state, env, &changed.keys().collect::<Vec<_>>());
-    for name in changed.into_keys() {
-        let before = state.has_secret(env, &name).then(|| "(hidden)".to_owned());
-        let path = format!("secrets.{name}");
-        manifest.secrets.required.extend(before.is_none().then_some(name));
-        changes.push(Difference { path, before, after: Some(NEW_VALUE.to_owned()) });
+
+    let mut changes = Vec::new();
+    for name in changed.keys() {
+        let exists = state.has_secret(env, name);
+        if !exists {
+            manifest.secrets.required.insert(name.clone());
+        }
+        let before = if exists { Some("(hidden)".to_owned()) } else { None };
+        changes.push(Difference {
+            path: format!("secrets.{name}"),
+            before,
+            after: Some(NEW_VALUE.to_owned()),
+        });
     }
-    changes.extend(confirmed.iter().map(|name| Difference {
-        path: format!("secrets.{name}"),
-        before: Some("(set by a user)".to_owned()),
-        after: Some("(unchanged: your file now has that value too)".to_owned()),
-    }));
-    let kept = outdated.iter().map(|name| {
-        format!(
+    for name in confirmed {
+        changes.push(Difference {
+            path: format!("secrets.{name}"),
+            before: Some("(set by a user)".to_owned()),
+            after: Some("(unchanged: your file now has that value too)".to_owned()),
+        });
+    }
+
+    let mut warnings = Vec::new();
+    for name in outdated {
+        warnings.push(format!(
             "{name} was changed by hand after an earlier apply, so the unchanged value in your file is not used. To use \
              that value: holdfast secrets set {name}"
-        )
-    });
-    let replaced = replacing.iter().map(|name| {
-        format!("this apply has a new value for {name}, which replaces the one that a user has set")
-    });
-    Ok((changes, kept.chain(replaced).chain(restarts).collect()))
+        ));
+    }
+    for name in replacing {
+        warnings.push(format!(
+            "this apply has a new value for {name}, which replaces the one that a user has set"
+        ));
+    }
+    let changed_names: Vec<&SecretKey> = changed.keys().collect();
+    warnings.extend(volumes::warnings::of_changed_secrets(&state, env, &changed_names));
+    Ok((changes, warnings))
 }
 
-/// What the plan of an apply says about secrets: those that it generates, and those that no instance would get.
+/// Returns a change for each secret that an apply would generate, and a warning if some secrets would reach no instance.
 pub(crate) fn plan(
-    state: &Decided,
+    state: &State,
     env: Option<EnvId>,
     manifest: &Manifest,
 ) -> (Vec<Difference>, Option<String>) {
     let mut generated = Vec::new();
-    for name in manifest.secrets.generate.iter().filter(|name| !state.has_secret(env, name)) {
+    for name in lacking_generated(state, env, manifest) {
         let after = match env.and_then(|env| state.login_before_rename(env, manifest, name)) {
             Some(old_name) => format!("(the value of {old_name})"),
             None => "(generated)".to_owned(),
         };
         generated.push(Difference { path: format!("secrets.{name}"), before: None, after: Some(after) });
     }
+    (generated, unused_warning(state, env, manifest))
+}
 
+/// Warns of the secrets that instances need or get now, but that no process of a manifest with references names.
+fn unused_warning(state: &State, env: Option<EnvId>, manifest: &Manifest) -> Option<String> {
     let named: BTreeSet<SecretKey> = manifest.secret_names().into_values().flatten().collect();
-    let mut expected = manifest.needed_secrets();
-    // Until now its instances get all secrets.
-    let release = env.and_then(|env| state.release_of(state.envs.get(&env)?.serving));
-    if release.is_some_and(|release| release.secret_names.is_empty()) {
-        let current = env.and_then(|env| state.secrets.bundles.get(&env)?.current());
-        expected.extend(current.iter().flat_map(|current| current.values.keys().cloned()));
+    if named.is_empty() {
+        return None;
     }
-    // Variables need no reference.
-    let current = env.and_then(|env| state.secrets.bundles.get(&env)?.current());
-    expected.retain(|name| current.and_then(|it| it.values.get(name)?.variable.as_ref()).is_none());
-    // The password of a route is meant for edges.
-    let expected = &expected - &manifest.route_passwords();
+
+    let mut expected = manifest.needed_secrets();
+    if let Some(current) = env.and_then(|env| state.secrets.bundles.get(&env)?.current()) {
+        // If the release that serves has no references, its instances get all secrets.
+        let serving = env.and_then(|env| state.release_of(state.envs.get(&env)?.serving));
+        if serving.is_some_and(|release| release.secret_names.is_empty()) {
+            expected.extend(current.values.keys().cloned());
+        }
+        // Variables need no reference.
+        expected.retain(|name| current.values.get(name).is_none_or(|value| value.variable.is_none()));
+    }
+
+    // The password of a route is meant for edges, and not for instances.
+    let route_passwords = manifest.route_passwords();
+    expected.retain(|name| !route_passwords.contains(name));
+
     let unused: Vec<&str> = expected.difference(&named).map(SecretKey::as_str).collect();
-    let warning = (!named.is_empty() && !unused.is_empty()).then(|| {
-        format!(
-            "no instance gets {}: in a manifest with references, each process gets only the secrets that it names",
-            unused.join(", ")
-        )
-    });
-    (generated, warning)
+    if unused.is_empty() {
+        return None;
+    }
+    Some(format!(
+        "no instance gets {}: in a manifest with references, each process gets only the secrets that it names",
+        unused.join(", ")
+    ))
 }
 
 /// The secrets that some process or task would get with a release.
 pub(crate) fn reaching_app(
-    state: &Decided,
+    state: &State,
     env: Option<EnvId>,
     manifest: &Manifest,
     images: &Pins,
@@ -507,16 +598,17 @@ struct NextVersion {
 }
 
 impl NextVersion {
-    /// Without `env` it is for a new environment, and chooses its id.
-    async fn open(http: &Http, state: &Decided, org: OrgId, env: Option<EnvId>) -> Result<Self> {
+    /// Opens the key of an environment, or makes one. Without `env` it also chooses the id of a new environment.
+    async fn open(http: &Http, state: &State, org: OrgId, env: Option<EnvId>) -> Result<Self> {
         let env = env.unwrap_or_else(|| EnvId::from_parts(http.core.now(), http.core.random().u128()));
         if let Some(bundle) = state.secrets.bundles.get(&env) {
             let key = opened(http, env, &bundle.key).await?;
             return Ok(Self { org, env, base: bundle.newest(), key, new_key: None });
         }
-        let made =
-            http.core.keyring().map_err(Problem::from)?.new_data_key(http.core.random(), Some(env)).await;
-        let (key, wrapped) = made.map_err(Problem::from)?;
+
+        let keyring = http.core.keyring().map_err(Problem::from)?;
+        let (key, wrapped) =
+            keyring.new_data_key(http.core.random(), Some(env)).await.map_err(Problem::from)?;
         Ok(Self { org, env, base: 0, key, new_key: Some(wrapped) })
     }
 
@@ -527,7 +619,7 @@ impl NextVersion {
     /// The value that a login secret of the manifest has under the old name of its database, if that is renamed.
     fn login_before_rename(
         &self,
-        state: &Decided,
+        state: &State,
         manifest: &Manifest,
         name: &SecretKey,
     ) -> Result<Option<SecretText>> {
@@ -538,20 +630,21 @@ impl NextVersion {
     }
 
     fn encrypt(&self, http: &Http, values: BTreeMap<SecretKey, SecretText>) -> BTreeMap<SecretKey, Sealed> {
-        let seal = |(name, value): (SecretKey, SecretText)| {
+        let mut sealed_values = BTreeMap::new();
+        for (name, value) in values {
             let aad =
                 AssociatedData::Secret { org: self.org, env: self.env, version: self.base + 1, name: &name };
             let sealed = self.key.seal(http.core.random(), &aad, value.reveal());
-            (name, sealed)
-        };
-        values.into_iter().map(seal).collect()
+            sealed_values.insert(name, sealed);
+        }
+        sealed_values
     }
 
-    /// The command that sets these values in the environment of this app and name, before an apply if there is one.
+    /// Makes the command that sets these values in an environment, and then runs the apply if there is one.
     fn preparation(
         self,
         http: &Http,
-        (app, name): (Name, Name),
+        EnvLabel { app, env: name }: EnvLabel,
         values: BTreeMap<SecretKey, SecretText>,
         details: VersionDetails,
         apply: Option<DeployCommand>,
@@ -582,6 +675,13 @@ fn decrypt(
     Ok(SecretText::new(key.open(&aad, &value.sealed).map_err(Problem::from)?))
 }
 
+fn check_values(values: &Values) -> Result<()> {
+    for (name, value) in values {
+        check(name, value)?;
+    }
+    Ok(())
+}
+
 /// Checks that a value can be in the file that instances read.
 fn check(name: &SecretKey, value: &SecretText) -> Result<()> {
     let text = value.reveal();
@@ -603,7 +703,8 @@ async fn opened(http: &Http, env: EnvId, key: &Wrapped) -> Result<DataKey> {
 
 /// `POST …/secrets/rollback`
 pub(crate) async fn rollback(write: Write<SecretsRollbackRequest>, env: EnvironmentRef) -> Result<Prepared> {
-    // Otherwise values that are encrypted for the next version at the same time would be refused.
+    // A rollback makes a new version. Without the lock, values that another request encrypts for that version at the same
+    // time would be refused.
     let lock = write.http.core.keyring().map_err(Problem::from)?.lock().await;
     let command = SecretsCommand::RollBack { env: env.id, to: write.body.version };
     Ok((Command::Secrets(command), lock).into())
@@ -614,55 +715,77 @@ pub(crate) async fn reveal(write: Write<RevealRequest>, env: EnvironmentRef) -> 
     let http = &write.http;
     let state = &write.state;
     let RevealRequest { name } = write.body;
+
     // The password of a preview's route is generated for the people who deploy and review it. The login of a database
     // is open to those who can run commands in it.
     let is_route_password = state.is_preview(env.id) && state.is_route_password(env.id, &name);
     if !is_route_password && !state.is_database_login(env.id, &name) {
         write.caller.must_reveal(state)?;
     }
-    let org = env.org;
-    let env = env.id;
-    let not_found = || missing(format_args!("secret {name} of {}", state.env_label(env)));
-    let bundle = state.secrets.bundles.get(&env).ok_or_else(not_found)?;
-    let value = bundle.current().and_then(|current| current.values.get(&name)).ok_or_else(not_found)?;
-    let key = opened(http, env, &bundle.key).await?;
-    let aad = AssociatedData::Secret { org, env, version: value.since, name: &name };
+
+    let label = state.env_label(env.id);
+    let bundle = state.secrets.bundles.get(&env.id);
+    let value = bundle.and_then(|bundle| bundle.current()?.values.get(&name));
+    let (Some(bundle), Some(value)) = (bundle, value) else {
+        return Err(missing(format_args!("secret {name} of {label}")));
+    };
+
+    let key = opened(http, env.id, &bundle.key).await?;
+    let aad = AssociatedData::Secret { org: env.org, env: env.id, version: value.since, name: &name };
     let text = key.open(&aad, &value.sealed).map_err(Problem::from)?;
+
     let by = write.caller.actor();
-    tracing::warn!(%by, secret = %name, env = %state.env_label(env), "a request asks to reveal a secret");
-    let command = SecretsCommand::Reveal { env, version: bundle.newest(), name };
+    tracing::warn!(%by, secret = %name, env = %label, "a request asks to reveal a secret");
+    let command = SecretsCommand::Reveal { env: env.id, version: bundle.newest(), name };
     Ok((Command::Secrets(command), text).into())
 }
 
 /// `GET /v1/node/secrets`: the secrets that instances on the calling node get. If this server lacks the master
 /// key, the leader is asked.
 pub(crate) async fn of_node(
-    State(http): State<Http>,
+    extract::State(http): extract::State<Http>,
     caller: Caller,
     Query(NodeSecretsQuery { env, version }): Query<NodeSecretsQuery>,
     request: RawRequest,
 ) -> Result<Response> {
     let node = caller.node()?;
     let state = http.core.state();
-    let not_found = || missing(format_args!("version {version} of the secrets of {env}, on this node,"));
-    let here = state.instances_on(node).map(|(_, instance)| instance);
-    let here = here.filter(|it| it.env == env && it.secrets == Some(version) && it.holds_memory());
-    let named: Vec<_> = here
-        .filter_map(|it| {
-            Some(state.delivery(state.releases.get(&it.release)?, &it.process, it.secrets).names)
-        })
-        .collect();
-    let bundle = state.secrets.bundles.get(&env).filter(|_| !named.is_empty()).ok_or_else(not_found)?;
-    let org = state.org_of(env).ok_or_else(not_found)?;
+
+    // A node gets only what is delivered to its own instances with this version.
+    let mut deliveries = Vec::new();
+    for (_, instance) in state.instances_on(node) {
+        let has_version = instance.env == env && instance.secrets == Some(version);
+        if has_version
+            && instance.holds_memory()
+            && let Some(release) = state.releases.get(&instance.release)
+        {
+            deliveries.push(state.delivery(release, &instance.process, instance.secrets).names);
+        }
+    }
+    if deliveries.is_empty() {
+        return Err(not_on_node(env, version));
+    }
+
+    let bundle = state.secrets.bundles.get(&env).ok_or_else(|| not_on_node(env, version))?;
+    let org = state.org_of(env).ok_or_else(|| not_on_node(env, version))?;
     let key = match opened(&http, env, &bundle.key).await {
         Ok(key) => key,
-        Err(closed) => return forwarding::instead(&http, &request).await.ok_or(closed),
+        Err(error) => return forwarding::instead(&http, &request).await.ok_or(error),
     };
+    let stored = bundle.versions.get(&version).ok_or_else(|| not_on_node(env, version))?;
+
     let mut secrets = BTreeMap::new();
-    for (name, value) in &bundle.versions.get(&version).ok_or_else(not_found)?.values {
-        if named.iter().any(|names| names.as_ref().is_none_or(|names| names.contains(name))) {
+    for (name, value) in &stored.values {
+        // A delivery without names has all secrets.
+        let is_delivered =
+            deliveries.iter().any(|names| names.as_ref().is_none_or(|names| names.contains(name)));
+        if is_delivered {
             secrets.insert(name.clone(), decrypt(&key, (org, env), name, value)?);
         }
     }
     Ok(Versioned::new(state.head, NodeSecrets { secrets }).into_response())
+}
+
+fn not_on_node(env: EnvId, version: u32) -> ApiError {
+    missing(format_args!("version {version} of the secrets of {env}, on this node,"))
 }

@@ -12,8 +12,7 @@ use holdfast_server_http::{
     Caller, FromPath, Order, PathParams, Read, Result, Write, lookup::EnvironmentRef, missing, page,
 };
 use holdfast_types::{
-    InstanceId, Name,
-    manifest::Task,
+    InstanceId,
     run::{Attached, Outcome},
 };
 
@@ -27,18 +26,20 @@ impl FromPath for RunRef {
     fn find(state: &State, caller: &Caller, path: &PathParams) -> Result<Self> {
         let env = EnvironmentRef::find(state, caller, path)?;
         let text = &path["run"];
-        let found = state.runs.of(env.id).find(|(id, _)| text.parse() == Ok(*id));
-        let (id, run) =
-            found.ok_or_else(|| missing(format_args!("run {text}")).with_hint("holdfast tasks runs"))?;
+        let Some((id, run)) = state.runs.of(env.id).find(|(id, _)| text.parse() == Ok(*id)) else {
+            return Err(missing(format_args!("run {text}")).with_hint("holdfast tasks runs"));
+        };
         Ok(Self { id, record: run.clone() })
     }
 }
 
-/// `GET …/tasks`: those that a request would run.
+/// `GET …/tasks`: the tasks of the release that a requested run would use.
 pub(crate) async fn list(read: Read, env: EnvironmentRef) -> Result<Page<TaskRow>> {
     let state = &read.state;
     let release = state.release_of(state.deploy_for(env.id, Cause::Request));
-    let task_row = |(name, task): (&Name, &Task)| {
+
+    let mut rows = Vec::new();
+    for (name, task) in release.into_iter().flat_map(|release| &release.manifest.tasks) {
         let last = state.runs.of(env.id).rfind(|(_, run)| run.of.name == *name && run.of.command.is_empty());
         let trigger = match (&task.schedule, task.when) {
             (Some(schedule), _) => TaskTrigger::Schedule {
@@ -56,9 +57,9 @@ pub(crate) async fn list(read: Read, env: EnvironmentRef) -> Result<Page<TaskRow
             last: last.map(|(id, run)| row(&read, id, run)),
             alert: state.runs.alert(env.id, name).map(|alert| alert.name().to_owned()),
         };
-        (name.to_string(), row)
-    };
-    Ok(read.page(release.into_iter().flat_map(|release| &release.manifest.tasks).map(task_row)))
+        rows.push((name.to_string(), row));
+    }
+    Ok(read.page(rows))
 }
 
 /// `POST …/schedules/pause`
@@ -86,8 +87,12 @@ pub(crate) async fn show(read: Read, run: RunRef) -> Result<RunRow> {
 pub(crate) async fn start(write: Write<RunRequest>, env: EnvironmentRef) -> Result<Command> {
     let state = &write.state;
     let RunRequest { name, command, timeout, attached, terminal, volumes } = write.body;
-    let name = name.map_or_else(|| exec::process_of(state, &env, None), Ok)?;
-    let attached = attached.then_some(if terminal { Attached::Terminal } else { Attached::Pipes });
+    let name = match name {
+        Some(name) => name,
+        None => exec::process_of(state, &env, None)?,
+    };
+    let attachment = if terminal { Attached::Terminal } else { Attached::Pipes };
+    let attached = attached.then_some(attachment);
     Ok(Command::Run(RunCommand::Start { env: env.id, name, command, timeout, attached, volumes }))
 }
 
@@ -127,10 +132,17 @@ fn row(read: &Read, id: InstanceId, run: &Run) -> RunRow {
         Cause::Schedule(instant) => (RunCause::Schedule, Some(*instant)),
         Cause::Request => (RunCause::Request, None),
     };
-    let waits = || {
-        let (observed, now) = run.may_start().then(|| read.http.core.observed())?;
-        plan::run_wait(state, &observed, now, id)
+
+    // The detail says how the run has ended, or what keeps it from starting.
+    let detail = match &run.end {
+        Some(end) => Some(end.detail.clone()),
+        None if run.may_start() => {
+            let (observed, now) = read.http.core.observed();
+            plan::run_wait(state, &observed, now, id)
+        }
+        None => None,
     };
+
     RunRow {
         id,
         name: name.clone(),
@@ -142,7 +154,7 @@ fn row(read: &Read, id: InstanceId, run: &Run) -> RunRow {
         node: run.node.and_then(|node| Some(state.nodes.get(&node)?.name.clone())),
         state: state_of(run),
         exit_code: run.end.as_ref().and_then(|end| end.code),
-        detail: run.end.as_ref().map(|end| end.detail.clone()).or_else(waits),
+        detail,
         created: run.created,
         started: run.started,
         ended: run.ended.map(|(at, _)| at),

@@ -15,14 +15,16 @@ const RECIPIENTS_MAX: usize = limits::SECRETS;
 
 /// The release that an environment runs or is deploying.
 pub(crate) fn target(state: &State, env: EnvId) -> Option<&Release> {
-    let found = state.envs.get(&env)?;
-    state.release_of(found.target().or(found.latest)).map(|release| &**release)
+    let record = state.envs.get(&env)?;
+    state.release_of(record.target().or(record.latest)).map(|release| &**release)
 }
 
 /// The processes and tasks among which a user has to choose; none if they all run one image.
 pub(crate) fn process_choices(state: &State, env: EnvId) -> Vec<Name> {
-    let workloads = target(state, env).map(Release::workloads).filter(|it| !it.has_one_image());
-    workloads.into_iter().flat_map(|it| it.names()).collect()
+    match target(state, env).map(Release::workloads) {
+        Some(workloads) if !workloads.has_one_image() => workloads.names().into_iter().collect(),
+        _ => Vec::new(),
+    }
 }
 
 /// Decides which of the values of a request become variables, and for which processes.
@@ -36,8 +38,7 @@ pub(crate) fn choose(
     values: &BTreeMap<SecretKey, SecretText>,
     options: Option<&VariableOptions>,
 ) -> Result<BTreeMap<SecretKey, Variable>> {
-    let mut variables = BTreeMap::new();
-    let Some(options) = options else { return Ok(variables) };
+    let Some(options) = options else { return Ok(BTreeMap::new()) };
     if options.build_only && (options.plain || !options.processes.is_empty()) {
         return Err(refused(
             Code::InvalidRequest,
@@ -46,27 +47,29 @@ pub(crate) fn choose(
     }
     let workloads = env.and_then(|env| target(state, env)).map(Release::workloads);
     check_processes(workloads, &options.processes)?;
+
     let current = env.and_then(|env| state.secrets.bundles.get(&env)?.current());
+    let is_deployed_from_git = env.is_some_and(|env| state.git.contains_key(&env));
+    let mut variables = BTreeMap::new();
     for name in values.keys() {
-        let known = current.and_then(|current| current.values.get(name));
-        if options.plain && known.is_some_and(|value| !value.is_plain()) {
+        let stored = current.and_then(|current| current.values.get(name));
+        if options.plain && stored.is_some_and(|value| !value.is_plain()) {
             let detail = format!(
                 "{name} is a secret, and everyone who may read the environment would see it as a variable; if you want \
                  that, first remove it: holdfast secrets unset {name}"
             );
             return Err(refused(Code::Conflict, detail).with_hint(format!("holdfast secrets set {name}")));
         }
-        let earlier = known.and_then(|value| value.variable.as_ref());
+
+        let earlier = stored.and_then(|value| value.variable.as_ref());
         let recipients = match recipients(name, options, workloads, earlier) {
-            // The Compose file in the repository may be the only place that uses it.
-            Err(_) if env.is_some_and(|env| state.git.contains_key(&env)) => {
-                Some(Recipients::Only(BTreeSet::new()))
-            }
-            chosen => chosen?,
+            Ok(Some(recipients)) => recipients,
+            Ok(None) => continue,
+            // No process has to be chosen, because the Compose file in the repository may be the only user of the value.
+            Err(_) if is_deployed_from_git => Recipients::Only(BTreeSet::new()),
+            Err(error) => return Err(error),
         };
-        variables.extend(
-            recipients.map(|recipients| (name.clone(), Variable { is_plain: options.plain, recipients })),
-        );
+        variables.insert(name.clone(), Variable { is_plain: options.plain, recipients });
     }
     Ok(variables)
 }
@@ -78,8 +81,11 @@ pub(crate) fn needs_build(
     variables: &BTreeMap<SecretKey, Variable>,
 ) -> Vec<String> {
     let is_built = state.git.contains_key(&env) && target(state, env).is_some();
+    if !is_built || !variables.values().any(|variable| variable.is_plain) {
+        return Vec::new();
+    }
     let warning = "builds, and ${NAME} in a Compose file, get the new values with the next push, or with: holdfast git deploy";
-    Vec::from_iter((is_built && variables.values().any(|it| it.is_plain)).then(|| warning.to_owned()))
+    vec![warning.to_owned()]
 }
 
 fn check_processes(workloads: Option<Workloads<'_>>, chosen: &BTreeSet<Name>) -> Result<()> {
@@ -87,14 +93,15 @@ fn check_processes(workloads: Option<Workloads<'_>>, chosen: &BTreeSet<Name>) ->
         let detail = format!("too many processes: {} (maximum {RECIPIENTS_MAX})", chosen.len());
         return Err(refused(Code::InvalidRequest, detail));
     }
+
     // Before the first deploy, any name may be right.
-    let Some(known) = workloads.map(|it| it.names()) else { return Ok(()) };
-    let Some(unknown) = chosen.difference(&known).next() else { return Ok(()) };
-    let detail = format!("no process or task {unknown} in this environment; available: {}", list(&known));
+    let Some(available) = workloads.map(|workloads| workloads.names()) else { return Ok(()) };
+    let Some(unknown) = chosen.difference(&available).next() else { return Ok(()) };
+    let detail = format!("no process or task {unknown} in this environment; available: {}", list(&available));
     Err(refused(Code::NoSuchProcess, detail))
 }
 
-/// Who gets one value as a variable; `None` leaves a secret to the manifest.
+/// Chooses the processes that get one value as a variable. `None` leaves the delivery of a secret to the manifest.
 fn recipients(
     name: &SecretKey,
     options: &VariableOptions,
@@ -107,13 +114,20 @@ fn recipients(
     if options.build_only || earlier.is_some_and(|variable| variable.recipients == Recipients::Builds) {
         return Ok(Some(Recipients::Builds));
     }
-    let is_used = |variable: &&Variable| workloads.is_none_or(|it| !it.recipients(name, variable).is_empty());
-    if let Some(earlier) = earlier.filter(is_used) {
+
+    // A variable keeps its recipients as long as one of them exists.
+    if let Some(earlier) = earlier
+        && workloads.is_none_or(|workloads| !workloads.recipients(name, earlier).is_empty())
+    {
         return Ok(Some(earlier.recipients.clone()));
     }
+
     let Some(workloads) = workloads else { return Ok(Some(Recipients::App(OwnImage::default()))) };
+    let no_process = Recipients::Only(BTreeSet::new());
     if workloads.places(name) {
-        return Ok((options.plain || earlier.is_some()).then(|| Recipients::Only(BTreeSet::new())));
+        // The manifest refers to the value, so it is given to no process besides.
+        let is_variable = options.plain || earlier.is_some();
+        return Ok(if is_variable { Some(no_process) } else { None });
     }
     if workloads.has_one_image() {
         return Ok(Some(Recipients::App(workloads.own_image())));
@@ -126,42 +140,43 @@ fn recipients(
         let hint = "the same command with --process NAME for each of them";
         return Err(refused(Code::InvalidRequest, detail).with_hint(hint));
     }
-    // The secret is stored, because the next manifest may refer to it.
-    Ok((!workloads.manifest.secrets.required.contains(name)).then(|| Recipients::Only(BTreeSet::new())))
+
+    // The secret is stored without recipients, because the next manifest may refer to it.
+    let is_required = workloads.manifest.secrets.required.contains(name);
+    Ok(if is_required { None } else { Some(no_process) })
 }
 
-/// Says which new values of a manifest are overridden by variables, and which variables no process would get.
+/// Warns of the new values in a manifest that variables override, and of the variables that no process would get.
 pub(crate) fn warnings(state: &State, env: Option<EnvId>, manifest: &Manifest, images: &Pins) -> Vec<String> {
-    let Some(current) = env.and_then(|env| state.secrets.bundles.get(&env)?.current()) else {
+    let Some(env) = env else { return Vec::new() };
+    let Some(current) = state.secrets.bundles.get(&env).and_then(|bundle| bundle.current()) else {
         return Vec::new();
     };
     let secret_names = manifest.secret_names();
     let workloads = Workloads { manifest, images, secret_names: &secret_names };
-    let deployed = env.and_then(|env| crate::manifest_diff::target(state, state.envs.get(&env)?));
+    let deployed = state.envs.get(&env).and_then(|record| crate::manifest_diff::target(state, record));
+
     let mut warnings = Vec::new();
     for (name, value) in &current.values {
         let Some(variable) = &value.variable else { continue };
         let command = if variable.is_plain { "vars" } else { "secrets" };
         let recipients = workloads.recipients(name, variable);
-        let reference = format!("${{secrets.{name}}}");
-        let is_overridden = |process: &&Name| {
-            let declared = manifest.workload(process).and_then(|it| it.env.get(name.as_str()));
-            let earlier = deployed.and_then(|it| it.manifest.workload(process)?.env.get(name.as_str()));
-            declared != earlier && declared.is_some_and(|text| *text != reference)
-        };
-        let overridden = list(recipients.iter().filter(is_overridden));
-        let may_be_interpolated = variable.is_plain && env.is_some_and(|env| state.git.contains_key(&env));
+
+        let overridden =
+            list(recipients.iter().filter(|process| has_new_value(manifest, deployed, process, name)));
         if !overridden.is_empty() {
             warnings.push(format!(
                 "{name} was set with `holdfast {command} set` and overrides the manifest's value in {overridden}; to use \
                  the manifest's value: holdfast {command} unset {name}"
             ));
-        } else if recipients.is_empty()
-            && !value.is_for_builds()
-            && !may_be_interpolated
-            && !workloads.places(name)
-            && !manifest.secrets.required.contains(name)
-        {
+            continue;
+        }
+
+        // A variable without recipients may still be used by a build, by a Compose file in Git, or by the manifest.
+        let may_be_interpolated = variable.is_plain && state.git.contains_key(&env);
+        let is_in_manifest = workloads.places(name) || manifest.secrets.required.contains(name);
+        let has_other_use = value.is_for_builds() || may_be_interpolated || is_in_manifest;
+        if recipients.is_empty() && !has_other_use {
             warnings.push(format!(
                 "no process gets the variable {name}; after this deploy, set it again with `holdfast {command} set` and \
                  choose processes with --process"
@@ -171,15 +186,33 @@ pub(crate) fn warnings(state: &State, env: Option<EnvId>, manifest: &Manifest, i
     warnings
 }
 
+/// Whether a manifest gives a process a value of its own for a variable, which the deployed release did not.
+fn has_new_value(
+    manifest: &Manifest,
+    deployed: Option<&Release>,
+    process: &Name,
+    variable: &SecretKey,
+) -> bool {
+    let new_value = manifest.workload(process).and_then(|workload| workload.env.get(variable.as_str()));
+    let old_value =
+        deployed.and_then(|release| release.manifest.workload(process)?.env.get(variable.as_str()));
+    let reference = format!("${{secrets.{variable}}}");
+    new_value != old_value && new_value.is_some_and(|text| *text != reference)
+}
+
 /// The lines of a rollback's plan for the values that it undoes.
 pub(crate) fn undone(undo: &Undo) -> Vec<Difference> {
-    let change = |name: &SecretKey, after: Option<&str>| Difference {
+    let restored = undo.restored.keys().map(|name| undone_value(name, Some("(the earlier value)")));
+    let removed = undo.removed.iter().map(|name| undone_value(name, None));
+    restored.chain(removed).collect()
+}
+
+fn undone_value(name: &SecretKey, after: Option<&str>) -> Difference {
+    Difference {
         path: format!("secrets.{name}"),
         before: Some("(of the deploy that did not succeed)".to_owned()),
         after: after.map(str::to_owned),
-    };
-    let restored = undo.restored.keys().map(|name| change(name, Some("(the earlier value)")));
-    restored.chain(undo.removed.iter().map(|name| change(name, None))).collect()
+    }
 }
 
 fn list<'a>(names: impl IntoIterator<Item = &'a Name>) -> String {

@@ -45,6 +45,7 @@ pub(crate) fn change(state: &State, past: &Configs, id: ChangeId, now: Timestamp
         None => (u8::try_from(stored.approvals).unwrap_or(u8::MAX), 0),
     };
     let awaited = open.and_then(|open| state.config.blocking_rollout(open, now));
+
     Some(ChangeRow {
         id,
         namespace: past.namespaces.get(&stored.namespace)?.path.clone(),
@@ -68,14 +69,14 @@ pub(crate) fn change(state: &State, past: &Configs, id: ChangeId, now: Timestamp
 
 /// The steps of a change, oldest first.
 pub(crate) fn steps(state: &State, stored: &view::ChangeRow) -> Vec<ChangeStepRow> {
-    let step = |step: &view::StepRow| ChangeStepRow {
+    let rows = stored.steps.iter().map(|step| ChangeStepRow {
         what: step.what,
         event: step.mark.event,
         at: step.mark.at,
         by: step.by.map(|by| by_whom(state, by)),
         text: step.text.to_string(),
-    };
-    stored.steps.iter().map(step).collect()
+    });
+    rows.collect()
 }
 
 /// A changed key.
@@ -95,8 +96,8 @@ pub(crate) struct StoredChange<'a> {
     pub(crate) row: &'a view::ChangeRow,
 }
 
-/// The differences of a change after a key, up to one page, and the last key if there are more. Blocks: older values
-/// are read from the log.
+/// Returns one page of the differences of a change, from the key `after` on, and its last key if there are more. This
+/// blocks, because older values are read from the log.
 ///
 /// # Errors
 /// The log cannot be read.
@@ -109,47 +110,70 @@ pub(crate) fn difference(
 ) -> Result<(Vec<ThreeWayRow>, Option<ConfigKey>), HistoryError> {
     let (touched, next) = page(state, past, stored, after);
     let mut values = values_in_state(state, id, stored.namespace, &touched);
-    let mut wanted = BTreeSet::new();
-    for Touched { key, proposed, base } in &touched {
-        let holders = [(proposed.became, proposed.held)].into_iter();
-        let holders = holders.chain(base.map(|base| (base.became, base.held)));
-        for (_, event) in holders.filter(|(became, _)| matches!(became, VersionEffect::Set { .. })) {
-            if !values.contains_key(&(event, (*key).clone())) {
-                wanted.insert((event, *key));
-            }
+
+    // The proposed values and those that they are based on are read from the log, unless the state has them.
+    let mut needed = BTreeSet::new();
+    for &Touched { key, proposed, base } in &touched {
+        if has_value(proposed.became) {
+            needed.insert((proposed.held, key));
+        }
+        if let Some(base) = base.filter(|base| has_value(base.became)) {
+            needed.insert((base.held, key));
         }
     }
-    let wanted: Vec<(EventId, &ConfigKey)> = wanted.into_iter().collect();
-    let read = read_values(core, &wanted)?;
-    values.extend(wanted.into_iter().map(|(event, key)| (event, key.clone())).zip(read));
-    let rows = touched.iter().map(|touched| three_way(state, stored.namespace, touched, &values));
-    Ok((rows.collect::<Result<_, _>>()?, next))
+    let missing: Vec<(EventId, &ConfigKey)> =
+        needed.into_iter().filter(|&(event, key)| !values.contains_key(&(event, key.clone()))).collect();
+    let from_log = read_values(core, &missing)?;
+    for ((event, key), value) in missing.into_iter().zip(from_log) {
+        values.insert((event, key.clone()), value);
+    }
+
+    let mut rows = Vec::new();
+    for key in &touched {
+        rows.push(three_way(state, stored.namespace, key, &values)?);
+    }
+    Ok((rows, next))
 }
 
-/// The keys of one page: at least one, limited by rows and bytes.
+const fn has_value(effect: VersionEffect) -> bool {
+    matches!(effect, VersionEffect::Set { .. })
+}
+
+/// The size of the value that a version has set; zero if it has set none.
+pub(crate) fn value_bytes(effect: VersionEffect) -> u64 {
+    match effect {
+        VersionEffect::Set { bytes, .. } => bytes.into(),
+        VersionEffect::Deleted | VersionEffect::Inherited => 0,
+    }
+}
+
+/// Selects the keys of one page: at least one, limited by rows and bytes. Also returns the last key if there are more.
 fn page<'p>(
     state: &State,
     past: &'p Configs,
     stored: &'p view::ChangeRow,
     after: Option<&ConfigKey>,
 ) -> (Vec<Touched<'p>>, Option<ConfigKey>) {
-    let versions = |key| past.namespaces.get(&stored.namespace).and_then(|own| own.keys.get(key));
-    let size = |became: VersionEffect| {
-        if let VersionEffect::Set { bytes, .. } = became { u64::from(bytes) } else { 0 }
-    };
+    let history = past.namespaces.get(&stored.namespace);
     let from = after.map_or(Bound::Unbounded, Bound::Excluded);
+
     let mut touched: Vec<Touched<'p>> = Vec::new();
     let mut bytes: u64 = 0;
     for (key, proposed) in stored.edits.range::<_, ConfigKey>((from, Bound::Unbounded)) {
         // Versions are numbered from 1 without gaps.
-        let index = (proposed.base as usize).checked_sub(1);
-        let base = versions(key).zip(index).and_then(|(all, index)| all.get(index));
-        let shown = [present(state, stored.namespace, key), above(state, stored.namespace, key, proposed)];
-        let shown = shown.into_iter().flatten().filter_map(|(_, entry)| entry.value());
-        bytes += size(proposed.became) + base.map_or(0, |base| size(base.became));
-        bytes += shown.map(|value| value.size()).sum::<u64>();
+        let base = match history.and_then(|history| history.keys.get(key)) {
+            Some(versions) if proposed.base > 0 => versions.get(proposed.base as usize - 1),
+            _ => None,
+        };
+
+        // A row shows up to four values: the proposed, the base, the current and the inherited one.
+        bytes += value_bytes(proposed.became);
+        bytes += base.map_or(0, |base| value_bytes(base.became));
+        bytes += entry_bytes(current_value(state, stored.namespace, key));
+        bytes += entry_bytes(uncovered_value(state, stored.namespace, key, proposed));
+
         let is_full = touched.len() >= CONFIG_DIFF_ROWS || bytes > CONFIG_PAGE_BYTES;
-        if let Some(last) = touched.last().filter(|_| is_full) {
+        if is_full && let Some(last) = touched.last() {
             let next = last.key.clone();
             return (touched, Some(next));
         }
@@ -158,9 +182,13 @@ fn page<'p>(
     (touched, None)
 }
 
+fn entry_bytes(entry: Option<(NamespaceId, &Entry)>) -> u64 {
+    entry.and_then(|(_, entry)| entry.value()).map_or(0, |value| value.size())
+}
+
 /// The current value, which the change would replace. During a staged release that is the new value: nothing else is
 /// published before all clients have it.
-fn present<'s>(
+fn current_value<'s>(
     state: &'s State,
     namespace: NamespaceId,
     key: &ConfigKey,
@@ -169,14 +197,17 @@ fn present<'s>(
 }
 
 /// The inherited value that becomes visible if the change removes the namespace's own one.
-fn above<'s>(
+fn uncovered_value<'s>(
     state: &'s State,
     namespace: NamespaceId,
     key: &ConfigKey,
     proposed: &ProposedRow,
 ) -> Option<(NamespaceId, &'s Entry)> {
-    let parent = state.config.namespaces.get(&namespace)?.parent;
-    present(state, parent.filter(|_| proposed.became == VersionEffect::Inherited)?, key)
+    if proposed.became != VersionEffect::Inherited {
+        return None;
+    }
+    let parent = state.config.namespaces.get(&namespace)?.parent?;
+    current_value(state, parent, key)
 }
 
 /// Values that need not be read from the log: those of open changes and the current ones.
@@ -200,41 +231,43 @@ fn values_in_state(state: &State, id: ChangeId, namespace: NamespaceId, touched:
     values
 }
 
+/// Describes one key of a change: the value that it is based on, the current one and the proposed one.
 fn three_way(
     state: &State,
     namespace: NamespaceId,
     touched: &Touched<'_>,
     values: &Values,
 ) -> Result<ThreeWayRow, HistoryError> {
-    let Touched { key, proposed, base } = touched;
-    let value = |event: EventId| {
-        let value = values.get(&(event, (*key).clone())).cloned();
-        value.ok_or_else(|| HistoryError::Absent { event, key: (*key).clone() })
+    let Touched { key, proposed, base } = *touched;
+
+    let mut base_row = None;
+    if let Some(base) = base.filter(|base| has_value(base.became)) {
+        let held = EntryContent::Value(value_of(values, base.held, key)?);
+        let entry = Entry { version: base.version, release: base.release, event: base.published.event, held };
+        base_row = row(state, namespace, key, &entry);
+    }
+
+    let proposed_body = match proposed.became {
+        VersionEffect::Set { .. } => put(&Put::Set(value_of(values, proposed.held, key)?)),
+        VersionEffect::Deleted => PutBody::Delete,
+        VersionEffect::Inherited => PutBody::Inherit,
     };
-    let own = state.config.namespaces.get(&namespace).and_then(|own| own.entries.get(*key));
-    let now = present(state, namespace, key);
-    let before = match base.filter(|base| matches!(base.became, VersionEffect::Set { .. })) {
-        Some(base) => {
-            let version = base.version;
-            let release = base.release;
-            let event = base.published.event;
-            let entry = Entry { version, release, event, held: EntryContent::Value(value(base.held)?) };
-            row(state, namespace, key, &entry)
-        }
-        None => None,
-    };
+
+    let own_entry = state.config.namespaces.get(&namespace).and_then(|record| record.entries.get(key));
+    let current = current_value(state, namespace, key);
+    let inherited = uncovered_value(state, namespace, key, proposed);
     Ok(ThreeWayRow {
-        key: (*key).clone(),
+        key: key.clone(),
         base_version: proposed.base,
-        base: before,
-        now_version: own.map_or(0, |entry| entry.version),
-        now: now.and_then(|(from, entry)| row(state, from, key, entry)),
-        proposed: match proposed.became {
-            VersionEffect::Set { .. } => put(&Put::Set(value(proposed.held)?)),
-            VersionEffect::Deleted => PutBody::Delete,
-            VersionEffect::Inherited => PutBody::Inherit,
-        },
-        inherited: above(state, namespace, key, proposed)
-            .and_then(|(from, entry)| row(state, from, key, entry)),
+        base: base_row,
+        now_version: own_entry.map_or(0, |entry| entry.version),
+        now: current.and_then(|(from, entry)| row(state, from, key, entry)),
+        proposed: proposed_body,
+        inherited: inherited.and_then(|(from, entry)| row(state, from, key, entry)),
     })
+}
+
+fn value_of(values: &Values, event: EventId, key: &ConfigKey) -> Result<Arc<Value>, HistoryError> {
+    let value = values.get(&(event, key.clone())).cloned();
+    value.ok_or_else(|| HistoryError::Absent { event, key: key.clone() })
 }

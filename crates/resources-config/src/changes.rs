@@ -8,14 +8,14 @@ use crate::{
     namespace_requests::{NamespaceRef, find_namespace, unconditional},
     next_steps, rollouts,
 };
-use axum::extract::State;
+use axum::extract;
 use holdfast_api::{
     ActRequest, AffectedRow, ApproveRequest, ChangeEdit, ChangeQuery, ChangeRow, ChangeView, ChangesQuery,
     Code, CommentRequest, DraftRequest, EditBody, Override, Page, Problem, RejectRequest, ScheduleRequest,
     StagedPublishRequest, WithdrawRequest,
 };
 use holdfast_domain::{
-    Command, Confirmation, Confirmed, Content, Context, State as Decided,
+    Command, Confirmation, Confirmed, Content, Context, State,
     config::{ChangeStep, ConfigCommand, Edit, Put, Stage},
     state::{Change, Namespace, Reader},
     view::Configs,
@@ -26,12 +26,12 @@ use holdfast_server_http::{
     submission,
 };
 use holdfast_server_services::config_to_api;
-use holdfast_types::{ChangeId, EnvId, NamespaceId, NamespacePath, OrgId, ValueKind, hex, limits};
+use holdfast_types::{ChangeId, NamespaceId, NamespacePath, OrgId, ValueKind, hex, limits};
 use serde_json::{Value, json};
 use std::sync::Arc;
 
-/// The view of configuration. If it does not have the whole state in time, it is shown as it is.
-async fn view(http: &Http, state: &Decided) -> Configs {
+/// Returns the view of configuration. It waits a while for the view to reach the state, and then takes it as it is.
+async fn view(http: &Http, state: &State) -> Configs {
     let _late = http.core.wait_for(state.head).await;
     http.core.with_views(|views| views.config().clone())
 }
@@ -40,48 +40,66 @@ async fn view(http: &Http, state: &Decided) -> Configs {
 pub(crate) async fn list(read: Read<ChangesQuery>, org: OrgId) -> Result<Page<ChangeRow>> {
     let Read { http, caller, state, query, .. } = read;
     let past = view(&http, &state).await;
+
+    let mut only_namespace = None;
     if let Some(path) = &query.namespace {
         caller.must_reach(&state, state.named_namespace_scope(org, path))?;
+        only_namespace = Some(find_namespace(&state, org, path.as_str())?.id);
     }
-    let only = query.namespace.as_ref().map(|path| find_namespace(&state, org, path.as_str()));
-    let only = only.transpose()?.map(|namespace| namespace.id);
-    let invalid_cursor =
-        |_| Problem::new(Code::InvalidRequest, "invalid cursor for this list").with_path("cursor");
-    let before: Option<ChangeId> =
-        query.cursor.as_deref().map(str::parse).transpose().map_err(invalid_cursor)?;
-    let now = http.core.now();
-    let is_wanted = |id: &ChangeId| {
-        let Some(found) = past.changes.get(id) else { return false };
-        let is_open = !matches!(found.stage, Stage::Published | Stage::Withdrawn);
-        let is_mine = || {
-            let open = state.config.changes.get(id);
-            open.is_some_and(|open| holdfast_domain::can_approve(&state, open, caller.actor(), now))
-        };
-        before.is_none_or(|before| *id < before)
-            && is_shown(&state, &past, &caller, org, found.namespace)
-            && only.is_none_or(|only| found.namespace == only)
-            && (!query.open || is_open)
-            && (!query.mine || is_mine())
-    };
-    // There are few open changes.
-    let ids: Box<dyn Iterator<Item = ChangeId> + '_> = match (query.open || query.mine, only) {
-        (true, _) => Box::new(state.config.changes.keys().rev().copied()),
-        (false, Some(only)) => Box::new(past.changes_of(only).map(|(id, _)| id)),
-        (false, None) => Box::new(past.changes.keys().rev().copied()),
-    };
+    let before = query.cursor.as_deref().map(parse_cursor).transpose()?;
     let limit = query.limit.unwrap_or(limits::PAGE_ROWS).clamp(1, limits::PAGE_ROWS);
-    let mut found: Vec<ChangeId> = ids.filter(is_wanted).take(limit + 1).collect();
-    let more = found.len() > limit;
-    found.truncate(limit);
-    let next = found.last().filter(|_| more).map(ToString::to_string);
-    let rows = found.into_iter().filter_map(|id| change_to_api::change(&state, &past, id, now)).collect();
+    let now = http.core.now();
+
+    // The state has only the open changes, which are few, so it is searched instead of the history where possible.
+    let newest_first: Box<dyn Iterator<Item = ChangeId> + '_> = if query.open || query.mine {
+        Box::new(state.config.changes.keys().rev().copied())
+    } else if let Some(namespace) = only_namespace {
+        Box::new(past.changes_of(namespace).map(|(id, _)| id))
+    } else {
+        Box::new(past.changes.keys().rev().copied())
+    };
+
+    let mut ids = Vec::new();
+    let mut next = None;
+    for id in newest_first.filter(|id| before.is_none_or(|before| *id < before)) {
+        let Some(change) = past.changes.get(&id) else { continue };
+        let is_open = !matches!(change.stage, Stage::Published | Stage::Withdrawn);
+        let is_wanted = is_shown(&state, &past, &caller, org, change.namespace)
+            && only_namespace.is_none_or(|namespace| change.namespace == namespace)
+            && (is_open || !query.open)
+            && (!query.mine || awaits_approval_by(&state, &caller, id, now));
+        if !is_wanted {
+            continue;
+        }
+
+        if ids.len() == limit {
+            next = ids.last().map(ToString::to_string);
+            break;
+        }
+        ids.push(id);
+    }
+
+    let rows = ids.into_iter().filter_map(|id| change_to_api::change(&state, &past, id, now)).collect();
     Ok(Page { rows, next })
 }
 
+fn parse_cursor(cursor: &str) -> Result<ChangeId> {
+    cursor.parse().map_err(|_| {
+        Problem::new(Code::InvalidRequest, "invalid cursor for this list").with_path("cursor").into()
+    })
+}
+
+fn awaits_approval_by(state: &State, caller: &Caller, id: ChangeId, now: holdfast_types::Timestamp) -> bool {
+    let change = state.config.changes.get(&id);
+    change.is_some_and(|change| holdfast_domain::can_approve(state, change, caller.actor(), now))
+}
+
 /// Whether a namespace, which may be deleted, is in this org and the caller may read it.
-fn is_shown(state: &Decided, past: &Configs, caller: &Caller, org: OrgId, namespace: NamespaceId) -> bool {
-    let path = state.config.namespaces.get(&namespace).map(|found| &found.path);
-    let path = path.or_else(|| Some(&past.namespaces.get(&namespace)?.path));
+fn is_shown(state: &State, past: &Configs, caller: &Caller, org: OrgId, namespace: NamespaceId) -> bool {
+    let path = match state.config.namespaces.get(&namespace) {
+        Some(record) => Some(&record.path),
+        None => past.namespaces.get(&namespace).map(|deleted| &deleted.path),
+    };
     let scope = path.and_then(|path| state.named_namespace_scope(org, path));
     state.config.owners.get(&namespace) == Some(&org)
         && scope.is_some_and(|scope| caller.may(state, Permission::Read, &scope))
@@ -93,64 +111,77 @@ fn no_change(id: &str) -> ApiError {
 
 /// `GET …/changes/{change}`
 pub(crate) async fn show(
-    State(http): State<Http>,
+    extract::State(http): extract::State<Http>,
     caller: Caller,
-    Path((org, change)): Path<(String, String)>,
+    Path((org_name, id_text)): Path<(String, String)>,
     Query(query): Query<ChangeQuery>,
 ) -> Result<Versioned<ChangeView>> {
     let state = read::fresh(&http, query.at_least).await?;
-    let org = caller.org(&state, &org)?;
+    let org = caller.org(&state, &org_name)?;
     let past = view(&http, &state).await;
-    let id: ChangeId = change.parse().map_err(|_| no_change(&change))?;
-    let stored = past.changes.get(&id).cloned();
-    let stored = stored.filter(|stored| is_shown(&state, &past, &caller, org, stored.namespace));
-    let stored = stored.ok_or_else(|| no_change(&change))?;
-    let row = change_to_api::change(&state, &past, id, http.core.now()).ok_or_else(|| no_change(&change))?;
+
+    let id: ChangeId = id_text.parse().map_err(|_| no_change(&id_text))?;
+    let stored = match past.changes.get(&id) {
+        Some(stored) if is_shown(&state, &past, &caller, org, stored.namespace) => stored.clone(),
+        _ => return Err(no_change(&id_text)),
+    };
+    let row = change_to_api::change(&state, &past, id, http.core.now()).ok_or_else(|| no_change(&id_text))?;
+
     let head = state.head;
     let tag = row.event;
     let steps = change_to_api::steps(&state, &stored);
     let open_steps = next_steps::of(&http, &caller, &state, id);
     let affected = state.config.changes.get(&id).map(|open| affected_envs(&state, &caller, org, open));
+
+    // Older values are read from the log, which blocks.
     let core = http.core.clone();
-    let read = tokio::task::spawn_blocking(move || {
+    let reading = tokio::task::spawn_blocking(move || {
         let change = change_to_api::StoredChange { id, row: &stored };
         change_to_api::difference(&core, &state, &past, change, query.cursor.as_ref())
     });
-    let unreadable = |why: String| {
-        tracing::error!(why, %id, "the values of a change cannot be read");
-        refused(Code::Internal, "the log cannot be read; see the server's log output")
-    };
-    let read = read.await.map_err(|error| unreadable(error.to_string()))?;
-    let (edits, next) = read.map_err(|error| unreadable(error.to_string()))?;
+    let difference = reading.await.map_err(|error| unreadable(id, error.to_string()))?;
+    let (edits, next) = difference.map_err(|error| unreadable(id, error.to_string()))?;
+
     Ok(Versioned::new(head, ChangeView { change: row, edits, next, steps, open_steps, affected }).tagged(tag))
 }
 
-/// The environments that the caller may read, and that get a key of the change without an override in between.
-fn affected_envs(state: &Decided, caller: &Caller, org: OrgId, change: &Change) -> Vec<AffectedRow> {
-    let gets_a_key = |path: &NamespacePath| {
-        let Some((id, _)) = state.config.at(org, path) else { return false };
-        let seen = state.config.seen(id, Reader::Newest);
-        state.config.chain(id).any(|(above, _)| above == change.namespace)
-            && change.edits.keys().any(|key| seen.reads(change.namespace, key))
-    };
-    let row = |id: &EnvId| {
-        let env = state.envs.get(id)?;
-        let app = state.apps.get(&env.app).filter(|app| app.org == org)?;
+fn unreadable(id: ChangeId, why: String) -> ApiError {
+    tracing::error!(why, %id, "the values of a change cannot be read");
+    refused(Code::Internal, "the log cannot be read; see the server's log output")
+}
+
+/// Lists the environments that would get a value from a change, as far as the caller may read them.
+fn affected_envs(state: &State, caller: &Caller, org: OrgId, change: &Change) -> Vec<AffectedRow> {
+    let mut rows = Vec::new();
+    for id in state.env_names.values() {
+        let Some(env) = state.envs.get(id) else { continue };
+        let Some(app) = state.apps.get(&env.app).filter(|app| app.org == org) else { continue };
+
         let releases = [env.serving, env.rolling].into_iter().filter_map(|deploy| state.release_of(deploy));
         let mut paths = releases.flat_map(|release| &release.manifest.config.namespaces);
-        let namespace = paths.find(|path| gets_a_key(path))?.clone();
-        let row = AffectedRow { app: app.name.clone(), env: env.name.clone(), namespace };
-        caller.reaches(state, state.env_scope(*id)).then_some(row)
-    };
-    let mut rows: Vec<AffectedRow> = state.env_names.values().filter_map(row).collect();
+        if let Some(path) = paths.find(|path| is_affected(state, org, path, change))
+            && caller.reaches(state, state.env_scope(*id))
+        {
+            rows.push(AffectedRow { app: app.name.clone(), env: env.name.clone(), namespace: path.clone() });
+        }
+    }
+
     rows.sort();
     rows.truncate(limits::PAGE_ROWS);
     rows
 }
 
+/// Whether the readers of a namespace get a key of a change, with no override in between.
+fn is_affected(state: &State, org: OrgId, path: &NamespacePath, change: &Change) -> bool {
+    let Some((id, _)) = state.config.at(org, path) else { return false };
+    let view = state.config.seen(id, Reader::Newest);
+    state.config.chain(id).any(|(ancestor, _)| ancestor == change.namespace)
+        && change.edits.keys().any(|key| view.reads(change.namespace, key))
+}
+
 /// Converts edits to the domain.
 fn edits(
-    state: &Decided,
+    state: &State,
     namespace: NamespaceId,
     draft: Option<&Change>,
     bodies: Vec<EditBody>,
@@ -173,24 +204,25 @@ pub(crate) async fn draft(write: Write<DraftRequest>, namespace_ref: NamespaceRe
 /// Finds an open change.
 fn open<'s>(
     http: &Http,
-    state: &'s Decided,
+    state: &'s State,
     caller: &Caller,
     org: OrgId,
     change: &str,
 ) -> Result<(ChangeId, &'s Arc<Change>, &'s Arc<Namespace>)> {
     let id: ChangeId = change.parse().map_err(|_| no_change(change))?;
     let past = http.core.with_views(|views| views.config().clone());
-    let is_own = |namespace: &NamespaceId| is_shown(state, &past, caller, org, *namespace);
-    let stored = state.config.changes.get(&id).filter(|stored| is_own(&stored.namespace));
-    if let Some(stored) = stored
+    if let Some(stored) = state.config.changes.get(&id)
+        && is_shown(state, &past, caller, org, stored.namespace)
         && let Some(namespace) = state.config.namespaces.get(&stored.namespace)
     {
         caller.must_reach(state, state.namespace_scope(stored.namespace))?;
         return Ok((id, stored, namespace));
     }
-    let closed = past.changes.get(&id).filter(|closed| is_own(&closed.namespace));
-    let closed = closed.and_then(|closed| Some((closed, &past.namespaces.get(&closed.namespace)?.path)));
-    let (closed, path) = closed.ok_or_else(|| no_change(change))?;
+
+    // The history may still have the change, and then the error says what has become of it.
+    let closed = past.changes.get(&id).filter(|closed| is_shown(state, &past, caller, org, closed.namespace));
+    let Some(closed) = closed else { return Err(no_change(change)) };
+    let path = &past.namespaces.get(&closed.namespace).ok_or_else(|| no_change(change))?.path;
     let detail = match closed.release {
         Some(release) => format!("change {id} of {path} is published: it is release {release}"),
         None => format!("change {id} of {path} is {}", closed.stage.as_str()),
@@ -202,16 +234,12 @@ fn open<'s>(
 type Step = Result<(ConfigCommand, NamespacePath)>;
 
 /// Converts a step of an open change; `make` creates it from the body and the change.
-fn step<T>(
-    write: Write<T>,
-    org: OrgId,
-    make: impl FnOnce(&Decided, &Change, T) -> Result<ChangeStep>,
-) -> Step {
+fn step<T>(write: Write<T>, org: OrgId, make: impl FnOnce(&State, &Change, T) -> Result<ChangeStep>) -> Step {
     let (id, stored, namespace) = open(&write.http, &write.state, &write.caller, org, &write.path["change"])?;
-    let checked = write.precondition.check(Some(stored.changed));
-    let step = checked.and_then(|()| make(&write.state, stored, write.body));
-    let step = step.map_err(|refused| refused.about(&namespace.path))?;
-    Ok((ConfigCommand::Change { change: id, step }, namespace.path.clone()))
+    let path = &namespace.path;
+    write.precondition.check(Some(stored.changed)).map_err(|error| error.about(path))?;
+    let step = make(&write.state, stored, write.body).map_err(|error| error.about(path))?;
+    Ok((ConfigCommand::Change { change: id, step }, path.clone()))
 }
 
 /// `POST …/changes/{change}`
@@ -284,26 +312,29 @@ pub(crate) async fn break_glass(write: Write<ActRequest>, org: OrgId) -> Result<
     let http = &write.http;
     let state = &write.state;
     let (id, stored, namespace) = open(http, state, &write.caller, org, &write.path["change"])?;
-    let about = |refused: ApiError| refused.about(&namespace.path);
-    write.precondition.check(Some(stored.changed)).map_err(about)?;
+    write.precondition.check(Some(stored.changed)).map_err(|error| error.about(&namespace.path))?;
+
     let shown = Content::of_change(state, id);
-    let command = move |shown, confirmed| {
-        let step = ChangeStep::BreakGlass { shown, confirmed };
-        Command::Config(ConfigCommand::Change { change: id, step })
+    let trial =
+        dry_run(http, &write.caller, state, |confirmed| break_glass_command(id, shown.clone(), confirmed));
+    let preview = match trial {
+        Ok(()) => Ok(explain_break_glass(state, stored, namespace, &shown, http.core.now())),
+        Err(error) => Err(error.about(&namespace.path)),
     };
-    let explained = dry_run(http, &write.caller, state, |confirmed| command(shown.clone(), confirmed));
-    let explained = explained
-        .map_err(about)
-        .map(|()| explain_break_glass(state, stored, namespace, &shown, http.core.now()));
+
     let name = format!("config break-glass {id} of {}", namespace.path);
-    Ok(GuardedAction::new(name, explained, move |confirmed| command(shown, confirmed)))
+    Ok(GuardedAction::new(name, preview, move |confirmed| break_glass_command(id, shown, confirmed)))
+}
+
+fn break_glass_command(change: ChangeId, shown: Content, confirmed: Confirmed) -> Command {
+    Command::Config(ConfigCommand::Change { change, step: ChangeStep::BreakGlass { shown, confirmed } })
 }
 
 /// Checks whether the change could be published now, before explaining it.
 fn dry_run(
     http: &Http,
     caller: &Caller,
-    state: &Decided,
+    state: &State,
     command: impl FnOnce(Confirmed) -> Command,
 ) -> Result<()> {
     let now = http.core.now();
@@ -322,9 +353,9 @@ fn dry_run(
     }
 }
 
-/// Explains a break-glass.
+/// Describes a publication without review for the user who has to confirm it.
 fn explain_break_glass(
-    state: &Decided,
+    state: &State,
     change: &Change,
     namespace: &Namespace,
     content: &Content,
@@ -333,6 +364,9 @@ fn explain_break_glass(
     let (has, needed) = holdfast_domain::approvals(state, change, now);
     let path = &namespace.path;
     let release = namespace.release + 1;
+    let listed_edits = change.edits.values().take(ACTION_LISTED_INSTANCES_MAX);
+    let facts = listed_edits.map(|proposed| fact(&proposed.edit)).collect();
+
     ActionPreview {
         will: vec![
             format!(
@@ -357,9 +391,7 @@ fn explain_break_glass(
             invariant: "published_as_approved".to_owned(),
             type_this: format!("{path} without review"),
         }],
-        facts: Value::Array(
-            change.edits.values().take(ACTION_LISTED_INSTANCES_MAX).map(|each| fact(&each.edit)).collect(),
-        ),
+        facts: Value::Array(facts),
         state: bound(content),
         reason: Reason::Required,
         ..ActionPreview::default()

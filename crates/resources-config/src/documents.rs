@@ -29,39 +29,54 @@ pub fn negotiate<F: Copy>(
     format: Option<&str>,
     headers: &HeaderMap,
 ) -> Result<(F, &'static str), ApiError> {
-    let names = || offers.iter().map(|offer| offer.name).collect::<Vec<_>>().join(", ");
     if let Some(name) = format {
-        let found = offers.iter().find(|offer| offer.name == name);
-        return found.map(|offer| (offer.form, offer.media[0])).ok_or_else(|| {
-            refused(Code::NotAcceptable, format!("unsupported format={name}; supported formats: {}", names()))
-        });
+        let Some(offer) = offers.iter().find(|offer| offer.name == name) else {
+            let detail = format!("unsupported format={name}; supported formats: {}", format_names(offers));
+            return Err(refused(Code::NotAcceptable, detail));
+        };
+        return Ok((offer.form, offer.media[0]));
     }
-    let accept = headers.get_all(header::ACCEPT).iter().filter_map(|value| value.to_str().ok());
-    let accept = accept.collect::<Vec<_>>().join(",");
+
+    let accept_values: Vec<&str> =
+        headers.get_all(header::ACCEPT).iter().filter_map(|value| value.to_str().ok()).collect();
+    let accept = accept_values.join(",");
     if accept.trim().is_empty() {
         return Ok((offers[0].form, offers[0].media[0]));
     }
-    let all = || offers.iter().flat_map(|offer| offer.media.iter().map(move |media| (offer.form, *media)));
-    let found = ranges(&accept).into_iter().find_map(|range| all().find(|(_, media)| is_in(media, range)));
-    found.ok_or_else(|| {
-        let media: Vec<&str> = offers.iter().map(|offer| offer.media[0]).collect();
-        let detail = format!("{accept:?} matches no supported media type: {}", media.join(", "));
-        let hint = format!("send one of them in Accept, or use ?format=: {}", names());
-        Problem::new(Code::NotAcceptable, detail).with_hint(hint).into()
-    })
+    for range in ranges(&accept) {
+        for offer in offers {
+            if let Some(media) = offer.media.iter().find(|media| is_in(media, range)) {
+                return Ok((offer.form, media));
+            }
+        }
+    }
+
+    let media: Vec<&str> = offers.iter().map(|offer| offer.media[0]).collect();
+    let detail = format!("{accept:?} matches no supported media type: {}", media.join(", "));
+    let hint = format!("send one of them in Accept, or use ?format=: {}", format_names(offers));
+    Err(Problem::new(Code::NotAcceptable, detail).with_hint(hint).into())
+}
+
+fn format_names<F>(offers: &[Representation<F>]) -> String {
+    offers.iter().map(|offer| offer.name).collect::<Vec<_>>().join(", ")
 }
 
 /// The ranges of an `Accept` header, most preferred first.
 fn ranges(accept: &str) -> Vec<&str> {
-    let one = |text| {
-        let (range, parameters) = str::split_once(text, ';').unwrap_or((text, ""));
-        let weight = parameters.split(';').find_map(|pair| pair.trim().strip_prefix("q="));
-        let weight = weight.map_or(1.0, |text| text.trim().parse::<f32>().unwrap_or(0.0));
-        (range.trim(), weight)
-    };
-    let mut all: Vec<(&str, f32)> = accept.split(',').map(one).filter(|(_, weight)| *weight > 0.0).collect();
-    all.sort_by(|one, other| other.1.total_cmp(&one.1));
-    all.into_iter().map(|(range, _)| range).collect()
+    let mut weighted = Vec::new();
+    for item in accept.split(',') {
+        let (range, parameters) = item.split_once(';').unwrap_or((item, ""));
+        let weight = match parameters.split(';').find_map(|pair| pair.trim().strip_prefix("q=")) {
+            Some(text) => text.trim().parse::<f32>().unwrap_or(0.0),
+            None => 1.0,
+        };
+        if weight > 0.0 {
+            weighted.push((range.trim(), weight));
+        }
+    }
+
+    weighted.sort_by(|(_, left), (_, right)| right.total_cmp(left));
+    weighted.into_iter().map(|(range, _)| range).collect()
 }
 
 fn is_in(media: &str, range: &str) -> bool {

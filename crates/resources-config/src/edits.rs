@@ -3,7 +3,7 @@
 use crate::{from_api, namespace_requests::unconditional};
 use holdfast_api::{Code, ConditionBody, EditBody, Problem};
 use holdfast_domain::{
-    State as Decided,
+    State,
     config::{ConfigCommand, ConfigRefusal, Edit, InvalidValue},
 };
 use holdfast_server_http::{ApiError, Precondition, Result};
@@ -11,7 +11,7 @@ use holdfast_types::{ConfigKey, NamespaceId};
 
 /// Converts the edits of a write of several values.
 pub(crate) fn convert_edits(
-    state: &Decided,
+    state: &State,
     precondition: &Precondition,
     namespace: NamespaceId,
     edits: Vec<EditBody>,

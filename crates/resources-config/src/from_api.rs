@@ -10,7 +10,7 @@ use holdfast_domain::{
 use holdfast_server_http::permissions;
 use holdfast_types::{ConfigKey, Name, NamespaceId, OrgId, PersonId, ValueKind};
 use serde_json::Value as Json;
-use std::{borrow::Cow, sync::Arc};
+use std::{borrow::Cow, collections::BTreeSet, sync::Arc};
 
 /// Converts settings; also returns the writers.
 ///
@@ -28,19 +28,20 @@ pub(crate) fn settings(
 }
 
 fn of_reviewers(state: &State, org: OrgId, given: ReviewersBody) -> Result<Reviewers, Name> {
-    let org = state.org_scope(org);
-    let member = |name: Name| -> Result<PersonId, Name> {
-        let found = state.person_names.get(&name).copied();
-        found
-            .filter(|id| {
-                state
-                    .roles_of(Actor::Person(*id))
-                    .any(|(scope, _)| org.as_ref().is_some_and(|org| org.contains(scope)))
-            })
-            .ok_or(name)
-    };
-    let people = given.people.into_iter().map(member).collect::<Result<_, Name>>()?;
+    let mut people = BTreeSet::new();
+    for name in given.people {
+        match state.person_names.get(&name) {
+            Some(&id) if is_member(state, org, id) => people.insert(id),
+            _ => return Err(name),
+        };
+    }
     Ok(Reviewers { roles: given.roles.into_iter().map(permissions::from_api).collect(), people })
+}
+
+/// Whether a user has a role on an org, or on anything in it.
+fn is_member(state: &State, org: OrgId, person: PersonId) -> bool {
+    let Some(org_scope) = state.org_scope(org) else { return false };
+    state.roles_of(Actor::Person(person)).any(|(scope, _)| org_scope.contains(scope))
 }
 
 /// Converts the name of a setting. `Inherits` has no equivalent.
@@ -68,33 +69,48 @@ pub(crate) fn edits(
     draft: Option<&Change>,
     bodies: Vec<EditBody>,
 ) -> Result<Vec<Edit>, (ConfigKey, InvalidValue)> {
-    let now = |key: &ConfigKey| state.config.namespaces.get(&namespace)?.entries.get(key);
-    let drafted = |key: &ConfigKey| match &draft?.edits.get(key)?.edit.put {
-        Put::Set(value) if value.kind == ValueKind::Secret => Some(value),
-        _ => None,
-    };
-    let one = |EditBody { key, put, expect }: EditBody| {
-        let put = match put {
-            PutBody::Set(body) => {
-                let was_secret = drafted(&key).is_some() || state.config.is_secret(namespace, &key);
-                let before = drafted(&key).or_else(|| now(&key)?.value()).map(Arc::as_ref);
-                let value = value(&body, before, was_secret).map_err(|unfit| (key.clone(), unfit))?;
+    let mut edits = Vec::new();
+    for EditBody { key, put: body, expect: expected_version } in bodies {
+        let current = state.config.namespaces.get(&namespace).and_then(|record| record.entries.get(&key));
+        let drafted_secret = draft.and_then(|draft| secret_in_draft(draft, &key));
+
+        let put = match body {
+            PutBody::Set(value_body) => {
+                let was_secret = drafted_secret.is_some() || state.config.is_secret(namespace, &key);
+                let before = drafted_secret.or(current.and_then(Entry::value)).map(Arc::as_ref);
+                let value =
+                    value(&value_body, before, was_secret).map_err(|invalid| (key.clone(), invalid))?;
                 Put::Set(Arc::new(value))
             }
             PutBody::Delete => Put::Delete,
             PutBody::Inherit => Put::Inherit,
         };
-        let before = now(&key).filter(|_| drafted(&key).is_none());
-        let expect = expect.map(Expect::Version).or_else(|| expect_unchanged(before, &put));
-        Ok(Edit { key, put, expect })
-    };
-    bodies.into_iter().map(one).collect()
+
+        // A secret that keeps its text from the draft does not depend on the current version.
+        let expect = match expected_version {
+            Some(version) => Some(Expect::Version(version)),
+            None if drafted_secret.is_some() => None,
+            None => expect_unchanged(current, &put),
+        };
+        edits.push(Edit { key, put, expect });
+    }
+    Ok(edits)
+}
+
+fn secret_in_draft<'a>(draft: &'a Change, key: &ConfigKey) -> Option<&'a Arc<Value>> {
+    match &draft.edits.get(key)?.edit.put {
+        Put::Set(value) if value.kind == ValueKind::Secret => Some(value),
+        _ => None,
+    }
 }
 
 /// Expects the current version where a secret keeps its text, so that a concurrent update is not lost.
 pub fn expect_unchanged(before: Option<&Entry>, put: &Put) -> Option<Expect> {
-    let is_kept = matches!(put, Put::Set(value) if value.as_sealed().is_some());
-    before.filter(|_| is_kept).map(|entry| Expect::Version(entry.version))
+    let keeps_text = matches!(put, Put::Set(value) if value.as_sealed().is_some());
+    if !keeps_text {
+        return None;
+    }
+    before.map(|entry| Expect::Version(entry.version))
 }
 
 /// Converts a value to its canonical form. `before`: the current value of the key.
@@ -105,17 +121,21 @@ pub fn value(body: &ValueBody, before: Option<&Value>, was_secret: bool) -> Resu
     if exact_json::is_lost(&body.value) {
         return Err(InvalidValue::new("a storable value", exact_json::LOST));
     }
+
     let kind = kind(body.kind, was_secret, || holdfast_formats::kind(&body.value))?;
     let description = body.description.as_deref();
     let tags = body.tags.as_deref();
     if kind != ValueKind::Secret || !body.value.is_null() {
         return of_bytes(kind, &bytes(kind, &body.value)?, description, tags, before);
     }
-    // A secret without a text, as the API shows it, keeps its text.
-    let previous = before.filter(|before| before.kind == ValueKind::Secret);
-    let previous = previous.ok_or_else(|| {
-        InvalidValue::new("a secret", "no value was given, and there is no previous secret to keep")
-    })?;
+
+    // The API shows a secret without its text. When it is sent back like that, it keeps its text.
+    let Some(previous) = before.filter(|before| before.kind == ValueKind::Secret) else {
+        return Err(InvalidValue::new(
+            "a secret",
+            "no value was given, and there is no previous secret to keep",
+        ));
+    };
     Ok(Value { bytes: previous.bytes.clone(), ..of_bytes(kind, b"", description, tags, before)? })
 }
 

@@ -9,7 +9,7 @@ use axum::{
     response::{IntoResponse, Response},
 };
 use holdfast_api::{Code, Page, PageQuery, Problem};
-use holdfast_domain::{State as Decided, config::Expect, state::Namespace};
+use holdfast_domain::{State, config::Expect, state::Namespace};
 use holdfast_server_http::{
     ApiError, Caller, FromPath, Http, PathParams, Precondition, Result, Versioned, missing, read, refused,
 };
@@ -25,7 +25,7 @@ pub(crate) struct NamespaceRef {
 }
 
 impl FromPath for NamespaceRef {
-    fn find(state: &Decided, caller: &Caller, path: &PathParams) -> Result<Self> {
+    fn find(state: &State, caller: &Caller, path: &PathParams) -> Result<Self> {
         find_namespace(state, caller.org(state, &path["org"])?, &path["namespace"])
     }
 }
@@ -34,7 +34,7 @@ impl FromPath for NamespaceRef {
 pub(crate) struct VersionedNamespace(pub(crate) NamespaceRef);
 
 impl FromPath for VersionedNamespace {
-    fn find(state: &Decided, caller: &Caller, path: &PathParams) -> Result<Self> {
+    fn find(state: &State, caller: &Caller, path: &PathParams) -> Result<Self> {
         NamespaceRef::find(state, caller, path).map(Self)
     }
 
@@ -44,7 +44,7 @@ impl FromPath for VersionedNamespace {
 }
 
 /// Finds a namespace by its path.
-pub(crate) fn find_namespace(state: &Decided, org: OrgId, path: &str) -> Result<NamespaceRef> {
+pub(crate) fn find_namespace(state: &State, org: OrgId, path: &str) -> Result<NamespaceRef> {
     let record = path.parse::<NamespacePath>().ok().and_then(|path| state.config.at(org, &path));
     let (id, record) = record.ok_or_else(|| missing(format_args!("namespace {path}")))?;
     Ok(NamespaceRef { org, id, record: record.clone() })
@@ -80,7 +80,7 @@ pub(crate) fn newest(http: &Http, at_least: Option<EventId>) -> Option<EventId> 
 }
 
 /// The history, once it includes this state. A quarantined one never will.
-pub(crate) async fn with_history(http: &Http, state: &Decided) -> Result<History> {
+pub(crate) async fn with_history(http: &Http, state: &State) -> Result<History> {
     read::fresh(http, Some(state.head)).await?;
     let history = History::of(&http.core);
     if history.is_broken() { Err(watch::view_quarantined()) } else { Ok(history) }

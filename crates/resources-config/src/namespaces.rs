@@ -9,33 +9,33 @@ use holdfast_api::{
     SettingName,
 };
 use holdfast_domain::{
-    Command, Content, State as Decided,
+    Command, Content, State,
     config::{ConfigCommand, Inherits, Reviewers, Settings},
     state::Namespace,
 };
 use holdfast_server_http::{
-    ActionPreview, ApiError, Caller, Confirm, GuardedAction, Permission, Read, Result, Write, bound, missing,
-    proof,
+    ActionPreview, Caller, Confirm, GuardedAction, Permission, Read, Result, Write, bound, missing, proof,
 };
 use holdfast_server_services::config_to_api;
-use holdfast_types::{Name, NamespaceId, NamespacePath, OrgId};
+use holdfast_types::{NamespaceId, NamespacePath, OrgId};
 use std::{collections::BTreeSet, sync::Arc};
 
 /// `GET …/config`
 pub(crate) async fn list(read: Read, org: OrgId) -> Result<Page<NamespaceRow>> {
     let state = &read.state;
-    let of_org = state
-        .config
-        .paths
-        .iter()
-        .filter(|((of, _), id)| *of == org && read.caller.reaches(state, state.namespace_scope(**id)));
-    // Rows are only created for the page: each looks up inherited settings.
-    let Page { rows, next } = read.page(of_org.map(|((_, path), id)| (path.to_string(), *id)));
-    let namespaces = rows.into_iter().filter_map(|id| Some((id, state.config.namespaces.get(&id)?)));
-    Ok(Page {
-        rows: namespaces.map(|(id, namespace)| config_to_api::namespace(state, id, namespace)).collect(),
-        next,
-    })
+    let paths = state.config.paths.iter();
+    let visible = paths
+        .filter(|((owner, _), id)| *owner == org && read.caller.reaches(state, state.namespace_scope(**id)));
+    let Page { rows: ids, next } = read.page(visible.map(|((_, path), id)| (path.to_string(), *id)));
+
+    // Rows are made only for the page, because each one looks up inherited settings.
+    let mut rows = Vec::new();
+    for id in ids {
+        if let Some(namespace) = state.config.namespaces.get(&id) {
+            rows.push(config_to_api::namespace(state, id, namespace));
+        }
+    }
+    Ok(Page { rows, next })
 }
 
 /// `POST …/config`
@@ -43,13 +43,21 @@ pub(crate) async fn create(write: Write<NamespaceRequest>, org: OrgId) -> Result
     let state = &write.state;
     let NamespaceRequest { path, inherits, description, settings } = write.body;
     write.caller.must_reach(state, state.named_namespace_scope(org, &path))?;
-    if let Some(front) = path.front().filter(|_| inherits.is_none()) {
-        let scope = state.named_namespace_scope(org, &front);
-        scope.map_or(Ok(()), |scope| write.caller.must(state, Permission::Read, &scope))?;
-    }
-    let inherits =
-        inherits.map_or(Ok(Inherits::Front), |from| from_path(state, &write.caller, org, &from))?;
-    let (settings, writers) = of_org(state, org, settings)?;
+
+    // By default a namespace inherits from the one at its parent path, which the caller must be allowed to read.
+    let inherits = match inherits {
+        Some(parent_path) => from_path(state, &write.caller, org, &parent_path)?,
+        None => {
+            if let Some(front) = path.front()
+                && let Some(scope) = state.named_namespace_scope(org, &front)
+            {
+                write.caller.must(state, Permission::Read, &scope)?;
+            }
+            Inherits::Front
+        }
+    };
+
+    let (settings, writers) = convert_settings(state, org, settings)?;
     let description = description.into();
     let settings = Arc::new(settings);
     Ok(ConfigCommand::CreateNamespace { org, path, inherits, description, settings, writers })
@@ -66,14 +74,23 @@ pub(crate) async fn set(write: Write<NamespaceChange>, namespace: NamespaceRef) 
     let state = &write.state;
     let org = namespace.org;
     let NamespaceChange { inherits, description, settings, inherit } = write.body;
-    let (settings, writers) = of_org(state, org, settings)?;
-    let front = inherit.contains(&SettingName::Inherits).then_some(Inherits::Front);
+    let (settings, writers) = convert_settings(state, org, settings)?;
     must_reach_descendants(state, &write.caller, namespace.id)?;
-    if let Some(path) = front.and(namespace.record.path.front()) {
-        from_path(state, &write.caller, org, &path)?;
+
+    let mut new_parent = None;
+    if inherit.contains(&SettingName::Inherits) {
+        // Going back to the default parent needs the same permissions as naming it.
+        if let Some(front) = namespace.record.path.front() {
+            from_path(state, &write.caller, org, &front)?;
+        }
+        new_parent = Some(Inherits::Front);
     }
+    if let Some(parent_path) = inherits {
+        new_parent = Some(from_path(state, &write.caller, org, &parent_path)?);
+    }
+
     let change = holdfast_domain::config::NamespaceChange {
-        inherits: inherits.map(|from| from_path(state, &write.caller, org, &from)).transpose()?.or(front),
+        inherits: new_parent,
         description: description.map(Into::into),
         settings: Some(Arc::new(settings)),
         writers,
@@ -83,21 +100,22 @@ pub(crate) async fn set(write: Write<NamespaceChange>, namespace: NamespaceRef) 
     Ok(ConfigCommand::SetNamespace { namespace: namespace.id, change })
 }
 
-/// A namespace to inherit from.
-fn from_path(state: &Decided, caller: &Caller, org: OrgId, path: &NamespacePath) -> Result<Inherits> {
+/// Finds a namespace to inherit from, and checks the caller's permission on it and on its ancestors.
+fn from_path(state: &State, caller: &Caller, org: OrgId, path: &NamespacePath) -> Result<Inherits> {
     caller.must_reach(state, state.named_namespace_scope(org, path))?;
     let (id, _) = state.config.at(org, path).ok_or_else(|| missing(format_args!("namespace {path}")))?;
-    must_reach_ancestors(state, caller, id).map(|()| Inherits::From(id))
+    must_reach_ancestors(state, caller, id)?;
+    Ok(Inherits::From(id))
 }
 
 /// Fails unless the caller has its permission on all that a namespace inherits from: a schema can refuse their writes.
-pub(crate) fn must_reach_ancestors(state: &Decided, caller: &Caller, id: NamespaceId) -> Result<()> {
+pub(crate) fn must_reach_ancestors(state: &State, caller: &Caller, id: NamespaceId) -> Result<()> {
     state.config.chain(id).try_for_each(|(id, _)| caller.must_reach(state, state.namespace_scope(id)))
 }
 
-/// The same for all that inherit from it, which are not named: they get its settings, and whether a schema fits them
-/// tells their values.
-pub(crate) fn must_reach_descendants(state: &Decided, caller: &Caller, id: NamespaceId) -> Result<()> {
+/// Fails unless the caller has its permission on all namespaces that inherit from one. They get its settings, and whether
+/// a schema fits them reveals their values. The error does not name them.
+pub(crate) fn must_reach_descendants(state: &State, caller: &Caller, id: NamespaceId) -> Result<()> {
     for child in state.config.children_of(id) {
         if !caller.reaches(state, state.namespace_scope(child)) {
             let problem =
@@ -109,12 +127,15 @@ pub(crate) fn must_reach_descendants(state: &Decided, caller: &Caller, id: Names
     Ok(())
 }
 
-fn of_org(state: &Decided, org: OrgId, settings: NamespaceSettings) -> Result<(Settings, Option<Reviewers>)> {
-    let unknown_user = |name: Name| -> ApiError {
+fn convert_settings(
+    state: &State,
+    org: OrgId,
+    settings: NamespaceSettings,
+) -> Result<(Settings, Option<Reviewers>)> {
+    from_api::settings(state, org, settings).map_err(|name| {
         let problem = Problem::new(Code::NotFound, format!("user {name} does not exist"));
         problem.with_hint("holdfast users lists them").into()
-    };
-    from_api::settings(state, org, settings).map_err(unknown_user)
+    })
 }
 
 /// `POST …/config/{namespace}/delete`
@@ -123,30 +144,39 @@ pub(crate) async fn delete(
     VersionedNamespace(namespace_ref): VersionedNamespace,
 ) -> Result<GuardedAction> {
     let state = &write.state;
-    let namespace = namespace_ref.id;
-    let shown = Content::of_namespace(state, namespace_ref.id);
+    let NamespaceRef { id: namespace, record, .. } = namespace_ref;
+    let shown = Content::of_namespace(state, namespace);
     must_reach_descendants(state, &write.caller, namespace)?;
-    let dependents = state.config.dependents_of(namespace).take(4).map(NamespacePath::as_str);
-    // A child namespace that also inherits from it is found twice.
-    let dependents: Vec<&str> = dependents.collect::<BTreeSet<_>>().into_iter().collect();
-    let explained = match dependents.last() {
-        None => Ok(explained(state, namespace, &namespace_ref.record, &shown)),
+
+    // A namespace that is below this one and also inherits from it is found twice, so the set removes repetitions.
+    let dependents: BTreeSet<&str> =
+        state.config.dependents_of(namespace).take(4).map(NamespacePath::as_str).collect();
+    let preview = match dependents.last() {
+        None => Ok(preview_deletion(state, namespace, &record, &shown)),
         Some(last) => {
-            let what =
-                format!("{} would be left without {}", dependents.join(", "), namespace_ref.record.path);
             let hint = format!("holdfast config namespaces delete {last}");
+            let what =
+                format!("{} would be left without {}", Vec::from_iter(dependents).join(", "), record.path);
             Err(Problem::new(Code::Conflict, what).with_hint(hint).into())
         }
     };
-    let is_empty = namespace_ref.record.values == 0 && state.config.open_of(namespace).next().is_none();
+
+    let is_empty = record.values == 0 && state.config.open_of(namespace).next().is_none();
     let confirm = if is_empty { Confirm::Never } else { Confirm::Always };
-    let name = format!("namespaces delete {}", namespace_ref.record.path);
-    let command =
-        move |confirmed| Command::Config(ConfigCommand::DeleteNamespace { namespace, shown, confirmed });
-    Ok(GuardedAction::with(confirm, name, explained, command))
+    Ok(GuardedAction::with(
+        confirm,
+        format!("namespaces delete {}", record.path),
+        preview,
+        move |confirmed| Command::Config(ConfigCommand::DeleteNamespace { namespace, shown, confirmed }),
+    ))
 }
 
-fn explained(state: &Decided, id: NamespaceId, namespace: &Namespace, content: &Content) -> ActionPreview {
+fn preview_deletion(
+    state: &State,
+    id: NamespaceId,
+    namespace: &Namespace,
+    content: &Content,
+) -> ActionPreview {
     let path = &namespace.path;
     let mut will = vec![format!(
         "This deletes the namespace {path}. Its values ({}) can no longer be read.",
@@ -157,6 +187,7 @@ fn explained(state: &Decided, id: NamespaceId, namespace: &Namespace, content: &
         will.push(format!("Its unpublished changes ({open}) are withdrawn."));
     }
     will.push(format!("The path {path} can be used again."));
+
     ActionPreview {
         will,
         touches: vec![format!("No other namespace is affected, because none inherits from {path}.")],

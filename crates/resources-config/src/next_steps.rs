@@ -2,7 +2,7 @@
 
 use holdfast_api::{ChangeAction, OpenStepRow};
 use holdfast_domain::{
-    Command, Context, State as Decided,
+    Command, Context, State,
     config::{ChangeStep, ConfigCommand},
     state::Change,
 };
@@ -14,28 +14,30 @@ use std::sync::Arc;
 const SCHEDULE_OFFSET: DurationMs = DurationMs::from_secs(3600);
 
 /// The possible steps, each with the reason why the caller may not take it.
-pub(crate) fn of(http: &Http, caller: &Caller, state: &Decided, id: ChangeId) -> Vec<OpenStepRow> {
+pub(crate) fn of(http: &Http, caller: &Caller, state: &State, id: ChangeId) -> Vec<OpenStepRow> {
     let Some(change) = state.config.changes.get(&id) else { return Vec::new() };
     let now = http.core.now();
-    let row = |(step, taken): (ChangeAction, ChangeStep)| {
-        let command = Command::Config(ConfigCommand::Change { change: id, step: taken });
-        let why_not = match check_permission(state, caller, change, step) {
-            Err(refused) => Some(refused.problem.detail.clone()),
+
+    let mut rows = Vec::new();
+    for (action, step) in possible(state, change, now) {
+        let command = Command::Config(ConfigCommand::Change { change: id, step });
+        let why_not = match check_permission(state, caller, change, action) {
+            Err(error) => Some(error.problem.detail.clone()),
             Ok(()) => predicted_rejection(caller, state, &command, now),
         };
-        OpenStepRow { step, why_not }
-    };
-    possible(state, change, now).into_iter().map(row).collect()
+        rows.push(OpenStepRow { step: action, why_not });
+    }
+    rows
 }
 
 /// The permission that the route requires.
-fn check_permission(state: &Decided, caller: &Caller, change: &Change, step: ChangeAction) -> Result<()> {
+fn check_permission(state: &State, caller: &Caller, change: &Change, step: ChangeAction) -> Result<()> {
     let permission = if step == ChangeAction::Submit { Permission::Configure } else { Permission::Review };
     Caller { permission, ..*caller }.must_reach(state, state.namespace_scope(change.namespace))
 }
 
 /// The steps that the life cycle allows now.
-fn possible(state: &Decided, change: &Change, now: Timestamp) -> Vec<(ChangeAction, ChangeStep)> {
+fn possible(state: &State, change: &Change, now: Timestamp) -> Vec<(ChangeAction, ChangeStep)> {
     let revision = change.revision;
     let hash = change.hash;
     let why = Arc::from("why");
@@ -43,24 +45,23 @@ fn possible(state: &Decided, change: &Change, now: Timestamp) -> Vec<(ChangeActi
     if !change.stage.is_reviewed() {
         return vec![(ChangeAction::Submit, ChangeStep::Submit), withdraw];
     }
-    let (has, needed) = holdfast_domain::approvals(state, change, now);
-    let approve = (has < needed).then_some((ChangeAction::Approve, ChangeStep::Approve { revision, hash }));
-    let others = [
+
+    let mut steps = Vec::new();
+    let (approvals, needed) = holdfast_domain::approvals(state, change, now);
+    if approvals < needed {
+        steps.push((ChangeAction::Approve, ChangeStep::Approve { revision, hash }));
+    }
+    steps.extend([
         (ChangeAction::Reject, ChangeStep::Reject { revision, reason: why }),
         (ChangeAction::Publish, ChangeStep::Publish),
         (ChangeAction::Schedule, ChangeStep::Schedule { at: Some(now.plus(SCHEDULE_OFFSET)) }),
         withdraw,
-    ];
-    approve.into_iter().chain(others).collect()
+    ]);
+    steps
 }
 
 /// Why a command would be refused or have no effect.
-fn predicted_rejection(
-    caller: &Caller,
-    state: &Decided,
-    command: &Command,
-    now: Timestamp,
-) -> Option<String> {
+fn predicted_rejection(caller: &Caller, state: &State, command: &Command, now: Timestamp) -> Option<String> {
     let context = Context { now, actor: caller.actor(), judged: None, request: None, cause: None, random: 0 };
     match holdfast_domain::decide(state, command, &context) {
         Ok(decision) if decision.events.is_empty() => Some("you have already done this".to_owned()),

@@ -3,7 +3,7 @@
 //! The view knows the versions; values are read from the log, see `holdfast_server_services::config_history`.
 
 use crate::{
-    change_to_api::CONFIG_DIFF_ROWS,
+    change_to_api::{CONFIG_DIFF_ROWS, value_bytes},
     documents::{self, CONFIG_DOCUMENT_BYTES, document_too_large},
     namespace_requests::{NamespaceRef, key, newest_first, no_cursor, unconditional, with_history},
     rollouts,
@@ -17,7 +17,7 @@ use holdfast_api::{
 use holdfast_domain::{
     config::{ConfigCommand, Edit, Expect, Put, Value},
     state::{Entry, EntryContent, Namespace},
-    view::{self, VersionEffect},
+    view,
 };
 use holdfast_formats::Format;
 use holdfast_server_http::{ApiError, Http, Read, Result, Write, missing, refused};
@@ -28,18 +28,15 @@ use holdfast_server_services::{
     config_to_api,
 };
 use holdfast_types::{ClientId, ConfigKey, EventId, NamespaceId, NamespacePath, limits};
-use std::{ops::Bound, sync::Arc};
+use std::{iter::Peekable, ops::Bound, sync::Arc};
 
 /// The history of a namespace.
 fn history(past: &History, id: NamespaceId) -> Result<&Arc<view::NamespaceRow>> {
-    let unknown = || {
-        if past.is_broken() {
-            view_quarantined()
-        } else {
-            refused(Code::NotVisibleYet, "the namespace is not in the history yet")
-        }
-    };
-    past.namespace(id).ok_or_else(unknown)
+    match past.namespace(id) {
+        Some(history) => Ok(history),
+        None if past.is_broken() => Err(view_quarantined()),
+        None => Err(refused(Code::NotVisibleYet, "the namespace is not in the history yet")),
+    }
 }
 
 /// Fails if the view is quarantined before an event: older data would be shown as current.
@@ -61,18 +58,21 @@ fn unreadable(why: HistoryError) -> ApiError {
 pub(crate) async fn versions(read: Read, namespace_ref: NamespaceRef) -> Result<Page<VersionRow>> {
     let key = key(&read.path["key"])?;
     let past = with_history(&read.http, &read.state).await?;
-    let gone = || missing(format_args!("key {key} of {}", namespace_ref.record.path));
-    let versions = history(&past, namespace_ref.id)?.keys.get(&key).ok_or_else(gone)?;
-    let row = |index: usize| Some(config_to_api::version(&read.state, versions.get(index - 1)?));
-    newest_first(versions.len(), &read.query, row)
+    let Some(versions) = history(&past, namespace_ref.id)?.keys.get(&key) else {
+        return Err(missing(format_args!("key {key} of {}", namespace_ref.record.path)));
+    };
+    newest_first(versions.len(), &read.query, |number| {
+        versions.get(number - 1).map(|version| config_to_api::version(&read.state, version))
+    })
 }
 
 /// `GET …/releases`, newest first.
 pub(crate) async fn list(read: Read, namespace_ref: NamespaceRef) -> Result<Page<PublicationRow>> {
     let past = with_history(&read.http, &read.state).await?;
     let releases = &history(&past, namespace_ref.id)?.releases;
-    let row = |index: usize| Some(config_to_api::publication(&read.state, releases.get(index - 1)?));
-    newest_first(releases.len(), &read.query, row)
+    newest_first(releases.len(), &read.query, |number| {
+        releases.get(number - 1).map(|release| config_to_api::publication(&read.state, release))
+    })
 }
 
 /// An earlier value of a key and its namespace: by version of the namespace's own key, or the effective one at an
@@ -87,27 +87,35 @@ pub(crate) async fn value(
     let key = key.clone();
     let query = query.clone();
     blocking(move || {
-        let found = match (query.version, query.event) {
-            (Some(_), Some(_)) => {
-                return Err(refused(Code::InvalidRequest, "specify a version or an event, not both"));
-            }
-            (Some(version), None) => {
-                let versions = history(&past, id)?.keys.get(&key);
-                let row = versions.and_then(|all| all.get((version as usize).checked_sub(1)?)).copied();
-                let version = row.map(|row| Version { key, from: id, row });
-                past.read(version.into_iter().collect()).map(|mut found| found.pop())
-            }
-            (None, event) => {
-                let event = event.unwrap_or_else(|| past.last_event());
-                check_view(&past, event)?;
-                let side = ClientStages::then(&past, id, event, query.client.as_ref().map(ClientId::as_str));
-                past.for_client(id, event, &side).value(&key)
-            }
-        };
-        let path = |of| past.namespace(of).map(|found| found.path.clone());
-        Ok(found.map_err(unreadable)?.and_then(|found| Some((path(found.from)?, found.entry))))
+        let Some(value) = read_value(&past, id, key, &query)? else { return Ok(None) };
+        let Some(owner) = past.namespace(value.from) else { return Ok(None) };
+        Ok(Some((owner.path.clone(), value.entry)))
     })
     .await
+}
+
+fn read_value(
+    past: &History,
+    id: NamespaceId,
+    key: ConfigKey,
+    query: &ValueQuery,
+) -> Result<Option<VersionedValue>> {
+    match (query.version, query.event) {
+        (Some(_), Some(_)) => Err(refused(Code::InvalidRequest, "specify a version or an event, not both")),
+        (Some(version), None) => {
+            // Versions are numbered from 1 without gaps.
+            let versions = history(past, id)?.keys.get(&key);
+            let row = versions.and_then(|versions| versions.get((version as usize).checked_sub(1)?)).copied();
+            let wanted = Vec::from_iter(row.map(|row| Version { key, from: id, row }));
+            Ok(past.read(wanted).map_err(unreadable)?.pop())
+        }
+        (None, event) => {
+            let event = event.unwrap_or_else(|| past.last_event());
+            check_view(past, event)?;
+            let side = ClientStages::then(past, id, event, query.client.as_ref().map(ClientId::as_str));
+            past.for_client(id, event, &side).value(&key).map_err(unreadable)
+        }
+    }
 }
 
 /// A namespace at an event or release, including inherited values.
@@ -124,30 +132,26 @@ impl PastValues {
         let past = History::of(&http.core);
         let id = namespace_ref.id;
         let client = query.client.as_ref().map(ClientId::as_str);
-        let (event, release) = match (query.release, query.event) {
+        let event = match (query.release, query.event) {
             (None, None) => return Ok(None),
             (Some(_), Some(_)) => {
                 return Err(refused(Code::InvalidRequest, "specify a release or an event, not both"));
             }
             (None, Some(event)) => {
                 check_view(&past, event)?;
-                (event, None)
+                event
             }
-            (Some(release), None) => {
-                let history = history(&past, id)?;
-                let unknown = |none| if past.is_broken() { view_quarantined() } else { none };
-                let published = release_index(history, release)
-                    .map_err(unknown)?
-                    .and_then(|index| history.releases.get(index));
-                (published.map_or(history.created.event, |row| row.published.event), Some(release))
-            }
+            (Some(release), None) => event_of_release(&past, id, release)?,
         };
         if event < history(&past, id)?.created.event {
             return Err(missing(format_args!("namespace {} at event {event}", namespace_ref.record.path)));
         }
-        let side = ClientStages::then(&past, id, event, client);
+
         // A named release is included, even if it was not available to the client.
-        let side = release.into_iter().fold(side, |side, release| side.with(id, release));
+        let mut side = ClientStages::then(&past, id, event, client);
+        if let Some(release) = query.release {
+            side = side.with(id, release);
+        }
         Ok(Some(Self { past, id, event, side }))
     }
 
@@ -159,17 +163,19 @@ impl PastValues {
         blocking(move || {
             let wanted = ValueFilter::of(&query)?;
             let limit = query.limit.unwrap_or(limits::PAGE_ROWS).clamp(1, limits::PAGE_ROWS);
-            let seen = self.seen();
-            let read = seen.values(wanted.prefix, wanted.after.as_ref(), limit);
-            let (values, more) = read.map_err(unreadable)?;
-            let next = values.last().filter(|_| more).map(|last| last.key.to_string());
-            let row = |found: &VersionedValue| {
-                let shadows = seen.shadowed(&found.key).and_then(|id| self.past.namespace(id));
-                let shadows = shadows.map(|hidden| hidden.path.clone());
-                Some(ValueRow { shadows, ..self.past.row(found)? })
-            };
-            let chosen = values.iter().filter(|found| is_wanted(&wanted, found));
-            Ok(Page { rows: chosen.filter_map(row).collect(), next })
+            let view = self.seen();
+            let (values, has_more) =
+                view.values(wanted.prefix, wanted.after.as_ref(), limit).map_err(unreadable)?;
+
+            let mut rows = Vec::new();
+            for value in values.iter().filter(|value| is_wanted(&wanted, value)) {
+                let Some(row) = self.past.row(value) else { continue };
+                let shadowed = view.shadowed(&value.key).and_then(|id| self.past.namespace(id));
+                rows.push(ValueRow { shadows: shadowed.map(|namespace| namespace.path.clone()), ..row });
+            }
+
+            let next = if has_more { values.last().map(|last| last.key.to_string()) } else { None };
+            Ok(Page { rows, next })
         })
         .await
     }
@@ -177,35 +183,56 @@ impl PastValues {
     /// All matching values as one document.
     pub(crate) async fn document(self, query: ValuesQuery, format: Format) -> Result<String> {
         blocking(move || {
-            let wanted = ValueFilter::of(&query)?;
-            let seen = self.seen();
-            let mut found = Vec::<VersionedValue>::new();
-            let mut bytes = 0;
-            let mut more = true;
-            let mut after: Option<ConfigKey> = None;
-            while more {
-                let read = seen.values(wanted.prefix, after.as_ref(), limits::PAGE_ROWS);
-                let (values, has_more) = read.map_err(unreadable)?;
-                more = has_more;
-                after = values.last().map(|last| last.key.clone());
-                for one in values.into_iter().filter(|one| is_wanted(&wanted, one)) {
-                    bytes += one.entry.value().map_or(0, |value| value.size());
-                    found.push(one);
-                }
-                if bytes > CONFIG_DOCUMENT_BYTES {
-                    return Err(document_too_large());
-                }
-            }
-            let values = found.iter().filter_map(|one| Some((&one.key, one.entry.value()?.as_ref())));
-            documents::document(format, &values.collect::<Vec<(&ConfigKey, &Value)>>())
-                .map_err(documents::not_acceptable)
+            let versions = self.read_all(&ValueFilter::of(&query)?)?;
+            let values: Vec<(&ConfigKey, &Value)> = versions
+                .iter()
+                .filter_map(|version| Some((&version.key, version.entry.value()?.as_ref())))
+                .collect();
+            documents::document(format, &values).map_err(documents::not_acceptable)
         })
         .await
     }
+
+    /// Reads all matching values from the log, page by page. Fails if they are too large for one document.
+    fn read_all(&self, wanted: &ValueFilter<'_>) -> Result<Vec<VersionedValue>> {
+        let view = self.seen();
+        let mut matching = Vec::new();
+        let mut bytes = 0;
+        let mut after: Option<ConfigKey> = None;
+        loop {
+            let (page, has_more) =
+                view.values(wanted.prefix, after.as_ref(), limits::PAGE_ROWS).map_err(unreadable)?;
+            after = page.last().map(|last| last.key.clone());
+            for version in page.into_iter().filter(|version| is_wanted(wanted, version)) {
+                bytes += version.entry.value().map_or(0, |value| value.size());
+                matching.push(version);
+            }
+
+            if bytes > CONFIG_DOCUMENT_BYTES {
+                return Err(document_too_large());
+            }
+            if !has_more {
+                return Ok(matching);
+            }
+        }
+    }
 }
 
-fn is_wanted(wanted: &ValueFilter<'_>, found: &VersionedValue) -> bool {
-    found.entry.value().is_some_and(|value| wanted.matches(&found.key, value))
+fn is_wanted(wanted: &ValueFilter<'_>, version: &VersionedValue) -> bool {
+    version.entry.value().is_some_and(|value| wanted.matches(&version.key, value))
+}
+
+/// The event that published a release. For release 0 it is the one that created the namespace.
+fn event_of_release(past: &History, id: NamespaceId, release: u32) -> Result<EventId> {
+    let history = history(past, id)?;
+    let index = match release_index(history, release) {
+        Ok(index) => index,
+        // A quarantined view may lack a release that exists.
+        Err(_) if past.is_broken() => return Err(view_quarantined()),
+        Err(error) => return Err(error),
+    };
+    let published = index.and_then(|index| history.releases.get(index));
+    Ok(published.map_or(history.created.event, |row| row.published.event))
 }
 
 /// The index of a release; none for release 0, which is empty.
@@ -215,6 +242,10 @@ fn release_index(history: &view::NamespaceRow, release: u32) -> Result<Option<us
     } else {
         Err(missing(format_args!("release {release} of {}", history.path)))
     }
+}
+
+fn check_release_exists(history: &view::NamespaceRow, release: u32) -> Result<()> {
+    release_index(history, release).map(drop)
 }
 
 /// All keys that the namespace ever had, after `after`.
@@ -229,7 +260,8 @@ fn keys_after<'h>(
 /// A key with its version in each of two releases.
 struct KeyVersions {
     key: ConfigKey,
-    both: [Option<view::VersionRow>; 2],
+    before: Option<view::VersionRow>,
+    after: Option<view::VersionRow>,
 }
 
 /// `GET …/compare`: only the namespace's own values, without inherited ones.
@@ -240,71 +272,86 @@ pub(crate) async fn compare(
     let past = with_history(&read.http, &read.state).await?;
     let id = namespace_ref.id;
     let query = read.query;
+
     let own = history(&past, id)?;
     let to = query.to.unwrap_or(own.releases.len() as u32);
     let from = query.from.unwrap_or_else(|| to.saturating_sub(1));
-    release_index(own, from)?;
-    release_index(own, to)?;
-    let after = query.cursor.as_ref().map(|cursor| cursor.parse().map_err(|_| no_cursor(cursor)));
-    let (found, next) = differing(own, [from, to], after.transpose()?.as_ref());
-    Ok(Page { rows: blocking(move || compared(&past, id, found)).await?, next })
+    check_release_exists(own, from)?;
+    check_release_exists(own, to)?;
+
+    let cursor = query.cursor.as_ref().map(|text| text.parse().map_err(|_| no_cursor(text))).transpose()?;
+    let (keys, next) = differing(own, from, to, cursor.as_ref());
+    let rows = blocking(move || compared(&past, id, keys)).await?;
+    Ok(Page { rows, next })
 }
 
 /// The keys with different versions in two releases, up to one page, and the last key if there are more.
 fn differing(
     own: &view::NamespaceRow,
-    releases: [u32; 2],
-    after: Option<&ConfigKey>,
+    from: u32,
+    to: u32,
+    cursor: Option<&ConfigKey>,
 ) -> (Vec<KeyVersions>, Option<String>) {
-    let mut found = Vec::<KeyVersions>::new();
+    let mut keys = Vec::<KeyVersions>::new();
     let mut bytes = 0;
-    for key in keys_after(own, after) {
-        let both = releases.map(|release| own.version_at(key, release).copied());
-        if both[0].map(|row| row.version) == both[1].map(|row| row.version) {
+    for key in keys_after(own, cursor) {
+        let before = own.version_at(key, from).copied();
+        let after = own.version_at(key, to).copied();
+        if before.map(|row| row.version) == after.map(|row| row.version) {
             continue;
         }
-        if found.len() >= CONFIG_DIFF_ROWS || bytes >= CONFIG_PAGE_BYTES {
-            let next = found.last().map(|last| last.key.to_string());
-            return (found, next);
+
+        if keys.len() >= CONFIG_DIFF_ROWS || bytes >= CONFIG_PAGE_BYTES {
+            let next = keys.last().map(|last| last.key.to_string());
+            return (keys, next);
         }
-        bytes += both.iter().flatten().map(size).sum::<u64>();
-        found.push(KeyVersions { key: key.clone(), both });
+        bytes += size(before) + size(after);
+        keys.push(KeyVersions { key: key.clone(), before, after });
     }
-    (found, None)
+    (keys, None)
 }
 
-fn compared(past: &History, id: NamespaceId, found: Vec<KeyVersions>) -> Result<Vec<ComparedRow>> {
-    let versions = found.iter().flat_map(|KeyVersions { key, both }| {
-        both.iter().flatten().map(|row| Version { key: key.clone(), from: id, row: *row })
-    });
-    let mut read = past.read(versions.collect()).map_err(unreadable)?.into_iter();
-    let row = |KeyVersions { key, both }| {
-        let [before, after] = both.map(|row| row.and_then(|_| read.next()));
-        let value = |of: &Option<VersionedValue>| of.as_ref().and_then(|of| of.entry.value()).cloned();
-        let shown = |of: Option<VersionedValue>| past.row(&of?);
+/// Reads both versions of each key from the log, and makes a row for each key whose values differ.
+fn compared(past: &History, id: NamespaceId, keys: Vec<KeyVersions>) -> Result<Vec<ComparedRow>> {
+    let mut versions = Vec::new();
+    for KeyVersions { key, before, after } in &keys {
+        versions.extend(before.map(|row| Version { key: key.clone(), from: id, row }));
+        versions.extend(after.map(|row| Version { key: key.clone(), from: id, row }));
+    }
+
+    // The values come in the order in which they were requested.
+    let mut values = past.read(versions).map_err(unreadable)?.into_iter();
+    let mut rows = Vec::new();
+    for KeyVersions { key, before, after } in keys {
+        let old = if before.is_some() { values.next() } else { None };
+        let new = if after.is_some() { values.next() } else { None };
+
         // Another version may have the same value.
-        (value(&before) != value(&after)).then(|| ComparedRow {
-            key,
-            before: shown(before),
-            after: shown(after),
-        })
-    };
-    Ok(found.into_iter().filter_map(row).collect())
-}
-
-fn size(version: &view::VersionRow) -> u64 {
-    match version.became {
-        VersionEffect::Set { bytes, .. } => bytes.into(),
-        VersionEffect::Deleted | VersionEffect::Inherited => 0,
+        let old_value = old.as_ref().and_then(|version| version.entry.value());
+        let new_value = new.as_ref().and_then(|version| version.entry.value());
+        if old_value != new_value {
+            rows.push(ComparedRow {
+                key,
+                before: old.and_then(|version| past.row(&version)),
+                after: new.and_then(|version| past.row(&version)),
+            });
+        }
     }
+    Ok(rows)
 }
 
-/// `POST …/rollback`
+fn size(version: Option<view::VersionRow>) -> u64 {
+    version.map_or(0, |version| value_bytes(version.became))
+}
+
+/// `POST …/rollback`: writes the values of an earlier release again, or drafts that where changes are reviewed.
 pub(crate) async fn rollback(
     write: Write<ConfigRollbackRequest>,
     namespace_ref: NamespaceRef,
 ) -> Result<ConfigCommand> {
     let ConfigRollbackRequest { release, note, in_steps, stages } = write.body;
+
+    // Steps cannot be staged, since each would have to wait for the rollout of the one before it.
     let stages = rollouts::check_stages(stages)?;
     if in_steps && !stages.is_empty() {
         return Err(no_stages(
@@ -312,28 +359,32 @@ pub(crate) async fn rollback(
         ));
     }
     unconditional(&write.precondition, "GET …/compare shows what would change")?;
+
     let past = with_history(&write.http, &write.state).await?;
-    let namespace = namespace_ref.id;
-    let record = namespace_ref.record;
-    let (edits, more) = blocking(move || rollback_edits(&past, namespace, &record, release)).await?;
-    if more && !in_steps {
+    let NamespaceRef { id: namespace, record, .. } = namespace_ref;
+    let RollbackEdits { edits, is_partial } =
+        blocking(move || rollback_edits(&past, namespace, &record, release)).await?;
+    if is_partial && !in_steps {
         return Err(too_many_changes(release));
     }
-    let note = if note.is_empty() { format!("back to release {release}") } else { note };
-    let note = Arc::from(if more { format!("{note} (partial)") } else { note });
-    // Where changes are reviewed, a rollback needs a review too. Otherwise it takes effect at once unless stages are
-    // given; steps cannot be staged, since the next one would have to wait.
-    match write.state.config.policy(namespace).direct {
-        true => Ok(ConfigCommand::WriteInStages { namespace, edits, note, stages }),
-        false if !stages.is_empty() => {
-            Err(no_stages("this namespace requires reviews: set the stages when you publish the draft"))
-        }
-        false if edits.is_empty() => {
-            let detail = format!("no differences from release {release}: there is nothing to review");
-            Err(refused(Code::Conflict, detail))
-        }
-        false => Ok(ConfigCommand::Draft { namespace, title: note, edits }),
+
+    let mut note = if note.is_empty() { format!("back to release {release}") } else { note };
+    if is_partial {
+        note.push_str(" (partial)");
     }
+    if write.state.config.policy(namespace).direct {
+        return Ok(ConfigCommand::WriteInStages { namespace, edits, note: note.into(), stages });
+    }
+
+    // Where changes are reviewed, a rollback needs a review too.
+    if !stages.is_empty() {
+        return Err(no_stages("this namespace requires reviews: set the stages when you publish the draft"));
+    }
+    if edits.is_empty() {
+        let detail = format!("no differences from release {release}: there is nothing to review");
+        return Err(refused(Code::Conflict, detail));
+    }
+    Ok(ConfigCommand::Draft { namespace, title: note.into(), edits })
 }
 
 fn no_stages(why: &str) -> ApiError {
@@ -350,59 +401,101 @@ fn too_many_changes(release: u32) -> ApiError {
     Problem::new(Code::TooMany, detail).with_hint(hint).into()
 }
 
-/// The edits that restore a release, in order of keys and up to the size of one write, and whether there are more.
-/// Each expects the current version, so that concurrent writes are not lost. Blocks.
+/// The edits of one rollback, in the order of their keys.
+struct RollbackEdits {
+    edits: Vec<Edit>,
+    /// More edits are needed than fit into one write.
+    is_partial: bool,
+}
+
+/// A key that was written after the release to which a rollback goes.
+struct RewrittenKey<'a> {
+    key: &'a ConfigKey,
+    current: &'a Entry,
+    /// Its version in that release; none if it had none yet.
+    old_version: Option<view::VersionRow>,
+}
+
+/// Makes the edits that restore a release, up to the size of one write. Each expects the current version of its key, so
+/// that concurrent writes are not lost. This blocks, because old values are read from the log.
 fn rollback_edits(
     past: &History,
     id: NamespaceId,
-    now: &Namespace,
+    namespace: &Namespace,
     release: u32,
-) -> Result<(Vec<Edit>, bool)> {
+) -> Result<RollbackEdits> {
     let own = history(past, id)?;
-    release_index(own, release)?;
-    let then = |key: &ConfigKey| own.version_at(key, release).copied();
-    let moved = now.entries.iter().filter_map(|(key, entry)| {
-        let then = then(key);
-        let is_moved =
-            then.map_or(entry.held != EntryContent::Inherited, |then| then.version != entry.version);
-        is_moved.then_some((key, entry, then))
+    check_release_exists(own, release)?;
+
+    let rewritten = namespace.entries.iter().filter_map(|(key, current)| {
+        let old_version = own.version_at(key, release).copied();
+        let is_rewritten = match old_version {
+            Some(old) => old.version != current.version,
+            None => current.held != EntryContent::Inherited,
+        };
+        is_rewritten.then_some(RewrittenKey { key, current, old_version })
     });
-    let mut moved = moved.peekable();
+    let mut rewritten = rewritten.peekable();
+
+    // A rewritten key may have its old value again and need no edit, so one write may take several batches to fill.
     let mut edits = Vec::new();
     let mut bytes = 0;
-    while moved.peek().is_some() {
-        // Deleted and rewritten values may be equal, so more may be read than written.
-        let mut read = 0;
-        let some: Vec<_> = std::iter::from_fn(|| {
-            let next = moved.next_if(|_| read < limits::CONFIG_CHANGE_BYTES as u64)?;
-            read += next.2.as_ref().map_or(0, size);
-            Some(next)
-        })
-        .take(limits::CONFIG_KEYS_PER_WRITE_MAX)
-        .collect();
-        let versions = some
-            .iter()
-            .filter_map(|(key, _, then)| Some(Version { key: (*key).clone(), from: id, row: (*then)? }));
-        let mut older = past.read(versions.collect()).map_err(unreadable)?.into_iter();
-        for (key, entry, then) in some {
-            let old_value =
-                then.and_then(|_| older.next()).map_or(EntryContent::Inherited, |found| found.entry.held);
-            if old_value == entry.held {
+    while rewritten.peek().is_some() {
+        let batch = next_batch(&mut rewritten);
+        let old_contents = read_old_contents(past, id, &batch)?;
+
+        for (RewrittenKey { key, current, .. }, old_content) in batch.into_iter().zip(old_contents) {
+            if old_content == current.held {
                 continue;
             }
-            let put = match old_value {
-                EntryContent::Value(value) => Put::Set(value),
+            let put = match old_content {
+                EntryContent::Value(value) => {
+                    bytes += value.size();
+                    Put::Set(value)
+                }
                 EntryContent::Deleted => Put::Delete,
                 EntryContent::Inherited => Put::Inherit,
             };
-            let expect = Some(Expect::Version(entry.version));
-            bytes += if let Put::Set(value) = &put { value.size() } else { 0 };
-            if edits.len() == limits::CONFIG_KEYS_PER_WRITE_MAX || bytes > limits::CONFIG_CHANGE_BYTES as u64
-            {
-                return Ok((edits, true));
+
+            let is_full = edits.len() == limits::CONFIG_KEYS_PER_WRITE_MAX
+                || bytes > limits::CONFIG_CHANGE_BYTES as u64;
+            if is_full {
+                return Ok(RollbackEdits { edits, is_partial: true });
             }
-            edits.push(Edit { key: key.clone(), put, expect });
+            edits.push(Edit { key: key.clone(), put, expect: Some(Expect::Version(current.version)) });
         }
     }
-    Ok((edits, false))
+    Ok(RollbackEdits { edits, is_partial: false })
+}
+
+/// Takes as many keys as one write could hold, by their number and by the size of their old values.
+fn next_batch<'a>(keys: &mut Peekable<impl Iterator<Item = RewrittenKey<'a>>>) -> Vec<RewrittenKey<'a>> {
+    let mut batch = Vec::new();
+    let mut bytes = 0;
+    while batch.len() < limits::CONFIG_KEYS_PER_WRITE_MAX && bytes < limits::CONFIG_CHANGE_BYTES as u64 {
+        let Some(key) = keys.next() else { break };
+        bytes += size(key.old_version);
+        batch.push(key);
+    }
+    batch
+}
+
+/// Reads what each key held in the old release. A key that had no version there was inherited.
+fn read_old_contents(
+    past: &History,
+    id: NamespaceId,
+    keys: &[RewrittenKey<'_>],
+) -> Result<Vec<EntryContent>> {
+    let mut versions = Vec::new();
+    for RewrittenKey { key, old_version, .. } in keys {
+        versions.extend(old_version.map(|row| Version { key: (*key).clone(), from: id, row }));
+    }
+
+    let mut values = past.read(versions).map_err(unreadable)?.into_iter();
+    let mut contents = Vec::new();
+    for key in keys {
+        let value = if key.old_version.is_some() { values.next() } else { None };
+        contents.push(value.map_or(EntryContent::Inherited, |value| value.entry.held));
+    }
+    Ok(contents)
 }

@@ -5,13 +5,13 @@ use crate::{
     namespace_requests::{NamespaceRef, expected_change, unconditional},
     watch::as_client,
 };
-use axum::extract::State;
+use axum::extract;
 use holdfast_api::{
     ClientHeard, ClientHeartbeat, ClientRow, Code, Page, Problem, RolloutAct, RolloutAnswer, RolloutRequest,
     RolloutRow, StageRow, StagedWriteRequest, StagesRequest,
 };
 use holdfast_domain::{
-    State as Decided,
+    State,
     config::{ConfigCommand, RolloutStep},
     plan::{ClientReport, ClientReports},
     state::{Reader, Rollout},
@@ -31,13 +31,15 @@ pub(crate) async fn show(read: Read, namespace_ref: NamespaceRef) -> Result<Roll
     Ok(RolloutAnswer { stages: read.state.config.policy(namespace_ref.id).stages, rollout })
 }
 
-fn row(state: &Decided, rollout: &Rollout) -> RolloutRow {
+fn row(state: &State, rollout: &Rollout) -> RolloutRow {
     let stages = rollout.stages.as_slice().iter().map(|stage| StageRow {
         clients: stage.clients.iter().cloned().collect(),
         percent: stage.percent,
         bake: stage.bake,
     });
-    let bake = rollout.now().and_then(|stage| stage.bake).filter(|_| rollout.paused.is_none());
+
+    // A paused rollout has no time for its next stage.
+    let bake = if rollout.paused.is_some() { None } else { rollout.now().and_then(|stage| stage.bake) };
     RolloutRow {
         release: rollout.release,
         older: rollout.older.0,
@@ -94,9 +96,10 @@ pub(crate) async fn write(
 /// Refuses numbers as client names: `10` without `%` would match no client, and then the release would go to all
 /// clients.
 pub(crate) fn check_stages(stages: Stages) -> Result<Stages> {
-    let is_number = |client: &&ClientId| client.as_str().bytes().all(|byte| byte.is_ascii_digit());
-    let number = stages.as_slice().iter().flat_map(|stage| &stage.clients).find(is_number).cloned();
+    let mut clients = stages.as_slice().iter().flat_map(|stage| &stage.clients);
+    let number = clients.find(|client| client.as_str().bytes().all(|byte| byte.is_ascii_digit())).cloned();
     let Some(number) = number else { return Ok(stages) };
+
     let detail = format!("invalid client name {number} in the stages: it must not be a number");
     let problem = Problem::new(Code::InvalidRequest, detail).with_path("stages");
     Err(problem.with_hint("write a percentage as 10%").into())
@@ -115,7 +118,7 @@ pub(crate) async fn stages(
 
 /// `POST …/clients`: a heartbeat, kept in the leader's memory only.
 pub(crate) async fn report(
-    State(http): State<Http>,
+    extract::State(http): extract::State<Http>,
     caller: Caller,
     path: PathParams,
     request: RawRequest,
@@ -126,7 +129,7 @@ pub(crate) async fn report(
 
 /// `POST /v1/node/config/{org}/{namespace}`: a node is a client with its own name.
 pub(crate) async fn report_of_node(
-    State(http): State<Http>,
+    extract::State(http): extract::State<Http>,
     caller: Caller,
     Path((org, path)): Path<(Name, NamespacePath)>,
     request: RawRequest,
@@ -134,8 +137,7 @@ pub(crate) async fn report_of_node(
     let report: ClientHeartbeat = request.json()?;
     let state = http.core.state();
     let (org, client) = as_client(&state, &caller, &org, &path)?;
-    let found = state.config.at(org, &path);
-    let (id, _) = found.ok_or_else(|| missing(format_args!("namespace {path}")))?;
+    let (id, _) = state.config.at(org, &path).ok_or_else(|| missing(format_args!("namespace {path}")))?;
     record(&http, &caller, id, ClientHeartbeat { client, ..report })
 }
 
@@ -151,12 +153,16 @@ fn record(
         let detail = format!("the error message is longer than {} bytes", limits::CONFIG_CLIENT_ERROR_BYTES);
         return Err(Problem::new(Code::InvalidRequest, detail).with_path("trouble").into());
     }
+
     let (wanted, _) = state.config.seen(id, Reader::Client(client.as_str())).release();
     let by = caller.actor();
     let now = http.core.heartbeat_time();
     let report = ClientReport { by, since: now, at: now, event, release, trouble, stays };
-    let noted = http.core.heartbeats().clients().record(id, client.clone(), report);
-    noted.map_err(|why| not_recorded(&client, why))?;
+    http.core
+        .heartbeats()
+        .clients()
+        .record(id, client.clone(), report)
+        .map_err(|why| not_recorded(&client, why))?;
     Ok(Versioned::new(state.head, ClientHeard { release: wanted }))
 }
 
@@ -192,12 +198,16 @@ fn rows(
     now: holdfast_types::Timestamp,
 ) -> Vec<(String, ClientRow)> {
     let mut rows = Vec::new();
-    let mut waiting = vec![id];
-    while let Some(id) = waiting.pop() {
-        waiting.extend(state.config.children_of(id));
-        let is_in_scope = caller.reaches(state, state.namespace_scope(id));
-        let Some(namespace) = state.config.namespaces.get(&id).filter(|_| is_in_scope) else { continue };
-        for (client, heartbeat) in fleet.reports.get(&id).into_iter().flatten() {
+    let mut pending = vec![id];
+    while let Some(id) = pending.pop() {
+        pending.extend(state.config.children_of(id));
+        if !caller.reaches(state, state.namespace_scope(id)) {
+            continue;
+        }
+        let Some(namespace) = state.config.namespaces.get(&id) else { continue };
+        let Some(reports) = fleet.reports.get(&id) else { continue };
+
+        for (client, heartbeat) in reports {
             let (wanted, _) = state.config.seen(id, Reader::Client(client.as_str())).release();
             let row = ClientRow {
                 client: client.clone(),
@@ -211,6 +221,7 @@ fn rows(
             rows.push((format!("{} {client}", namespace.path), row));
         }
     }
-    rows.sort_by(|(one, _), (other, _)| one.cmp(other));
+
+    rows.sort_by(|(left, _), (right, _)| left.cmp(right));
     rows
 }

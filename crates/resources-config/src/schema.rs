@@ -7,7 +7,7 @@ use crate::{
 };
 use holdfast_api::{Code, SchemaAnswer, SchemaRequest, exact_json};
 use holdfast_domain::{
-    Command, Content, State as Decided,
+    Command, Content, State,
     config::{ConfigCommand, ConfigRefusal, Schema},
     state::Namespace,
 };
@@ -42,42 +42,48 @@ pub(crate) async fn set(
         let detail = format!("the schema cannot be stored exactly: {}", exact_json::LOST);
         return Err(refused(Code::InvalidSchema, detail));
     }
-    // The explanation is of this version. It is compared again when the command is decided.
-    let expect = expected_change(&write.precondition);
-    let text: Option<Arc<str>> = (schema != Json::Null).then(|| schema.to_string().into());
-    let parsed = match &text {
+
+    // Without a schema of its own, the namespace's values must satisfy the inherited one.
+    let text: Option<Arc<str>> = if schema.is_null() { None } else { Some(schema.to_string().into()) };
+    let effective = match &text {
         Some(text) => Schema::parse(text).map(Some),
         None => Ok(inherited(state, &namespace_ref.record)),
     };
-    let violations = match &parsed {
+    let violations = match &effective {
         Ok(Some(schema)) => Content::of_schema(state, namespace_ref.id, schema),
         Ok(None) | Err(_) => Content::default(),
     };
-    let explained = match parsed {
-        Ok(_) => Ok(explained(&namespace_ref.record.path, &violations)),
+    let preview = match effective {
+        Ok(_) => Ok(preview_schema(&namespace_ref.record.path, &violations)),
         Err(fault) => Err(submission::would_be_refused(&ConfigRefusal::from(fault).into())),
     };
+
     // Without a confirmation the command is decided as it is, and the refusal lists what the schema would break.
-    let confirm = if violations.iter().next().is_none() { Confirm::Never } else { Confirm::IfRequested };
+    let has_violations = violations.iter().next().is_some();
+    let confirm = if has_violations { Confirm::IfRequested } else { Confirm::Never };
+
+    // The version of the namespace that the client expects is compared again when the command is decided.
+    let expect = expected_change(&write.precondition);
     let namespace = namespace_ref.id;
     let name = format!("namespaces set-schema {}", namespace_ref.record.path);
-    let command = move |confirmed: Option<_>| {
+    Ok(GuardedAction::with(confirm, name, preview, move |confirmed: Option<_>| {
         let forced = confirmed.map(|confirmed| (violations, confirmed));
         Command::Config(ConfigCommand::SetSchema { namespace, schema: text, expect, forced })
-    };
-    Ok(GuardedAction::with(confirm, name, explained, command))
+    }))
 }
 
-/// The schema that applies when the namespace's own is removed.
-fn inherited(state: &Decided, namespace: &Namespace) -> Option<Schema> {
-    let above = namespace.parent.filter(|_| namespace.schema.is_some())?;
-    Some(state.config.schema(above)?.1.clone())
+/// The schema that applies when the namespace's own is removed; none if it has no schema to remove.
+fn inherited(state: &State, namespace: &Namespace) -> Option<Schema> {
+    let parent = namespace.parent?;
+    let (_, schema) = state.config.schema(parent)?;
+    if namespace.schema.is_some() { Some(schema.clone()) } else { None }
 }
 
-fn explained(path: &NamespacePath, violations: &Content) -> ActionPreview {
-    let broken = violations.iter().map(|(location, why)| format!("{location} violates it: {why}"));
+fn preview_schema(path: &NamespacePath, violations: &Content) -> ActionPreview {
+    let mut will = vec![format!("From now on {path} enforces this schema.")];
+    will.extend(violations.iter().map(|(location, why)| format!("{location} violates it: {why}")));
     ActionPreview {
-        will: std::iter::once(format!("From now on {path} enforces this schema.")).chain(broken).collect(),
+        will,
         touches: vec![format!(
             "This affects {path} and the namespaces that inherit its schema. No value changes."
         )],

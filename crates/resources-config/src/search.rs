@@ -2,7 +2,7 @@
 
 use crate::{namespace_requests::no_cursor, value_filter::ValueFilter, values::PageBuilder};
 use holdfast_api::{Page, SearchQuery, ValueRow, ValuesQuery};
-use holdfast_domain::{State as Decided, state::Reader};
+use holdfast_domain::{State, state::Reader};
 use holdfast_server_http::{Caller, Read, Result};
 use holdfast_server_services::config_to_api::row;
 use holdfast_types::{ConfigKey, NamespacePath, OrgId};
@@ -15,33 +15,39 @@ pub(crate) async fn find(read: Read<SearchQuery>, org: OrgId) -> Result<Page<Val
 
 /// A page of matches, sorted by namespace and key, with the same limits as a page of one namespace. The cursor is the
 /// last searched position, like `shop/prod db/pool`.
-fn search_values(state: &Decided, caller: &Caller, org: OrgId, query: SearchQuery) -> Result<Page<ValueRow>> {
+fn search_values(state: &State, caller: &Caller, org: OrgId, query: SearchQuery) -> Result<Page<ValueRow>> {
     let SearchQuery { cursor, limit, search, tag, at_least: _ } = query;
-    let last =
-        cursor.as_deref().map(|cursor| parse_cursor(cursor).ok_or_else(|| no_cursor(cursor))).transpose()?;
-    let query = ValuesQuery { search, tag, ..ValuesQuery::default() };
-    let wanted = ValueFilter::of(&query)?;
+    let resume_after = match &cursor {
+        Some(cursor) => Some(parse_cursor(cursor).ok_or_else(|| no_cursor(cursor))?),
+        None => None,
+    };
+    let values_query = ValuesQuery { search, tag, ..ValuesQuery::default() };
+    let wanted = ValueFilter::of(&values_query)?;
+
     let mut page = PageBuilder::up_to(limit);
     let mut last_scanned = None;
-    let is_left = |path: &NamespacePath| last.as_ref().is_none_or(|(last, _)| path >= last);
-    for ((_, path), id) in state.config.paths.iter().filter(|((of, path), _)| *of == org && is_left(path)) {
-        let namespace =
-            state.config.namespaces.get(id).filter(|_| caller.reaches(state, state.namespace_scope(*id)));
-        let Some(namespace) = namespace else { continue };
-        let after = match &last {
-            Some((at, key)) if at == path => Bound::Excluded(key.as_str()),
+    for ((_, path), id) in state.config.paths.iter().filter(|((owner, _), _)| *owner == org) {
+        let after = match &resume_after {
+            Some((last_path, _)) if path < last_path => continue,
+            Some((last_path, last_key)) if path == last_path => Bound::Excluded(last_key.as_str()),
             _ => Bound::Unbounded,
         };
-        // Without staged releases.
-        let seen = state.config.seen(*id, Reader::Anonymous);
+        if !caller.reaches(state, state.namespace_scope(*id)) {
+            continue;
+        }
+        let Some(namespace) = state.config.namespaces.get(id) else { continue };
+
+        // The search sees what all clients have, and so nothing of a release that is still being rolled out.
+        let view = state.config.seen(*id, Reader::Anonymous);
         for (key, _) in namespace.entries.range::<_, str>((after, Bound::Unbounded)) {
             if page.is_full() {
                 let next = last_scanned.map(|(path, key)| format!("{path} {key}"));
                 return Ok(Page { rows: page.rows, next });
             }
+
             last_scanned = Some((path, key));
             page.skip();
-            if let Some((from, entry)) = seen.effective(key)
+            if let Some((from, entry)) = view.effective(key)
                 && from == *id
                 && let Some(value) = entry.value()
             {

@@ -16,15 +16,15 @@ pub struct ValueFilter<'q> {
 
 impl<'q> ValueFilter<'q> {
     pub fn of(query: &'q ValuesQuery) -> Result<Self> {
-        let tag = query.tag.as_ref().map(|tag| tag.parse()).transpose();
-        let after = query.cursor.as_ref().map(|cursor| cursor.parse().map_err(|_| no_cursor(cursor)));
+        let tag = query.tag.as_ref().map(|tag| tag.parse::<Name>()).transpose();
+        let tag = tag.map_err(|error| refused(Code::InvalidRequest, error.to_string()))?;
+        let after =
+            query.cursor.as_ref().map(|text| text.parse().map_err(|_| no_cursor(text))).transpose()?;
         Ok(Self {
-            tag: tag.map_err(|error: holdfast_types::ParseError| {
-                refused(Code::InvalidRequest, error.to_string())
-            })?,
+            tag,
             search: query.search.as_ref().map(|text| text.to_lowercase()),
             prefix: query.prefix.as_deref().unwrap_or_default(),
-            after: after.transpose()?,
+            after,
         })
     }
 
@@ -36,10 +36,9 @@ impl<'q> ValueFilter<'q> {
 
 /// Whether a lower-case text occurs in the readable parts of a value.
 fn is_in(text: &str, key: &ConfigKey, value: &Value) -> bool {
-    let has = |of: &str| of.to_lowercase().contains(text);
-    let readable = match value.kind {
-        ValueKind::Binary | ValueKind::Secret => None,
-        _ => std::str::from_utf8(value.bytes.as_bytes()).ok(),
+    let content = match value.kind {
+        ValueKind::Binary | ValueKind::Secret => "",
+        _ => std::str::from_utf8(value.bytes.as_bytes()).unwrap_or_default(),
     };
-    has(key.as_str()) || has(&value.description) || readable.is_some_and(has)
+    [key.as_str(), &value.description, content].iter().any(|part| part.to_lowercase().contains(text))
 }

@@ -9,7 +9,7 @@ use crate::{
     value_filter::ValueFilter,
 };
 use axum::{
-    extract::State,
+    extract,
     http::{HeaderMap, HeaderValue, header},
     response::{IntoResponse, Response},
 };
@@ -18,20 +18,20 @@ use holdfast_api::{
     ValueWriteQuery, ValuesQuery, WriteRequest,
 };
 use holdfast_domain::{
-    State as Decided,
+    State,
     config::{ConfigCommand, Edit, Put, Value, control_character},
     state::{Entry, Layer, Reader, ReaderView},
 };
 use holdfast_formats::{Format, without_line_end};
 use holdfast_server_http::{
-    Caller, FromPath as _, Http, Path, PathParams, Query, RawRequest, Read, Result, Versioned, Write,
-    missing, read, write,
+    ApiError, Caller, FromPath as _, Http, Path, PathParams, Query, RawRequest, Read, Result, Versioned,
+    Write, missing, read, write,
 };
 use holdfast_server_services::{
     config_history::CONFIG_PAGE_BYTES,
     config_to_api::{row, row_of},
 };
-use holdfast_types::{ClientId, ConfigKey, EventId, NamespaceId, ValueKind, hex, limits};
+use holdfast_types::{ClientId, ConfigKey, EventId, NamespaceId, NamespacePath, ValueKind, hex, limits};
 use sha2::{Digest as _, Sha256};
 use std::sync::Arc;
 
@@ -67,35 +67,41 @@ const FORMS: [Representation<Form>; 5] = [
 
 /// `GET …/values`
 pub(crate) async fn list(
-    State(http): State<Http>,
+    extract::State(http): extract::State<Http>,
     caller: Caller,
-    Path((org, namespace)): Path<(String, String)>,
+    Path((org_name, namespace)): Path<(String, String)>,
     Query(query): Query<ValuesQuery>,
     headers: HeaderMap,
 ) -> Result<Response> {
-    let org = caller.org(&http.core.state(), &org)?;
+    let org = caller.org(&http.core.state(), &org_name)?;
     let (form, media) = negotiate(&FORMS, query.format.as_deref(), &headers)?;
+
+    // Earlier values come from the history, which must first catch up with the state.
     let is_past = query.release.is_some() || query.event.is_some();
     let at_least = if is_past { newest(&http, query.at_least.max(query.event)) } else { query.at_least };
     let state = read::fresh(&http, at_least).await?;
     let namespace_ref = find_namespace(&state, org, &namespace)?;
-    if let Some(then) = PastValues::of(&http, &namespace_ref, &query)? {
+    if let Some(past) = PastValues::of(&http, &namespace_ref, &query)? {
         return Ok(match form {
-            Form::Rows => with_vary(Versioned::new(state.head, then.page(query).await?)),
+            Form::Rows => with_vary(Versioned::new(state.head, past.page(query).await?)),
             Form::Document(format) => {
-                with_vary(plain(state.head, media, then.document(query, format).await?.into_bytes()))
+                let text = past.document(query, format).await?;
+                with_vary(plain(state.head, media, text.into_bytes()))
             }
         });
     }
-    let seen = state.config.seen(namespace_ref.id, Reader::from(query.client.as_ref().map(ClientId::as_str)));
-    let tag = tag_of(&seen, media);
+
+    let reader = Reader::from(query.client.as_ref().map(ClientId::as_str));
+    let view = state.config.seen(namespace_ref.id, reader);
+    let tag = tag_of(&view, media);
     if let Some(response) = not_modified(&headers, state.head, &tag) {
         return Ok(response);
     }
+
     match form {
-        Form::Rows => Ok(with_etag(&tag, Versioned::new(state.head, page(&state, &seen, &query)?))),
+        Form::Rows => Ok(with_etag(&tag, Versioned::new(state.head, page(&state, &view, &query)?))),
         Form::Document(format) => {
-            let text = document(&seen, &query, format)?;
+            let text = document(&view, &query, format)?;
             Ok(with_etag(&tag, plain(state.head, media, text.into_bytes())))
         }
     }
@@ -173,11 +179,12 @@ impl PageBuilder {
 }
 
 /// A page of rows.
-fn page(state: &Decided, seen: &ReaderView<'_>, query: &ValuesQuery) -> Result<Page<ValueRow>> {
+fn page(state: &State, seen: &ReaderView<'_>, query: &ValuesQuery) -> Result<Page<ValueRow>> {
     let filter = ValueFilter::of(query)?;
     let mut page = PageBuilder::up_to(query.limit);
     let mut last = None;
     let mut has_more = false;
+
     seen.effective_after(filter.prefix, filter.after.as_ref(), |key, from, entry| {
         if page.is_full() {
             has_more = true;
@@ -192,7 +199,9 @@ fn page(state: &Decided, seen: &ReaderView<'_>, query: &ValuesQuery) -> Result<P
         });
         true
     });
-    Ok(Page { rows: page.rows, next: last.filter(|_| has_more).map(ToString::to_string) })
+
+    let next = if has_more { last.map(ToString::to_string) } else { None };
+    Ok(Page { rows: page.rows, next })
 }
 
 /// All matching values as one document.
@@ -231,35 +240,29 @@ const fn media(kind: ValueKind) -> &'static [&'static str] {
 
 /// `GET …/values/{key}`
 pub(crate) async fn show(
-    State(http): State<Http>,
+    extract::State(http): extract::State<Http>,
     caller: Caller,
-    Path((org, namespace, name)): Path<(String, String, String)>,
+    Path((org_name, namespace, name)): Path<(String, String, String)>,
     Query(query): Query<ValueQuery>,
     headers: HeaderMap,
 ) -> Result<Response> {
-    let org = caller.org(&http.core.state(), &org)?;
+    let org = caller.org(&http.core.state(), &org_name)?;
+
+    // An earlier value comes from the history, which must first catch up with the state.
     let is_past = query.version.is_some() || query.event.is_some();
     let at_least = if is_past { newest(&http, query.at_least.max(query.event)) } else { query.at_least };
     let state = read::fresh(&http, at_least).await?;
     let namespace_ref = find_namespace(&state, org, &namespace)?;
     let key = key(&name)?;
-    let not_found = || missing(format_args!("key {key} of {namespace}"));
-    let old = if is_past {
-        Some(releases::value(&http, namespace_ref.id, &key, &query).await?.ok_or_else(not_found)?)
+
+    let stored = if is_past {
+        releases::value(&http, namespace_ref.id, &key, &query).await?
     } else {
-        None
+        current_value(&state, namespace_ref.id, &key, &query)
     };
-    let (from, entry) = match &old {
-        Some((from, entry)) => (from, entry),
-        None => {
-            let seen = state
-                .config
-                .seen(namespace_ref.id, Reader::from(query.client.as_ref().map(ClientId::as_str)));
-            let (from, entry) = seen.effective(&key).ok_or_else(not_found)?;
-            (&state.config.namespaces.get(&from).ok_or_else(not_found)?.path, entry)
-        }
-    };
-    let value = entry.value().ok_or_else(not_found)?;
+    let (from, entry) = stored.ok_or_else(|| no_key(&key, &namespace))?;
+    let value = entry.value().ok_or_else(|| no_key(&key, &namespace))?;
+
     let offers = [
         Representation { form: ValueForm::Row, name: "row", media: &["application/json"] },
         Representation { form: ValueForm::Raw, name: "raw", media: media(value.kind) },
@@ -269,6 +272,7 @@ pub(crate) async fn show(
     if let Some(response) = not_modified(&headers, state.head, &tag) {
         return Ok(response);
     }
+
     match form {
         ValueForm::Raw if value.kind == ValueKind::Secret => {
             let problem = Problem::new(Code::Forbidden, format!("{key} is a secret, and is not shown"));
@@ -276,10 +280,27 @@ pub(crate) async fn show(
         }
         ValueForm::Raw => Ok(with_etag(&tag, plain(state.head, media, value.bytes.as_bytes().to_vec()))),
         ValueForm::Row => {
-            let row = row_of(from, &key, entry).ok_or_else(not_found)?;
+            let row = row_of(&from, &key, &entry).ok_or_else(|| no_key(&key, &namespace))?;
             Ok(with_etag(&tag, Versioned::new(state.head, row)))
         }
     }
+}
+
+/// The effective value of a key for the client of a query, and the namespace that sets it.
+fn current_value(
+    state: &State,
+    id: NamespaceId,
+    key: &ConfigKey,
+    query: &ValueQuery,
+) -> Option<(NamespacePath, Entry)> {
+    let reader = Reader::from(query.client.as_ref().map(ClientId::as_str));
+    let (from, entry) = state.config.seen(id, reader).effective(key)?;
+    let path = state.config.namespaces.get(&from)?.path.clone();
+    Some((path, entry.clone()))
+}
+
+fn no_key(key: &ConfigKey, namespace: &str) -> ApiError {
+    missing(format_args!("key {key} of {namespace}"))
 }
 
 /// `POST …/values`
@@ -292,7 +313,7 @@ pub(crate) async fn write(write: Write<WriteRequest>, namespace_ref: NamespaceRe
 
 /// `PUT …/values/{key}`
 pub(crate) async fn put(
-    State(http): State<Http>,
+    extract::State(http): extract::State<Http>,
     caller: Caller,
     path: PathParams,
     Query(query): Query<ValueWriteQuery>,
@@ -302,6 +323,7 @@ pub(crate) async fn put(
         let state = http.core.state();
         let namespace_ref = NamespaceRef::find(&state, &caller, &path)?;
         let key = key(&path["key"])?;
+
         let entry = namespace_ref.record.entries.get(&key);
         let before = entry.and_then(Entry::value).map(Arc::as_ref);
         let was_secret = state.config.is_secret(namespace_ref.id, &key);
@@ -313,6 +335,7 @@ pub(crate) async fn put(
         } else {
             from_api::value(&request.json::<ValueBody>()?, before, was_secret)
         };
+
         let put = Put::Set(Arc::new(value.map_err(|why| invalid_value(key.clone(), why))?));
         let expect = submission.precondition.expected().or_else(|| from_api::expect_unchanged(entry, &put));
         let edits = vec![Edit { key, put, expect }];
@@ -338,7 +361,7 @@ fn guess_kind(is_bytes: bool, body: &[u8]) -> ValueKind {
 
 /// `DELETE …/values/{key}`
 pub(crate) async fn delete(
-    State(http): State<Http>,
+    extract::State(http): extract::State<Http>,
     caller: Caller,
     path: PathParams,
     Query(query): Query<ValueWriteQuery>,
@@ -361,7 +384,7 @@ pub(crate) async fn explain(read: Read<ExplainQuery>, namespace_ref: NamespaceRe
     let seen = state.config.seen(namespace_ref.id, Reader::from(client));
     let rows = seen.layers(&key).into_iter().filter_map(|(id, layer)| {
         let mut row = layer_row(state, &key, id, layer)?;
-        // Of a namespace that the caller may not read, only what is inherited shows.
+        // Of a namespace that the caller may not read, only a value that is inherited from it is shown.
         if row.effect != LayerEffect::Holds && !read.caller.reaches(state, state.namespace_scope(id)) {
             row.value = None;
         }
@@ -370,7 +393,7 @@ pub(crate) async fn explain(read: Read<ExplainQuery>, namespace_ref: NamespaceRe
     Ok(Page { rows: rows.collect(), next: None })
 }
 
-fn layer_row(state: &Decided, key: &ConfigKey, id: NamespaceId, layer: Layer<'_>) -> Option<LayerRow> {
+fn layer_row(state: &State, key: &ConfigKey, id: NamespaceId, layer: Layer<'_>) -> Option<LayerRow> {
     let (effect, entry) = match layer {
         Layer::Holds(entry) => (LayerEffect::Holds, Some(entry)),
         Layer::Shadowed(entry) => (LayerEffect::Shadowed, Some(entry)),

@@ -8,7 +8,7 @@
 
 use axum::{
     body::Body,
-    extract::State,
+    extract,
     http::{HeaderMap, HeaderValue, header},
     response::{IntoResponse, Response},
 };
@@ -16,7 +16,7 @@ use bytes::Bytes;
 use futures_util::{Stream, StreamExt, stream};
 use holdfast_api::{Code, Problem, WatchQuery, routes};
 use holdfast_domain::{
-    State as Decided, node_plans,
+    State, node_plans,
     view::{Configs, View as _},
 };
 use holdfast_server_http::{
@@ -31,7 +31,7 @@ use tokio::time::{Instant, Interval, MissedTickBehavior};
 
 /// `GET …/config/{namespace}/watch`
 pub(crate) async fn watch(
-    State(http): State<Http>,
+    extract::State(http): extract::State<Http>,
     caller: Caller,
     stopping: Stopping,
     Path((org, path)): Path<(String, NamespacePath)>,
@@ -44,7 +44,7 @@ pub(crate) async fn watch(
 
 /// `GET /v1/node/config/{org}/{namespace}`: for a node while its plan contains the namespace.
 pub(crate) async fn of_node(
-    State(http): State<Http>,
+    extract::State(http): extract::State<Http>,
     caller: Caller,
     stopping: Stopping,
     Path((org, path)): Path<(Name, NamespacePath)>,
@@ -58,17 +58,22 @@ pub(crate) async fn of_node(
 
 /// The org of a namespace in a node's plan, and the node's client name.
 pub(crate) fn as_client(
-    state: &Decided,
+    state: &State,
     caller: &Caller,
     org: &Name,
     path: &NamespacePath,
 ) -> Result<(OrgId, ClientId)> {
     let node = caller.node()?;
+
     // Unknown and unused namespaces get the same error.
-    let found = state.org_names.get(org).copied();
-    let named = found.filter(|org| node_plans::names_config(state, node, *org, path));
-    let client = state.nodes.get(&node).and_then(|found| found.name.as_str().parse().ok());
-    named.zip(client).ok_or_else(|| not_named(path))
+    if let Some(&org_id) = state.org_names.get(org)
+        && node_plans::names_config(state, node, org_id, path)
+        && let Some(record) = state.nodes.get(&node)
+        && let Ok(client) = record.name.as_str().parse()
+    {
+        return Ok((org_id, client));
+    }
+    Err(not_named(path))
 }
 
 /// The namespace to watch, with the query and headers of the request.
@@ -79,27 +84,34 @@ struct WatchRequest {
     headers: HeaderMap,
 }
 
+/// Starts a watch after the last change that its client has, and answers with a stream of events or with one page.
 async fn serve(http: Http, caller: Caller, stopping: Stopping, request: WatchRequest) -> Result<Response> {
     let WatchRequest { org, path, query, headers } = request;
-    let last = last(&headers, &query)?;
+
     // The requested event must be in the state, and the state's events in the view.
-    let position = start_position(&http, last).await?;
+    let last_change = last_change(&headers, &query)?;
+    let mut position = start_position(&http, last_change).await?;
     let state = read::fresh(&http, Some(http.core.state().head)).await?;
-    let found = state.config.at(org, &path);
-    let (namespace, _) = found.ok_or_else(|| missing(format_args!("namespace {path}")))?;
-    let (created, broken) = http.core.with_views(|views| {
+    let (namespace, _) =
+        state.config.at(org, &path).ok_or_else(|| missing(format_args!("namespace {path}")))?;
+
+    let (created, is_quarantined) = http.core.with_views(|views| {
         let created = views.config().namespaces.get(&namespace).map(|row| row.created.event);
         (created, views.quarantined(Configs::NAME).is_some())
     });
-    if broken {
+    if is_quarantined {
         return Err(view_quarantined());
     }
-    let position = match position {
-        // The namespace was deleted and created again since.
-        Position::After(event) if created.is_none_or(|created| created > event) => Position::Start,
-        other => other,
-    };
-    let share = caller.node().ok().map(|node| http.node_watches.take(node)).transpose()?;
+
+    // A client starts over if the namespace was deleted and created again since its last change.
+    if let Position::After(event) = position
+        && created.is_none_or(|created| created > event)
+    {
+        position = Position::Start;
+    }
+
+    let node = caller.node().ok();
+    let share = node.map(|node| http.node_watches.take(node)).transpose()?;
     let permit = http.watches.take(&state, &caller)?;
     let watch = http.change_feed.watch(
         caller.share_holder(&state),
@@ -108,7 +120,7 @@ async fn serve(http: Http, caller: Caller, stopping: Stopping, request: WatchReq
         query.client.map(|client| client.to_string()),
         position,
     );
-    let of_node = caller.node().ok().map(|node| (node, org, path));
+    let of_node = node.map(|node| (node, org, path));
     let mut reader = WatchReader {
         permissions_version: http.change_feed.permissions_version(),
         http,
@@ -118,6 +130,7 @@ async fn serve(http: Http, caller: Caller, stopping: Stopping, request: WatchReq
         _permit: permit,
         _share: share,
     };
+
     if streams::wants_events(&headers) {
         return Ok(streams::respond(follow(reader, stopping)));
     }
@@ -141,14 +154,15 @@ struct LastChange {
     log: Option<String>,
 }
 
-/// `Last-Event-ID` of a reconnecting client is newer than the query.
-fn last(headers: &HeaderMap, query: &WatchQuery) -> Result<Option<LastChange>> {
+/// Reads the last change that a client has. The `Last-Event-ID` of a reconnecting client is newer than its query.
+fn last_change(headers: &HeaderMap, query: &WatchQuery) -> Result<Option<LastChange>> {
     let Some(value) = headers.get(routes::LAST_EVENT_ID) else {
-        let last = |event| LastChange { event, epoch: query.epoch, log: query.log.clone() };
-        return Ok(query.after.map(last));
+        return Ok(query.after.map(|event| LastChange { event, epoch: query.epoch, log: query.log.clone() }));
     };
-    let id = value.to_str().ok().and_then(|text| read_id(text.trim()));
-    id.map(Some).ok_or_else(|| refused(Code::InvalidRequest, "Last-Event-ID is not a valid watch event id"))
+    match value.to_str().ok().and_then(|text| read_id(text.trim())) {
+        Some(change) => Ok(Some(change)),
+        None => Err(refused(Code::InvalidRequest, "Last-Event-ID is not a valid watch event id")),
+    }
 }
 
 /// Parses `EVENT.EPOCH@CLUSTER` or an event.
@@ -167,10 +181,11 @@ fn read_id(text: &str) -> Option<LastChange> {
 /// The start position, once this member has reached it.
 async fn start_position(http: &Http, last: Option<LastChange>) -> Result<Position> {
     let Some(LastChange { event, epoch, log }) = last else { return Ok(Position::Start) };
-    let is_other = log.as_ref().is_some_and(|log| *log != http.core.cluster_id());
-    if is_other {
+    let is_other_log = log.as_ref().is_some_and(|log| *log != http.core.cluster_id());
+    if is_other_log {
         return Ok(Position::Start);
     }
+
     if is_lost(http, event).await {
         if log.is_some() {
             return Ok(Position::Start);
@@ -180,9 +195,10 @@ async fn start_position(http: &Http, last: Option<LastChange>) -> Result<Positio
         let hint = "also pass `log`, so that the watch restarts if the log has been replaced";
         return Err(Problem::new(Code::EventAhead, detail).with_hint(hint).into());
     }
+
     let state = read::fresh(http, Some(event)).await?;
-    let same = epoch.is_none_or(|epoch| epoch == state.epoch_of(event));
-    Ok(if same { Position::After(event) } else { Position::Start })
+    let is_same_epoch = epoch.is_none_or(|epoch| epoch == state.epoch_of(event));
+    Ok(if is_same_epoch { Position::After(event) } else { Position::Start })
 }
 
 /// Whether a missing event was lost from the log. Only the leader can tell, and a majority must confirm that it still
@@ -215,10 +231,15 @@ impl WatchReader {
     /// changed, and with each ping.
     async fn next(&mut self) -> std::result::Result<Option<Message>, FeedEnded> {
         let Some(message) = self.watch.next().await? else { return Ok(None) };
+
         let version = self.http.change_feed.permissions_version();
-        let changed = std::mem::replace(&mut self.permissions_version, version) != version;
-        let again = changed || self.caller.session.is_some() || self.of_node.is_some();
-        if !again || self.is_permitted() { Ok(Some(message)) } else { Err(FeedEnded) }
+        let must_check =
+            version != self.permissions_version || self.caller.session.is_some() || self.of_node.is_some();
+        self.permissions_version = version;
+        if must_check && !self.is_permitted() {
+            return Err(FeedEnded);
+        }
+        Ok(Some(message))
     }
 
     /// Whether the caller still has permission.
@@ -252,6 +273,7 @@ impl WatchReader {
             if let Some(message) = next.map_err(|FeedEnded| view_quarantined())? {
                 return Ok(Some(message));
             }
+
             let now = Instant::now();
             if !wait || now >= until || stopping.is_stopped() || !self.has_leader_contact() {
                 return Ok(None);
@@ -358,7 +380,10 @@ impl Page {
         let log = serde_json::Value::String(core.cluster_id());
         let begin = if self.count == 0 { "{\"news\":[" } else { "" };
         let age = forwarding::cut_off(&self.reader.http);
-        let age = age.map_or_else(String::new, |age| format!(",\"age_ms\":{}", age.as_ms()));
+        let age = match age {
+            Some(age) => format!(",\"age_ms\":{}", age.as_ms()),
+            None => String::new(),
+        };
         format!("{begin}],\"after\":{after},\"epoch\":{epoch},\"log\":{log}{age}}}").into()
     }
 }

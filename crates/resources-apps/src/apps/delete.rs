@@ -22,24 +22,27 @@ type Environments = Vec<(EnvId, Arc<Environment>)>;
 pub(crate) async fn app(write: Write<ActRequest>, app: AppRef) -> Result<GuardedAction> {
     let state = &write.state;
     let AppRef { id, name, .. } = app;
-    let of_app = state.env_names.iter().filter(|((of, _), _)| *of == id);
-    let envs = of_app.filter_map(|(_, env)| Some((*env, state.envs.get(env)?.clone())));
-    let envs = envs.collect::<Environments>();
+    let envs: Environments = state
+        .env_names
+        .iter()
+        .filter(|((app_id, _), _)| *app_id == id)
+        .filter_map(|(_, env)| Some((*env, state.envs.get(env)?.clone())))
+        .collect();
     let shown = Content::of_app(state, id);
     let keeping = keeping(&write, &envs);
 
     let allowed = check_volumes(state, &write.caller, &envs)
         .and_then(|()| check_size(state, &name, &envs))
         .and_then(|()| keeping.check(&write.http, state, &write.caller));
-    let mut preview = explained(state, &envs, &shown, &keeping);
+    let mut preview = preview_deletion(state, &envs, &shown, &keeping);
     preview.will.push(format!("The name {name} can be used again."));
     keeping.explain(state, name.as_str(), &mut preview);
     let explained = allowed.map(|()| preview);
 
-    let command =
-        move |confirmed| keeping.command(Command::App(AppCommand::Delete { app: id, shown, confirmed }));
     let confirm = if envs.is_empty() { Confirm::Never } else { Confirm::Always };
-    Ok(GuardedAction::with(confirm, format!("apps delete {name}"), explained, command))
+    Ok(GuardedAction::with(confirm, format!("apps delete {name}"), explained, move |confirmed| {
+        keeping.command(Command::App(AppCommand::Delete { app: id, shown, confirmed }))
+    }))
 }
 
 fn keeping(write: &Write<ActRequest>, envs: &Environments) -> Keeping {
@@ -61,8 +64,11 @@ fn check_size(state: &State, app: &Name, envs: &Environments) -> Result<()> {
     // One more for the app itself.
     let events = holdfast_domain::deletion_events(state, envs.iter().map(|(env, _)| *env)) + 1;
     let max = limits::COMMAND_EVENTS;
-    let first = envs.iter().map(|(_, env)| &env.name).min().filter(|_| events > max);
-    let Some(first) = first else { return Ok(()) };
+    if events <= max {
+        return Ok(());
+    }
+
+    let Some(first) = envs.iter().map(|(_, env)| &env.name).min() else { return Ok(()) };
     let detail = format!(
         "deleting {app} with its {} environments requires {events} events (maximum {max} per action)",
         envs.len()
@@ -74,60 +80,72 @@ fn check_size(state: &State, app: &Name, envs: &Environments) -> Result<()> {
 /// `POST …/envs/{env}/delete`
 pub(crate) async fn environment(write: Write<ActRequest>, env: EnvironmentRef) -> Result<GuardedAction> {
     let state = &write.state;
-    let EnvironmentRef { id: env, app, record, .. } = env;
-    if !state.is_preview(env) {
-        Caller { permission: Permission::Guarded, ..write.caller }.must_reach(state, state.env_scope(env))?;
+    let EnvironmentRef { id, app, record, .. } = env;
+    if !state.is_preview(id) {
+        // Any other environment needs the permission for guarded actions.
+        let guarded_caller = Caller { permission: Permission::Guarded, ..write.caller };
+        guarded_caller.must_reach(state, state.env_scope(id))?;
     }
-    let shown = Content::of_env(state, env);
-    let name = format!("envs delete {}", state.env_label(env));
-    let after = format!("The app {app} stays, and the name {} can be used again.", record.name);
-    let envs = vec![(env, record)];
+
+    let shown = Content::of_env(state, id);
+    let label = state.env_label(id);
+    let what_stays = format!("The app {app} stays, and the name {} can be used again.", record.name);
+    let envs = vec![(id, record)];
     let keeping = keeping(&write, &envs);
 
     let allowed = check_volumes(state, &write.caller, &envs)
         .and_then(|()| keeping.check(&write.http, state, &write.caller));
-    let mut preview = explained(state, &envs, &shown, &keeping);
-    preview.will.push(after);
-    keeping.explain(state, &state.env_label(env), &mut preview);
+    let mut preview = preview_deletion(state, &envs, &shown, &keeping);
+    preview.will.push(what_stays);
+    keeping.explain(state, &label, &mut preview);
     let explained = allowed.map(|()| preview);
 
-    // Without a confirmation the explanation is not read, and neither is the refusal of a purge in it.
-    let loses_nothing = state.is_preview(env) || (state.is_idle(env) && !keeping.purges());
+    // A purge needs a confirmation even for an idle environment, because only then is an error in `explained` reported.
+    let loses_nothing = state.is_preview(id) || (state.is_idle(id) && !keeping.purges());
     let confirm = if loses_nothing { Confirm::Never } else { Confirm::Always };
-    let command = move |confirmed| {
-        keeping.command(Command::App(AppCommand::DeleteEnvironment { env, shown, confirmed }))
-    };
-    Ok(GuardedAction::with(confirm, name, explained, command))
+    Ok(GuardedAction::with(confirm, format!("envs delete {label}"), explained, move |confirmed| {
+        keeping.command(Command::App(AppCommand::DeleteEnvironment { env: id, shown, confirmed }))
+    }))
 }
 
-fn explained(state: &State, envs: &Environments, content: &Content, keeping: &Keeping) -> ActionPreview {
+/// Describes the deletion of these environments for the user who has to confirm it.
+fn preview_deletion(
+    state: &State,
+    envs: &Environments,
+    content: &Content,
+    keeping: &Keeping,
+) -> ActionPreview {
     let mut will = Vec::new();
     let mut irreversible = Vec::new();
     for (id, env) in envs {
-        ends(state, *id, env, &mut will);
+        describe_effects(state, *id, env, &mut will);
+
         let label = state.env_label(*id);
         let secrets = state.secrets.bundles.get(id).and_then(|bundle| bundle.current());
         let releases = counted(env.releases.len(), "release");
-        let lost = match secrets.map_or(0, |current| current.values.len()) {
+        let contents = match secrets.map_or(0, |current| current.values.len()) {
             0 => releases,
             count => format!("{releases}, and its variables and secrets ({count})"),
         };
-        let loss = format!("{label} loses {lost}. To get it back, you have to deploy it again.");
+        let loss = format!("{label} loses {contents}. To get it back, you have to deploy it again.");
         irreversible.push(if keeping.keeps(KeptId::Env(*id)) { later(&loss) } else { loss });
+
         if state.is_preview(*id) && state.volumes.of_env(*id).next().is_some() {
             irreversible.push(format!(
                 "{label} is a preview, so its volumes are lost with their snapshots and backups."
             ));
         }
     }
+
     let labels: Vec<String> = envs.iter().map(|(id, _)| state.env_label(*id)).collect();
-    let mut shown = ActionPreview {
+    let scope = if labels.is_empty() {
+        "The app has no environment.".to_owned()
+    } else {
+        format!("Nothing outside {} is affected.", labels.join(", "))
+    };
+    let mut preview = ActionPreview {
         will,
-        touches: vec![if labels.is_empty() {
-            "The app has no environment.".to_owned()
-        } else {
-            format!("Nothing outside {} is affected.", labels.join(", "))
-        }],
+        touches: vec![scope],
         irreversible,
         invariants: vec![
             proof("append_only", "the history stays in the log: holdfast events"),
@@ -139,25 +157,33 @@ fn explained(state: &State, envs: &Environments, content: &Content, keeping: &Ke
         state: bound(content),
         ..ActionPreview::default()
     };
-    let volumes: Vec<_> = envs.iter().flat_map(|(id, _)| state.guarded_volumes(*id)).collect();
-    deleted_volumes::explain(&volumes, keeping, &mut shown);
 
+    let volumes: Vec<_> = envs.iter().flat_map(|(id, _)| state.guarded_volumes(*id)).collect();
+    deleted_volumes::explain(&volumes, keeping, &mut preview);
+
+    // A purge also removes the volumes that were deleted earlier and are kept for an undelete.
     if keeping.purges() {
-        let earlier = envs.iter().flat_map(|(id, _)| state.volumes.of_env(*id));
-        let earlier: Vec<_> = earlier.filter(|(_, it)| it.is_kept()).map(|(id, it)| (id, &**it)).collect();
-        deleted_volumes::explain_purge(&earlier, &mut shown);
+        let deleted_earlier: Vec<_> = envs
+            .iter()
+            .flat_map(|(id, _)| state.volumes.of_env(*id))
+            .filter(|(_, volume)| volume.is_kept())
+            .map(|(id, volume)| (id, volume.as_ref()))
+            .collect();
+        deleted_volumes::explain_purge(&deleted_earlier, &mut preview);
     }
-    shown
+    preview
 }
 
-/// What ends with an environment.
-fn ends(state: &State, id: EnvId, env: &Environment, will: &mut Vec<String>) {
+/// Adds a sentence for each thing that ends with an environment: instances, volumes, a deploy, routes and backups.
+fn describe_effects(state: &State, id: EnvId, env: &Environment, will: &mut Vec<String>) {
     let label = state.env_label(id);
     let instances = counted(state.wanted(env).values().sum::<u32>(), "instance");
-    will.push(match state.volumes.of_env(id).filter(|(_, volume)| volume.is_current()).count() {
+    let volume_count = state.volumes.of_env(id).filter(|(_, volume)| volume.is_current()).count();
+    will.push(match volume_count {
         0 => format!("This deletes {label} with {instances}."),
         volumes => format!("This deletes {label} with {instances} and {}.", counted(volumes, "volume")),
     });
+
     let copies = state.guarded_volumes(id).iter().filter(|(_, volume)| !volume.is_current()).count();
     if copies > 0 {
         will.push(format!("It also deletes {} from a restore.", counted(copies, "extra volume")));
@@ -165,11 +191,13 @@ fn ends(state: &State, id: EnvId, env: &Environment, will: &mut Vec<String>) {
     if env.rolling.is_some() {
         will.push(format!("The deploy of {label} that is in progress will fail."));
     }
+
     let routes: Vec<String> = state.routes_of(id).map(|(_, route)| route.matches.to_string()).collect();
     if !routes.is_empty() {
         let routes = routes.join(" and ");
         will.push(format!("{routes} will stop answering, and open connections will be closed."));
     }
+
     let has_backups = state.volumes.of_env(id).any(|(_, volume)| !volume.report.backups.is_empty());
     if has_backups && state.is_preview(id) {
         will.push(format!(

@@ -20,28 +20,16 @@ pub(super) fn explain(volumes: &[(VolumeId, &Volume)], keeping: &Keeping, shown:
     if volumes.is_empty() {
         return;
     }
+
+    // The volumes without a proven backup come first, so that the limit does not hide them.
     let (unproven, proven): (Vec<(VolumeId, &Volume)>, Vec<_>) =
         volumes.iter().copied().partition(|(_, volume)| volume.lacks_proven_copy());
     for (id, volume) in unproven.iter().chain(&proven).take(DESCRIBED_VOLUMES_MAX) {
-        let loss = volume.deletion_loss();
-        let lost = if volume.is_pending {
-            "Its restore is abandoned.".to_owned()
-        } else {
-            deleted_writes(loss.from, loss.to)
-        };
-        let Volume { label, size, .. } = volume;
-        // A fenced volume has the same name as the one that replaced it.
-        let which = if volume.is_current() {
-            size.to_string()
-        } else if volume.is_pending {
-            format!("{size}, the copy {id} that is being restored")
-        } else {
-            format!("{size}, the old copy {id} that was replaced")
-        };
-        let loss = format!("The volume {label} ({which}) is deleted with its snapshots. {lost}");
+        let loss = describe_loss(*id, volume);
         let is_kept = keeping.keeps(KeptId::Env(volume.env)) && volume.is_worth_keeping();
         shown.irreversible.push(if is_kept { later(&loss) } else { loss });
     }
+
     let more = volumes.len().saturating_sub(DESCRIBED_VOLUMES_MAX);
     if more > 0 {
         shown.irreversible.push(format!(
@@ -51,14 +39,42 @@ pub(super) fn explain(volumes: &[(VolumeId, &Volume)], keeping: &Keeping, shown:
     if unproven.is_empty() {
         shown.invariants.push(proof(HAS_PROVEN_COPY, "a backup of each volume was restored and checked"));
     }
-    let is_one_env = volumes.iter().all(|(_, volume)| volume.env == volumes[0].1.env);
-    let name = |(id, volume): &(VolumeId, &Volume)| match (volume.is_current(), is_one_env) {
-        (true, true) => volume.short_name(),
-        (true, false) => volume.label.clone(),
-        // A fenced volume has the same name as the one that replaced it.
-        (false, _) => id.to_string(),
+
+    // The user types the shortest name that identifies a volume. A fenced volume shares its name with its replacement.
+    let (_, first_volume) = volumes[0];
+    let is_one_env = volumes.iter().all(|(_, volume)| volume.env == first_volume.env);
+    let mut names = Vec::new();
+    for (id, volume) in unproven {
+        if !volume.is_current() {
+            names.push(id.to_string());
+        } else if is_one_env {
+            names.push(volume.short_name());
+        } else {
+            names.push(volume.label.clone());
+        }
+    }
+    shown.overrides.extend(acknowledgements(names));
+}
+
+/// Says which volume is deleted, and which of its writes are lost.
+fn describe_loss(id: VolumeId, volume: &Volume) -> String {
+    let Volume { label, size, .. } = volume;
+
+    // A fenced volume has the same name as the one that replaced it.
+    let which = if volume.is_current() {
+        size.to_string()
+    } else if volume.is_pending {
+        format!("{size}, the copy {id} that is being restored")
+    } else {
+        format!("{size}, the old copy {id} that was replaced")
     };
-    shown.overrides.extend(acknowledgements(unproven.iter().map(name).collect()));
+    let lost = if volume.is_pending {
+        "Its restore is abandoned.".to_owned()
+    } else {
+        let loss = volume.deletion_loss();
+        deleted_writes(loss.from, loss.to)
+    };
+    format!("The volume {label} ({which}) is deleted with its snapshots. {lost}")
 }
 
 /// Adds what the purge of deleted volumes loses. The loss of those without a proven backup was acknowledged at their
@@ -85,7 +101,8 @@ fn acknowledgements(mut names: Vec<String>) -> Vec<Override> {
         let rest = names.split_off(limits::ACKNOWLEDGEMENTS - 1);
         names.push(format!("{} more volumes", rest.len()));
     }
-    let lose =
-        |name: String| Override { invariant: HAS_PROVEN_COPY.to_owned(), type_this: format!("lose {name}") };
-    names.into_iter().map(lose).collect()
+    names
+        .into_iter()
+        .map(|name| Override { invariant: HAS_PROVEN_COPY.to_owned(), type_this: format!("lose {name}") })
+        .collect()
 }

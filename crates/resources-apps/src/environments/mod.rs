@@ -24,13 +24,17 @@ use holdfast_types::{EnvId, Name, ReleaseId, image::Pins, manifest::Manifest};
 
 /// `GET …/envs`
 pub(crate) async fn list(read: Read, app: AppRef) -> Result<Page<EnvRow>> {
-    let of_app =
-        read.state.env_names.iter().filter(|((of, _), id)| *of == app.id && read.shows(app.org, **id));
     let (observed, _) = read.http.core.observed();
-    Ok(read.page(
-        of_app
-            .filter_map(|((_, name), id)| Some((name.to_string(), row(&read.state, &observed, *id, &app)?))),
-    ))
+    let mut rows = Vec::new();
+    for ((app_id, name), id) in &read.state.env_names {
+        if *app_id == app.id
+            && read.shows(app.org, *id)
+            && let Some(row) = row(&read.state, &observed, *id, &app)
+        {
+            rows.push((name.to_string(), row));
+        }
+    }
+    Ok(read.page(rows))
 }
 
 fn row(state: &State, observed: &Observed, id: EnvId, app: &AppRef) -> Option<EnvRow> {
@@ -66,10 +70,13 @@ pub(crate) async fn scale(write: Write<ScaleRequest>, env: EnvironmentRef) -> Re
     if counts.insert(process.clone(), replicas).is_some() {
         return Err(refused(Code::InvalidRequest, format!("{process} is named twice; give it one number")));
     }
-    let warnings = manifest_diff::target(&write.state, &env.record).map_or_else(Vec::new, |release| {
+
+    let mut warnings = Vec::new();
+    if let Some(release) = manifest_diff::target(&write.state, &env.record) {
         let before = write.state.replicas(Some(&env.record), &release.manifest);
-        volumes::warnings::of_scale(&release.manifest, &before, &counts)
-    });
+        warnings = volumes::warnings::of_scale(&release.manifest, &before, &counts);
+    }
+
     let command = if counts.len() == 1 {
         DeployCommand::Scale { env: env.id, process, replicas }
     } else {
@@ -102,29 +109,38 @@ pub(crate) async fn restart(write: Write<RestartRequest>, env: EnvironmentRef) -
 /// `GET …/rollback`
 pub(crate) async fn rollback_plan(read: Read<RollbackQuery>, env: EnvironmentRef) -> Result<RollbackPlan> {
     let state = &read.state;
-    let (id, to) = rollback_target(state, &env, read.query.target.as_deref())?;
+    let (id, target) = rollback_target(state, &env, read.query.target.as_deref())?;
+
     let observed = read.http.core.heartbeats().snapshot();
     let mut warnings = volumes::warnings::of_rollback(state, &observed, id);
-    let names = (env.org, &env.record.name, Some(env.id));
-    warnings.extend(crate::microvms::warnings(state, &observed, names, &to.manifest));
-    warnings.extend(variables::warnings(state, Some(env.id), to.declared(), &to.images));
-    if let Some(now) = manifest_diff::target(state, &env.record) {
-        warnings.extend(manifest_diff::lost_protection_warnings(&now.manifest.routes, &to.manifest.routes));
+    let destination = (env.org, &env.record.name, Some(env.id));
+    warnings.extend(crate::microvms::warnings(state, &observed, destination, &target.manifest));
+    warnings.extend(variables::warnings(state, Some(env.id), target.declared(), &target.images));
+    if let Some(current) = manifest_diff::target(state, &env.record) {
+        warnings.extend(manifest_diff::lost_protection_warnings(
+            &current.manifest.routes,
+            &target.manifest.routes,
+        ));
     }
-    if let Some(command) = secrets_rollback_command(state, &env).filter(|_| read.query.target.is_none()) {
+    if read.query.target.is_none()
+        && let Some(command) = secrets_rollback_command(state, &env)
+    {
         warnings.push(format!(
             "the last deploy changed only secrets or variables, and this rollback goes to another release, number {}. To \
              undo only that change, run this instead: {command}",
-            to.number
+            target.number
         ));
     }
-    let undo =
-        Undo::of(state, env.id, id, EarlierValues::Leave).map_err(|it| submission::would_be_refused(&it))?;
-    let mut changes = manifest_diff::changes(state, Some(&env.record), &to.manifest, &to.images);
+
+    let undo = Undo::of(state, env.id, id, EarlierValues::Leave)
+        .map_err(|rejection| submission::would_be_refused(&rejection))?;
+    let mut changes = manifest_diff::changes(state, Some(&env.record), &target.manifest, &target.images);
     changes.extend(variables::undone(&undo));
+
+    let release =
+        releases::row(state, &env.record, id).ok_or_else(|| missing(format_args!("release {id}")))?;
     Ok(RollbackPlan {
-        release: releases::row(state, &env.record, id)
-            .ok_or_else(|| missing(format_args!("release {id}")))?,
+        release,
         changes: manifest_diff::without_file_hashes(changes),
         changed_secrets: undo.kept.into_iter().collect(),
         warnings,
@@ -143,50 +159,62 @@ fn rollback_target<'a>(
     env: &EnvironmentRef,
     named: Option<&str>,
 ) -> Result<(ReleaseId, &'a Release)> {
-    let named = named.map(|text| release(state, env, text)).transpose()?;
-    let to = named.or_else(|| state.rollback_target(&env.record));
-    to.and_then(|id| Some((id, state.releases.get(&id)?.as_ref()))).ok_or_else(|| {
-        let label = state.env_label(env.id);
-        let mut detail = format!(
-            "environment {label} cannot roll back: no earlier release has served, or those that have were rolled back"
-        );
-        let command = secrets_rollback_command(state, env);
-        if command.is_some() {
+    let target = match named {
+        Some(text) => Some(find_release(state, env, text)?),
+        None => state.rollback_target(&env.record),
+    };
+    if let Some(id) = target
+        && let Some(release) = state.releases.get(&id)
+    {
+        return Ok((id, release));
+    }
+
+    let label = state.env_label(env.id);
+    let mut detail = format!(
+        "environment {label} cannot roll back: no earlier release has served, or those that have were rolled back"
+    );
+    let hint = match secrets_rollback_command(state, env) {
+        Some(command) => {
             detail.push_str("; its last deploy changed only secrets or variables, and that can be undone");
+            command
         }
-        let releases = || format!("holdfast releases --app {} --env {}", env.app, env.record.name);
-        refused(Code::Conflict, detail).with_hint(command.unwrap_or_else(releases))
-    })
+        None => format!("holdfast releases --app {} --env {}", env.app, env.record.name),
+    };
+    Err(refused(Code::Conflict, detail).with_hint(hint))
 }
 
 /// `POST …/rollback`
 pub(crate) async fn rollback(write: Write<RollbackRequest>, env: EnvironmentRef) -> Result<Prepared> {
     let http = &write.http;
     let ports = ports::now(&write.http);
+
     // The release is fixed here, so that the one that is checked is deployed.
     let (id, _) = rollback_target(&write.state, &env, write.body.release.as_deref())?;
     let values = if write.body.with_secrets { EarlierValues::Restore } else { EarlierValues::Leave };
-    let undo = Undo::of(&write.state, env.id, id, values).map_err(|it| submission::would_be_refused(&it))?;
+    let undo = Undo::of(&write.state, env.id, id, values)
+        .map_err(|rejection| submission::would_be_refused(&rejection))?;
     if undo.is_empty() {
         return Ok(Command::Deploy(DeployCommand::Rollback { env: env.id, release: Some(id), ports }).into());
     }
-    // Otherwise values that are encrypted for the next version at the same time would be refused.
+
+    // The rollback makes a new version of the secrets. Without the lock, values that another request encrypts for that
+    // version at the same time would be refused.
     let lock = http.core.keyring().map_err(Problem::from)?.lock().await;
     let command = SecretsCommand::RollBackRelease { env: env.id, release: id, ports, values };
     Ok((Command::Secrets(command), lock).into())
 }
 
-/// A release of the environment by its id or number.
-fn release(state: &State, env: &EnvironmentRef, text: &str) -> Result<ReleaseId> {
+/// Finds a release of the environment by its id or number.
+fn find_release(state: &State, env: &EnvironmentRef, text: &str) -> Result<ReleaseId> {
     let by_id = text.parse::<ReleaseId>().ok();
     let by_number = text.parse::<u32>().ok();
-    let is_named = |id: &&ReleaseId| {
-        Some(**id) == by_id
-            || state.releases.get(*id).is_some_and(|release| Some(release.number) == by_number)
-    };
-    if let Some(id) = env.record.releases.iter().find(is_named) {
-        return Ok(*id);
+    for id in &env.record.releases {
+        let has_number = state.releases.get(id).is_some_and(|release| Some(release.number) == by_number);
+        if Some(*id) == by_id || has_number {
+            return Ok(*id);
+        }
     }
+
     let label = format!("{}/{}", env.app, env.record.name);
     let hint = format!("holdfast releases --app {} --env {}", env.app, env.record.name);
     let all_numbers = 1..=state.last_release_number(&env.record);
@@ -206,6 +234,7 @@ pub(crate) async fn deploy(write: Write<DeployRequest>, env: EnvironmentRef) -> 
     let caller = &write.caller;
     let DeployRequest { image, process } = write.body;
     let resolved = image_pinning::resolve(http, caller, env.org, &image, None).await?;
+
     // The environment may have changed while the registry was asked.
     let state = http.core.state();
     let env = EnvironmentRef::find(&state, caller, &write.path)?;
@@ -213,6 +242,7 @@ pub(crate) async fn deploy(write: Write<DeployRequest>, env: EnvironmentRef) -> 
         let detail = format!("{}/{} has no release yet", env.app, env.record.name);
         return Err(refused(Code::Conflict, detail).with_hint("holdfast apply"));
     };
+
     let process = process.as_ref();
     let manifest = with_image(release.declared().clone(), process, image)?;
     let images = Pins::new(&manifest, |name, _| {
@@ -221,6 +251,7 @@ pub(crate) async fn deploy(write: Write<DeployRequest>, env: EnvironmentRef) -> 
         }
         release.images.get(name).clone()
     });
+
     let request = ApplyRequest::new(env.record.name.clone(), manifest);
     crate::volumes::uncovered::check(&state, env.org, &request, &images)?;
     Ok(deploy_command::command(http, env.org, request, images).await)

@@ -8,16 +8,16 @@ use crate::{
 use holdfast_api::{EnvSummary, EnvUsage, Page, StatusDigest};
 use holdfast_domain::{
     NodeHealth, State,
-    plan::{Contact, Difference, Severity},
+    plan::{Contact, Difference, Severity, Verdicts},
     routes::ports::EdgePorts,
-    runs::{Cause, Run},
+    runs::Cause,
 };
 use holdfast_server_http::{
     Permission, Read, Result,
     status_cache::{EnvEntry, Freshness, OrgStatus},
 };
 use holdfast_types::{
-    DurationMs, EnvHealth, EnvId, InstanceId, OrgId, RoleScope,
+    DurationMs, EnvHealth, EnvId, OrgId, RoleScope,
     env_fault::{ClosureCause, DeployFault, EnvFault},
     limits,
     run::Outcome,
@@ -62,134 +62,162 @@ pub(crate) fn visible<'a>(read: &Read, org: OrgId, status: &'a OrgStatus) -> Vec
 }
 
 fn page(read: &Read, entries: Vec<&EnvEntry>) -> Page<EnvSummary> {
-    let rows = entries.into_iter().map(|entry| &entry.summary);
-    let Page { rows, next } =
-        read.page(rows.map(|row| ([row.app.as_str(), row.env.as_str()].join(" "), row)));
+    let summaries = entries.into_iter().map(|entry| &entry.summary);
+    let keyed = summaries.map(|summary| ([summary.app.as_str(), summary.env.as_str()].join(" "), summary));
+    let Page { rows, next } = read.page(keyed);
     Page { rows: rows.into_iter().cloned().collect(), next }
 }
 
-/// All environments of an org, whatever the caller may see.
+/// Computes the status of all environments of an org, including those that the caller may not see.
 fn of_org(read: &Read, org: OrgId) -> OrgStatus {
     let snapshot = &Snapshot::of(read);
     let Snapshot { state, observed, .. } = snapshot;
     let verdicts = status::verdicts(read, snapshot);
     let ports = EdgePorts::known(state, observed);
-    let entry = |id: EnvId| {
-        let env = state.envs.get(&id)?;
-        let app = state.apps.get(&env.app).filter(|app| app.org == org)?;
-        let verdict = verdicts.of(id)?;
-        let mut hasher = DefaultHasher::new();
-        for reason in &verdict.reasons {
-            (id, reason.health as u8, reason.fault.to_string()).hash(&mut hasher);
-        }
-        let mut faults = faults(snapshot, id, verdict.reasons);
-        faults.extend(failed_manual_runs(snapshot, id, &faults));
-        for detail in faults.iter_mut().filter_map(|line| line.fault.detail_mut()) {
-            *detail = holdfast_server_core::truncated(detail, limits::DETAIL_CHARS);
-        }
-        let summary = EnvSummary {
-            app: app.name.clone(),
-            env: env.name.clone(),
-            health: verdict.health,
-            ready: state.replicas_of(id).filter(|(_, it)| state.counts_as_ready(it)).count() as u32,
-            desired: state.wanted(env).values().sum(),
-            serving: deploys::serving(snapshot, id),
-            usage: usage(read, id),
-            address: address(state, ports, id),
-        };
-        Some(EnvEntry { id, summary, faults, hash: hasher.finish() })
-    };
-    // By name: a deleted environment has none, even if its instances are still running.
-    OrgStatus {
-        envs: state.env_names.values().copied().filter_map(entry).collect(),
-        nodes_hash: nodes_hash(snapshot),
-    }
+
+    // The index of names leaves out deleted environments, even if their instances are still running.
+    let envs = state.env_names.values().filter_map(|id| entry(read, snapshot, &verdicts, ports, (org, *id)));
+    OrgStatus { envs: envs.collect(), nodes_hash: nodes_hash(snapshot) }
 }
 
-/// The reasons of a verdict that need attention.
-fn faults(Snapshot { state, now, .. }: &Snapshot, env: EnvId, lines: Vec<Difference>) -> Vec<Difference> {
-    let is_stalled = || {
-        let deploy = state.envs.get(&env).and_then(|env| state.deploys.get(&env.latest?));
-        let changes = state.replicas_of(env).map(|(_, it)| it.since).chain(deploy.map(|it| it.started));
-        changes.max().is_some_and(|at| now.since(at) >= STALLED_AFTER)
+/// Computes the status of one environment; none if it belongs to another org.
+fn entry(
+    read: &Read,
+    snapshot: &Snapshot,
+    verdicts: &Verdicts<'_>,
+    ports: EdgePorts,
+    (org, id): (OrgId, EnvId),
+) -> Option<EnvEntry> {
+    let state = &snapshot.state;
+    let env = state.envs.get(&id)?;
+    let app = state.apps.get(&env.app).filter(|app| app.org == org)?;
+    let verdict = verdicts.of(id)?;
+
+    let mut hasher = DefaultHasher::new();
+    for reason in &verdict.reasons {
+        (id, reason.health as u8, reason.fault.to_string()).hash(&mut hasher);
+    }
+
+    let mut faults = faults(snapshot, id, verdict.reasons);
+    faults.extend(failed_manual_runs(snapshot, id, &faults));
+    for detail in faults.iter_mut().filter_map(|line| line.fault.detail_mut()) {
+        *detail = holdfast_server_core::truncated(detail, limits::DETAIL_CHARS);
+    }
+
+    let summary = EnvSummary {
+        app: app.name.clone(),
+        env: env.name.clone(),
+        health: verdict.health,
+        ready: state.replicas_of(id).filter(|(_, instance)| state.counts_as_ready(instance)).count() as u32,
+        desired: state.wanted(env).values().sum(),
+        serving: deploys::serving(snapshot, id),
+        usage: usage(read, id),
+        address: address(state, ports, id),
     };
+    Some(EnvEntry { id, summary, faults, hash: hasher.finish() })
+}
+
+/// Selects the reasons of a verdict that need attention.
+fn faults(snapshot: &Snapshot, env: EnvId, reasons: Vec<Difference>) -> Vec<Difference> {
     let mut faults = Vec::<Difference>::new();
-    for line in lines {
-        let is_listed = match (line.health, &line.fault) {
-            (_, EnvFault::Deploy { state: DeployFault::NeedsSecrets, .. }) => true,
+    for reason in reasons {
+        let needs_attention = match &reason.fault {
+            EnvFault::Deploy { state: DeployFault::NeedsSecrets, .. } => true,
             // A fault of an edge may be why the first certificate does not come.
-            (_, EnvFault::RouteClosed { causes, .. })
-                if causes.iter().any(|it| it.cause == ClosureCause::Edge) =>
+            EnvFault::RouteClosed { causes, .. }
+                if causes.iter().any(|closure| closure.cause == ClosureCause::Edge) =>
             {
                 true
             }
-            (EnvHealth::Deploying, _) => faults.is_empty() && is_stalled(),
-            (health, _) => health > EnvHealth::Deploying,
+            _ if reason.health == EnvHealth::Deploying => faults.is_empty() && is_stalled(snapshot, env),
+            _ => reason.health > EnvHealth::Deploying,
         };
-        let alike = faults.iter().filter(|known| discriminant(&known.fault) == discriminant(&line.fault));
-        if is_listed && alike.count() < FAULTS_MAX {
-            faults.push(line);
+
+        let kind = discriminant(&reason.fault);
+        let listed_of_kind = faults.iter().filter(|listed| discriminant(&listed.fault) == kind).count();
+        if needs_attention && listed_of_kind < FAULTS_MAX {
+            faults.push(reason);
         }
     }
     faults
 }
 
-/// The tasks whose last run was started by a user, and failed by itself. They do not count for the verdict.
+/// Whether no deploy has started, and no instance has changed its state, for a long time.
+fn is_stalled(Snapshot { state, now, .. }: &Snapshot, env: EnvId) -> bool {
+    let latest_deploy = state.envs.get(&env).and_then(|env| state.deploys.get(&env.latest?));
+    let deploy_started = latest_deploy.map(|deploy| deploy.started);
+    let instance_changed = state.replicas_of(env).map(|(_, instance)| instance.since).max();
+    let last_progress = deploy_started.max(instance_changed);
+    last_progress.is_some_and(|time| now.since(time) >= STALLED_AFTER)
+}
+
+/// Lists the tasks whose last run was started by a user and has failed, unless they are `listed` already. They do not
+/// count for the verdict.
 fn failed_manual_runs(
     Snapshot { state, now, .. }: &Snapshot,
     env: EnvId,
-    known: &[Difference],
+    listed: &[Difference],
 ) -> Vec<Difference> {
-    let of_tasks = state.runs.of(env).filter(|(_, run)| run.of.command.is_empty());
-    let mut last = BTreeMap::new();
-    for (id, run) in of_tasks {
-        last.insert(&run.of.name, (id, run));
+    // A run with a command of its own is a one-off, and not a run of a task.
+    let mut last_runs = BTreeMap::new();
+    for (id, run) in state.runs.of(env).filter(|(_, run)| run.of.command.is_empty()) {
+        last_runs.insert(&run.of.name, (id, run));
     }
-    let failure = |(id, run): (InstanceId, &Run)| {
-        let end = run.end.as_ref()?;
-        let (at, event) = run.ended?;
-        let name = &run.of.name;
-        let is_listed = run.of.cause == Cause::Request
-            && end.outcome == Outcome::Failed
-            && run.withdrawn.is_none()
-            && now.since(at) < MANUAL_RUN_TTL
-            && !known.iter().any(|line| matches!(&line.fault, EnvFault::Task { task, .. } if task == name));
-        let detail = format!("task {name} failed: {}", end.detail);
-        let fault =
-            EnvFault::Task { task: name.clone(), run: id, outcome: end.outcome, is_scheduled: false, detail };
-        is_listed.then_some(Difference {
-            health: EnvHealth::Healthy,
-            severity: Severity::Info,
-            fault,
-            since: event,
-        })
-    };
-    last.into_values().filter_map(failure).take(FAULTS_MAX).collect()
+
+    let mut failures = Vec::new();
+    for (name, (id, run)) in last_runs {
+        let Some(end) = &run.end else { continue };
+        let Some((ended_at, since)) = run.ended else { continue };
+        let has_failed = end.outcome == Outcome::Failed && run.withdrawn.is_none();
+        let is_recent = now.since(ended_at) < MANUAL_RUN_TTL;
+        let is_listed =
+            listed.iter().any(|line| matches!(&line.fault, EnvFault::Task { task, .. } if task == name));
+
+        if run.of.cause == Cause::Request && has_failed && is_recent && !is_listed {
+            let detail = format!("task {name} failed: {}", end.detail);
+            let fault = EnvFault::Task {
+                task: name.clone(),
+                run: id,
+                outcome: end.outcome,
+                is_scheduled: false,
+                detail,
+            };
+            failures.push(Difference { health: EnvHealth::Healthy, severity: Severity::Info, fault, since });
+        }
+    }
+    failures.truncate(FAULTS_MAX);
+    failures
 }
 
+/// Sums up what the instances of an environment use; none if nothing was measured.
 fn usage(read: &Read, env: EnvId) -> Option<EnvUsage> {
     let state = &read.state;
     let core = &read.http.core;
-    let measured = state.instances_of(env).filter_map(|(id, instance)| {
-        state.nodes.get(&instance.node).filter(|node| node.health != NodeHealth::Offline)?;
-        core.heartbeats().usage(instance.node, id)
-    });
-    let mut sum = None::<EnvUsage>;
-    for usage in measured {
-        let sum = sum.get_or_insert_default();
-        sum.memory_bytes = sum.memory_bytes.saturating_add(usage.memory_bytes);
-        sum.memory_limit_bytes = sum.memory_limit_bytes.saturating_add(usage.memory_limit_bytes);
-        sum.cpu_millicores = sum.cpu_millicores.saturating_add(usage.cpu_millicores);
+
+    let mut total = None::<EnvUsage>;
+    for (id, instance) in state.instances_of(env) {
+        let is_online =
+            state.nodes.get(&instance.node).is_some_and(|node| node.health != NodeHealth::Offline);
+        if is_online && let Some(usage) = core.heartbeats().usage(instance.node, id) {
+            let sum = total.get_or_insert_default();
+            sum.memory_bytes = sum.memory_bytes.saturating_add(usage.memory_bytes);
+            sum.memory_limit_bytes = sum.memory_limit_bytes.saturating_add(usage.memory_limit_bytes);
+            sum.cpu_millicores = sum.cpu_millicores.saturating_add(usage.cpu_millicores);
+        }
     }
+
     // A former leader has outdated figures.
-    sum.filter(|_| core.leads())
+    if core.leads() { total } else { None }
 }
 
-/// URLs come first, and of those the ones that are not redirects.
+/// Chooses the address to show for an environment. URLs come first, and of those the ones that are not redirects.
 fn address(state: &State, ports: EdgePorts, env: EnvId) -> Option<String> {
     let ranked = state.routes_of(env).map(|(_, route)| {
         let url = routes::url(ports, &route.matches);
-        (url.is_none(), route.process.is_none(), url.unwrap_or_else(|| route.matches.to_string()))
+        let lacks_url = url.is_none();
+        let is_redirect = route.process.is_none();
+        let address = url.unwrap_or_else(|| route.matches.to_string());
+        (lacks_url, is_redirect, address)
     });
     ranked.min().map(|(.., address)| address)
 }
@@ -197,9 +225,11 @@ fn address(state: &State, ports: EdgePorts, env: EnvId) -> Option<String> {
 fn nodes_hash(Snapshot { state, observed, now, .. }: &Snapshot) -> u64 {
     let mut hasher = DefaultHasher::new();
     for (id, node) in &state.nodes {
-        let seen = observed.nodes.get(id);
-        seen.and_then(|seen| seen.agent.as_ref()?.pressure).is_some().hash(&mut hasher);
-        seen.is_some_and(|seen| seen.apart.is_some()).hash(&mut hasher);
+        let status = observed.nodes.get(id);
+        let has_pressure = status.and_then(|status| status.agent.as_ref()?.pressure).is_some();
+        let is_apart = status.is_some_and(|status| status.apart.is_some());
+        has_pressure.hash(&mut hasher);
+        is_apart.hash(&mut hasher);
         for role in &node.roles {
             (observed.contact(state, *id, *role, *now) == Contact::Live).hash(&mut hasher);
         }

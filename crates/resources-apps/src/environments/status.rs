@@ -7,18 +7,15 @@ use crate::{
 };
 use holdfast_api::{EnvStatus, Explanation, ExplanationLine, ProcessStatus, operation::Permission};
 use holdfast_domain::{
-    NodeHealth,
+    NodeHealth, State,
     microvms::placed_before_warning,
     node_plans::edge_plan,
     plan::{self, EnvVerdict, Observed, Verdicts},
     state::{Instance, InstanceState},
 };
 use holdfast_server_http::{Read, Result, lookup::EnvironmentRef, missing};
-use holdfast_types::{Generation, InstanceId, Name, RoleScope, env_fault::EnvFault, manifest::EnvLabel};
-use std::{
-    collections::{BTreeMap, BTreeSet},
-    sync::Arc,
-};
+use holdfast_types::{Generation, Name, RoleScope, env_fault::EnvFault, manifest::EnvLabel};
+use std::collections::{BTreeMap, BTreeSet};
 
 /// Everything about one environment.
 pub(crate) fn of(read: &Read, env: &EnvironmentRef) -> Result<EnvStatus> {
@@ -28,6 +25,7 @@ pub(crate) fn of(read: &Read, env: &EnvironmentRef) -> Result<EnvStatus> {
     let edges = edge_plan(state, &state.cluster);
     let target = env.record.target().and_then(|id| state.deploys.get(&id)).map(|deploy| deploy.release);
     let routes = state.routes_of(env.id);
+
     Ok(EnvStatus {
         id: env.id,
         org: state.orgs.get(&env.org).map_or_else(|| env.app.clone(), |org| org.name.clone()),
@@ -53,7 +51,7 @@ pub(crate) fn of(read: &Read, env: &EnvironmentRef) -> Result<EnvStatus> {
 pub(super) fn verdicts<'a>(read: &Read, snapshot: &'a Snapshot) -> Verdicts<'a> {
     let core = &read.http.core;
     let Snapshot { state, observed, now, .. } = snapshot;
-    let links = core.leads().then(|| core.heartbeats().dead_links(state));
+    let links = if core.leads() { Some(core.heartbeats().dead_links(state)) } else { None };
     Verdicts::new(state, observed, links.as_ref(), *now)
 }
 
@@ -63,103 +61,146 @@ fn verdict(read: &Read, snapshot: &Snapshot, env: &EnvironmentRef) -> Result<Env
 }
 
 fn to_api(env: &EnvironmentRef, EnvVerdict { health, summary, reasons }: EnvVerdict) -> Explanation {
-    let line = |plan::Difference { health, severity, fault, since }| ExplanationLine {
-        health: Some(health),
-        awaited: severity == plan::Severity::Problem,
-        subject: fault.subject(),
-        desired: fault.desired(),
-        actual: fault.actual(),
-        why: fault.why(),
-        since_event: Some(since),
-        next: fault.next(&env.app, &env.record.name),
-        fault: Some(fault),
-    };
-    Explanation { health, summary, lines: reasons.into_iter().map(line).collect(), placement: Vec::new() }
+    let mut lines = Vec::new();
+    for reason in reasons {
+        let fault = reason.fault;
+        lines.push(ExplanationLine {
+            health: Some(reason.health),
+            awaited: reason.severity == plan::Severity::Problem,
+            subject: fault.subject(),
+            desired: fault.desired(),
+            actual: fault.actual(),
+            why: fault.why(),
+            since_event: Some(reason.since),
+            next: fault.next(&env.app, &env.record.name),
+            fault: Some(fault),
+        });
+    }
+    Explanation { health, summary, lines, placement: Vec::new() }
 }
 
-/// Warnings about its runtime and its data, then what agents report about its instances, without repetitions and without
-/// the notes that are `reasons` of the verdict.
+/// Lists the warnings about an environment's runtime and data, and then what agents report about its instances. Notes
+/// that are already among the `reasons` of the verdict are left out.
 fn notes(
     Snapshot { state, observed, .. }: &Snapshot,
     env: &EnvironmentRef,
     reasons: &[plan::Difference],
 ) -> Vec<String> {
-    let is_reason = |text: &String| {
-        reasons.iter().any(|it| matches!(&it.fault, EnvFault::Symptom { detail, .. } if detail == text))
-    };
-    let all = state.instances_of(env.id).flat_map(|(id, instance)| {
-        let notes = instances::notes(observed, id, instance).iter().filter(|note| !is_reason(&note.text));
-        notes.map(|note| format!("{}: {note}", instance.process))
-    });
-    let all: BTreeSet<String> = all.collect();
-    let warnings = manifest_diff::target(state, &env.record)
-        .into_iter()
-        .flat_map(|release| release.manifest.data_warnings(&release.images, &state.wanted(&env.record)));
     let label = EnvLabel { app: env.app.clone(), env: env.record.name.clone() };
-    let warnings = placed_before_warning(state, env.org, Some(&label)).into_iter().chain(warnings);
-    warnings.take(STATUS_NOTES).chain(all.into_iter().take(STATUS_NOTES)).collect()
+    let mut notes = Vec::from_iter(placed_before_warning(state, env.org, Some(&label)));
+    if let Some(release) = manifest_diff::target(state, &env.record) {
+        notes.extend(release.manifest.data_warnings(&release.images, &state.wanted(&env.record)));
+    }
+    notes.truncate(STATUS_NOTES);
+
+    // Instances of one process often report the same, and the set has each note once.
+    let mut agent_notes = BTreeSet::new();
+    for (id, instance) in state.instances_of(env.id) {
+        for note in instances::notes(observed, id, instance) {
+            if !has_symptom(reasons, &note.text) {
+                agent_notes.insert(format!("{}: {note}", instance.process));
+            }
+        }
+    }
+    notes.extend(agent_notes.into_iter().take(STATUS_NOTES));
+    notes
+}
+
+fn has_symptom(reasons: &[plan::Difference], text: &str) -> bool {
+    reasons.iter().any(|reason| matches!(&reason.fault, EnvFault::Symptom { detail, .. } if detail == text))
 }
 
 fn depends_on(snapshot: &Snapshot, env: &EnvironmentRef) -> BTreeMap<Name, Vec<Name>> {
-    let release = manifest_diff::target(&snapshot.state, &env.record);
-    let workloads = release.into_iter().flat_map(|release| release.manifest.workloads());
-    let dependent = workloads.filter(|(_, workload)| !workload.depends_on.is_empty());
+    let Some(release) = manifest_diff::target(&snapshot.state, &env.record) else { return BTreeMap::new() };
+    let dependent = release.manifest.workloads().filter(|(_, workload)| !workload.depends_on.is_empty());
     dependent.map(|(name, workload)| (name.clone(), workload.depends_on.iter().cloned().collect())).collect()
 }
 
-fn processes(
-    Snapshot { state, observed, now, .. }: &Snapshot,
-    env: &EnvironmentRef,
-    lines: &[plan::Difference],
-) -> Vec<ProcessStatus> {
+/// Describes each process that the environment declares or still has instances of.
+fn processes(snapshot: &Snapshot, env: &EnvironmentRef, reasons: &[plan::Difference]) -> Vec<ProcessStatus> {
+    let Snapshot { state, observed, now, .. } = snapshot;
     let release = manifest_diff::target(state, &env.record);
     let wanted = state.wanted(&env.record);
-    let acknowledged = acknowledged(observed);
     let waits = plan::process_waits(state, env.id, observed, *now);
-    let instances: Vec<(InstanceId, &Arc<Instance>)> = state.replicas_of(env.id).collect();
+    let edge_generation = acknowledged(observed);
+
     let mut names: BTreeSet<&Name> =
-        release.iter().flat_map(|release| release.manifest.processes.keys()).collect();
-    names.extend(instances.iter().map(|(_, instance)| &instance.process));
-    let one = |name: &Name| {
-        let count = |counts: &dyn Fn(&Instance) -> bool| {
-            let of_process = instances.iter().filter(|(_, instance)| instance.process == *name);
-            of_process.filter(|(_, instance)| counts(instance)).count() as u32
-        };
-        let is_ready = |instance: &Instance| state.counts_as_ready(instance);
-        let is_current =
-            |instance: &Instance| env.record.target().is_some_and(|target| state.is_as_of(instance, target));
-        let is_routed = state.is_routed(env.id, name);
+        state.replicas_of(env.id).map(|(_, instance)| &instance.process).collect();
+    if let Some(release) = release {
+        names.extend(release.manifest.processes.keys());
+    }
+
+    let mut statuses = Vec::new();
+    for name in names {
         let declared = release.and_then(|release| release.manifest.processes.get(name));
-        let in_microvm = declared.filter(|it| it.microvm(state.required_microvm(env.id)).is_some());
-        // What was released on an offline node is not reported as stopped, perhaps never.
-        let is_given_up = |instance: &Instance| {
-            instance.released
-                && state.nodes.get(&instance.node).is_none_or(|it| it.health == NodeHealth::Offline)
-        };
-        ProcessStatus {
+        let in_microvm = declared.filter(|process| process.microvm(state.required_microvm(env.id)).is_some());
+        let reason = reasons.iter().find(|reason| reason.fault.is_of_process(name));
+        let mut status = ProcessStatus {
             process: name.clone(),
             desired: wanted.get(name).copied().unwrap_or(0),
             stopped: env.record.stopped.contains(name),
-            placed: count(&|instance| instance.state != InstanceState::Stopped && !is_given_up(instance)),
-            ready: count(&is_ready),
-            asleep: count(&|instance| is_ready(instance) && observed.sleep_state(instance).is_some()),
-            current: count(&|instance| is_ready(instance) && is_current(instance)),
-            starting: count(&|instance| {
-                instance.is_live() && instance.state != InstanceState::Ready && !is_failing(instance)
-            }),
-            draining: count(&|instance| instance.state == InstanceState::Draining),
-            failing: count(&is_failing),
-            routed: count(&|instance| {
-                is_routed
-                    && is_ready(instance)
-                    && acknowledged.is_some_and(|generation| generation >= instance.routed)
-            }),
+            placed: 0,
+            ready: 0,
+            asleep: 0,
+            current: 0,
+            starting: 0,
+            draining: 0,
+            failing: 0,
+            routed: 0,
             waits: waits.get(name).cloned().unwrap_or_default(),
             microvm_overhead: in_microvm.map(microvms::overhead),
-            why: lines.iter().find(|it| it.fault.is_of_process(name)).map(|line| line.fault.why()),
+            why: reason.map(|reason| reason.fault.why()),
+        };
+        count_instances(snapshot, env, edge_generation, &mut status);
+        statuses.push(status);
+    }
+    statuses
+}
+
+/// Adds each instance of a process to the counts in its status. `edge_generation` is the newest plan of any edge.
+fn count_instances(
+    Snapshot { state, observed, .. }: &Snapshot,
+    env: &EnvironmentRef,
+    edge_generation: Option<Generation>,
+    status: &mut ProcessStatus,
+) {
+    let has_route = state.is_routed(env.id, &status.process);
+    for (_, instance) in state.replicas_of(env.id) {
+        if instance.process != status.process {
+            continue;
         }
-    };
-    names.into_iter().map(one).collect()
+
+        if instance.state != InstanceState::Stopped && !is_given_up(state, instance) {
+            status.placed += 1;
+        }
+        if is_failing(instance) {
+            status.failing += 1;
+        } else if instance.is_live() && instance.state != InstanceState::Ready {
+            status.starting += 1;
+        }
+        if instance.state == InstanceState::Draining {
+            status.draining += 1;
+        }
+
+        if !state.counts_as_ready(instance) {
+            continue;
+        }
+        status.ready += 1;
+        if observed.sleep_state(instance).is_some() {
+            status.asleep += 1;
+        }
+        if env.record.target().is_some_and(|target| state.is_as_of(instance, target)) {
+            status.current += 1;
+        }
+        if has_route && edge_generation.is_some_and(|generation| generation >= instance.routed) {
+            status.routed += 1;
+        }
+    }
+}
+
+/// Whether an instance was released on an offline node. Its agent may never report that it has stopped.
+fn is_given_up(state: &State, instance: &Instance) -> bool {
+    instance.released && state.nodes.get(&instance.node).is_none_or(|node| node.health == NodeHealth::Offline)
 }
 
 /// Whether it has crashed or cannot start.
@@ -176,16 +217,17 @@ fn acknowledged(observed: &Observed) -> Option<Generation> {
 /// The verdict on an environment, and where its instances can run.
 pub(crate) fn explanation(read: &Read, env: &EnvironmentRef) -> Result<Explanation> {
     let snapshot = &Snapshot::of(read);
-    let row = |plan::Candidate { process, node, instances, why }| holdfast_api::PlacementRow {
-        process,
-        node,
-        instances,
-        why,
-    };
-    let candidates = plan::candidates(&snapshot.state, env.id, &snapshot.observed, snapshot.now);
-    // The rows name all nodes, with what is free on each.
+
+    // The rows name all nodes, with what is free on each, so only a caller who may list nodes gets them.
     let may_list_nodes = read.caller.may(&read.state, Permission::ReadServer, &RoleScope::Cluster);
-    let placement =
-        candidates.into_iter().filter(|_| may_list_nodes && read.http.core.leads()).map(row).collect();
-    Ok(Explanation { placement, ..to_api(env, verdict(read, snapshot, env)?) })
+    let mut placement = Vec::new();
+    if may_list_nodes && read.http.core.leads() {
+        for candidate in plan::candidates(&snapshot.state, env.id, &snapshot.observed, snapshot.now) {
+            let plan::Candidate { process, node, instances, why } = candidate;
+            placement.push(holdfast_api::PlacementRow { process, node, instances, why });
+        }
+    }
+
+    let verdict = verdict(read, snapshot, env)?;
+    Ok(Explanation { placement, ..to_api(env, verdict) })
 }

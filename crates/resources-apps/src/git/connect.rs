@@ -28,91 +28,124 @@ pub(crate) async fn connect(write: Write<GitConnectRequest>, org: OrgId) -> Resu
     let Write { http, caller, state, path, body, .. } = write;
     let label = EnvLabel { app: parsed(&path["app"])?, env: parsed(&path["env"])? };
     caller.must_reach(&state, state.named_env_scope(org, &label.app, &label.env))?;
-    let old = state.env_of(org, &label).and_then(|env| state.git.get(&env));
-    let mut settings = merged(&http, old.map(|it| &it.settings), &body)?;
-    let same_repository = old.filter(|old| old.settings.source.url == settings.source.url);
-    let submodules = submodules(same_repository.map(Arc::as_ref), &body)?;
+
+    let old = state.env_of(org, &label).and_then(|env| state.git.get(&env)).map(Arc::as_ref);
+    let mut settings = merge_settings(&http, old.map(|connection| &connection.settings), &body)?;
+    let same_repository = old.filter(|connection| connection.settings.source.url == settings.source.url);
+    let submodules = submodules(same_repository, &body)?;
     if !http.can_build() {
         return Err(refused(Code::BuildFailed, NO_BUILDER));
     }
+
+    // The remaining steps contact the repository and its forge.
     let _turn = http.git.turn(org, &label.app).await;
     let url = keys::parse_url(&settings.source.url)?;
     if let Some(token) = &body.token {
-        let web = body.web_url.as_deref().map_or(Ok(url.clone()), keys::parse_url)?;
-        check_token(&http, token, [&url, &web]).await?;
+        let web_url = match &body.web_url {
+            Some(text) => keys::parse_url(text)?,
+            None => url.clone(),
+        };
+        check_token(&http, token, [&url, &web_url]).await?;
         settings.sealed = Some(keys::seal_token(&http, org, &settings, token).await?);
-        settings.source.forge = forge::detect(&http.git.egress, &web, token).await;
+        settings.source.forge = forge::detect(&http.git.egress, &web_url, token).await;
     }
-    if url.is_ssh() && (settings.source.host_key.is_none() || body.host_key.is_some()) {
-        let found =
-            keys::remote(&http, org, &settings).await?.host_keys(&http.git.egress).await.map_err(invalid)?;
-        let pinned =
-            found.into_iter().find(|key| body.host_key.is_none() || fingerprint(key) == body.host_key);
-        settings.source.host_key =
-            Some(pinned.ok_or_else(|| invalid("the SSH server has no key with this fingerprint"))?);
+
+    let needs_host_key = settings.source.host_key.is_none() || body.host_key.is_some();
+    if url.is_ssh() && needs_host_key {
+        settings.source.host_key = Some(fetch_host_key(&http, org, &settings, &body).await?);
     }
     choose_branch(&http, org, &mut settings).await?;
-    let mut warnings = Vec::new();
-    if settings.source.forge.is_none() {
-        let no_api = "no API of GitHub, GitLab, Gitea or Forgejo accepts the token for this repository";
-        let advice = "if its web address is not that of the URL, name it with --web-url";
-        match (settings.source.previews, &body.token) {
-            (true, None) => {
-                return Err(invalid("previews need a token that lists pull requests; add --with-token"));
-            }
-            (true, Some(_)) => {
-                return Err(invalid(format!("{no_api}, so there can be no previews; {advice}")));
-            }
-            (false, Some(_)) => warnings.push(format!("{no_api}, so commits get no status; {advice}")),
-            (false, None) => {}
-        }
-    }
+    let warnings = check_forge(&settings.source, &body)?;
+
     let command = Command::Git(GitCommand::Connect { org, label, settings: Box::new(settings), submodules });
     Ok(Prepared::from(command).with_warnings(warnings))
 }
 
-/// The settings of a request, over the old ones if its URL is the same. So credentials never pass to another URL.
-fn merged(http: &Http, old: Option<&Settings>, body: &GitConnectRequest) -> Result<Settings> {
-    let url = body
-        .url
-        .as_ref()
-        .or(old.map(|it| &it.source.url))
-        .ok_or_else(|| invalid("name the repository's URL"))?;
-    let url = keys::parse_url(url)?.to_string();
+/// Asks the SSH server for its keys. Returns the one with the requested fingerprint, or else the first.
+async fn fetch_host_key(
+    http: &Http,
+    org: OrgId,
+    settings: &Settings,
+    body: &GitConnectRequest,
+) -> Result<String> {
+    let remote = keys::remote(http, org, settings).await?;
+    let host_keys = remote.host_keys(&http.git.egress).await.map_err(invalid)?;
+    let key = host_keys.into_iter().find(|key| body.host_key.is_none() || fingerprint(key) == body.host_key);
+    key.ok_or_else(|| invalid("the SSH server has no key with this fingerprint"))
+}
+
+/// Refuses previews if no forge was found. Returns a warning if a token was given and is of no use for statuses.
+fn check_forge(source: &GitSource, body: &GitConnectRequest) -> Result<Vec<String>> {
+    if source.forge.is_some() {
+        return Ok(Vec::new());
+    }
+
+    let no_api = "no API of GitHub, GitLab, Gitea or Forgejo accepts the token for this repository";
+    let advice = "if its web address is not that of the URL, name it with --web-url";
+    match &body.token {
+        None if source.previews => {
+            Err(invalid("previews need a token that lists pull requests; add --with-token"))
+        }
+        None => Ok(Vec::new()),
+        Some(_) if source.previews => {
+            Err(invalid(format!("{no_api}, so there can be no previews; {advice}")))
+        }
+        Some(_) => Ok(vec![format!("{no_api}, so commits get no status; {advice}")]),
+    }
+}
+
+/// Applies a request to the old settings of a connection. If the URL changes, the old settings are dropped, so that
+/// credentials never pass to another URL.
+fn merge_settings(http: &Http, old: Option<&Settings>, body: &GitConnectRequest) -> Result<Settings> {
+    let old_url = old.map(|settings| &settings.source.url);
+    let Some(url_text) = body.url.as_ref().or(old_url) else {
+        return Err(invalid("name the repository's URL"));
+    };
+    let url = keys::parse_url(url_text)?.to_string();
+
     let log = http.core.cluster_id();
-    let mut settings = match old.filter(|it| it.source.url == url) {
-        Some(old) => Settings { log, ..old.clone() },
-        None => {
+    let mut settings = match old {
+        Some(old) if old.source.url == url => Settings { log, ..old.clone() },
+        _ => {
             let key_id = format!("{:032x}", http.core.random().u128());
             Settings { source: GitSource { url, ..GitSource::default() }, sealed: None, key_id, log }
         }
     };
+
     let GitConnectRequest { branch, dir, paths, publish, previews, .. } = body.clone();
-    let old = settings.source;
-    let dir = dir.unwrap_or(old.dir);
-    let names: Vec<&str> = dir.split('/').filter(|name| !matches!(*name, "" | ".")).collect();
+    let old_source = settings.source;
+    let given_dir = dir.unwrap_or(old_source.dir);
+    let dir_segments: Vec<&str> = given_dir.split('/').filter(|name| !matches!(*name, "" | ".")).collect();
     settings.source = GitSource {
-        branch: branch.unwrap_or(old.branch),
-        dir: names.join("/"),
-        paths: paths.unwrap_or(old.paths).into_iter().filter(|path| !path.is_empty()).collect(),
-        publish: publish.unwrap_or(old.publish),
-        previews: previews.unwrap_or(old.previews),
-        ..old
+        branch: branch.unwrap_or(old_source.branch),
+        dir: dir_segments.join("/"),
+        paths: paths.unwrap_or(old_source.paths).into_iter().filter(|path| !path.is_empty()).collect(),
+        publish: publish.unwrap_or(old_source.publish),
+        previews: previews.unwrap_or(old_source.previews),
+        ..old_source
     };
-    let GitSource { branch, paths, publish, .. } = &settings.source;
-    let is_odd = |text: &String| text.len() > TEXT_BYTES_MAX || text.contains(char::is_control);
-    if paths.iter().chain([branch, &dir]).any(is_odd) || paths.len().max(publish.len()) > ITEMS_MAX {
+
+    let source = &settings.source;
+    let has_valid_names = is_valid_name(&source.branch)
+        && is_valid_name(&given_dir)
+        && source.paths.iter().all(|path| is_valid_name(path));
+    let has_too_many = source.paths.len() > ITEMS_MAX || source.publish.len() > ITEMS_MAX;
+    if !has_valid_names || has_too_many {
         return Err(invalid(format!(
             "a connection has at most {ITEMS_MAX} paths and ports, and each name has at most {TEXT_BYTES_MAX} printable bytes"
         )));
     }
-    if names.contains(&"..") {
+    if dir_segments.contains(&"..") {
         return Err(invalid("the folder must be inside the repository"));
     }
     if body.web_url.is_some() && body.token.is_none() {
         return Err(invalid("a web address needs the token for it; add --with-token"));
     }
     Ok(settings)
+}
+
+fn is_valid_name(text: &str) -> bool {
+    text.len() <= TEXT_BYTES_MAX && !text.contains(char::is_control)
 }
 
 /// The URLs of the submodules that get the credentials. `old` is the present connection to the same repository.
@@ -139,23 +172,25 @@ fn submodules(old: Option<&Connection>, body: &GitConnectRequest) -> Result<BTre
     Ok(urls)
 }
 
-/// Refuses a token that is none, or that would cross the internet without encryption.
+/// Refuses a token that is malformed, or that would cross the internet without encryption.
 async fn check_token(http: &Http, token: &SecretText, urls: [&RepositoryUrl; 2]) -> Result<()> {
     let text = token.reveal();
     let is_printable = text.bytes().all(|byte| byte.is_ascii_graphic());
     if text.is_empty() || text.ends_with(':') || text.len() > limits::REGISTRY_SECRET_BYTES || !is_printable {
         return Err(invalid("the token is empty, too long, or has a blank in it"));
     }
+
     for url in urls.into_iter().filter(|url| url.is_plain_http()) {
-        let addresses = http.git.egress.addresses(&url.to_string().parse().map_err(invalid)?).await;
-        if !addresses.unwrap_or_default().into_iter().all(holdfast_egress::is_inside) {
+        let uri = url.to_string().parse().map_err(invalid)?;
+        let addresses = http.git.egress.addresses(&uri).await.unwrap_or_default();
+        if !addresses.into_iter().all(holdfast_egress::is_inside) {
             return Err(invalid("a token is not sent over the internet without encryption; use https://"));
         }
     }
     Ok(())
 }
 
-/// Finds the default branch if none is named, and checks that the branch exists. A new deploy key cannot work yet.
+/// Finds the default branch if none is named, and checks that the branch exists.
 async fn choose_branch(http: &Http, org: OrgId, settings: &mut Settings) -> Result<()> {
     let remote = keys::remote(http, org, settings).await?;
     let branch = &mut settings.source.branch;
@@ -164,9 +199,11 @@ async fn choose_branch(http: &Http, org: OrgId, settings: &mut Settings) -> Resu
         *branch =
             default.filter(|name| name.len() <= TEXT_BYTES_MAX).unwrap_or_else(|| USUAL_BRANCH.to_owned());
     }
+
     match remote.branches(&http.git.egress).await {
-        Ok(all) if all.is_empty() || all.contains_key(branch) => Ok(()),
-        Ok(all) => Err(invalid(missing_branch(branch, &all))),
+        Ok(branches) if branches.is_empty() || branches.contains_key(branch) => Ok(()),
+        Ok(branches) => Err(invalid(missing_branch(branch, &branches))),
+        // The user can add a new deploy key to the repository only after the connection exists.
         Err(GitError::KeyRefused) => Ok(()),
         Err(error) => Err(invalid(error)),
     }

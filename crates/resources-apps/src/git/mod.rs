@@ -11,20 +11,20 @@ mod review;
 mod statuses;
 
 use crate::memory_caps;
-use axum::{extract::State, http::StatusCode};
+use axum::{extract, http::StatusCode};
 use holdfast_api::{
     Code, Fault, GitFault, SecretText,
     git::{GitAction, GitStatus, GitWebhook, PushGrantRow, PushRow, PushToken},
     routes,
 };
 use holdfast_domain::{
-    Actor, Command, Feature, State as Decided,
+    Actor, Command, Feature, State,
     git::{Connection, GitCommand, GitStep, Push},
     plan::run_wait,
     routes::ports::EdgePorts,
 };
 use holdfast_server_http::{
-    Http, Path, RawRequest, Read, Result, Write, lookup::EnvironmentRef, refused, submission,
+    ApiError, Http, Path, RawRequest, Read, Result, Write, lookup::EnvironmentRef, refused, submission,
 };
 use holdfast_server_services::actor_names::name_of;
 use holdfast_types::{
@@ -70,54 +70,69 @@ impl Followed {
 
 /// Follows all connections while this server leads, until shutdown.
 pub async fn follow_all(http: Http, shutdown: CancellationToken) {
-    let work = || async {
-        let mut changes = http.core.relevant_changes();
-        let mut tasks = BTreeMap::<(EnvId, EventId), AbortOnDropHandle<_>>::new();
-        loop {
-            let state = http.core.state();
-            tasks.retain(|(env, since), task| {
-                !task.is_finished() && state.git.get(env).is_some_and(|it| it.since == *since)
-            });
-            // The rehearsal of a recovery must not report to forges.
-            for (&env, connection) in state.git.iter().filter(|_| !state.volumes.is_rehearsal) {
-                let Some(app) = state.envs.get(&env).and_then(|it| state.apps.get(&it.app)) else { continue };
-                tasks.entry((env, connection.since)).or_insert_with(|| {
-                    let it = Followed { http: http.clone(), org: app.org, app: app.name.clone(), env };
-                    let loops = async move {
-                        pushes::identify(&it).await;
-                        tokio::join!(polls::run(&it), pushes::run(&it), statuses::run(&it))
-                    };
-                    AbortOnDropHandle::new(tokio::spawn(loops))
-                });
-            }
-            drop(state);
-            if changes.changed().await.is_err() {
-                return std::future::pending().await;
-            }
-        }
-    };
-    let _stopped = shutdown.run_until_cancelled(http.core.while_leading(work, || {})).await;
+    let following = http.core.while_leading(|| follow_connections(&http), || {});
+    let _stopped = shutdown.run_until_cancelled(following).await;
     // A closed log is not a failure of this task.
     shutdown.cancelled().await;
 }
 
-fn connection_of<'a>(state: &'a Decided, env: &EnvironmentRef) -> Result<&'a Connection> {
-    state.git.get(&env.id).map(Arc::as_ref).ok_or_else(|| {
-        let owner = state.git.iter().find(|(_, it)| it.previews.values().any(|id| *id == env.id));
-        if let Some(owner) = owner.and_then(|(id, _)| state.envs.get(id)) {
-            let detail = format!("{} is a preview, and {} has its pushes", env.record.name, owner.name);
-            return refused(Code::NotFound, detail).with_hint(format!("holdfast git --env {}", owner.name));
+/// Keeps one task running for each connection. An environment that is connected anew gets a new task.
+async fn follow_connections(http: &Http) {
+    let mut changes = http.core.relevant_changes();
+    let mut tasks = BTreeMap::<(EnvId, EventId), AbortOnDropHandle<()>>::new();
+    loop {
+        let state = http.core.state();
+        tasks.retain(|(env, since), task| {
+            !task.is_finished() && state.git.get(env).is_some_and(|connection| connection.since == *since)
+        });
+
+        // The rehearsal of a recovery must not report to forges.
+        if !state.volumes.is_rehearsal {
+            for (&env, connection) in &state.git {
+                let Some(record) = state.envs.get(&env) else { continue };
+                let Some(app) = state.apps.get(&record.app) else { continue };
+                tasks.entry((env, connection.since)).or_insert_with(|| {
+                    let followed = Followed { http: http.clone(), org: app.org, app: app.name.clone(), env };
+                    AbortOnDropHandle::new(tokio::spawn(follow(followed)))
+                });
+            }
         }
-        let detail = format!("{} is not connected to a repository", state.env_label(env.id));
-        refused(Code::NotFound, detail).with_hint("holdfast git connect URL")
-    })
+        drop(state);
+
+        if changes.changed().await.is_err() {
+            return std::future::pending().await;
+        }
+    }
+}
+
+async fn follow(followed: Followed) {
+    pushes::identify(&followed).await;
+    tokio::join!(polls::run(&followed), pushes::run(&followed), statuses::run(&followed));
+}
+
+fn connection_of<'a>(state: &'a State, env: &EnvironmentRef) -> Result<&'a Connection> {
+    if let Some(connection) = state.git.get(&env.id) {
+        return Ok(connection);
+    }
+
+    let of_preview =
+        state.git.iter().find(|(_, connection)| connection.previews.values().any(|id| *id == env.id));
+    if let Some((owner_id, _)) = of_preview
+        && let Some(owner) = state.envs.get(owner_id)
+    {
+        let detail = format!("{} is a preview, and {} has its pushes", env.record.name, owner.name);
+        return Err(refused(Code::NotFound, detail).with_hint(format!("holdfast git --env {}", owner.name)));
+    }
+    let detail = format!("{} is not connected to a repository", state.env_label(env.id));
+    Err(refused(Code::NotFound, detail).with_hint("holdfast git connect URL"))
 }
 
 /// The URL of the console, if it has a host name.
 fn console_url(http: &Http) -> Option<String> {
     let state = http.core.state();
     let host = state.certificates.console.as_ref()?.exact()?;
-    Some(EdgePorts::known(&state, &http.core.observed().0).url(&host))
+    let (observed, _) = http.core.observed();
+    Some(EdgePorts::known(&state, &observed).url(&host))
 }
 
 /// `GET …/git`
@@ -125,28 +140,37 @@ pub(crate) async fn show(read: Read, env: EnvironmentRef) -> Result<GitStatus> {
     let Read { http, state, .. } = &read;
     let connection = connection_of(state, &env)?;
     let source = connection.settings.source.clone();
-    let deploy_key = match source.host_key {
-        Some(_) => keys::deploy_key(http, &connection.settings).await.ok().map(|key| key.public),
-        None => None,
-    };
+
+    // Only a connection over SSH has a host key, and only that uses a deploy key.
+    let mut deploy_key = None;
+    if source.host_key.is_some()
+        && let Ok(key) = keys::deploy_key(http, &connection.settings).await
+    {
+        deploy_key = Some(key.public);
+    }
+
     let paused = state.git_pause(env.id, &http.core.cluster_id(), http.core.now());
     let (observed, now) = http.core.observed();
     let head = connection.head(None).map(|(number, _)| number);
-    let serving = state.release_of(env.record.serving);
-    let row = |(number, push): (&u64, &Arc<Push>)| {
+    let serving = state.release_of(env.record.serving).map(|release| release.number);
+
+    let mut pushes = Vec::new();
+    for (&number, push) in connection.pushes.iter().rev() {
         let run = push.run.map(|(run, _)| run).filter(|run| state.runs.get(*run).is_some());
+        let is_replaced_head = head == Some(number) && serving != push.release;
         let why = match push.state {
-            PushState::Queued | PushState::Built => paused.map(|_| "deploys from Git are paused".to_owned()),
-            PushState::Building => run.and_then(|run| run_wait(state, &observed, now, run)),
-            PushState::Deployed if head == Some(*number) && serving.map(|it| it.number) != push.release => {
-                serving.map(|it| {
-                    format!("a user has since replaced it by release {}, until the next push", it.number)
-                })
+            PushState::Queued | PushState::Built if paused.is_some() => {
+                Some("deploys from Git are paused".to_owned())
             }
+            PushState::Queued | PushState::Built => None,
+            PushState::Building => run.and_then(|run| run_wait(state, &observed, now, run)),
+            PushState::Deployed if is_replaced_head => serving.map(|release| {
+                format!("a user has since replaced it by release {release}, until the next push")
+            }),
             _ => push.why.clone(),
         };
-        PushRow {
-            number: *number,
+        pushes.push(PushRow {
+            number,
             commit: push.commit.clone(),
             pull_request: push.pull,
             env: state.push_target(env.id, push.pull).map(|label| label.env),
@@ -157,8 +181,9 @@ pub(crate) async fn show(read: Read, env: EnvironmentRef) -> Result<GitStatus> {
             release: push.release,
             deploy: push.deploy,
             notes: push.notes.clone(),
-        }
-    };
+        });
+    }
+
     let poll = http.git.of(connection.since);
     let facts = poll.facts.lock();
     Ok(GitStatus {
@@ -172,7 +197,7 @@ pub(crate) async fn show(read: Read, env: EnvironmentRef) -> Result<GitStatus> {
         problems: facts.problems.iter().map(|(what, why)| format!("{what}: {why}")).collect(),
         deploy_key,
         host_fingerprint: source.host_key.as_deref().and_then(holdfast_git::keys::fingerprint),
-        pushes: connection.pushes.iter().rev().map(row).collect(),
+        pushes,
         source,
     })
 }
@@ -198,7 +223,7 @@ pub(crate) fn problems(read: &Read, org: OrgId) -> Vec<Fault> {
     faults
 }
 
-fn token_rows(state: &Decided, connection: &Connection) -> Vec<PushToken> {
+fn token_rows(state: &State, connection: &Connection) -> Vec<PushToken> {
     let mut rows = Vec::new();
     for pushes in PushKind::ALL {
         if let Some(id) = connection.identity.token(pushes)
@@ -210,7 +235,7 @@ fn token_rows(state: &Decided, connection: &Connection) -> Vec<PushToken> {
     rows
 }
 
-fn grant_rows(state: &Decided, env: EnvId, connection: &Connection) -> Vec<PushGrantRow> {
+fn grant_rows(state: &State, env: EnvId, connection: &Connection) -> Vec<PushGrantRow> {
     let mut rows = Vec::new();
     for (number, grant) in &connection.grants {
         rows.push(PushGrantRow {
@@ -227,7 +252,7 @@ fn grant_rows(state: &Decided, env: EnvId, connection: &Connection) -> Vec<PushG
 
 /// The submodules that get the credentials in the build of a push. A builder of version 1.0 would ignore the list.
 pub(crate) fn submodules_for(
-    state: &Decided,
+    state: &State,
     connection: &Connection,
     push: &Push,
 ) -> Option<BTreeSet<String>> {
@@ -263,29 +288,28 @@ pub(crate) async fn act(write: Write<GitAction>, env: EnvironmentRef) -> Result<
 
 /// `GET …/git/webhook`
 pub(crate) async fn webhook(read: Read, env: EnvironmentRef) -> Result<GitWebhook> {
-    let secret = keys::webhook_secret(&read.http, &connection_of(&read.state, &env)?.settings).await?;
+    let connection = connection_of(&read.state, &env)?;
+    let secret = keys::webhook_secret(&read.http, &connection.settings).await?;
     let url = console_url(&read.http).unwrap_or_default() + &routes::GIT_NOTIFY.filled(&[env.id]);
     Ok(GitWebhook { url, secret: SecretText::new(secret) })
 }
 
-/// `POST /v1/git/{id}`
+/// `POST /v1/git/{id}`: takes the webhook of a forge, and starts a poll.
 pub(crate) async fn notify(
-    State(http): State<Http>,
+    extract::State(http): extract::State<Http>,
     Path(id): Path<String>,
     request: RawRequest,
 ) -> Result<StatusCode> {
     let state = http.core.state();
-    let found = id.parse::<EnvId>().ok().and_then(|env| state.git.get(&env));
-    let forged = || {
-        refused(Code::Forbidden, "no connection has the URL and the secret of this webhook")
-            .with_hint("holdfast git webhook")
-    };
-    let connection = found.ok_or_else(forged)?;
+    let env = id.parse::<EnvId>().map_err(|_| forged_webhook())?;
+    let connection = state.git.get(&env).ok_or_else(forged_webhook)?;
+
     let secret = keys::webhook_secret(&http, &connection.settings).await?;
-    let header = |name: &str| request.parts.headers.get(name)?.to_str().ok();
-    if !holdfast_git::webhook::is_authentic(&secret, &request.body, header) {
-        return Err(forged());
+    let headers = &request.parts.headers;
+    if !holdfast_git::webhook::is_authentic(&secret, &request.body, |name| headers.get(name)?.to_str().ok()) {
+        return Err(forged_webhook());
     }
+
     let delivery = holdfast_oci::digest_of(&request.body);
     let poll = http.git.of(connection.since);
     let mut facts = poll.facts.lock();
@@ -293,9 +317,15 @@ pub(crate) async fn notify(
         let detail = "this webhook was delivered before; the next poll finds any new commit";
         return Err(refused(Code::Conflict, detail).with_hint("holdfast git deploy"));
     }
+
     facts.deliveries.push_front(delivery);
     facts.deliveries.truncate(DELIVERIES_KEPT);
     facts.notified = Some(http.core.now());
     poll.hint.notify_one();
     Ok(StatusCode::NO_CONTENT)
+}
+
+fn forged_webhook() -> ApiError {
+    refused(Code::Forbidden, "no connection has the URL and the secret of this webhook")
+        .with_hint("holdfast git webhook")
 }

@@ -15,14 +15,16 @@ const INTERVAL: Duration = Duration::from_secs(30);
 const PAUSE: Duration = Duration::from_secs(1);
 /// The branches that an error names.
 const BRANCHES_NAMED: usize = 5;
-/// The pull requests that one poll asks for, because the list of open ones lacks them.
+/// How many pull requests one poll looks up singly, because they are missing from the list of open ones.
 const CLOSED_CHECKS_MAX: usize = 5;
 
 /// The commit of each branch.
 type Branches = BTreeMap<String, String>;
 
 pub(super) async fn run(followed: &Followed) {
-    let Some(polls) = followed.connection().map(|it| followed.http.git.of(it.since)) else { return };
+    let Some(polls) = followed.connection().map(|connection| followed.http.git.of(connection.since)) else {
+        return;
+    };
     loop {
         let _is_noted = poll(followed).await;
         tokio::time::sleep(PAUSE).await;
@@ -42,19 +44,22 @@ pub(super) fn missing_branch(name: &str, all: &Branches) -> String {
 /// Polls once. Fails if the branch could not be looked at.
 pub(super) async fn poll(followed: &Followed) -> Result<(), String> {
     let Followed { http, org, .. } = followed;
-    let Some(polls) = followed.connection().map(|it| http.git.of(it.since)) else { return Ok(()) };
+    let Some(polls) = followed.connection().map(|connection| http.git.of(connection.since)) else {
+        return Ok(());
+    };
     let _own_turn = polls.turn.lock().await;
     let _turn = http.git.turn(*org, &followed.app).await;
+
+    // The connection may have changed during the wait for the turns.
     let Some(connection) = followed.connection() else { return Ok(()) };
-    let branches = poll_branch(followed, &connection).await;
-    polls.note("New commits are not found", branches.as_ref().err().cloned());
-    let branches = branches?;
+    let outcome = poll_branch(followed, &connection).await;
+    polls.note("New commits are not found", outcome.as_ref().err().cloned());
+    let branches = outcome?;
     polls.facts.lock().checked = Some(http.core.now());
+
     if connection.settings.source.previews {
-        polls.note(
-            "Previews are not up to date",
-            poll_pull_requests(followed, &connection, &branches).await.err(),
-        );
+        let failure = poll_pull_requests(followed, &connection, &branches).await.err();
+        polls.note("Previews are not up to date", failure);
     }
     Ok(())
 }
@@ -62,14 +67,16 @@ pub(super) async fn poll(followed: &Followed) -> Result<(), String> {
 async fn poll_branch(followed: &Followed, connection: &Connection) -> Result<Branches, String> {
     let remote = keys::remote(&followed.http, followed.org, &connection.settings)
         .await
-        .map_err(|it| it.problem.detail)?;
+        .map_err(|error| error.problem.detail)?;
     let branches = remote.branches(&followed.http.git.egress).await.map_err(|error| error.to_string())?;
+
     let name = &connection.settings.source.branch;
-    see(followed, connection, branches.get(name).ok_or_else(|| missing_branch(name, &branches))?, None)
-        .await?;
+    let commit = branches.get(name).ok_or_else(|| missing_branch(name, &branches))?;
+    record_commit(followed, connection, commit, None).await?;
     Ok(branches)
 }
 
+/// Records the pull requests that were closed, and the new commits of those that are open.
 async fn poll_pull_requests(
     followed: &Followed,
     connection: &Connection,
@@ -78,43 +85,59 @@ async fn poll_pull_requests(
     let source = &connection.settings.source;
     let token = keys::token(&followed.http, followed.org, &connection.settings)
         .await
-        .map_err(|it| it.problem.detail)?;
-    let Some((forge, token)) = source.forge.as_ref().zip(token.as_ref()) else { return Ok(()) };
-    let forge = ForgeClient { egress: &followed.http.git.egress, forge, token };
-    let open = forge.open_pulls(&source.branch).await?;
-    let known = connection.heads.keys().flatten().copied().filter(|_| followed.pause().is_none());
-    let mut unlisted: Vec<u64> = known.filter(|number| open.iter().all(|it| it.number != *number)).collect();
-    // Some may be open and beyond the list, and must not keep the others from their turn.
+        .map_err(|error| error.problem.detail)?;
+    let (Some(forge), Some(token)) = (&source.forge, &token) else { return Ok(()) };
+    let client = ForgeClient { egress: &followed.http.git.egress, forge, token };
+    let open_pulls = client.open_pulls(&source.branch).await?;
+
+    // A known pull request that the list lacks is either closed or beyond the end of the list.
+    let mut unlisted = Vec::new();
+    if followed.pause().is_none() {
+        let known_numbers = connection.heads.keys().flatten().copied();
+        unlisted.extend(known_numbers.filter(|number| open_pulls.iter().all(|open| open.number != *number)));
+    }
+
+    // Each poll checks a random few, so that those which are still open do not keep the others from being checked.
     unlisted.sort_by_cached_key(|_| followed.http.core.random().u128());
     for pull in unlisted.into_iter().take(CLOSED_CHECKS_MAX) {
-        if !forge.is_open(pull, &source.branch).await? {
-            followed.submit(Actor::System, GitStep::Close { pull }).await.map_err(|it| it.problem.detail)?;
+        if !client.is_open(pull, &source.branch).await? {
+            followed
+                .submit(Actor::System, GitStep::Close { pull })
+                .await
+                .map_err(|error| error.problem.detail)?;
         }
     }
+
+    // A failure does not stop the other pull requests. The first one is returned.
     let mut result = Ok(());
-    for found in &open {
-        // A forge updates a pull request some time after its branch.
-        let Some(commit) = found.own_branch.as_ref().map_or(Some(&found.commit), |name| branches.get(name))
-        else {
-            continue;
+    for open in &open_pulls {
+        // A forge updates a pull request some time after its branch, so the branch has the newer commit.
+        let commit = match &open.own_branch {
+            Some(name) => branches.get(name),
+            None => Some(&open.commit),
         };
-        let pull = PullRequest { number: found.number, is_fork: found.own_branch.is_none() };
-        result = result.and(see(followed, connection, commit, Some(pull)).await);
+        let Some(commit) = commit else { continue };
+
+        let pull = PullRequest { number: open.number, is_fork: open.own_branch.is_none() };
+        let outcome = record_commit(followed, connection, commit, Some(pull)).await;
+        result = result.and(outcome);
     }
     result
 }
 
-async fn see(
+/// Records a push if the branch, or the pull request, has moved to another commit.
+async fn record_commit(
     followed: &Followed,
     connection: &Connection,
     commit: &str,
     pull: Option<PullRequest>,
 ) -> Result<(), String> {
-    if connection.head(pull.map(|it| it.number)).is_some_and(|(_, known)| known.commit.id == commit) {
+    let head = connection.head(pull.map(|pull| pull.number));
+    if head.is_some_and(|(_, push)| push.commit.id == commit) {
         return Ok(());
     }
 
-    // The connection's token pays for it with the environment's allowance.
+    // The push is recorded with the connection's token, so that it counts against the environment's allowance.
     let state = followed.http.core.state();
     let actor = state.push_actor(followed.env, PushKind::Branch);
     let Some(actor) = actor.filter(|actor| state.is_valid(*actor, followed.http.core.now())) else {

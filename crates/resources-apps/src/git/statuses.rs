@@ -8,63 +8,87 @@ use holdfast_domain::{
 };
 use holdfast_git::forge::{CommitStatus, ForgeClient};
 use holdfast_types::git::PushState;
-use std::{collections::BTreeMap, sync::Arc, time::Duration};
+use std::{collections::BTreeMap, time::Duration};
 
 /// The wait after the forge has failed.
 const RETRY_INTERVAL: Duration = Duration::from_secs(30);
 /// How often one status is tried.
 const ATTEMPTS_MAX: u32 = 5;
 
+/// Posts a status whenever the state of a push has changed, until the environment is disconnected.
 pub(super) async fn run(followed: &Followed) {
     let mut changes = followed.http.core.relevant_changes();
-    let Some(first) = followed.connection().filter(|it| it.settings.source.forge.is_some()) else { return };
-    // The last leader may have missed the end of the newest pushes.
-    let older = first.pushes.iter().filter(|(number, _)| first.heads.values().all(|head| head != *number));
-    let mut posted: BTreeMap<u64, PushState> = older.map(|(number, push)| (*number, shown(push))).collect();
+    let Some(initial) = followed.connection() else { return };
+    if initial.settings.source.forge.is_none() {
+        return;
+    }
+
+    // The last leader may have missed the end of the newest pushes, so only the older ones count as posted.
+    let mut posted = BTreeMap::<u64, PushState>::new();
+    for (number, push) in &initial.pushes {
+        if !initial.heads.values().any(|head| head == number) {
+            posted.insert(*number, state_for_forge(push));
+        }
+    }
+
     let mut failures = 0;
     while let Some(connection) = followed.connection() {
         posted.retain(|number, _| connection.pushes.contains_key(number));
-        let is_due = |(number, push): &(&u64, &Arc<Push>)| posted.get(number) != Some(&shown(push));
-        let Some((number, push)) = connection.pushes.iter().find(is_due) else {
+        let outdated = connection
+            .pushes
+            .iter()
+            .find(|(number, push)| posted.get(*number) != Some(&state_for_forge(push)));
+        let Some((number, push)) = outdated else {
             if changes.changed().await.is_err() {
                 return;
             }
             continue;
         };
+
         let failure = post(followed, &connection, push).await.err();
-        failures = if failure.is_some() { (failures + 1) % ATTEMPTS_MAX } else { 0 };
+        let should_retry = failure.is_some() && failures + 1 < ATTEMPTS_MAX;
         followed.http.git.of(connection.since).note("The forge lacks a status or a comment", failure);
-        if failures == 0 {
-            posted.insert(*number, shown(push));
-        } else {
+        if should_retry {
+            failures += 1;
             tokio::time::sleep(RETRY_INTERVAL).await;
+        } else {
+            failures = 0;
+            posted.insert(*number, state_for_forge(push));
         }
     }
 }
 
-/// A forge gets one status for all the steps in which nobody has to act.
-fn shown(push: &Push) -> PushState {
+/// A forge gets one status for all the steps in which no user has to act.
+fn state_for_forge(push: &Push) -> PushState {
     match push.state {
         PushState::Queued | PushState::Building | PushState::Built => PushState::Deploying,
         other => other,
     }
 }
 
+/// Sets the status of a push's commit at the forge. A deployed pull request also gets a comment with its preview's URL.
 async fn post(followed: &Followed, connection: &Connection, push: &Push) -> Result<(), String> {
     let Followed { http, org, app, env } = followed;
     let _turn = http.git.turn(*org, app).await;
-    let token = keys::token(http, *org, &connection.settings).await.map_err(|it| it.problem.detail)?;
-    let Some((forge, token)) = connection.settings.source.forge.as_ref().zip(token.as_ref()) else {
-        return Ok(());
-    };
-    let forge = ForgeClient { egress: &http.git.egress, forge, token };
+    let token = keys::token(http, *org, &connection.settings).await.map_err(|error| error.problem.detail)?;
+    let (Some(forge), Some(token)) = (&connection.settings.source.forge, &token) else { return Ok(()) };
+    let client = ForgeClient { egress: &http.git.egress, forge, token };
+
+    // The status links to the deployed site if there is one, and otherwise to the console.
     let state = http.core.state();
     let label = state.env_label(*env);
-    let ports = EdgePorts::known(&state, &http.core.observed().0);
-    let served = push.run.iter().flat_map(|(_, target)| state.routes_of(*target));
-    let site = served.filter_map(|(_, route)| routes::url(ports, &route.matches)).min_by_key(String::len);
-    let console = console_url(http).map(|url| format!("{url}/apps/{label}/git"));
-    let description = match shown(push) {
+    let (observed, _) = http.core.observed();
+    let ports = EdgePorts::known(&state, &observed);
+    let mut site_url = None;
+    if push.state == PushState::Deployed
+        && let Some((_, target)) = push.run
+    {
+        let urls = state.routes_of(target).filter_map(|(_, route)| routes::url(ports, &route.matches));
+        site_url = urls.min_by_key(String::len);
+    }
+    let console_page = console_url(http).map(|url| format!("{url}/apps/{label}/git"));
+
+    let description = match state_for_forge(push) {
         PushState::Deployed => "Deployed",
         PushState::Skipped => "Skipped, and not deployed",
         PushState::Waiting => "Waiting for a member's approval",
@@ -72,14 +96,19 @@ async fn post(followed: &Followed, connection: &Connection, push: &Push) -> Resu
         PushState::Unknown => "Not deployed: the result of the build is not known",
         _ => "Building and deploying",
     };
-    let live = site.filter(|_| push.state == PushState::Deployed);
+    let suffix = if push.pull.is_some() { "/preview" } else { "" };
     let status = CommitStatus {
-        context: format!("holdfast/{label}{}", if push.pull.is_some() { "/preview" } else { "" }),
-        state: shown(push),
+        context: format!("holdfast/{label}{suffix}"),
+        state: state_for_forge(push),
         description: description.to_owned(),
-        url: live.clone().or(console),
+        url: site_url.clone().or(console_page),
     };
-    forge.set_status(&push.commit.id, &status).await?;
-    let Some((pull, url)) = push.pull.zip(live) else { return Ok(()) };
-    forge.comment_once(pull.number, &format!("The preview of this pull request is at {url}")).await
+    client.set_status(&push.commit.id, &status).await?;
+
+    if let Some(pull) = push.pull
+        && let Some(url) = site_url
+    {
+        client.comment_once(pull.number, &format!("The preview of this pull request is at {url}")).await?;
+    }
+    Ok(())
 }

@@ -11,7 +11,7 @@ use holdfast_domain::{
 use holdfast_types::{
     Name,
     image::Pins,
-    manifest::{Manifest, Process, Route},
+    manifest::{Manifest, Route},
     plan::RouteMatch,
 };
 use leaves::Flat;
@@ -30,15 +30,22 @@ pub(crate) fn changes(
     manifest: &Manifest,
     images: &Pins,
 ) -> Vec<Difference> {
-    let now = env.and_then(|env| Some((target(state, env)?, target_scale(state, env))));
-    let before = now.map(|(release, scale)| flat(&release.manifest, &release.images, &scale, env));
+    let mut before = Flat::default();
+    if let Some(current_env) = env
+        && let Some(release) = target(state, current_env)
+    {
+        before = flat(&release.manifest, &release.images, &target_scale(state, current_env), env);
+    }
     let scale = state.replicas(env, manifest);
     let after = flat(manifest, images, &scale, env);
-    let mut changes = compare(&before.unwrap_or_default(), &after);
-    // Applying the previous manifest after a failed deploy starts a new deploy, since instances of the failed one may still
-    // exist. What that undoes is the difference.
-    let failed = env.filter(|env| env.rolling.is_none() && env.is_unsettled());
-    if let Some(failed) = failed.and_then(|env| state.release_of(env.latest)).filter(|_| changes.is_empty()) {
+    let mut changes = compare(&before, &after);
+
+    // Applying the previous manifest after a failed deploy starts a new deploy, since instances of the failed one may
+    // still exist. The plan then shows the difference to the release that failed.
+    if changes.is_empty()
+        && let Some(failed_env) = env.filter(|env| env.rolling.is_none() && env.is_unsettled())
+        && let Some(failed) = state.release_of(failed_env.latest)
+    {
         changes = compare(&flat(&failed.manifest, &failed.images, &scale, env), &after);
         changes.push(Difference {
             path: "deploy".into(),
@@ -51,8 +58,10 @@ pub(crate) fn changes(
 
 /// The differences between two releases as they are declared, whatever they were scaled to.
 pub(crate) fn between(before: &Release, after: &Release) -> Vec<Difference> {
-    let values = |release: &Release| flat(&release.manifest, &release.images, &BTreeMap::new(), None);
-    compare(&values(before), &values(after))
+    let no_scale = BTreeMap::new();
+    let old_values = flat(&before.manifest, &before.images, &no_scale, None);
+    let new_values = flat(&after.manifest, &after.images, &no_scale, None);
+    compare(&old_values, &new_values)
 }
 
 /// The differences as users get them. Of a file they show only the size, because guesses at a password in it could be compared
@@ -74,12 +83,15 @@ pub(crate) fn without_file_hashes(mut changes: Vec<Difference>) -> Vec<Differenc
 /// Says what a deploy of this manifest leaves stopped; none if nothing.
 fn stop_warning(state: &State, env: &Environment, manifest: &Manifest) -> Option<String> {
     let id = *state.env_names.get(&(env.app, env.name.clone()))?;
-    let stopped = manifest.processes.keys().filter(|name| env.stopped.contains(name));
-    let stopped: Vec<&str> = stopped.map(Name::as_str).collect();
+    let stopped: Vec<&str> =
+        manifest.processes.keys().filter(|name| env.stopped.contains(name)).map(Name::as_str).collect();
     let subject = if env.stopped.is_everything() { state.env_label(id) } else { stopped.join(", ") };
+    if subject.is_empty() {
+        return None;
+    }
+
     let start = state.start_command(id, &[]);
-    (!subject.is_empty())
-        .then(|| format!("{subject} will stay stopped, and will run this release after: {start}"))
+    Some(format!("{subject} will stay stopped, and will run this release after: {start}"))
 }
 
 /// The scale of each process, after the current deploy if there is one.
@@ -88,32 +100,42 @@ fn target_scale(state: &State, env: &Environment) -> BTreeMap<Name, u32> {
     rolling.map_or_else(|| state.scale_of(env), |deploy| deploy.scale.clone())
 }
 
-/// Removed paths are listed after the last remaining path before them.
+/// Lists the paths whose values differ, in the order of `after`. A removed path keeps its place among the others.
 pub fn compare(before: &Flat, after: &Flat) -> Vec<Difference> {
-    let old: BTreeMap<&String, &String> = before.iter().map(|(path, value)| (path, value)).collect();
-    let new: BTreeSet<&String> = after.iter().map(|(path, _)| path).collect();
-    let mut changes = Vec::new();
-    let mut gone = before.iter().filter(|(path, _)| !new.contains(path)).peekable();
-    let positions: BTreeMap<&String, usize> =
+    let old_values: BTreeMap<&String, &String> = before.iter().map(|(path, value)| (path, value)).collect();
+    let old_positions: BTreeMap<&String, usize> =
         before.iter().enumerate().map(|(index, (path, _))| (path, index)).collect();
+    let new_paths: BTreeSet<&String> = after.iter().map(|(path, _)| path).collect();
+    let mut removed = before.iter().filter(|(path, _)| !new_paths.contains(path)).peekable();
+
+    let mut changes = Vec::new();
     for (path, value) in after {
-        while let (Some((lost, was)), Some(here)) = (gone.peek(), positions.get(path)) {
-            if positions[lost] > *here {
-                break;
+        // The removed paths that stood before this one are listed first.
+        if let Some(position) = old_positions.get(path) {
+            while let Some((old_path, old_value)) =
+                removed.next_if(|(old_path, _)| old_positions[old_path] <= *position)
+            {
+                changes.push(Difference {
+                    path: old_path.clone(),
+                    before: Some(old_value.clone()),
+                    after: None,
+                });
             }
-            changes.push(Difference { path: lost.clone(), before: Some(was.clone()), after: None });
-            gone.next();
         }
-        let was = old.get(path).copied();
-        if was != Some(value) {
-            changes.push(Difference { path: path.clone(), before: was.cloned(), after: Some(value.clone()) });
+
+        let old_value = old_values.get(path).copied();
+        if old_value != Some(value) {
+            changes.push(Difference {
+                path: path.clone(),
+                before: old_value.cloned(),
+                after: Some(value.clone()),
+            });
         }
     }
-    changes.extend(gone.map(|(path, was)| Difference {
-        path: path.clone(),
-        before: Some(was.clone()),
-        after: None,
-    }));
+
+    for (old_path, old_value) in removed {
+        changes.push(Difference { path: old_path.clone(), before: Some(old_value.clone()), after: None });
+    }
     changes
 }
 
@@ -127,10 +149,12 @@ fn flat(manifest: &Manifest, images: &Pins, scale: &BTreeMap<Name, u32>, env: Op
         process.memory = Some(env.map_or(process.cap(), |env| env.cap_of(name, process)));
         process.default_memory = None;
     }
+
+    // The digest of each image follows its reference.
     let mut leaves = leaves::of(&scaled);
     for (name, _) in manifest.images() {
         let path = manifest.image_path(name);
-        let index = leaves.iter().position(|(known, _)| *known == path).map_or(0, |index| index + 1);
+        let index = leaves.iter().position(|(leaf_path, _)| *leaf_path == path).map_or(0, |index| index + 1);
         let digest = images.get(name).pinned.digest.to_string();
         leaves.insert(index, (format!("{}.digest", path.trim_end_matches(".ref")), digest));
     }
@@ -154,7 +178,7 @@ pub fn declared_changes(before: &Manifest, after: &Manifest) -> Vec<Difference> 
 /// Every process has `memory` here, because a plan tells by that key whether a process comes or goes.
 fn declared_leaves(manifest: &Manifest) -> Flat {
     let mut manifest = manifest.clone();
-    for (_, process) in manifest.workloads_mut().filter(|(_, it)| it.memory.is_none()) {
+    for (_, process) in manifest.workloads_mut().filter(|(_, process)| process.memory.is_none()) {
         process.default_memory = Some(process.cap());
         process.memory = process.default_memory;
     }
@@ -164,22 +188,25 @@ fn declared_leaves(manifest: &Manifest) -> Flat {
 /// Rules that too few of the present nodes satisfy.
 fn placement_warnings(state: &State, env: Option<&Environment>, manifest: &Manifest) -> Vec<String> {
     let counts = state.replicas(env, manifest);
-    let warning = |(name, process): (&Name, &Process)| {
+    let mut warnings = Vec::new();
+    for (name, process) in &manifest.processes {
         let rules = &process.placement;
         let wanted = counts[name] as usize;
-        let nodes = state.nodes.values().filter(|node| node.takes_instances() && rules.allows(&node.labels));
-        match nodes.count() {
-            0 if !rules.require.is_empty() => Some(format!(
+        let hosts =
+            state.nodes.values().filter(|node| node.takes_instances() && rules.allows(&node.labels)).count();
+
+        if hosts == 0 && !rules.require.is_empty() {
+            warnings.push(format!(
                 "{name} requires {}, which no active node has: the deploy waits for one (holdfast nodes label NODE KEY=VALUE)",
                 holdfast_types::labels_text(&rules.require)
-            )),
-            hosts if rules.one_per_host && hosts < wanted => Some(format!(
+            ));
+        } else if rules.one_per_host && hosts < wanted {
+            warnings.push(format!(
                 "{name} needs {wanted} hosts (one_per_host) and has {hosts}: the deploy waits for more"
-            )),
-            _ => None,
+            ));
         }
-    };
-    manifest.processes.iter().filter_map(warning).collect()
+    }
+    warnings
 }
 
 fn entry(route: &Route) -> String {
@@ -190,59 +217,74 @@ fn entry(route: &Route) -> String {
     }
 }
 
-/// Routes with allowed ranges or a password that an open route to the same port leads around.
+/// Warns about routes with allowed ranges or a password whose port clients can also reach through an open route.
 pub fn range_warnings(routes: &[Route]) -> Vec<String> {
     let mut warnings = bypass_warnings(routes, "allow_from", |route| route.allow_from.is_some());
     warnings.extend(bypass_warnings(routes, "basic_auth", |route| route.basic_auth.is_some()));
     warnings
 }
 
-/// The same for one key of a route, which `has_key` looks for.
+/// Warns about the routes whose protection `key` can be bypassed. `has_key` says whether a route has that protection.
 fn bypass_warnings(routes: &[Route], key: &str, has_key: fn(&Route) -> bool) -> Vec<String> {
-    let is_udp = |route: &Route| matches!(route.key(), Some(RouteMatch::Udp { .. }));
-    let warning = |closed: &Route| {
-        let process = closed.process.as_ref().filter(|_| has_key(closed))?;
-        let has_route_at = |open: &Route| {
-            open.host.is_some()
-                && routes.iter().any(|it| it.host == open.host && it.path == closed.path && has_key(it))
-        };
-        let reaches_path = |open: &Route| {
-            if closed.http.strip_path {
-                open.path.is_root()
-            } else {
-                open.path.matches(closed.path.as_str()) && !has_route_at(open)
-            }
-        };
-        let open = routes.iter().find(|&open| {
-            open.allow_from.is_none()
-                && open.basic_auth.is_none()
-                && open.leads_to(process)
-                && (&open.port, is_udp(open)) == (&closed.port, is_udp(closed))
-                && (open.http.strip_path || reaches_path(open))
-        })?;
-        Some(format!(
-            "the route {} has {key}, but all clients reach the same port of {process} through {}",
-            closed.key()?,
-            open.key()?
-        ))
-    };
-    routes.iter().filter_map(warning).collect()
+    let mut warnings = Vec::new();
+    for closed in routes.iter().filter(|route| has_key(route)) {
+        let Some(process) = &closed.process else { continue };
+        let bypass = routes.iter().find(|open| {
+            let is_unprotected = open.allow_from.is_none() && open.basic_auth.is_none();
+            let has_same_port =
+                open.leads_to(process) && open.port == closed.port && is_udp(open) == is_udp(closed);
+            is_unprotected && has_same_port && reaches_path(routes, open, closed, has_key)
+        });
+
+        if let Some(open) = bypass
+            && let Some(closed_match) = closed.key()
+            && let Some(open_match) = open.key()
+        {
+            warnings.push(format!(
+                "the route {closed_match} has {key}, but all clients reach the same port of {process} through {open_match}"
+            ));
+        }
+    }
+    warnings
 }
 
-/// The passwords and allowed ranges that are lost when the routes `after` replace those `before`: a route stays without
-/// them, or it is removed and a shorter path of its host leads to the same process.
+/// Whether a request through the route `open` can arrive at the process with a path that `closed` protects.
+fn reaches_path(routes: &[Route], open: &Route, closed: &Route, has_key: fn(&Route) -> bool) -> bool {
+    // A route that strips its path passes on any path that follows it.
+    if open.http.strip_path {
+        return true;
+    }
+    if closed.http.strip_path {
+        return open.path.is_root();
+    }
+
+    // The host of the open route may have a protected route of its own for that path.
+    let is_protected_there = open.host.is_some()
+        && routes.iter().any(|route| route.host == open.host && route.path == closed.path && has_key(route));
+    open.path.matches(closed.path.as_str()) && !is_protected_there
+}
+
+fn is_udp(route: &Route) -> bool {
+    matches!(route.key(), Some(RouteMatch::Udp { .. }))
+}
+
+/// Whether the route `new` gets the traffic that `old` got.
+fn takes_over(new: &Route, old: &Route) -> bool {
+    let has_same_address = new.host == old.host && new.listen == old.listen && is_udp(new) == is_udp(old);
+    has_same_address && (new.path == old.path || new.path.matches(old.path.as_str()))
+}
+
+/// Warns about passwords and allowed ranges that are lost when the routes `after` replace those `before`. Either a route
+/// stays without them, or it is removed and a shorter path of its host leads to the same process.
 pub fn lost_protection_warnings(before: &[Route], after: &[Route]) -> Vec<String> {
-    let is_udp = |route: &Route| matches!(route.key(), Some(RouteMatch::Udp { .. }));
     let mut warnings = Vec::new();
     for old in before {
-        let takes_over = |new: &&Route| {
-            (&new.host, new.listen, is_udp(new)) == (&old.host, old.listen, is_udp(old))
-                && (new.path == old.path || new.path.matches(old.path.as_str()))
-        };
-        let successor = after.iter().filter(takes_over).max_by_key(|new| new.path.as_str().len());
+        let successor =
+            after.iter().filter(|new| takes_over(new, old)).max_by_key(|new| new.path.as_str().len());
         let Some(new) = successor.filter(|new| new.path == old.path || new.process == old.process) else {
             continue;
         };
+
         let route = entry(old);
         if old.basic_auth.is_some() && new.basic_auth.is_none() {
             warnings.push(format!("the route {route} loses basic_auth, so clients will need no password"));
@@ -261,30 +303,34 @@ pub(crate) fn opened_to_previews<'a>(
     old: Option<&'a Manifest>,
     new: &'a Manifest,
 ) -> impl Iterator<Item = &'a Name> {
-    let open = |manifest: &'a Manifest| {
-        manifest.databases().filter(|(_, it)| it.copy_to_previews).map(|(name, _)| name)
-    };
-    open(new).filter(move |name| !old.into_iter().flat_map(open).any(|other| other == *name))
+    let already_open: Vec<&Name> = old.map(open_to_previews).unwrap_or_default();
+    open_to_previews(new).into_iter().filter(move |name| !already_open.contains(name))
 }
 
-/// Who gets the data of a database from now on.
+fn open_to_previews(manifest: &Manifest) -> Vec<&Name> {
+    manifest.databases().filter(|(_, database)| database.copy_to_previews).map(|(name, _)| name).collect()
+}
+
+/// Warns about the databases whose data previews get from now on.
 fn copy_warnings(old: Option<&Manifest>, new: &Manifest) -> Vec<String> {
-    let opened = opened_to_previews(old, new).map(|name| {
-        format!(
+    let mut warnings = Vec::new();
+    for name in opened_to_previews(old, new) {
+        warnings.push(format!(
             "everyone who can deploy a preview of this app can get all data of {name}, including deleted rows"
-        )
-    });
-    let added = new.databases().filter(|(name, _)| old.is_none_or(|old| !old.processes.contains_key(*name)));
-    let copied = added.filter_map(|(name, database)| {
-        let from = database.copy_from.as_ref()?;
-        Some(format!(
-            "this preview gets all data of {name} in {from}, including deleted rows; nothing is masked"
-        ))
-    });
-    opened.chain(copied).collect()
+        ));
+    }
+    for (name, database) in new.databases() {
+        let is_added = old.is_none_or(|old| !old.processes.contains_key(name));
+        if is_added && let Some(from) = &database.copy_from {
+            warnings.push(format!(
+                "this preview gets all data of {name} in {from}, including deleted rows; nothing is masked"
+            ));
+        }
+    }
+    warnings
 }
 
-/// Warnings for the user before applying.
+/// Lists what a user should know before applying a manifest. `env` is its environment, if that exists.
 pub(crate) fn warnings(
     state: &State,
     env: Option<&Environment>,
@@ -296,46 +342,76 @@ pub(crate) fn warnings(
         warnings.push("no node accepts instances now: the deploy waits for one".to_owned());
     }
     warnings.extend(env.and_then(|env| stop_warning(state, env, manifest)));
-    let now = env.and_then(|env| target(state, env));
-    if now.is_none_or(|now| now.manifest.routes != manifest.routes) {
+
+    // These warnings are not repeated if they were already true of the current release.
+    let current = env.and_then(|env| target(state, env));
+    let current_manifest = current.map(|release| &*release.manifest);
+    if current_manifest.is_none_or(|old| old.routes != manifest.routes) {
         warnings.extend(range_warnings(&manifest.routes));
     }
-    warnings.extend(copy_warnings(now.map(|now| &*now.manifest), manifest));
-    let known = now.map(|now| now.manifest.sleep_warnings()).unwrap_or_default();
-    warnings.extend(manifest.sleep_warnings().into_iter().filter(|warning| !known.contains(warning)));
-    let (Some(env), Some(now)) = (env, now) else { return warnings };
-    warnings.extend(lost_protection_warnings(&now.manifest.routes, &manifest.routes));
-    warnings.extend(filled_volumes::warnings(&now.manifest, manifest));
-    let pairs = manifest.workloads().map(|(name, _)| (now.image_of(name), images.of(name)));
-    let moved = pairs.filter(|(old, new)| old.reference == new.reference && old.digest != new.digest);
-    for reference in moved.map(|(old, _)| &old.reference).collect::<BTreeSet<_>>() {
+    warnings.extend(copy_warnings(current_manifest, manifest));
+    let old_sleep_warnings = current_manifest.map(Manifest::sleep_warnings).unwrap_or_default();
+    warnings.extend(
+        manifest.sleep_warnings().into_iter().filter(|warning| !old_sleep_warnings.contains(warning)),
+    );
+
+    // The remaining warnings are about what the manifest takes away or replaces.
+    let (Some(env), Some(current)) = (env, current) else { return warnings };
+    warnings.extend(lost_protection_warnings(&current.manifest.routes, &manifest.routes));
+    warnings.extend(filled_volumes::warnings(&current.manifest, manifest));
+    for reference in moved_tags(current, manifest, images) {
         warnings.push(format!(
             "{reference} resolves to a different image than it did for release {}",
-            now.number
+            current.number
         ));
     }
-    for name in now.manifest.processes.keys().filter(|name| !manifest.processes.contains_key(*name)) {
+    for name in current.manifest.processes.keys().filter(|name| !manifest.processes.contains_key(*name)) {
         warnings.push(format!("process {name} is removed, and its instances stop"));
     }
-    let before = state.scale_of(env);
-    let after = state.replicas(Some(env), manifest);
-    for (name, process) in &manifest.processes {
-        let declared = now.manifest.processes.get(name).map(|process| process.replicas);
-        match (before.get(name), after[name]) {
-            (Some(_), kept) if kept != process.replicas => warnings.push(format!(
-                "{name} keeps the {} that you scaled it to, although the file says {}",
-                holdfast_types::wait::counted(kept, "instance"),
-                process.replicas
-            )),
-            (Some(scaled), new) if Some(*scaled) != declared && *scaled != new => {
-                warnings.push(format!("{name} was scaled to {scaled}; this sets it to {new}"));
-            }
-            _ => {}
+    warnings.extend(scale_warnings(state, env, &current.manifest, manifest));
+
+    let new_routes: BTreeSet<String> = manifest.routes.iter().map(entry).collect();
+    for route in current.manifest.routes.iter().map(entry) {
+        if !new_routes.contains(&route) {
+            warnings.push(format!("the route {route} is removed"));
         }
     }
-    let kept: BTreeSet<String> = manifest.routes.iter().map(entry).collect();
-    for route in now.manifest.routes.iter().filter(|route| !kept.contains(&entry(route))) {
-        warnings.push(format!("the route {} is removed", entry(route)));
+    warnings
+}
+
+/// The image references that a manifest keeps from a release, but that have another digest now.
+fn moved_tags<'a>(release: &'a Release, manifest: &Manifest, images: &Pins) -> BTreeSet<&'a String> {
+    let mut references = BTreeSet::new();
+    for (name, _) in manifest.workloads() {
+        let old = release.image_of(name);
+        let new = images.of(name);
+        if old.reference == new.reference && old.digest != new.digest {
+            references.insert(&old.reference);
+        }
+    }
+    references
+}
+
+/// Warns about processes that were scaled by hand, both if a new manifest keeps that count and if it replaces it.
+fn scale_warnings(state: &State, env: &Environment, old: &Manifest, new: &Manifest) -> Vec<String> {
+    let old_counts = state.scale_of(env);
+    let new_counts = state.replicas(Some(env), new);
+
+    let mut warnings = Vec::new();
+    for (name, process) in &new.processes {
+        let Some(&old_count) = old_counts.get(name) else { continue };
+        let new_count = new_counts[name];
+        let was_scaled = old.processes.get(name).is_none_or(|declared| declared.replicas != old_count);
+
+        if new_count != process.replicas {
+            warnings.push(format!(
+                "{name} keeps the {} that you scaled it to, although the file says {}",
+                holdfast_types::wait::counted(new_count, "instance"),
+                process.replicas
+            ));
+        } else if was_scaled && old_count != new_count {
+            warnings.push(format!("{name} was scaled to {old_count}; this sets it to {new_count}"));
+        }
     }
     warnings
 }

@@ -18,7 +18,7 @@ use holdfast_domain::{
 };
 use holdfast_server_http::{Read, Result, Write, lookup::EnvironmentRef};
 use holdfast_types::{
-    EnvId, OrgId, RouteId, SecretKey,
+    EnvId, OrgId, RouteId,
     manifest::EnvLabel,
     plan::{EdgePlan, RouteMatch},
 };
@@ -29,17 +29,20 @@ pub(crate) async fn list(read: Read, org: OrgId) -> Result<Page<RouteRow>> {
     let core = &read.http.core;
     let plan = edge_plan(state, &core.cluster_id());
     let observed = core.heartbeats().snapshot();
-    let of_org = state.routes.iter().filter(|(_, route)| read.shows(org, route.env));
-    Ok(read.page(
-        of_org.filter_map(|(id, route)| Some((id.to_string(), row(state, &plan, &observed, *id, route)?))),
-    ))
+
+    let visible = state.routes.iter().filter(|(_, route)| read.shows(org, route.env));
+    let rows = visible.filter_map(|(id, route)| {
+        let row = row(state, &plan, &observed, *id, route)?;
+        Some((id.to_string(), row))
+    });
+    Ok(read.page(rows))
 }
 
 /// `GET …/route-grants`
 pub(crate) async fn grants(read: Read, env: EnvironmentRef) -> Result<Page<RouteGrant>> {
-    let given = read.state.host_names.grants_of(env.id);
-    Ok(read
-        .page(given.map(|grant| (format!("{}{} {}", grant.host, grant.path, grant.to()), grant_row(grant)))))
+    let grants = read.state.host_names.grants_of(env.id);
+    let rows = grants.map(|grant| (format!("{}{} {}", grant.host, grant.path, grant.to()), grant_row(grant)));
+    Ok(read.page(rows))
 }
 
 /// `POST …/route-grants`
@@ -67,25 +70,27 @@ pub(crate) async fn set_domain(write: Write<AppDomain>, (): ()) -> Result<Comman
 /// Warns of the routes that an apply would leave closed, because the secrets with their passwords are not set.
 pub(crate) fn missing_passwords(state: &State, env: Option<EnvId>, request: &ApplyRequest) -> Vec<String> {
     let manifest = &request.manifest;
-    let mut missing = manifest.route_passwords();
-    missing.retain(|name| {
-        !(state.has_secret(env, name)
-            || manifest.secrets.generate.contains(name)
-            || request.secrets.contains_key(name))
-    });
-    let warning = |name: SecretKey| {
-        format!(
-            "a route stays closed until its password is set: holdfast secrets set {name} --app {} --env {}",
-            manifest.app, request.env
-        )
-    };
-    missing.into_iter().map(warning).collect()
+    let mut warnings = Vec::new();
+    for name in manifest.route_passwords() {
+        let will_be_set = state.has_secret(env, &name)
+            || manifest.secrets.generate.contains(&name)
+            || request.secrets.contains_key(&name);
+        if !will_be_set {
+            warnings.push(format!(
+                "a route stays closed until its password is set: holdfast secrets set {name} --app {} --env {}",
+                manifest.app, request.env
+            ));
+        }
+    }
+    warnings
 }
 
 /// The address of an HTTP route in a browser.
 pub(crate) fn url(ports: EdgePorts, route: &RouteMatch) -> Option<String> {
     let RouteMatch::Http { host, path } = route else { return None };
-    Some(format!("{}{}", ports.url(&host.exact()?), if path.is_root() { "" } else { path.as_str() }))
+    let origin = ports.url(&host.exact()?);
+    let suffix = if path.is_root() { "" } else { path.as_str() };
+    Some(format!("{origin}{suffix}"))
 }
 
 fn grant_row(grant: &Grant) -> RouteGrant {
@@ -93,7 +98,7 @@ fn grant_row(grant: &Grant) -> RouteGrant {
     RouteGrant { host, path, app, env }
 }
 
-/// A route, with its backends in the plan of the edges.
+/// Describes a route, with the backends that it has in the plan of the edges.
 pub(crate) fn row(
     state: &State,
     plan: &EdgePlan,
@@ -103,6 +108,7 @@ pub(crate) fn row(
 ) -> Option<RouteRow> {
     let env = state.envs.get(&route.env)?;
     let app = state.apps.get(&env.app)?;
+
     let (path, listen) = match &route.matches {
         RouteMatch::Tls { .. } => (None, None),
         RouteMatch::Tcp { listen } | RouteMatch::Udp { listen } => (None, Some(*listen)),
@@ -115,10 +121,15 @@ pub(crate) fn row(
         RouteState::Updating => ApiState::Updating,
     };
     let backends = plan.routes.get(&id).map(|planned| planned.backends.as_slice()).unwrap_or_default();
+
+    // A route lists the grants that its environment has given for its host name.
     let host = route.matches.host();
-    let grants = state.host_names.grants_of(route.env);
-    let grants = grants.filter(|grant| host.as_ref().is_some_and(|host| host.overlaps(&grant.host)));
-    let grants = grants.map(grant_row).collect();
+    let mut grants = Vec::new();
+    if let Some(host) = &host {
+        let overlapping = state.host_names.grants_of(route.env).filter(|grant| host.overlaps(&grant.host));
+        grants.extend(overlapping.map(grant_row));
+    }
+
     Some(RouteRow {
         id,
         app: app.name.clone(),

@@ -1,6 +1,6 @@
 //! Ports in use, for commands that assign ports to routes.
 
-use holdfast_domain::{Ports, State, plan::Observed};
+use holdfast_domain::{NodeHealth, Ports, State, plan::Observed};
 use holdfast_server_http::Http;
 use holdfast_types::{limits, manifest::Manifest, plan::NodeRole};
 use std::sync::Arc;
@@ -15,18 +15,17 @@ pub(crate) fn now(http: &Http) -> Ports {
 pub(crate) async fn for_manifest(http: &Http, manifest: &Manifest) -> (Arc<State>, Ports) {
     let observations = http.core.heartbeats();
     let mut changed = observations.changed();
-    let left = observations
-        .snapshot()
-        .since
-        .plus(limits::LEASE_SUSPECT)
-        .since(http.core.now())
-        .min(limits::LEASE_SUSPECT);
+    let wait_end = observations.snapshot().since.plus(limits::LEASE_SUSPECT);
+    let left = wait_end.since(http.core.now()).min(limits::LEASE_SUSPECT);
     let until = Instant::now() + left.into();
+
     loop {
         let state = http.core.state();
         let observed = observations.snapshot();
         let is_over = Instant::now() >= until;
-        if is_over || !Ports::are_needed_for(&state, manifest) || !is_unheard(&state, &observed) {
+        let must_wait =
+            !is_over && Ports::are_needed_for(&state, manifest) && awaits_edge_report(&state, &observed);
+        if !must_wait {
             let ports = Ports::known(&state, &observed);
             return (state, ports);
         }
@@ -35,10 +34,10 @@ pub(crate) async fn for_manifest(http: &Http, manifest: &Manifest) -> (Arc<State
 }
 
 /// Whether a reachable edge has not reported since this server started.
-fn is_unheard(state: &State, observed: &Observed) -> bool {
-    let is_live = |node: &holdfast_domain::state::Node| {
-        node.roles.contains(&NodeRole::Edge) && node.health == holdfast_domain::NodeHealth::Reachable
-    };
-    let mut edges = state.nodes.iter().filter(|(_, node)| is_live(node));
-    edges.any(|(id, _)| observed.nodes.get(id).is_none_or(|seen| seen.edge.is_none()))
+fn awaits_edge_report(state: &State, observed: &Observed) -> bool {
+    state.nodes.iter().any(|(id, node)| {
+        let is_reachable_edge = node.roles.contains(&NodeRole::Edge) && node.health == NodeHealth::Reachable;
+        let has_reported = observed.nodes.get(id).is_some_and(|status| status.edge.is_some());
+        is_reachable_edge && !has_reported
+    })
 }

@@ -77,9 +77,10 @@ pub(crate) async fn purge(write: Write<PurgeRequest>, org: OrgId) -> Result<Guar
     }
 
     let name = format!("{} {}", purge_access::ACT, write.body.target);
-    let explained = explain_purge(state, &ids);
-    let command = move |confirmed| Command::Undelete(UndeleteCommand::Purge { ids, confirmed });
-    Ok(GuardedAction::new(name, Ok(explained), command))
+    let preview = explain_purge(state, &ids);
+    Ok(GuardedAction::new(name, Ok(preview), move |confirmed| {
+        Command::Undelete(UndeleteCommand::Purge { ids, confirmed })
+    }))
 }
 
 fn explain_purge(state: &State, ids: &[KeptId]) -> ActionPreview {

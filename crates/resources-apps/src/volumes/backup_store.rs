@@ -49,24 +49,28 @@ pub(crate) async fn row(read: &Read, org: OrgId) -> Option<BackupStoreRow> {
     let store = read.state.volumes.store_of(org)?;
     let backups = backups_in(&read.state, Some(org), &store.url);
     let by = name_of(&read.state, store.by);
+
     // A server without its master key still shows the rest, and its health names that fault.
-    let opened = open(&read.http, &read.state, org).await.ok().flatten();
-    let problems = opened.map_or_else(Vec::new, |it| {
-        [store_check::problems(&read.state, org, &it), repositories::problems(&read.state, org, &it)].concat()
-    });
+    let mut problems = Vec::new();
+    if let Ok(Some(opened)) = open(&read.http, &read.state, org).await {
+        problems.extend(store_check::problems(&read.state, org, &opened));
+        problems.extend(repositories::problems(&read.state, org, &opened));
+    }
     Some(BackupStoreRow { url: store.url.clone(), backups, by, at: store.at, problems })
 }
 
 /// `GET …/backup-store/volumes`
 pub(crate) async fn list(read: Read, org: OrgId) -> Result<Page<StoredVolume>> {
-    let store = open(&read.http, &read.state, org).await?;
-    let store =
-        store.ok_or_else(|| missing("the backup store").with_hint("holdfast volumes store set URL"))?;
+    let Some(store) = open(&read.http, &read.state, org).await? else {
+        return Err(missing("the backup store").with_hint("holdfast volumes store set URL"));
+    };
     let all = catalog::repositories(&store).await.map_err(|why| refused(Code::Conflict, why))?;
+
     let limit = read.query.limit.map_or(LISTED_REPOSITORIES, |limit| limit.min(LISTED_REPOSITORIES));
     let query = PageQuery { limit: Some(limit), ..read.query.clone() };
     let keyed: Vec<(String, String)> = all.into_iter().map(|(_, url)| (url.clone(), url)).collect();
     let Page { rows: urls, next } = page(keyed, &query, Order::Ascending);
+
     let mut rows = Vec::new();
     for url in urls {
         rows.push(catalog::describe(&store, url).await);
@@ -81,7 +85,8 @@ pub(crate) async fn set(write: Write<BackupStoreRequest>, org: OrgId) -> Result<
 
 /// `POST /v1/backups/store`
 pub(crate) async fn set_of_cluster(write: Write<BackupStoreRequest>, (): ()) -> Result<Prepared> {
-    if write.http.cluster.as_ref().and_then(|it| it.backups()).is_some_and(|it| it.has_destination()) {
+    let log_backups = write.http.cluster.as_ref().and_then(|cluster| cluster.backups());
+    if log_backups.is_some_and(|backups| backups.has_destination()) {
         let error = refused(Code::Conflict, "the leader backs up the log with --backup-to");
         return Err(
             error.with_hint("start the servers without --backup-to and its key, then the same command")
@@ -108,22 +113,22 @@ const fn set_command(org: Option<OrgId>) -> &'static str {
     if org.is_some() { "holdfast volumes store set URL" } else { "holdfast backups enable URL" }
 }
 
+/// Sets or changes a store. Refuses a change that would put existing backups out of reach.
 async fn set_of(write: Write<BackupStoreRequest>, org: Option<OrgId>) -> Result<Prepared> {
     let http = &write.http;
     let mut request = write.body;
-    // Two requests at once would each generate a password, and only one would be valid.
+
+    // Without the lock, two requests at once would each generate a password, and only one would be valid.
     let lock = http.core.keyring().map_err(Problem::from)?.lock().await;
     let state = http.core.state();
     let old = decrypt(&http.core, &state, org).await?;
-    let generated = match &old {
-        _ if request.password.is_some() => None,
-        None if org.is_none() => {
-            Some(STANDARD.encode([(); 2].map(|()| http.core.random().u128().to_le_bytes()).concat()))
-        }
-        None => Some(Secret::make(http.core.random()).reveal().to_owned()),
-        Some(_) => None,
-    };
-    request.password = request.password.or(generated.clone().map(SecretText::new));
+    let mut generated = None;
+    if old.is_none() && request.password.is_none() {
+        let password = generate_password(&http.core, org);
+        request.password = Some(SecretText::new(password.clone()));
+        generated = Some(password);
+    }
+
     let node = request.node.as_ref().map(|text| lookup::node_named(&state, text)).transpose()?;
     let is_checked = !request.skip_check;
     let mut new = merged(old.as_ref(), request, node)?;
@@ -132,6 +137,7 @@ async fn set_of(write: Write<BackupStoreRequest>, org: Option<OrgId>) -> Result<
         let detail = format!("the store is in use, and {}", risks.join("; "));
         return Err(refused(Code::Conflict, detail).with_hint(format!("{} --replace", set_command(org))));
     }
+
     let mut warnings = Vec::new();
     if is_checked {
         warnings = store_check::run(http, org, old.as_ref(), &mut new, node).await?;
@@ -139,14 +145,27 @@ async fn set_of(write: Write<BackupStoreRequest>, org: Option<OrgId>) -> Result<
     Ok(Prepared::from((command(&http.core, org, &new).await?, generated, lock)).with_warnings(warnings))
 }
 
+/// Makes the password of an org's store, or the recovery key of the cluster, which is 32 bytes in base64.
+fn generate_password(core: &Core, org: Option<OrgId>) -> String {
+    if org.is_some() {
+        return Secret::make(core.random()).reveal().to_owned();
+    }
+    let halves = [core.random().u128().to_le_bytes(), core.random().u128().to_le_bytes()];
+    STANDARD.encode(halves.concat())
+}
+
+/// Changes a store that is in use. The user has to confirm what that means for its backups.
 async fn replace_of(write: Write<BackupStoreReplaceRequest>, org: Option<OrgId>) -> Result<GuardedAction> {
     let http = &write.http;
     let state = &write.state;
-    let old = decrypt(&http.core, state, org).await?;
-    let old = old.ok_or_else(|| missing("the backup store").with_hint(set_command(org)))?;
-    let node = write.body.store.node.as_ref().map(|text| lookup::node_named(state, text)).transpose()?;
-    let is_checked = !write.body.store.skip_check;
-    let mut new = merged(Some(&old), write.body.store, node)?;
+    let request = write.body.store;
+    let Some(old) = decrypt(&http.core, state, org).await? else {
+        return Err(missing("the backup store").with_hint(set_command(org)));
+    };
+    let node = request.node.as_ref().map(|text| lookup::node_named(state, text)).transpose()?;
+    let is_checked = !request.skip_check;
+    let mut new = merged(Some(&old), request, node)?;
+
     let what = if org.is_some() { "the org's volumes" } else { "the log, pushed images and volumes" };
     let mut will = vec![
         format!("From now on {what} are backed up to {}.", new.url),
@@ -162,23 +181,31 @@ async fn replace_of(write: Write<BackupStoreReplaceRequest>, org: Option<OrgId>)
         let warnings = store_check::run(http, org, Some(&old), &mut new, node).await?;
         will.extend(warnings.iter().map(|warning| format!("Warning: {warning}")));
     }
+
     let irreversible = risks(state, org, &old, &new);
-    let command = command(&http.core, org, &new).await?;
-    let stored = org.map_or(state.volumes.cluster_store.as_ref(), |org| state.volumes.store_of(org));
-    let acknowledge = Override {
-        invariant: BACKUPS_STAY_READABLE.to_owned(),
-        type_this: "I have the old settings".to_owned(),
+    let mut overrides = Vec::new();
+    if !irreversible.is_empty() {
+        overrides.push(Override {
+            invariant: BACKUPS_STAY_READABLE.to_owned(),
+            type_this: "I have the old settings".to_owned(),
+        });
+    }
+
+    let stored = match org {
+        Some(org) => state.volumes.store_of(org),
+        None => state.volumes.cluster_store.as_ref(),
     };
-    let shown = ActionPreview {
+    let preview = ActionPreview {
         will,
         touches: vec![format!("This affects the backups of {what}.")],
-        overrides: (!irreversible.is_empty()).then_some(acknowledge).into_iter().collect(),
+        overrides,
         irreversible,
         facts: json!({ "store": old.url, "backups": backups_in(state, org, &old.url) }),
         state: json!({ "the store was set": stored.map(|store| store.at.to_string()) }),
         ..ActionPreview::default()
     };
-    Ok(GuardedAction::new(set_command(org).to_owned(), Ok(shown), |_| command))
+    let command = command(&http.core, org, &new).await?;
+    Ok(GuardedAction::new(set_command(org).to_owned(), Ok(preview), |_| command))
 }
 
 /// Decrypts the store of an org's volumes, if there is one.
@@ -221,11 +248,12 @@ fn backups_in(state: &State, org: Option<OrgId>, url: &str) -> usize {
 fn risks(state: &State, org: Option<OrgId>, old: &Store, new: &Store) -> Vec<String> {
     // The cluster's store has backups of the log from the start.
     let has_backups = org.is_none()
-        || volumes_of(state, org).any(|it| !it.report.backups.is_empty() || it.source.is_some());
+        || volumes_of(state, org).any(|volume| !volume.report.backups.is_empty() || volume.source.is_some());
     // A repository has its password from the first attempt on, before the log knows a backup in it.
     let has_repositories = has_backups
-        || volumes_of(state, org).any(|it| it.is_current() && (it.backup.is_some() || it.last_task > 0));
-    let endpoint = |store: &Store| ENDPOINT.iter().find_map(|name| store.variables.get(*name)).cloned();
+        || volumes_of(state, org)
+            .any(|volume| volume.is_current() && (volume.backup.is_some() || volume.last_task > 0));
+
     let mut risks = Vec::new();
     if old.password != new.password && has_repositories {
         risks.push(
@@ -237,26 +265,37 @@ fn risks(state: &State, org: Option<OrgId>, old: &Store, new: &Store) -> Vec<Str
     if old.url != new.url && has_backups {
         risks.push(format!("The backups in {} stay there, and are no longer verified or pruned.", old.url));
     }
-    if endpoint(old) != endpoint(new) && has_backups {
+    if endpoint(&old.variables) != endpoint(&new.variables) && has_backups {
         risks.push("Backups at the old endpoint cannot be reached until you set it again.".to_owned());
     }
     risks
 }
 
-/// The store with the changes of a request. No error quotes a value, since any of them may be a secret.
+fn endpoint(variables: &BTreeMap<String, String>) -> Option<&String> {
+    ENDPOINT.iter().find_map(|name| variables.get(*name))
+}
+
+/// Applies a request to the old store, if there is one. No error quotes a value, since any of them may be a secret.
 fn merged(old: Option<&Store>, request: BackupStoreRequest, node: Option<NodeId>) -> Result<Store> {
-    let url = request.url.map(|url| url.trim_end_matches('/').to_owned()).or_else(|| Some(old?.url.clone()));
-    let url = url.ok_or_else(|| invalid("url", "the first store needs a URL"))?;
+    let url = match (request.url, old) {
+        (Some(url), _) => url.trim_end_matches('/').to_owned(),
+        (None, Some(old)) => old.url.clone(),
+        (None, None) => return Err(invalid("url", "the first store needs a URL")),
+    };
     check_url("url", &url)?;
+
     let password = request.password.map(|text| text.reveal().to_owned());
-    let mut new = old
-        .cloned()
-        .unwrap_or_else(|| Store { password: password.clone().unwrap_or_default(), ..Store::default() });
+    let mut new = match old {
+        Some(old) => old.clone(),
+        None => Store { password: password.clone().unwrap_or_default(), ..Store::default() },
+    };
     new.url = url;
     if let Some(password) = password {
         new.set_password(password);
     }
     check_password(&new.password)?;
+
+    // With a node, the access key is for that node alone. An empty key removes the one that it has.
     let mut given = request.credentials;
     if let Some(node) = node {
         let key: BTreeMap<String, SecretText> =
@@ -265,10 +304,11 @@ fn merged(old: Option<&Store>, request: BackupStoreRequest, node: Option<NodeId>
             let detail = "a node's own key needs an S3 store, AWS_ACCESS_KEY_ID and AWS_SECRET_ACCESS_KEY";
             return Err(invalid("node", detail));
         }
-        new.node_keys.insert(node, variables(BTreeMap::new(), &key)?);
+        new.node_keys.insert(node, merge_variables(BTreeMap::new(), &key)?);
         new.node_keys.retain(|_, key| !key.is_empty());
     }
-    new.variables = variables(new.variables, &given)?;
+
+    new.variables = merge_variables(new.variables, &given)?;
     Ok(new)
 }
 
@@ -288,56 +328,69 @@ fn check_password(password: &str) -> Result<()> {
     Ok(())
 }
 
-fn variables(
+/// Sets the `given` variables of a store, and checks the result. An empty value removes its variable.
+fn merge_variables(
     mut variables: BTreeMap<String, String>,
     given: &BTreeMap<String, SecretText>,
 ) -> Result<BTreeMap<String, String>> {
+    // A session token belongs to the old access key.
     if given.contains_key("AWS_ACCESS_KEY_ID") {
         variables.remove("AWS_SESSION_TOKEN");
     }
-    for (name, value) in given {
-        let value = value.reveal();
-        if !BACKUP_STORE_VARIABLES.contains(&name.as_str()) {
-            return Err(invalid(
-                "credentials",
-                format!("a store accepts only {}", BACKUP_STORE_VARIABLES.join(", ")),
-            ));
+
+    for (name, secret) in given {
+        let value = secret.reveal();
+        check_variable(name, value)?;
+
+        // Either name of the endpoint replaces both.
+        variables.remove(name);
+        if ENDPOINT.contains(&name.as_str()) {
+            variables.retain(|other, _| !ENDPOINT.contains(&other.as_str()));
         }
-        if value.len() > limits::REGISTRY_SECRET_BYTES || !value.bytes().all(|byte| byte.is_ascii_graphic()) {
-            let max = limits::REGISTRY_SECRET_BYTES;
-            return Err(invalid(
-                "credentials",
-                format!("{name} must be at most {max} ASCII characters without spaces"),
-            ));
+        if !value.is_empty() {
+            variables.insert(name.clone(), value.to_owned());
         }
-        let is_replaced =
-            |other: &str| other == name || ENDPOINT.contains(&other) && ENDPOINT.contains(&&**name);
-        variables.retain(|other, _| !is_replaced(other));
-        variables.extend((!value.is_empty()).then(|| (name.clone(), value.to_owned())));
     }
+
     if variables.contains_key("AWS_ACCESS_KEY_ID") != variables.contains_key("AWS_SECRET_ACCESS_KEY") {
         return Err(invalid(
             "credentials",
             "set both AWS_ACCESS_KEY_ID and AWS_SECRET_ACCESS_KEY, or neither",
         ));
     }
-    if let Some(endpoint) = ENDPOINT.iter().find_map(|name| variables.get(*name)) {
-        let uri = endpoint.parse::<Uri>().ok().filter(|_| !endpoint.contains('@'));
-        match uri.as_ref().and_then(Uri::scheme_str) {
-            Some("https") => {}
-            Some("http") if variables.contains_key("AWS_ALLOW_HTTP") => {}
-            Some("http") => {
-                return Err(invalid("credentials", "an endpoint without TLS needs AWS_ALLOW_HTTP=true"));
-            }
-            _ => {
-                return Err(invalid(
-                    "credentials",
-                    "the endpoint must be a URL like https://HOST, without a user",
-                ));
-            }
-        }
-    }
+    check_endpoint(&variables)?;
     Ok(variables)
+}
+
+fn check_variable(name: &str, value: &str) -> Result<()> {
+    if !BACKUP_STORE_VARIABLES.contains(&name) {
+        return Err(invalid(
+            "credentials",
+            format!("a store accepts only {}", BACKUP_STORE_VARIABLES.join(", ")),
+        ));
+    }
+
+    let max = limits::REGISTRY_SECRET_BYTES;
+    if value.len() > max || !value.bytes().all(|byte| byte.is_ascii_graphic()) {
+        return Err(invalid(
+            "credentials",
+            format!("{name} must be at most {max} ASCII characters without spaces"),
+        ));
+    }
+    Ok(())
+}
+
+fn check_endpoint(variables: &BTreeMap<String, String>) -> Result<()> {
+    let Some(endpoint) = endpoint(variables) else { return Ok(()) };
+    let has_user = endpoint.contains('@');
+    let uri = if has_user { None } else { endpoint.parse::<Uri>().ok() };
+
+    match uri.as_ref().and_then(Uri::scheme_str) {
+        Some("https") => Ok(()),
+        Some("http") if variables.contains_key("AWS_ALLOW_HTTP") => Ok(()),
+        Some("http") => Err(invalid("credentials", "an endpoint without TLS needs AWS_ALLOW_HTTP=true")),
+        _ => Err(invalid("credentials", "the endpoint must be a URL like https://HOST, without a user")),
+    }
 }
 
 /// Refuses credentials in a URL, since it is stored and shown as it is. The domain checks the rest.

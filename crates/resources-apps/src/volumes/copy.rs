@@ -10,7 +10,7 @@ use super::VolumeRef;
 use crate::{logs::AGENT_REQUEST_TIMEOUT, remote_agents};
 use axum::{
     body::BodyDataStream,
-    extract::{Request, State},
+    extract::{self, Request},
     http::{StatusCode, request::Parts},
     response::{IntoResponse, Response},
 };
@@ -20,9 +20,10 @@ use holdfast_api::{
     Code,
     volume_copy::{self, CopyAsk, CopyQuery, CopySource, Direction, Frame, VOLUME_COPY_STALL},
 };
+use holdfast_domain::State;
 use holdfast_server_cluster::Forwarded;
 use holdfast_server_http::{
-    Caller, FromPath as _, Http, Path, PathParams, Producer, Query, Result, Stopping, StreamPermit,
+    ApiError, Caller, FromPath as _, Http, Path, PathParams, Producer, Query, Result, Stopping, StreamPermit,
     agent_relay::AgentRequest, missing, refused, streams, submission::would_be_refused,
 };
 use holdfast_types::{NodeId, VolumeId, limits};
@@ -41,7 +42,7 @@ struct Copy {
 
 /// `POST …/volumes/{volume}/copy-out`
 pub(crate) async fn out(
-    State(http): State<Http>,
+    extract::State(http): extract::State<Http>,
     caller: Caller,
     stopping: Stopping,
     path: PathParams,
@@ -59,7 +60,7 @@ pub(crate) async fn out(
 
 /// `POST …/volumes/{volume}/copy-in`: answers when the files are durable.
 pub(crate) async fn into(
-    State(http): State<Http>,
+    extract::State(http): extract::State<Http>,
     caller: Caller,
     stopping: Stopping,
     path: PathParams,
@@ -72,26 +73,24 @@ pub(crate) async fn into(
     if let Some(Forwarded { by }) = parts.extensions.get().copied() {
         return copy.forward_to_agent(&http, by, &parts);
     }
+
     let _permit = http.streams.take(&http.core.state(), &caller)?;
     let (input, _withdraw) = http.log_relay.offer_input(copy.ask.ask, copy.node);
     let answer = copy.begin(&http, parts).await?;
+
+    // The upload never ends the request: only the agent's last frame says how the copy went.
     let upload = async {
-        while let Some(piece) = body.next().await.filter(|_| caller.lives(&http)) {
-            if input.send(piece).await.is_err() {
-                break;
-            }
-        }
-        // The agent notices if frames are missing.
-        drop(input);
+        pass_upload(&http, &caller, &mut body, input).await;
         std::future::pending().await
     };
-    let last = tokio::select! {
-        last = last_frame(answer) => last,
+    let outcome = tokio::select! {
+        outcome = last_frame(answer) => outcome,
         never = upload => never,
         () = stopping.stopped() => Err("the server is stopping".into()),
     };
+
     let again = "completely transferred files are in the volume; the same command copies everything again";
-    match last {
+    match outcome {
         Ok(Frame::Refused(why)) => Err(refused(Code::Conflict, why)),
         Ok(Frame::Failed(why)) => Err(refused(Code::VolumeFailed, why).with_hint(again)),
         Ok(_) => Ok(StatusCode::NO_CONTENT.into_response()),
@@ -103,9 +102,18 @@ pub(crate) async fn into(
     }
 }
 
+/// Passes a client's body to the agent until it ends, or the client's credential does. The agent notices missing frames.
+async fn pass_upload(http: &Http, caller: &Caller, body: &mut Draining, input: mpsc::Sender<Bytes>) {
+    while let Some(piece) = body.next().await {
+        if !caller.lives(http) || input.send(piece).await.is_err() {
+            return;
+        }
+    }
+}
+
 /// `GET /v1/node/asks/{ask}/input`
 pub(crate) async fn input(
-    State(http): State<Http>,
+    extract::State(http): extract::State<Http>,
     caller: Caller,
     stopping: Stopping,
     Path(ask): Path<u64>,
@@ -125,16 +133,21 @@ impl Copy {
         direction: Direction,
     ) -> Result<Self> {
         let state = http.core.state();
-        let (volume, source) = source(&state, VolumeRef::find(&state, caller, path)?.id, &query, direction)?;
+        let named = VolumeRef::find(&state, caller, path)?;
+        let (volume, source) = source(&state, named.id, &query, direction)?;
         let record = &state.volumes.all[&volume];
-        // The node of a kept volume would read and write it, also for a role that was given after the deletion.
+
+        // A deleted volume is still on its node. It must not be read or written, for example with a role that was given
+        // after the deletion.
         if record.is_kept() {
             let detail = format!("volume {} is deleted; bring it back first", record.label);
             return Err(refused(Code::Conflict, detail).with_hint("holdfast undelete"));
         }
-        let node = state.nodes.get(&record.node).filter(|_| !record.is_gone());
-        let node_name =
-            node.ok_or_else(|| missing(format_args!("volume {}", record.label)))?.name.to_string();
+        let node_name = match state.nodes.get(&record.node) {
+            Some(node) if !record.is_gone() => node.name.to_string(),
+            _ => return Err(missing(format_args!("volume {}", record.label))),
+        };
+
         let CopyQuery { path, keep_owners, .. } = query;
         let ask = CopyAsk {
             ask: http.log_relay.number(),
@@ -153,34 +166,39 @@ impl Copy {
         let (begun, begins) = oneshot::channel();
         let (pieces, answer) = mpsc::channel(limits::AGENT_BUFFERED_CHUNKS_MAX);
         let _withdraw = http.log_relay.register_as(self.ask.ask, self.node, begun, pieces);
-        let no_answer = |why: &str| {
-            let detail = format!("the agent on node {} {why}, so nothing was copied", self.node_name);
-            refused(Code::Unavailable, detail).with_hint("holdfast nodes")
-        };
+
         let exchange = async {
             if let Err(why) = http.log_relay.send(self.node, AgentRequest::Copy(self.ask.clone())) {
-                remote_agents::broadcast(http, self.ask.ask, parts, why).await.map_err(no_answer)?;
+                remote_agents::broadcast(http, self.ask.ask, parts, why).await?;
             }
-            begins.await.map_err(|_| no_answer("gave no answer"))
+            begins.await.map_err(|_| "gave no answer")
         };
-        let late = |_| no_answer(&format!("did not answer this server within {}", AGENT_REQUEST_TIMEOUT));
-        timeout(AGENT_REQUEST_TIMEOUT.into(), exchange).await.map_err(late)??;
-        Ok(answer)
+        match timeout(AGENT_REQUEST_TIMEOUT.into(), exchange).await {
+            Ok(Ok(())) => Ok(answer),
+            Ok(Err(why)) => Err(self.no_answer(why)),
+            Err(_) => {
+                Err(self.no_answer(&format!("did not answer this server within {AGENT_REQUEST_TIMEOUT}")))
+            }
+        }
+    }
+
+    fn no_answer(&self, why: &str) -> ApiError {
+        let detail = format!("the agent on node {} {why}, so nothing was copied", self.node_name);
+        refused(Code::Unavailable, detail).with_hint("holdfast nodes")
     }
 
     /// Sends the ask of the server `by` to the agent, if that is connected here.
     fn forward_to_agent(self, http: &Http, by: NodeId, parts: &Parts) -> Result<Response> {
         let (ask, server) = remote_agents::received(http, by, parts)?;
-        let sent = http
-            .log_relay
-            .send(self.node, AgentRequest::Copy(CopyAsk { ask, server: Some(server), ..self.ask }));
-        sent.map(|()| StatusCode::NO_CONTENT.into_response()).map_err(|why| refused(Code::Unavailable, why))
+        let request = AgentRequest::Copy(CopyAsk { ask, server: Some(server), ..self.ask });
+        http.log_relay.send(self.node, request).map_err(|why| refused(Code::Unavailable, why))?;
+        Ok(StatusCode::NO_CONTENT.into_response())
     }
 }
 
 /// The volume whose agent makes a copy, and the snapshot or backup that it reads.
 fn source(
-    state: &holdfast_domain::State,
+    state: &State,
     id: VolumeId,
     query: &CopyQuery,
     direction: Direction,
@@ -196,10 +214,8 @@ fn source(
         }
         (None, Some(prefix), Direction::Out) => {
             let (reader, backup) = state.backup_to_read(id, prefix).map_err(|why| would_be_refused(&why))?;
-            Ok((
-                reader,
-                Some(CopySource::Backup { repository: backup.repository.clone(), id: backup.id.clone() }),
-            ))
+            let source = CopySource::Backup { repository: backup.repository.clone(), id: backup.id.clone() };
+            Ok((reader, Some(source)))
         }
         _ => Err(refused(
             Code::InvalidRequest,
@@ -251,7 +267,8 @@ impl Producer for RelayedPieces {
     async fn next(&mut self) -> Option<Bytes> {
         tokio::select! {
             piece = timeout(VOLUME_COPY_STALL.into(), self.pieces.recv()) => {
-                piece.ok()?.filter(|_| self.caller.lives(&self.http))
+                let piece = piece.ok()??;
+                if self.caller.lives(&self.http) { Some(piece) } else { None }
             }
             () = self.stopping.stopped() => None,
         }

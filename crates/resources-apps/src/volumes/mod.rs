@@ -49,11 +49,13 @@ pub(crate) struct VolumeRef {
 impl FromPath for VolumeRef {
     fn find(state: &State, caller: &Caller, path: &PathParams) -> Result<Self> {
         let VolumeName { env, name, replica, id } = VolumeName::find(state, caller, path)?;
-        let id = id.or_else(|| Some(state.volumes.named(env.id, &name, replica)?.0));
-        match id.and_then(|id| Some((id, state.volumes.get(id)?.clone()))) {
-            Some((id, record)) => Ok(Self { env, id, record }),
-            None => Err(no_volume(&env, path)),
+        let id = id.or_else(|| state.volumes.named(env.id, &name, replica).map(|(id, _)| id));
+        if let Some(id) = id
+            && let Some(record) = state.volumes.get(id)
+        {
+            return Ok(Self { env, id, record: record.clone() });
         }
+        Err(no_volume(&env, path))
     }
 }
 
@@ -70,24 +72,28 @@ impl FromPath for VolumeName {
     fn find(state: &State, caller: &Caller, path: &PathParams) -> Result<Self> {
         let env = EnvironmentRef::find(state, caller, path)?;
         let text = &path["volume"];
-        let by_id = || {
-            let id = text.parse().ok()?;
-            // The backups of a deleted environment are reached through any other of the org, with a role on both.
-            let is_orphan = |volume: &Volume| {
-                volume.org == env.org
-                    && state.is_deleted(volume.env)
-                    && caller.reaches(state, scope_of(state, volume))
-            };
-            let volume = state.volumes.get(id).filter(|volume| volume.env == env.id || is_orphan(volume))?;
-            Some((volume.name.clone(), volume.replica, Some(id)))
-        };
-        let by_name = || {
-            let (name, replica) = text.split_once('.').unwrap_or((text, "0"));
-            Some((name.parse().ok()?, replica.parse().ok()?, None))
-        };
-        let (name, replica, id) = by_id().or_else(by_name).ok_or_else(|| no_volume(&env, path))?;
-        Ok(Self { env, name, replica, id })
+        if let Ok(id) = text.parse()
+            && let Some(volume) = state.volumes.get(id)
+            && is_reached_through(state, caller, &env, volume)
+        {
+            return Ok(Self { env, name: volume.name.clone(), replica: volume.replica, id: Some(id) });
+        }
+
+        let (name, replica) = text.split_once('.').unwrap_or((text, "0"));
+        match (name.parse(), replica.parse()) {
+            (Ok(name), Ok(replica)) => Ok(Self { env, name, replica, id: None }),
+            _ => Err(no_volume(&env, path)),
+        }
     }
+}
+
+/// Whether a path with this environment may name a volume by its id. The backups of a deleted environment are reached
+/// through any other of the org, with a role on both.
+fn is_reached_through(state: &State, caller: &Caller, env: &EnvironmentRef, volume: &Volume) -> bool {
+    if volume.env == env.id {
+        return true;
+    }
+    volume.org == env.org && state.is_deleted(volume.env) && caller.reaches(state, scope_of(state, volume))
 }
 
 /// The environment of a new volume.
@@ -100,15 +106,17 @@ pub(crate) enum TargetEnv {
 impl FromPath for TargetEnv {
     fn find(state: &State, caller: &Caller, path: &PathParams) -> Result<Self> {
         let org = OrgId::find(state, caller, path)?;
-        let names = path["app"].parse::<Name>().ok().zip(path["env"].parse::<Name>().ok());
-        match names.map(|(app, env)| EnvLabel { app, env }) {
-            Some(label) if state.env_of(org, &label).is_none() => {
-                // A role on previews admits a free name, but creates no environment that stays.
+        if let Ok(app) = path["app"].parse::<Name>()
+            && let Ok(env) = path["env"].parse::<Name>()
+        {
+            let label = EnvLabel { app, env };
+            if state.env_of(org, &label).is_none() {
+                // A role on previews may name a new environment, but must not create one that stays.
                 caller.must_reach(state, state.named_env_scope(org, &label.app, &label.env))?;
-                Ok(Self::New(org, label))
+                return Ok(Self::New(org, label));
             }
-            _ => EnvironmentRef::find(state, caller, path).map(Self::Existing),
         }
+        EnvironmentRef::find(state, caller, path).map(Self::Existing)
     }
 
     fn version(&self) -> Option<EventId> {
@@ -137,19 +145,27 @@ pub(crate) fn rooms(http: &Http) -> Rooms {
 
 /// `GET /v1/orgs/{org}/volumes`
 pub(crate) async fn list(read: Read<VolumesQuery>, org: OrgId) -> Result<Page<VolumeRow>> {
-    let VolumesQuery { app, env, deleted, .. } = &read.query;
     let (observed, now) = read.http.core.observed();
-    let is_wanted = |volume: &Volume| {
-        let fits = |wanted: &Option<Name>, name: &Name| wanted.as_ref().is_none_or(|wanted| wanted == name);
-        (volume.org == org && (*deleted || !volume.is_gone_or_kept()))
-            && read.caller.reaches(&read.state, scope_of(&read.state, volume))
-            && to_api::app_and_env(volume).is_some_and(|names| fits(app, &names.0) && fits(env, &names.1))
-    };
-    let wanted = read.state.volumes.all.iter().filter(|(_, volume)| is_wanted(volume));
+    let wanted = read.state.volumes.all.iter().filter(|(_, volume)| is_listed(&read, org, volume));
     let keyed = wanted.map(|(id, volume)| (format!("{} {id}", volume.label), (*id, volume)));
-    let Page { rows, next } = page(keyed, &read.query.page(), Order::Ascending);
+    let Page { rows: volumes, next } = page(keyed, &read.query.page(), Order::Ascending);
+
     let source = Rows::new(&read.state, &observed, now);
-    Ok(Page { rows: rows.into_iter().filter_map(|(id, volume)| source.short(id, volume)).collect(), next })
+    let rows = volumes.into_iter().filter_map(|(id, volume)| source.short(id, volume)).collect();
+    Ok(Page { rows, next })
+}
+
+/// Whether a volume matches the query, and the caller may see it.
+fn is_listed(read: &Read<VolumesQuery>, org: OrgId, volume: &Volume) -> bool {
+    let query = &read.query;
+    if volume.org != org || (volume.is_gone_or_kept() && !query.deleted) {
+        return false;
+    }
+
+    let Some((app, env)) = to_api::app_and_env(volume) else { return false };
+    query.app.as_ref().is_none_or(|wanted| *wanted == app)
+        && query.env.as_ref().is_none_or(|wanted| *wanted == env)
+        && read.caller.reaches(&read.state, scope_of(&read.state, volume))
 }
 
 /// `GET …/volumes/{volume}`
@@ -191,30 +207,33 @@ pub(crate) async fn attach(write: Write<VolumeAttachRequest>, volume: VolumeRef)
     let VolumeAttachRequest { process, path } = write.body;
     let name = &record.name;
     check_holds_name(state, Some(id), record.replica)?;
+
     let release = current_release(state, &env)?;
     let mut manifest = release.declared().clone();
     if !manifest.processes.contains_key(&process) {
         return Err(refused(Code::NoSuchProcess, format!("no process {process} in this environment")));
     }
-    match manifest.volumes.iter().find(|declared| declared.name == *name) {
-        Some(declared) if declared.users().any(|user| user == (&process, &path)) => {}
-        Some(declared) => {
+
+    if let Some(declared) = manifest.volumes.iter().find(|declared| declared.name == *name) {
+        let is_attached_as_asked = declared.users().any(|user| user == (&process, &path));
+        if !is_attached_as_asked {
             let users: Vec<_> = declared.users().map(|(user, path)| format!("{user} at {path}")).collect();
             let detail = format!("volume {name} is attached to {}", users.join(", "));
             let hint = format!("holdfast volumes detach {name}; or share it, with mounts in the manifest");
             return Err(refused(Code::Conflict, detail).with_hint(hint));
         }
-        None => manifest.volumes.push(manifest::Volume {
+    } else {
+        // The volume keeps its policies. The default policy of backups is not written into the manifest.
+        let has_default_backup = record.backup == state.default_backup(env.id, name);
+        manifest.volumes.push(manifest::Volume {
             owner: last_owner(state, &env, name, &process),
-            backup: record
-                .backup
-                .clone()
-                .filter(|it| Some(it) != state.default_backup(env.id, name).as_ref()),
+            backup: if has_default_backup { None } else { record.backup.clone() },
             snapshot: record.snapshot.clone(),
             ..manifest::Volume::new(name.clone(), process, path, record.size)
-        }),
+        });
     }
-    let request = changed(&env, manifest)?;
+
+    let request = apply_request(&env, manifest)?;
     deploy_command::check_volumes(&write.http, env.org, &request)?;
     Ok(deploy_command::command(&write.http, env.org, request, release.images.clone()).await)
 }
@@ -224,14 +243,17 @@ pub(crate) async fn detach(write: Write, volume: VolumeName) -> Result<Command> 
     let state = &write.state;
     let VolumeName { env, name, replica, id } = volume;
     check_holds_name(state, id, replica)?;
+
     let release = current_release(state, &env)?;
     let manifest = without_volume(release.declared(), &name);
     if manifest == *release.declared() && state.volumes.named(env.id, &name, replica).is_none() {
         return Err(no_volume(&env, &write.path));
     }
-    // The images stay pinned. The layers of folders that went with the volume do not.
+
+    // The images stay pinned. The layers of the folders that are removed with the volume are dropped.
     let images = Pins::new(&manifest, |workload, _| release.images.get(workload).clone());
-    Ok(deploy_command::command(&write.http, env.org, changed(&env, manifest)?, images).await)
+    let request = apply_request(&env, manifest)?;
+    Ok(deploy_command::command(&write.http, env.org, request, images).await)
 }
 
 /// A manifest without a volume and the folders that fill it. Left alone, such a folder would be mounted in the volume's
@@ -240,24 +262,33 @@ pub fn without_volume(before: &Manifest, volume: &Name) -> Manifest {
     let mut after = before.clone();
     after.volumes.retain(|declared| declared.name != *volume);
     for (name, workload) in after.workloads_mut() {
-        let (filling, others): (Vec<_>, Vec<_>) = std::mem::take(&mut workload.folders)
-            .into_iter()
-            .partition(|folder| before.volume_filled_by(name, folder).is_some_and(|it| it.name == *volume));
-        // The files of another folder that is mounted inside the volume belong to that folder.
-        let has = |folders: &[manifest::Folder], path: &str| {
-            folders.iter().filter_map(|folder| folder.below(path).map(|_| folder.path.len())).max()
-        };
-        workload.files.retain(|file| has(&filling, &file.path) <= has(&others, &file.path));
-        workload.folders = others;
+        let folders = std::mem::take(&mut workload.folders);
+        let (removed, remaining): (Vec<_>, Vec<_>) = folders.into_iter().partition(|folder| {
+            before.volume_filled_by(name, folder).is_some_and(|filled| filled.name == *volume)
+        });
+
+        // A file belongs to the innermost folder above it, which may be another folder inside the volume.
+        workload.files.retain(|file| {
+            innermost_length(&removed, &file.path) <= innermost_length(&remaining, &file.path)
+        });
+        workload.folders = remaining;
     }
     after
 }
 
-/// A manifest names a volume for all replicas, and means the volume that has the name now.
+/// The length of the path of the innermost folder that contains a file; none if no folder does.
+fn innermost_length(folders: &[manifest::Folder], file: &str) -> Option<usize> {
+    folders.iter().filter(|folder| folder.below(file).is_some()).map(|folder| folder.path.len()).max()
+}
+
+/// Refuses a volume that a manifest cannot name. A name in a manifest stands for all replicas, and for the volume that has
+/// that name now.
 fn check_holds_name(state: &State, id: Option<VolumeId>, replica: u32) -> Result<()> {
     let detail = if replica > 0 {
         "the volumes of all replicas are attached and detached together".to_owned()
-    } else if let Some(id) = id.filter(|id| !state.volumes.get(*id).is_some_and(|it| it.is_current())) {
+    } else if let Some(id) = id
+        && state.volumes.get(id).is_none_or(|volume| !volume.is_current())
+    {
         format!("volume {id} is fenced, deleted or still being restored")
     } else {
         return Ok(());
@@ -265,17 +296,17 @@ fn check_holds_name(state: &State, id: Option<VolumeId>, replica: u32) -> Result
     Err(refused(Code::Conflict, detail).with_hint("name the volume as the manifest does"))
 }
 
-/// The owner that the process last had the volume with.
+/// The owner of a volume in the newest release in which a process mounts it.
 fn last_owner(state: &State, env: &EnvironmentRef, name: &Name, process: &Name) -> Option<String> {
     let releases = env.record.releases.iter().filter_map(|id| state.releases.get(id));
-    let declared = releases.filter_map(|release| {
+    let declarations = releases.filter_map(|release| {
         let mut volumes = release.manifest.volumes.iter();
-        Some((
-            release.number,
-            volumes.find(|it| it.name == *name && it.users().any(|(user, _)| user == process))?,
-        ))
+        let volume =
+            volumes.find(|volume| volume.name == *name && volume.users().any(|(user, _)| user == process))?;
+        Some((release.number, volume))
     });
-    declared.max_by_key(|(number, _)| *number)?.1.owner.clone()
+    let (_, newest) = declarations.max_by_key(|(number, _)| *number)?;
+    newest.owner.clone()
 }
 
 fn current_release<'a>(state: &'a State, env: &EnvironmentRef) -> Result<&'a Release> {
@@ -286,7 +317,7 @@ fn current_release<'a>(state: &'a State, env: &EnvironmentRef) -> Result<&'a Rel
 }
 
 /// The request to apply a changed manifest. Its images stay pinned, so a tag that has moved changes nothing.
-fn changed(env: &EnvironmentRef, manifest: Manifest) -> Result<ApplyRequest> {
+fn apply_request(env: &EnvironmentRef, manifest: Manifest) -> Result<ApplyRequest> {
     deploy_command::check(&manifest)?;
     Ok(ApplyRequest::new(env.record.name.clone(), manifest))
 }

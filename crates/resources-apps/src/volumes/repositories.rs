@@ -48,19 +48,25 @@ pub(super) async fn access(
 
 /// The other repositories in the history of a volume. None of them gets a new backup.
 async fn earlier(state: &State, store: &Store, id: VolumeId, own: &str) -> Result<Vec<EarlierRepository>> {
-    let mut all = Vec::<EarlierRepository>::new();
-    let expired = state.expired_earlier_backups(id);
+    let expired_backups = state.expired_earlier_backups(id);
+    let mut repositories = Vec::<EarlierRepository>::new();
     for (owner, backup) in state.backup_history(id).into_iter().rev() {
         let url = backup.repository.clone();
-        let is_new = url != own && all.len() < EARLIER_REPOSITORIES && all.iter().all(|it| it.url != url);
-        let Some(name) = RepositoryName::of(&url).filter(|name| is_new && name.volume == owner) else {
+        let is_listed = url == own || repositories.iter().any(|repository| repository.url == url);
+        if is_listed || repositories.len() >= EARLIER_REPOSITORIES {
             continue;
-        };
-        let expired =
-            expired.iter().filter(|(_, it)| it.repository == url).map(|(_, it)| it.id.clone()).collect();
-        all.push(EarlierRepository { url, passwords: passwords_of(store, name).await?, expired });
+        }
+        let Some(name) = RepositoryName::of(&url).filter(|name| name.volume == owner) else { continue };
+
+        let expired = expired_backups
+            .iter()
+            .filter(|(_, expired)| expired.repository == url)
+            .map(|(_, expired)| expired.id.clone())
+            .collect();
+        let passwords = passwords_of(store, name).await?;
+        repositories.push(EarlierRepository { url, passwords, expired });
     }
-    Ok(all)
+    Ok(repositories)
 }
 
 /// The passwords of a repository under the org's password and its former ones.
@@ -97,16 +103,18 @@ fn lent(state: &State, org: OrgId) -> BTreeMap<VolumeId, u32> {
 /// The passwords that the repository of a restore may have, until the volume is filled.
 async fn source_passwords(state: &State, store: &Store, volume: &Volume) -> Result<Vec<String>> {
     let Origin::Backup { repository, id, .. } = &volume.origin else { return Ok(Vec::new()) };
-    let name = RepositoryName::of(repository);
-    // An operator has named the repository, or else a node: then it must be that of the volume which has the backup.
-    let is_vouched = volume.as_of.is_none()
-        || name
-            .and_then(|name| state.volumes.get(name.volume))
-            .is_some_and(|owner| owner.report.backups.iter().any(|backup| backup.id == *id));
-    match name {
-        Some(name) if volume.ready.is_none() && is_vouched => passwords_of(store, name).await,
-        _ => Ok(Vec::new()),
+    let Some(name) = RepositoryName::of(repository) else { return Ok(Vec::new()) };
+
+    // Either an operator has named the repository, or a node has reported it. In the second case it must belong to the
+    // volume that has the backup.
+    let is_named_by_operator = volume.as_of.is_none();
+    let owner = state.volumes.get(name.volume);
+    let owner_has_backup =
+        owner.is_some_and(|owner| owner.report.backups.iter().any(|backup| backup.id == *id));
+    if volume.ready.is_none() && (is_named_by_operator || owner_has_backup) {
+        return passwords_of(store, name).await;
     }
+    Ok(Vec::new())
 }
 
 /// The password of a repository: see [`RepositoryName`].
@@ -114,65 +122,84 @@ async fn derive(org_password: &str, name: RepositoryName) -> Result<String> {
     let org_password = org_password.to_owned();
     let salt = name.salt();
     let key: [u8; 32] = Sha256::new_with_prefix(salt).chain_update(&org_password).finalize().into();
-    let cached = move || PASSWORDS.lock().get(&key).cloned();
-    if let Some(password) = cached() {
+    if let Some(password) = cached_password(&key) {
         return Ok(password);
     }
+
+    // Another request may have derived the same password during the wait.
     let turn = DERIVING.acquire().await.expect("it is never closed");
-    if let Some(password) = cached() {
+    if let Some(password) = cached_password(&key) {
         return Ok(password);
     }
-    // The thread keeps the turn and the result, also if the request is cancelled.
-    let work = move || {
+
+    // The thread keeps the turn and stores the result, even if the request is cancelled.
+    let derivation = tokio::task::spawn_blocking(move || {
         let _turn = turn;
-        let (log_n, r, p) = RepositoryName::SCRYPT;
-        let mut bytes = [0u8; 64];
-        let params = scrypt::Params::new(log_n, r, p).expect("the parameters are valid");
-        scrypt::scrypt(org_password.as_bytes(), &salt, &params, &mut bytes).expect("the length is valid");
-        let password = hex::encode(bytes);
-        let mut all = PASSWORDS.lock();
-        if all.len() >= CACHED_PASSWORDS {
-            all.pop_first();
-        }
-        all.insert(key, password.clone());
+        let password = scrypt_password(&org_password, &salt);
+        cache_password(key, password.clone());
         password
-    };
-    tokio::task::spawn_blocking(work)
+    });
+    derivation
         .await
         .map_err(|error| refused(Code::Internal, format!("cannot derive a backup password: {error}")))
 }
 
-/// What leaves the backups of an org open to other nodes.
+fn scrypt_password(org_password: &str, salt: &[u8]) -> String {
+    let (log_n, r, p) = RepositoryName::SCRYPT;
+    let params = scrypt::Params::new(log_n, r, p).expect("the parameters are valid");
+    let mut bytes = [0u8; 64];
+    scrypt::scrypt(org_password.as_bytes(), salt, &params, &mut bytes).expect("the length is valid");
+    hex::encode(bytes)
+}
+
+fn cached_password(key: &[u8; 32]) -> Option<String> {
+    PASSWORDS.lock().get(key).cloned()
+}
+
+fn cache_password(key: [u8; 32], password: String) {
+    let mut passwords = PASSWORDS.lock();
+    if passwords.len() >= CACHED_PASSWORDS {
+        passwords.pop_first();
+    }
+    passwords.insert(key, password);
+}
+
+/// Lists the ways in which one node could read or destroy the backups that other nodes have made for an org.
 pub(super) fn problems(state: &State, org: OrgId, store: &Store) -> Vec<VolumeProblem> {
-    let mut problems = Vec::new();
-    let mut add = |what: String, hint: &str| problems.push(VolumeProblem::new(what, hint));
-    let set = format!("holdfast volumes store set {}", store.url);
-    let volumes = || state.volumes.all.iter().filter(|(_, volume)| volume.org == org && !volume.is_gone());
     let lent = lent(state, org);
-    let behind = volumes().filter_map(|(id, volume)| {
-        let newest = RepositoryName::of(&volume.report.backups.last()?.repository)?;
-        (volume.is_current() && newest != current(store, &lent, *id)).then(|| volume.label.clone())
-    });
-    if let Some(labels) = listed(behind) {
+    let mut with_former_password = Vec::new();
+    let mut nodes = BTreeSet::<NodeId>::new();
+    for (id, volume) in state.volumes.all.iter().filter(|(_, volume)| volume.org == org && !volume.is_gone())
+    {
+        nodes.insert(volume.node);
+        let newest_repository =
+            volume.report.backups.last().and_then(|backup| RepositoryName::of(&backup.repository));
+        if volume.is_current() && newest_repository.is_some_and(|name| name != current(store, &lent, *id)) {
+            with_former_password.push(volume.label.clone());
+        }
+    }
+
+    let mut problems = Vec::new();
+    if let Some(labels) = listed(with_former_password.into_iter()) {
         let what =
             format!("the newest backup of {labels} opens with a former password, which other nodes may have");
-        add(what, "holdfast volumes backup NAME, once its node is online");
+        problems.push(VolumeProblem::new(what, "holdfast volumes backup NAME, once its node is online"));
     }
-    let nodes: BTreeSet<NodeId> = volumes().map(|(_, volume)| volume.node).collect();
-    let sharing = nodes.iter().filter(|node| state.nodes.len() > 1 && store.key_of(**node).is_none());
-    if let Some(names) = listed(sharing.map(|node| node_name(state, *node))) {
-        let (cause, hint) = if store.is_s3() {
-            (
-                "the store's access key",
-                format!("{set} --node NODE, with a key that writes only below URL/NODE_ID"),
-            )
+
+    // Nodes without a key of their own share their access to the store, which matters only if there are several nodes.
+    let without_own_key = nodes.into_iter().filter(|node| store.key_of(*node).is_none());
+    if state.nodes.len() > 1
+        && let Some(names) = listed(without_own_key.map(|node| node_name(state, node)))
+    {
+        let cause = if store.is_s3() { "the store's access key" } else { "the store's directory" };
+        let hint = if store.is_s3() {
+            let set = format!("holdfast volumes store set {}", store.url);
+            format!("{set} --node NODE, with a key that writes only below URL/NODE_ID")
         } else {
-            ("the store's directory", "holdfast volumes store set s3://BUCKET/PREFIX --replace".to_owned())
+            "holdfast volumes store set s3://BUCKET/PREFIX --replace".to_owned()
         };
-        add(
-            format!("any node with {cause} can delete or overwrite the backups of volumes on {names}"),
-            &hint,
-        );
+        let what = format!("any node with {cause} can delete or overwrite the backups of volumes on {names}");
+        problems.push(VolumeProblem::new(what, &hint));
     }
     problems
 }
@@ -181,7 +208,8 @@ pub(super) fn problems(state: &State, org: OrgId, store: &Store) -> Vec<VolumePr
 pub(super) fn listed(mut names: impl Iterator<Item = String>) -> Option<String> {
     let first: Vec<String> = names.by_ref().take(LISTED_NAMES_MAX).collect();
     match names.count() {
-        0 => (!first.is_empty()).then(|| first.join(", ")),
+        0 if first.is_empty() => None,
+        0 => Some(first.join(", ")),
         more => Some(format!("{} and {more} more", first.join(", "))),
     }
 }

@@ -20,8 +20,9 @@ use holdfast_domain::{
 use holdfast_server_http::{
     ActionPreview, GuardedAction, Result, Write, bound, lookup, proof, refused, submission::would_be_refused,
 };
-use holdfast_types::{RoleScope, Timestamp, VolumeId, volume::Origin};
+use holdfast_types::{RoleScope, Timestamp, VolumeId, microvm::MicroVm, volume::Origin};
 use serde_json::json;
+use std::collections::BTreeSet;
 
 const HAS_ONE_WRITER: &str = "one_writer";
 
@@ -31,23 +32,31 @@ pub(crate) async fn restore(write: Write<VolumeRestoreRequest>, volume: VolumeNa
     let request = &write.body;
     let VolumeName { env, name, replica, id } = volume;
     let act = format!("volumes restore {}/{}", state.env_label(env.id), replica_name(&name, replica));
-    let is_of_deleted_env = id.and_then(|id| state.volumes.get(id)).is_some_and(|it| it.env != env.id);
+
+    // Two sources need a role on the cluster. A node opens a named repository with the rights of its machine. For a deleted
+    // environment, it is no longer known who may pull the image that filled its volumes.
+    let is_of_deleted_env =
+        id.and_then(|id| state.volumes.get(id)).is_some_and(|volume| volume.env != env.id);
     if request.repository.is_some() || is_of_deleted_env {
-        // A node opens a repository with the rights of the machine. Of a deleted environment it is no longer known who may
-        // pull the image that filled its volumes.
         write.caller.must_reach(state, Some(RoleScope::Cluster))?;
     }
+
     let from = source(request, write.http.core.cluster_id())?;
     let to = request.to.as_ref().map(|text| lookup::node_named(state, text)).transpose()?;
     let restore = Restore { env: env.id, name, replica, of: id, from, to, size: request.size };
     let rooms = rooms(&write.http);
-    let planned = restore.plan(state, &rooms).map_err(|rejection| would_be_refused(&rejection));
-    let shown = planned.as_ref().map(|planned| planned.content.clone()).unwrap_or_default();
-    let command =
-        move |confirmed| Command::Volume(VolumeCommand::Restore { restore, rooms, shown, confirmed });
-    let observed = write.http.core.heartbeats().snapshot();
-    let explained = planned.map(|planned| restoring(state, &observed, &planned));
-    Ok(GuardedAction::new(act, explained, command))
+
+    let (shown, preview) = match restore.plan(state, &rooms) {
+        Ok(planned) => {
+            let observed = write.http.core.heartbeats().snapshot();
+            let preview = preview_restore(state, &observed, &planned);
+            (planned.content, Ok(preview))
+        }
+        Err(rejection) => (Content::default(), Err(would_be_refused(&rejection))),
+    };
+    Ok(GuardedAction::new(act, preview, move |confirmed| {
+        Command::Volume(VolumeCommand::Restore { restore, rooms, shown, confirmed })
+    }))
 }
 
 fn source(request: &VolumeRestoreRequest, cluster: String) -> Result<Source> {
@@ -56,20 +65,25 @@ fn source(request: &VolumeRestoreRequest, cluster: String) -> Result<Source> {
         return Err(refused(Code::InvalidRequest, detail).with_path("replay_wal"));
     }
 
-    match (request.snapshot, request.backup.clone(), request.repository.clone(), request.foreign) {
-        (None, None, None, false) => Ok(request.at.map_or(Source::Default, Source::Time)),
-        _ if request.at.is_some() => {
-            Err(refused(Code::InvalidRequest, "a time needs no other source").with_path("at"))
-        }
-        (Some(number), None, None, false) => Ok(Source::Snapshot(number)),
-        (None, Some(id), None, false) if request.replay_wal => Ok(Source::BackupAndWal(id)),
-        (None, Some(id), None, false) => Ok(Source::Backup(id)),
-        (None, id, Some(url), is_foreign) => {
+    let names_copy = request.snapshot.is_some() || request.backup.is_some() || request.repository.is_some();
+    if !names_copy && !request.foreign {
+        return Ok(request.at.map_or(Source::Default, Source::Time));
+    }
+    if request.at.is_some() {
+        return Err(refused(Code::InvalidRequest, "a time needs no other source").with_path("at"));
+    }
+    if request.foreign && request.repository.is_none() {
+        return Err(refused(Code::InvalidRequest, "foreign needs a repository").with_path("foreign"));
+    }
+
+    match (request.snapshot, request.backup.clone(), request.repository.clone()) {
+        (Some(number), None, None) => Ok(Source::Snapshot(number)),
+        (None, Some(id), None) if request.replay_wal => Ok(Source::BackupAndWal(id)),
+        (None, Some(id), None) => Ok(Source::Backup(id)),
+        (None, id, Some(url)) => {
             backup_store::check_url("repository", &url)?;
-            Ok(Source::Repository { url, id, cluster: (!is_foreign).then_some(cluster) })
-        }
-        (.., None, true) => {
-            Err(refused(Code::InvalidRequest, "foreign needs a repository").with_path("foreign"))
+            let cluster = if request.foreign { None } else { Some(cluster) };
+            Ok(Source::Repository { url, id, cluster })
         }
         _ => {
             Err(refused(Code::InvalidRequest, "name a snapshot or a backup, not both").with_path("snapshot"))
@@ -117,7 +131,8 @@ fn remarks(planned: &Restoration) -> Vec<String> {
     remarks
 }
 
-fn restoring(state: &State, observed: &Observed, planned: &Restoration) -> ActionPreview {
+/// Describes a restore for the user who has to confirm it.
+fn preview_restore(state: &State, observed: &Observed, planned: &Restoration) -> ActionPreview {
     let Restoration { new, loss, abandons, content, .. } = planned;
     let name = replica_name(&new.name, new.replica);
     let node = node_name(state, new.node);
@@ -140,74 +155,129 @@ fn restoring(state: &State, observed: &Observed, planned: &Restoration) -> Actio
         state: bound(content),
         ..ActionPreview::default()
     };
-    // The backup's node has reported the place, and may have chosen any.
-    shown.will.extend(
-        new.source.iter().map(|backup| format!("{node} reads the backup from {}.", backup.repository)),
-    );
-    shown.will.extend(abandons.map(|id| format!("The failed restore {id} is deleted.")));
-    let old = new.replaces.and_then(|id| Some((id, state.volumes.get(id)?)));
-    match old.zip(*loss) {
-        Some(((id, old), loss)) => replacing(state, (id, old), new, loss, &mut shown),
-        None => {
-            shown.will.push(format!("The volume gets the name {name}, which is free, so nothing is lost."))
-        }
+
+    // The repository is shown, because the node that made the backup has reported it, and could have named any.
+    if let Some(backup) = &new.source {
+        shown.will.push(format!("{node} reads the backup from {}.", backup.repository));
     }
-    shown.will.extend(for_process(state, new, &node));
-    shown.will.extend(for_runtime(state, observed, new, &node));
+    if let Some(id) = abandons {
+        shown.will.push(format!("The failed restore {id} is deleted."));
+    }
+
+    if let Some(old_id) = new.replaces
+        && let Some(old) = state.volumes.get(old_id)
+        && let Some(loss) = *loss
+    {
+        describe_replacement(state, (old_id, old), new, loss, &mut shown);
+    } else {
+        shown.will.push(format!("The volume gets the name {name}, which is free, so nothing is lost."));
+    }
+
+    shown.will.extend(effect_on_processes(state, new, &node));
+    shown.will.extend(effects_of_microvms(state, observed, new, &node));
     shown
 }
 
-/// What a restore means if a microVM has written its copy, or gets the new volume.
-fn for_runtime(state: &State, observed: &Observed, new: &Restored, node: &str) -> Vec<String> {
-    let microvm = || {
-        let manifest = &state.release_of(state.envs.get(&new.env)?.target())?.manifest;
-        let process = manifest.volumes.iter().find(|it| it.name == new.name)?.process.as_ref()?;
-        manifest.workload(process)?.microvm(state.required_microvm(new.env))
+/// Says what a restore means if a microVM has written its copy, or gets the new volume.
+fn effects_of_microvms(state: &State, observed: &Observed, new: &Restored, node: &str) -> Vec<String> {
+    let is_guest_written = state.is_guest_written(new);
+    let mut effects = Vec::new();
+
+    let Some(microvm) = microvm_of_user(state, new) else {
+        if is_guest_written {
+            let name = replica_name(&new.name, new.replica);
+            effects.push(format!(
+                "A microVM has written this copy, so no container gets it until you run: holdfast volumes trust {name}"
+            ));
+        }
+        return effects;
     };
-    let microvm = microvm();
-    let name = replica_name(&new.name, new.replica);
-    let copy = match (state.is_guest_written(new), microvm) {
-        (true, None) => Some(format!(
-            "A microVM has written this copy, so no container gets it until you run: holdfast volumes trust {name}"
-        )),
-        (false, Some(_)) => Some(
+
+    if !is_guest_written {
+        effects.push(
             "A microVM gets the volume at once. To keep it for a container, first run: holdfast stop PROCESS"
                 .to_owned(),
-        ),
-        _ => None,
-    };
-    let obstacle = microvm.and_then(|microvm| observed.microvm_obstacle(new.node, microvm));
-    copy.into_iter()
-        .chain(obstacle.map(|why| format!("Its process cannot start for now: {node} {why}.")))
-        .collect()
+        );
+    }
+    if let Some(why) = observed.microvm_obstacle(new.node, microvm) {
+        effects.push(format!("Its process cannot start for now: {node} {why}."));
+    }
+    effects
 }
 
-/// What a restore means for the processes that mount the volume.
-fn for_process(state: &State, new: &Restored, node: &str) -> Option<String> {
-    let declared = |name| state.declared_volume(new.env, name);
-    let users: std::collections::BTreeSet<&str> =
-        declared(&new.name)?.users().map(|(user, _)| user.as_str()).collect();
-    let is_shared = declared(&new.name)?.is_shared();
-    let own = state.volumes.of_env(new.env).map(|(_, it)| it).filter(|it| {
-        it.is_current()
-            && declared(&it.name).is_some_and(|other| {
-                let is_beside = is_shared || other.is_shared() || it.replica == new.replica;
-                is_beside && other.users().any(|(user, _)| users.contains(user.as_str()))
-            })
-    });
-    let process = users.iter().copied().collect::<Vec<_>>().join(", ");
-    let process = if is_shared { format!("each of {process}") } else { process };
-    let apart = own.filter(|it| it.name != new.name && it.node != new.node);
-    let apart: Vec<String> = apart.map(|it| it.short_name()).collect();
-    Some(if apart.is_empty() {
+/// The microVM of the process that gets a restored volume; none if that runs in a container.
+fn microvm_of_user(state: &State, new: &Restored) -> Option<MicroVm> {
+    let env = state.envs.get(&new.env)?;
+    let manifest = &state.release_of(env.target())?.manifest;
+    let declared = manifest.volumes.iter().find(|volume| volume.name == new.name)?;
+    let process = manifest.workload(declared.process.as_ref()?)?;
+    process.microvm(state.required_microvm(new.env))
+}
+
+/// Says what a restore means for the processes that mount the volume.
+fn effect_on_processes(state: &State, new: &Restored, node: &str) -> Option<String> {
+    let declared = state.declared_volume(new.env, &new.name)?;
+    let users: BTreeSet<&str> = declared.users().map(|(user, _)| user.as_str()).collect();
+
+    // An instance needs all its volumes on one node, so find its other volumes that are elsewhere.
+    let mut elsewhere = Vec::new();
+    for (_, other) in state.volumes.of_env(new.env) {
+        if !other.is_current() || other.name == new.name || other.node == new.node {
+            continue;
+        }
+        let Some(other_declared) = state.declared_volume(new.env, &other.name) else { continue };
+        let has_common_user = other_declared.users().any(|(user, _)| users.contains(user.as_str()));
+        let has_common_replica =
+            declared.is_shared() || other_declared.is_shared() || other.replica == new.replica;
+        if has_common_user && has_common_replica {
+            elsewhere.push(other.short_name());
+        }
+    }
+
+    let names = Vec::from_iter(users).join(", ");
+    let process = if declared.is_shared() { format!("each of {names}") } else { names };
+    Some(if elsewhere.is_empty() {
         format!("From then on {process} runs on {node}, with the new volume.")
     } else {
-        format!("{process} is then down until you restore these volumes to {node} too: {}.", apart.join(", "))
+        format!(
+            "{process} is then down until you restore these volumes to {node} too: {}.",
+            elsewhere.join(", ")
+        )
     })
 }
 
-/// What a restore means for the volume that has the name.
-fn replacing(
+/// Says which writes a restore loses.
+fn replaced_writes(new: &Restored, loss: Loss) -> String {
+    let Some(from) = loss.from else {
+        return "You lose all that was written after that backup. Its time is not known yet.".to_owned();
+    };
+
+    let has_all_wal =
+        matches!(new.origin, Origin::Backup { replay: Some(replay), .. } if replay.is_open_ended());
+    match loss.to {
+        Some(_) if has_all_wal => {
+            format!(
+                "You lose the commits that had not reached the store. It has at least those up to {from}."
+            )
+        }
+        None if has_all_wal => {
+            "You lose what is not archived now, and all that is written until the new volume is ready."
+                .to_owned()
+        }
+        Some(to) => format!("You lose all that was written from {from} to {to}."),
+        None => {
+            // The time is shown without the fraction of its second.
+            let exact = from.to_string();
+            let second = exact.trim_end_matches('Z').split('.').next().unwrap_or_default();
+            format!(
+                "You lose everything written since {second}Z, up to the moment when the new volume is ready."
+            )
+        }
+    }
+}
+
+/// Adds what a restore means for the old volume, whose name the new one takes.
+fn describe_replacement(
     state: &State,
     (id, old): (VolumeId, &Volume),
     new: &Restored,
@@ -228,32 +298,17 @@ fn replacing(
             "That data is from before an upgrade, so the database runs PostgreSQL {version} until you upgrade it again."
         ));
     }
-    let has_all_wal =
-        matches!(new.origin, Origin::Backup { replay: Some(replay), .. } if replay.is_open_ended());
-    shown.irreversible.push(match (loss.from, loss.to) {
-        (Some(from), Some(_)) if has_all_wal => format!(
-            "You lose the commits that had not reached the store. It has at least those up to {from}."
-        ),
-        (Some(_), None) if has_all_wal => {
-            "You lose what is not archived now, and all that is written until the new volume is ready."
-                .to_owned()
-        }
-        (None, _) => "You lose all that was written after that backup. Its time is not known yet.".to_owned(),
-        (Some(from), None) => {
-            let exact = from.to_string();
-            let second = exact.trim_end_matches('Z').split('.').next().unwrap_or_default();
-            format!(
-                "You lose everything written since {second}Z, up to the moment when the new volume is ready."
-            )
-        }
-        (Some(from), Some(to)) => format!("You lose all that was written from {from} to {to}."),
-    });
+
+    shown.irreversible.push(replaced_writes(new, loss));
     shown.irreversible.push(format!(
         "No instance can use the old volume {id} again. It keeps its data and its disk space on {node} until you delete it."
     ));
+
+    // Only a node that is online can be relied on to stop the old instance. For any other, the user has to vouch.
     if old.offline.is_none() {
         let why = format!("{node} is online, and stops the old instance before the new one starts");
-        return shown.invariants.push(proof(HAS_ONE_WRITER, why));
+        shown.invariants.push(proof(HAS_ONE_WRITER, why));
+        return;
     }
     shown.irreversible.push(format!(
         "{node} cannot be reached, and may still be running the old instance. If so, the app runs twice \
@@ -275,7 +330,8 @@ pub(crate) async fn delete(write: Write<VolumeDeleteRequest>, volume: VolumeRef)
     let loss = volumes::deletion(state, id, force).map_err(|rejection| would_be_refused(&rejection));
     let explained = loss.and_then(|loss| {
         keeping.check(&write.http, state, &write.caller)?;
-        let mut preview = ActionPreview { state: bound(&shown), ..deleting(state, id, &record, loss) };
+        let mut preview =
+            ActionPreview { state: bound(&shown), ..preview_deletion(state, id, &record, loss) };
         if keeping.keeps(KeptId::Volume(id)) {
             preview.irreversible = preview.irreversible.iter().map(|loss| later(loss)).collect();
         }
@@ -283,13 +339,13 @@ pub(crate) async fn delete(write: Write<VolumeDeleteRequest>, volume: VolumeRef)
         Ok(preview)
     });
 
-    let command = move |confirmed| {
+    Ok(GuardedAction::new(format!("volumes delete {}", record.label), explained, move |confirmed| {
         keeping.command(Command::Volume(VolumeCommand::Delete { volume: id, force, shown, confirmed }))
-    };
-    Ok(GuardedAction::new(format!("volumes delete {}", record.label), explained, command))
+    }))
 }
 
-fn deleting(state: &State, id: VolumeId, volume: &Volume, loss: Loss) -> ActionPreview {
+/// Describes the deletion of a volume for the user who has to confirm it.
+fn preview_deletion(state: &State, id: VolumeId, volume: &Volume, loss: Loss) -> ActionPreview {
     let name = volume.short_name();
     let node = node_name(state, volume.node);
     let when = if volume.offline.is_some() { ", as soon as that host is back" } else { "" };
@@ -307,43 +363,38 @@ fn deleting(state: &State, id: VolumeId, volume: &Volume, loss: Loss) -> ActionP
         }),
         ..ActionPreview::default()
     };
+
+    let will = &mut shown.will;
     if volume.is_pending {
-        shown
-            .will
-            .push(format!("The restore is abandoned. The volume that is in use as {name} stays as it is."));
+        will.push(format!("The restore is abandoned. The volume that is in use as {name} stays as it is."));
         return shown;
     }
-    if volume.replaced_by.is_some() {
-        shown
-            .will
-            .push(format!("It is the old copy that a restore replaced. The restored {name} stays as it is."));
+    let is_replaced = volume.replaced_by.is_some();
+    if is_replaced {
+        will.push(format!("It is the old copy that a restore replaced. The restored {name} stays as it is."));
     }
-    if state.is_preview(volume.env) && !volume.report.backups.is_empty() {
-        shown.will.push("Its backups stay in the store until the preview expires or is deleted.".to_owned());
-    } else if volume.replaced_by.is_some() && !volume.report.backups.is_empty() {
-        shown.will.push(format!("Its backups stay in the store until they expire with those of {name}."));
-    } else if proven.is_some() || !volume.report.backups.is_empty() {
-        shown
-            .will
-            .push(format!("Its backups stay in the store. Restore one with: holdfast volumes restore {id}"));
+
+    let has_backups = !volume.report.backups.is_empty();
+    if has_backups && state.is_preview(volume.env) {
+        will.push("Its backups stay in the store until the preview expires or is deleted.".to_owned());
+    } else if has_backups && is_replaced {
+        will.push(format!("Its backups stay in the store until they expire with those of {name}."));
+    } else if has_backups || proven.is_some() {
+        will.push(format!("Its backups stay in the store. Restore one with: holdfast volumes restore {id}"));
     }
     if volume.is_current() {
-        shown
-            .will
-            .push(format!("A later deploy, rollback or scale that needs {name} gets a new, empty volume."));
+        will.push(format!("A later deploy, rollback or scale that needs {name} gets a new, empty volume."));
     }
+
+    // Without a proven backup, the user has to acknowledge the loss.
     shown.irreversible =
         vec![deleted_writes(loss.from, loss.to), "Its snapshots are deleted too.".to_owned()];
-    match proven {
-        Some(backup) => {
-            let why = format!("a backup in {} was restored and checked", backup.repository);
-            shown.invariants.push(proof(HAS_PROVEN_COPY, why));
-        }
-        None => {
-            shown
-                .overrides
-                .push(Override { invariant: HAS_PROVEN_COPY.to_owned(), type_this: format!("lose {name}") });
-        }
+    if let Some(backup) = proven {
+        let why = format!("a backup in {} was restored and checked", backup.repository);
+        shown.invariants.push(proof(HAS_PROVEN_COPY, why));
+    } else {
+        let type_this = format!("lose {name}");
+        shown.overrides.push(Override { invariant: HAS_PROVEN_COPY.to_owned(), type_this });
     }
     shown
 }

@@ -43,7 +43,9 @@ const SKIP: &str =
 const SKIP_FOLDER: &str = "create the folder or correct its path, and let the server write to it; \
                            if only the nodes have it, add --skip-check";
 
-/// Tries the store of an org or, with `None`, of the cluster, and returns warnings. With `node`, tries that node's key.
+/// Tests new settings of a store, and returns warnings. Records in `new` what the test has found out about the store.
+///
+/// Without `org` it is the cluster's store. With `node`, only that node's key is tested.
 pub(super) async fn run(
     http: &Http,
     org: Option<OrgId>,
@@ -51,26 +53,21 @@ pub(super) async fn run(
     new: &mut Store,
     node: Option<NodeId>,
 ) -> Result<Vec<String>> {
-    // The domain refuses other URLs.
+    // Other URLs need no test, because the domain refuses them.
     if !new.is_s3() && !new.url.starts_with('/') {
         return Ok(Vec::new());
     }
     let deadline = Instant::now() + CHECK_TIMEOUT.into();
-    // Former passwords do not count: the one that is given must be right.
-    let plain = Store::new(new.url.clone(), new.password.clone(), new.variables.clone());
-    let (volumes, tried) = match org {
-        Some(_) => (plain.clone(), new.clone()),
-        None => (plain.of_volumes(), new.of_volumes()),
+
+    // This copy has no former passwords, so that the one that is given must be right.
+    let store = Store::new(new.url.clone(), new.password.clone(), new.variables.clone());
+    let probed_store = match node {
+        Some(node) => store_of_node(new, org, node),
+        None => store.clone(),
     };
-    let tried = node.map_or(plain.clone(), |node| {
-        let (url, variables) = tried.for_node(node);
-        Store::new(url, String::new(), variables)
-    });
-    let probed = timeout_at(deadline, catalog::probe(&tried, http.core.random().u128())).await;
-    let late = || format!("cannot use {}: no answer within {CHECK_TIMEOUT}", tried.url);
     let hint = if new.is_s3() { SKIP } else { SKIP_FOLDER };
-    let deletion =
-        probed.unwrap_or_else(|_| Err(late())).map_err(|why| invalid("url", why).with_hint(hint))?;
+    let deletion = probe(http, &probed_store, deadline).await.map_err(|error| error.with_hint(hint))?;
+
     let mut warnings = Vec::new();
     if deletion == Deletion::Forbidden {
         warnings.push(
@@ -82,56 +79,107 @@ pub(super) async fn run(
     }
     new.keeps_everything = deletion == Deletion::Forbidden;
     warnings.extend(on_own_machine(http, &new.url).await);
+
+    // The cluster's store has the backups of the log, and those of volumes in a folder of their own.
     let is_new_url = old.is_none_or(|old| old.url != new.url);
-    let is_new_password = old.is_none_or(|old| old.password != new.password);
+    let volume_store = if org.is_some() { store.clone() } else { store.of_volumes() };
     if org.is_none() {
-        catalog::create_folder(&volumes).await.map_err(|why| invalid("url", why))?;
+        catalog::create_folder(&volume_store).await.map_err(|why| invalid("url", why))?;
         if is_new_url {
-            warnings.extend(other_logs(http, &plain, deadline).await?);
+            warnings.extend(other_logs(http, &store, deadline).await?);
         }
     }
+
+    // If the time runs out, the test goes on with the repositories that were read so far.
     let state = http.core.state();
-    let mut others = ForeignBackups::default();
-    let read = timeout_at(deadline, others.read(&state, &volumes)).await;
-    read.unwrap_or(Ok(())).map_err(|why| invalid("url", why))?;
-    // Beside this cluster's own repositories, a new password is a rotation.
-    if others.closed > 0 && others.opened.is_empty() && (is_new_url || (is_new_password && !others.has_own)) {
+    let mut foreign = ForeignBackups::default();
+    if let Ok(Err(why)) = timeout_at(deadline, foreign.read(&state, &volume_store)).await {
+        return Err(invalid("url", why));
+    }
+
+    // A new password for a store that has this cluster's own repositories is a rotation, and need not open the others.
+    let is_new_password = old.is_none_or(|old| old.password != new.password);
+    let must_open_foreign = is_new_url || (is_new_password && !foreign.has_own);
+    let opens_none = foreign.closed > 0 && foreign.opened.is_empty();
+    if must_open_foreign && opens_none {
         return Err(wrong_password(&new.url, org));
     }
-    warnings.extend(listed(others.opened.iter().map(|(label, url, _)| format!("{label} ({url})"))).map(|names| {
-        format!(
+
+    let foreign_names =
+        foreign.opened.iter().map(|repository| format!("{} ({})", repository.label, repository.url));
+    if let Some(names) = listed(foreign_names) {
+        warnings.push(format!(
             "the store has backups of volumes that this cluster has no record of: {names}. A deploy starts empty, and \
              does not restore them; see holdfast volumes store list"
-        )
-    }));
-    // Oldest first, so that the newest repository of a name counts. Setting a store again dismisses existing volumes.
-    let opened = others.opened.into_iter().rev().filter(|(label, ..)| named(&state, label).is_none());
-    new.found = opened.map(|(label, url, size)| (label, (url, size))).collect();
+        ));
+    }
+
+    // The newest repository of a name is inserted last, and so wins. Volumes that exist now are left out, which lets a
+    // user dismiss their problem by setting the store again.
+    new.found.clear();
+    for ForeignRepository { label, url, size } in foreign.opened.into_iter().rev() {
+        if named(&state, &label).is_none() {
+            new.found.insert(label, (url, size));
+        }
+    }
     Ok(warnings)
 }
 
-/// What a store has of volumes that the log does not know.
+/// The part of a store that one node writes its volumes to, with that node's key and without a password.
+fn store_of_node(store: &Store, org: Option<OrgId>, node: NodeId) -> Store {
+    let (url, variables) = match org {
+        Some(_) => store.for_node(node),
+        None => store.of_volumes().for_node(node),
+    };
+    Store::new(url, String::new(), variables)
+}
+
+/// Checks that a store can be used, and finds out whether it allows deleting.
+async fn probe(http: &Http, store: &Store, deadline: Instant) -> Result<Deletion> {
+    match timeout_at(deadline, catalog::probe(store, http.core.random().u128())).await {
+        Ok(Ok(deletion)) => Ok(deletion),
+        Ok(Err(why)) => Err(invalid("url", why)),
+        Err(_) => Err(invalid("url", format!("cannot use {}: no answer within {CHECK_TIMEOUT}", store.url))),
+    }
+}
+
+/// The repositories in a store whose volumes the log does not know.
 #[derive(Default)]
 struct ForeignBackups {
-    /// Label, URL and size of the repositories with backups, newest first.
-    opened: Vec<(String, String, ByteSize)>,
+    /// Those that the password opens and that have backups, newest first.
+    opened: Vec<ForeignRepository>,
     /// The number of those that have another password.
     closed: usize,
     /// The store also has repositories that the log knows.
     has_own: bool,
 }
 
+struct ForeignRepository {
+    /// The `ORG/APP/ENV/NAME` of its volume.
+    label: String,
+    url: String,
+    /// The size of the volume in the newest backup.
+    size: ByteSize,
+}
+
 impl ForeignBackups {
     async fn read(&mut self, state: &State, store: &Store) -> std::result::Result<(), String> {
-        let mut all = catalog::repositories(store).await?;
-        self.has_own = all.iter().any(|(name, _)| state.volumes.get(name.volume).is_some());
-        all.retain(|(name, _)| state.volumes.get(name.volume).is_none());
-        all.reverse();
-        all.truncate(OPENED_REPOSITORIES);
-        for (_, url) in all {
+        let mut repositories = catalog::repositories(store).await?;
+        self.has_own = repositories.iter().any(|(name, _)| state.volumes.get(name.volume).is_some());
+        repositories.retain(|(name, _)| state.volumes.get(name.volume).is_none());
+        repositories.reverse();
+        repositories.truncate(OPENED_REPOSITORIES);
+
+        for (_, url) in repositories {
             match catalog::contents(store, &url).await {
-                Ok(found) if found.label.len() <= limits::BACKUP_TEXT_CHARS => {
-                    self.opened.extend(found.backups.last().map(|it| (found.label.clone(), url, it.size)));
+                Ok(contents) if contents.label.len() <= limits::BACKUP_TEXT_CHARS => {
+                    if let Some(newest) = contents.backups.last() {
+                        self.opened.push(ForeignRepository {
+                            label: contents.label.clone(),
+                            url,
+                            size: newest.size,
+                        });
+                    }
                 }
                 Err(holdfast_restic::Error::WrongPassword { .. }) => self.closed += 1,
                 _ => {}
@@ -144,15 +192,20 @@ impl ForeignBackups {
 /// Refuses a store whose backups of other logs all have another key, and warns of those with this key.
 async fn other_logs(http: &Http, store: &Store, deadline: Instant) -> Result<Option<String>> {
     let key = catalog::key_of(store).map_err(|why| invalid("password", why))?.id().to_string();
-    let logs = timeout_at(deadline, catalog::logs(store)).await.unwrap_or_else(|_| Ok(Vec::new()));
-    let mut logs = logs.map_err(|why| invalid("url", why))?;
-    let own = http.core.cluster_id();
-    logs.retain(|(cluster, _)| *cluster != own);
-    if !logs.is_empty() && logs.iter().all(|(_, id)| *id != key) {
+    let Ok(listing) = timeout_at(deadline, catalog::logs(store)).await else { return Ok(None) };
+    let mut logs = listing.map_err(|why| invalid("url", why))?;
+
+    let own_cluster = http.core.cluster_id();
+    logs.retain(|(cluster, _)| *cluster != own_cluster);
+    if logs.is_empty() {
+        return Ok(None);
+    }
+    if logs.iter().all(|(_, key_id)| *key_id != key) {
         return Err(wrong_password(&store.url, None));
     }
+
     let warning = "the store has backups of another cluster; to bring that back instead, run holdfast backups recover URL --key-file FILE";
-    Ok((!logs.is_empty()).then(|| warning.to_owned()))
+    Ok(Some(warning.to_owned()))
 }
 
 fn wrong_password(url: &str, org: Option<OrgId>) -> holdfast_server_http::ApiError {
@@ -171,17 +224,24 @@ pub async fn on_own_machine(http: &Http, url: &str) -> Option<String> {
     let data_dir = http.cluster.as_ref()?.data_dir().to_owned();
     let store_dir = holdfast_store::directory_of(url)?.to_owned();
     let url = url.to_owned();
-    let work = move || {
-        let [own, other] = [&data_dir, &store_dir].map(|dir| std::fs::metadata(dir).ok().map(|it| it.dev()));
-        if own? == other? {
-            return Some(format!("{url} is on the server's own disk, and is lost with it"));
-        }
-        let mounts = std::fs::read_to_string("/proc/self/mounts").ok()?;
-        is_on_local_disk(&mounts, &std::fs::canonicalize(&store_dir).ok()?).then(|| {
-            format!("{url} is on another disk of the server's machine, so it does not protect against losing the machine")
-        })
-    };
-    tokio::task::spawn_blocking(work).await.ok()?
+    tokio::task::spawn_blocking(move || own_machine_warning(&url, &store_dir, &data_dir)).await.ok()?
+}
+
+fn own_machine_warning(url: &str, store_dir: &Path, data_dir: &Path) -> Option<String> {
+    let data_device = std::fs::metadata(data_dir).ok()?.dev();
+    let store_device = std::fs::metadata(store_dir).ok()?.dev();
+    if store_device == data_device {
+        return Some(format!("{url} is on the server's own disk, and is lost with it"));
+    }
+
+    let mounts = std::fs::read_to_string("/proc/self/mounts").ok()?;
+    let real_path = std::fs::canonicalize(store_dir).ok()?;
+    if !is_on_local_disk(&mounts, &real_path) {
+        return None;
+    }
+    Some(format!(
+        "{url} is on another disk of the server's machine, so it does not protect against losing the machine"
+    ))
 }
 
 /// Whether a path without links is on a file system of this machine. `mounts` has the format of `fstab(5)`.
@@ -198,21 +258,25 @@ pub fn is_on_local_disk(mounts: &str, path: &Path) -> bool {
 
 /// The volume that has this `ORG/APP/ENV/NAME` now.
 fn named<'a>(state: &'a State, label: &str) -> Option<&'a Volume> {
-    let (org, label) = label.split_once('/')?;
-    let is_of_org = |it: &Volume| state.orgs.get(&it.org).is_some_and(|own| own.name.as_str() == org);
-    let mut all = state.volumes.all.values().map(|volume| &**volume);
-    all.find(|it| it.is_current() && it.label == label && is_of_org(it))
+    let (org_name, label_in_org) = label.split_once('/')?;
+    let mut volumes = state.volumes.all.values().map(|volume| &**volume);
+    volumes.find(|volume| {
+        volume.is_current()
+            && volume.label == label_in_org
+            && state.orgs.get(&volume.org).is_some_and(|org| org.name.as_str() == org_name)
+    })
 }
 
-/// The command that restores what was found of a volume. A node has chosen the label, and a user pastes this into a shell.
+/// The command that restores a volume from a foreign repository. Only a harmless label is used, because a node has chosen
+/// it and a user pastes the command into a shell.
 pub fn restore_command(label: &str, (url, size): &(String, ByteSize)) -> String {
+    let is_harmless =
+        label.chars().all(|character| character.is_ascii_alphanumeric() || "-_./".contains(character));
     let parts: Vec<&str> = label.split('/').collect();
     match parts[..] {
-        [org, app, env, name]
-            if label.chars().all(|it| it.is_ascii_alphanumeric() || "-_./".contains(it)) =>
-        {
-            let of = format!(" --org {org} --app {app} --env {env}");
-            format!("holdfast volumes restore {name}{of} --repository {url} --foreign --size {size}")
+        [org, app, env, name] if is_harmless => {
+            let flags = format!(" --org {org} --app {app} --env {env}");
+            format!("holdfast volumes restore {name}{flags} --repository {url} --foreign --size {size}")
         }
         _ => "holdfast volumes store list".to_owned(),
     }
@@ -220,34 +284,48 @@ pub fn restore_command(label: &str, (url, size): &(String, ByteSize)) -> String 
 
 /// The volumes of an org that were created empty, although the store has backups under their names.
 pub(super) fn problems(state: &State, org: OrgId, store: &Store) -> Vec<VolumeProblem> {
-    let problem = |(label, found): (&String, &(String, ByteSize))| {
-        let volume = named(state, label).filter(|it| it.org == org && it.origin == Origin::Empty)?;
-        Some(VolumeProblem {
-            what: format!(
-                "volume {} was created empty, and the store has earlier backups of it",
-                volume.label
-            ),
-            hint: format!("{}; to keep it as it is, set the store again", restore_command(label, found)),
-            command: None,
-        })
-    };
-    store.found.iter().filter_map(problem).collect()
+    let mut problems = Vec::new();
+    for (label, repository) in &store.found {
+        let Some(volume) = named(state, label) else { continue };
+        if volume.org == org && volume.origin == Origin::Empty {
+            problems.push(VolumeProblem {
+                what: format!(
+                    "volume {} was created empty, and the store has earlier backups of it",
+                    volume.label
+                ),
+                hint: format!(
+                    "{}; to keep it as it is, set the store again",
+                    restore_command(label, repository)
+                ),
+                command: None,
+            });
+        }
+    }
+    problems
 }
 
 /// Warns of volumes that a manifest would create empty, although the store has backups under their names.
 pub(crate) async fn of_apply(http: &Http, state: &State, org: OrgId, request: &ApplyRequest) -> Vec<String> {
-    let Some(own) = state.orgs.get(&org).filter(|_| !request.manifest.volumes.is_empty()) else {
+    let manifest = &request.manifest;
+    if manifest.volumes.is_empty() {
         return Vec::new();
-    };
+    }
+    let Some(org_record) = state.orgs.get(&org) else { return Vec::new() };
     let Ok(Some(store)) = backup_store::open(http, state, org).await else { return Vec::new() };
-    let prefix = format!("{}/{}/{}/", own.name, request.manifest.app, request.env);
-    let warning = |(label, found): (&String, &(String, ByteSize))| {
-        let name = label.strip_prefix(&prefix).filter(|_| named(state, label).is_none())?;
-        request.manifest.volumes.iter().find(|it| name.split('.').next() == Some(it.name.as_str()))?;
-        let command = restore_command(label, found);
-        Some(format!(
-            "volume {name} starts empty, and the store has earlier backups of it; afterwards run {command}"
-        ))
-    };
-    store.found.iter().filter_map(warning).collect()
+
+    let prefix = format!("{}/{}/{}/", org_record.name, manifest.app, request.env);
+    let mut warnings = Vec::new();
+    for (label, repository) in &store.found {
+        let Some(name) = label.strip_prefix(&prefix) else { continue };
+        let name_without_replica = name.split('.').next();
+        let is_declared =
+            manifest.volumes.iter().any(|volume| name_without_replica == Some(volume.name.as_str()));
+        if is_declared && named(state, label).is_none() {
+            let command = restore_command(label, repository);
+            warnings.push(format!(
+                "volume {name} starts empty, and the store has earlier backups of it; afterwards run {command}"
+            ));
+        }
+    }
+    warnings
 }

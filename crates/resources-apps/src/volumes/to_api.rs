@@ -63,7 +63,7 @@ pub fn state_of(state: &State, volume: &Volume) -> VolumeState {
         _ if !volume.instances.is_empty() => VolumeState::InUse,
         _ if state
             .declared_volume(volume.env, &volume.name)
-            .is_some_and(|it| volume.replica == 0 || !it.is_shared()) =>
+            .is_some_and(|declared| volume.replica == 0 || !declared.is_shared()) =>
         {
             VolumeState::Attached
         }
@@ -84,17 +84,22 @@ impl<'a> Rows<'a> {
         rows
     }
 
-    /// How full it is, while the lease of its node lasts. A former leader still has old leases.
+    /// How full a volume is, while the lease of its node lasts. The age is checked, because a former leader still has old
+    /// leases.
     pub fn usage(&self, id: VolumeId, volume: &Volume) -> Option<&Usage> {
         let agent = self.observed.nodes.get(&volume.node)?.agent.as_ref()?;
-        agent.volumes.as_ref()?.usage.get(&id).filter(|_| self.now <= agent.last.plus(self.observed.lease()))
+        if self.now > agent.last.plus(self.observed.lease()) {
+            return None;
+        }
+        agent.volumes.as_ref()?.usage.get(&id)
     }
 
-    /// With all its backups and recovery points.
+    /// Describes a volume with all its backups and recovery points.
     pub(super) fn full(&self, id: VolumeId, volume: &Volume) -> Option<VolumeRow> {
         let mut row = self.short(id, volume)?;
         row.backups.clone_from(&volume.report.backups);
-        row.earlier_backups = self.state.earlier_backups(id).into_iter().map(|(_, it)| it.clone()).collect();
+        row.earlier_backups =
+            self.state.earlier_backups(id).into_iter().map(|(_, backup)| backup.clone()).collect();
 
         let history = self.state.history(id, self.rooms());
         for point in &history.abandoned {
@@ -104,21 +109,29 @@ impl<'a> Rows<'a> {
         Some(row)
     }
 
-    /// With only its newest backup and its newest proven one.
+    /// Describes a volume for a list. Of its backups, only the newest one and the newest proven one are included.
     pub(super) fn short(&self, id: VolumeId, volume: &Volume) -> Option<VolumeRow> {
         let state = self.state;
         let report = &volume.report;
-        let history = state.history(id, self.rooms());
-        let usage = self.usage(id, volume);
         let (app, env) = app_and_env(volume)?;
-        let node_online = state.nodes.get(&volume.node).is_some_and(|it| it.health == NodeHealth::Reachable);
+        let history = state.history(id, self.rooms());
+        let node_online =
+            state.nodes.get(&volume.node).is_some_and(|node| node.health == NodeHealth::Reachable);
+        let usage = self.usage(id, volume);
         let inodes = usage.filter(|usage| usage.inodes_used > 0);
+
         let newest = report.backups.last();
         let newest_proven = report.backups.iter().rfind(|backup| backup.proof.is_some());
-        let backups = newest_proven.filter(|_| newest_proven != newest).into_iter().chain(newest);
-        let declared = state
-            .declared_volume(volume.env, &volume.name)
-            .filter(|it| volume.is_current() && (volume.replica == 0 || !it.is_shared()));
+        let mut backups = Vec::new();
+        if newest_proven != newest {
+            backups.extend(newest_proven.cloned());
+        }
+        backups.extend(newest.cloned());
+
+        // A restore that is still under way counts as the replacement too.
+        let replaced_by =
+            volume.replaced_by.or_else(|| state.volumes.replacement(id).map(|(new_id, _)| new_id));
+
         Some(VolumeRow {
             id,
             name: volume.short_name(),
@@ -135,28 +148,19 @@ impl<'a> Rows<'a> {
             inodes_free: inodes.map(|usage| usage.inodes_free),
             growth_per_day: usage.and_then(|usage| usage.growth_per_day),
             full_at: usage.and_then(|usage| full_at(usage, self.now)),
-            attachment: declared.and_then(|declared| {
-                let (process, path) = declared.users().next()?;
-                let instance = state.writer(id);
-                Some(VolumeAttachment {
-                    process: process.clone(),
-                    path: path.to_owned(),
-                    instance,
-                    mounts: declared.mounts.clone(),
-                })
-            }),
+            attachment: self.attachment(id, volume),
             is_guest_written: volume.guest_since.is_some(),
             is_trusted: volume.is_trusted,
             activity: usage.and_then(|usage| usage.activity.clone()),
             policy: volume.backup.clone(),
             snapshots: report.snapshots.clone(),
-            backups: backups.cloned().collect(),
+            backups,
             earlier_backups: Vec::new(),
             source: volume.source.clone(),
             newest_copy: history.newest_stored().as_ref().map(point_row),
             recovery_points: Vec::new(),
             replaces: volume.replaces,
-            replaced_by: volume.replaced_by.or_else(|| Some(state.volumes.replacement(id)?.0)),
+            replaced_by,
             backup_count: report.backups.len(),
             backup_failure: report.backup_failure.clone(),
             verify_failure: report.verify_failure.clone(),
@@ -166,6 +170,23 @@ impl<'a> Rows<'a> {
             proven: proven(volume, self.now),
             problems: self.problems(id, volume),
             database: self.database(id, volume, &history),
+        })
+    }
+
+    /// Where the manifest mounts a volume; none if it is detached.
+    fn attachment(&self, id: VolumeId, volume: &Volume) -> Option<VolumeAttachment> {
+        let declared = self.state.declared_volume(volume.env, &volume.name)?;
+        // Once a volume is shared, only that of the first replica is mounted.
+        if !volume.is_current() || (declared.is_shared() && volume.replica > 0) {
+            return None;
+        }
+
+        let (process, path) = declared.users().next()?;
+        Some(VolumeAttachment {
+            process: process.clone(),
+            path: path.to_owned(),
+            instance: self.state.writer(id),
+            mounts: declared.mounts.clone(),
         })
     }
 

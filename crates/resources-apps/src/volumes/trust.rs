@@ -15,6 +15,7 @@ pub(crate) async fn trust(write: Write<ActRequest>, volume: VolumeRef) -> Result
     let state = &write.state;
     let VolumeRef { id, record, .. } = volume;
     let shown = Content::of_trust(state, id).map_err(|rejection| would_be_refused(&rejection))?;
+
     let name = record.short_name();
     let node = node_name(state, record.node);
     let guest = state.guest_of(id);
@@ -37,9 +38,13 @@ pub(crate) async fn trust(write: Write<ActRequest>, volume: VolumeRef) -> Result
         state: bound(&shown),
         ..ActionPreview::default()
     };
-    preview.will.extend(guest.map(|guest| {
-        format!("The microVM {guest} still has the volume. What it writes until it stops is trusted too.")
-    }));
-    let command = move |confirmed| Command::Volume(VolumeCommand::Trust { volume: id, shown, confirmed });
-    Ok(GuardedAction::new(format!("volumes trust {}", record.label), Ok(preview), command))
+    if let Some(guest) = guest {
+        preview.will.push(format!(
+            "The microVM {guest} still has the volume. What it writes until it stops is trusted too."
+        ));
+    }
+
+    Ok(GuardedAction::new(format!("volumes trust {}", record.label), Ok(preview), move |confirmed| {
+        Command::Volume(VolumeCommand::Trust { volume: id, shown, confirmed })
+    }))
 }

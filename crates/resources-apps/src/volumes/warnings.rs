@@ -6,7 +6,7 @@ use holdfast_domain::{Actor, State, plan::Observed, state::Release, volumes::Vol
 use holdfast_server_core::LISTED_NAMES_MAX;
 use holdfast_server_services::actor_names::name_of;
 use holdfast_types::{
-    EnvId, Name, NodeId, ReleaseId, SecretKey,
+    ByteSize, EnvId, Name, NodeId, ReleaseId, SecretKey,
     image::Pins,
     manifest::{self, Manifest},
     volume::DesiredVolume,
@@ -38,89 +38,147 @@ pub(crate) fn of_rollback(state: &State, observed: &Observed, id: ReleaseId) -> 
     warnings
 }
 
-/// The other warnings. In `state` the volumes have the manifest's names already.
+/// Lists all warnings about volumes except those about renames. In `state` the volumes have the manifest's names already.
 fn after_renames(
     state: &State,
     observed: &Observed,
-    id: Option<EnvId>,
+    env_id: Option<EnvId>,
     manifest: &Manifest,
     images: &Pins,
 ) -> Vec<String> {
-    let mut warnings = Vec::new();
-    let env = id.and_then(|id| state.envs.get(&id)).map(AsRef::as_ref);
-    let now = env.and_then(|env| manifest_diff::target(state, env));
+    let env = env_id.and_then(|id| state.envs.get(&id)).map(AsRef::as_ref);
+    let current = env.and_then(|env| manifest_diff::target(state, env));
     let replicas = state.replicas(env, manifest);
-    let before = |name: &Name| now.and_then(|now| now.declared_volume(name));
-    let mut creates = false;
-    for volume @ manifest::Volume { name, size, .. } in &manifest.volumes {
-        let wanted = volume.count(&replicas);
-        warnings.extend(before(name).and_then(|before| sharing_change(before, volume)));
-        let existing = (0..wanted).filter_map(|replica| Some(state.volumes.named(id?, name, replica)?.1));
-        let sizes: Vec<_> = existing.map(|volume| volume.size).collect();
-        creates |= sizes.len() < wanted as usize;
-        match wanted as usize - sizes.len() {
-            0 => {}
-            // The plan lists the volume. Later, an empty volume may come from a mistyped name.
-            1 if wanted == 1 && (now.is_none() || is_filled(manifest, name)) => {}
-            1 if wanted == 1 => warnings.push(format!("volume {name} is created empty, with {size}")),
-            new if is_filled(manifest, name) => {
-                warnings.push(format!("volume {name} is created for {new} replicas, with {size} each"))
-            }
-            new => {
-                warnings.push(format!("volume {name} is created empty for {new} replicas, with {size} each"))
-            }
+
+    let mut warnings = Vec::new();
+    let mut creates_volumes = false;
+    for volume in &manifest.volumes {
+        let name = &volume.name;
+        let before = current.and_then(|release| release.declared_volume(name));
+        if let Some(before) = before {
+            warnings.extend(sharing_change(before, volume));
         }
-        if before(name).is_none() && !sizes.is_empty() {
+
+        let wanted = volume.count(&replicas);
+        let existing_sizes = existing_sizes(state, env_id, name, wanted);
+        let new_count = wanted as usize - existing_sizes.len();
+        if new_count > 0 {
+            creates_volumes = true;
+            warnings.extend(creation_warning(manifest, current, volume, wanted, new_count));
+        }
+        if before.is_none() && !existing_sizes.is_empty() {
             warnings.push(format!("volume {name} exists, and is attached with the data that it has"));
         }
-        if let Some(smallest) = sizes.iter().min().filter(|smallest| *smallest < size) {
-            warnings
-                .push(format!("volume {name} grows from {smallest} to {size}; it can never shrink again"));
-        }
-        if let Some(largest) = sizes.iter().max().filter(|largest| *largest > size) {
-            warnings.push(format!("volume {name} keeps its {largest}: a volume never shrinks"));
-        }
-        warnings.extend(policy_change(state, id, before(name), volume));
+
+        warnings.extend(size_warnings(volume, &existing_sizes));
+        warnings.extend(policy_change(state, env_id, before, volume));
     }
-    // `status` goes on showing the warnings that the deployed release has too.
-    let known = env.zip(now).map(|(env, now)| now.manifest.data_warnings(&now.images, &state.scale_of(env)));
-    let known = known.unwrap_or_default();
-    warnings
-        .extend(manifest.data_warnings(images, &replicas).into_iter().filter(|text| !known.contains(text)));
-    warnings.extend(manifest.tasks.iter().filter_map(|(name, task)| {
-        let process = task.volumes_from.as_ref()?;
-        Some(format!("{process} is stopped while task {name} runs, because the task gets its volumes"))
-    }));
-    if creates {
+
+    // Warnings that the deployed release has too are left out, because `status` goes on showing them.
+    let mut data_warnings = manifest.data_warnings(images, &replicas);
+    if let (Some(env), Some(release)) = (env, current) {
+        let old_warnings = release.manifest.data_warnings(&release.images, &state.scale_of(env));
+        data_warnings.retain(|warning| !old_warnings.contains(warning));
+    }
+    warnings.extend(data_warnings);
+
+    for (name, task) in &manifest.tasks {
+        if let Some(process) = &task.volumes_from {
+            warnings.push(format!(
+                "{process} is stopped while task {name} runs, because the task gets its volumes"
+            ));
+        }
+    }
+    if creates_volumes {
         warnings.extend(unknown(state, observed));
     }
-    let Some(now) = now else { return warnings };
-    let mounted = now.manifest.volumes.iter().map(|old| now.volume_names.present(&old.name));
-    for name in mounted.filter(|name| declared(manifest, name).is_none()) {
-        warnings.push(format!(
-            "volume {name} is detached; this deletes nothing (holdfast volumes delete {name})"
-        ));
+    if let Some(release) = current {
+        warnings.extend(detach_warnings(release, manifest));
+        warnings.extend(downtime_warnings(state, release, manifest, images));
     }
-    let stopping =
-        manifest.processes.keys().filter(|process| stops_first(state, now, manifest, images, process));
-    warnings.extend(stopping.map(|process| {
-        format!(
-            "{process} is down for a moment: with a volume, the old instance stops before the new one starts"
-        )
-    }));
-    let sharing = manifest.processes.iter().filter(|(name, process)| {
-        process.unique
-            && manifest.shared_volumes_of(name).next().is_some()
-            && now.manifest.processes.contains_key(*name)
-            && !stops_first(state, now, manifest, images, name)
-            && !now.has_same_spec(state, manifest, images, name)
-    });
-    warnings.extend(sharing.map(|(process, _)| {
-        format!(
-            "{process} is down for a moment: it is unique, so the old instance stops before the new one starts; if both \
-             may use its shared volume at once, set `unique` to false (in a Compose file under x-holdfast)"
-        )
-    }));
+    warnings
+}
+
+/// The sizes of the volumes that the first `count` replicas already have under a name.
+fn existing_sizes(state: &State, env: Option<EnvId>, name: &Name, count: u32) -> Vec<ByteSize> {
+    let Some(env) = env else { return Vec::new() };
+    let existing = (0..count).filter_map(|replica| state.volumes.named(env, name, replica));
+    existing.map(|(_, volume)| volume.size).collect()
+}
+
+/// Says that `new_count` of the `wanted` volumes of a name are created.
+fn creation_warning(
+    manifest: &Manifest,
+    current: Option<&Release>,
+    volume: &manifest::Volume,
+    wanted: u32,
+    new_count: usize,
+) -> Option<String> {
+    let manifest::Volume { name, size, .. } = volume;
+    let is_filled = is_filled(manifest, name);
+    if wanted > 1 {
+        return Some(if is_filled {
+            format!("volume {name} is created for {new_count} replicas, with {size} each")
+        } else {
+            format!("volume {name} is created empty for {new_count} replicas, with {size} each")
+        });
+    }
+
+    // The plan lists a single new volume anyway. After the first deploy, an empty one may come from a mistyped name.
+    if current.is_none() || is_filled {
+        return None;
+    }
+    Some(format!("volume {name} is created empty, with {size}"))
+}
+
+fn size_warnings(volume: &manifest::Volume, existing_sizes: &[ByteSize]) -> Vec<String> {
+    let manifest::Volume { name, size, .. } = volume;
+    let mut warnings = Vec::new();
+    if let Some(smallest) = existing_sizes.iter().min().filter(|smallest| *smallest < size) {
+        warnings.push(format!("volume {name} grows from {smallest} to {size}; it can never shrink again"));
+    }
+    if let Some(largest) = existing_sizes.iter().max().filter(|largest| *largest > size) {
+        warnings.push(format!("volume {name} keeps its {largest}: a volume never shrinks"));
+    }
+    warnings
+}
+
+/// One warning for each volume of the current release that a manifest no longer declares.
+fn detach_warnings(current: &Release, manifest: &Manifest) -> Vec<String> {
+    let mut warnings = Vec::new();
+    for old in &current.manifest.volumes {
+        let name = current.volume_names.present(&old.name);
+        if declared(manifest, name).is_none() {
+            warnings.push(format!(
+                "volume {name} is detached; this deletes nothing (holdfast volumes delete {name})"
+            ));
+        }
+    }
+    warnings
+}
+
+/// One warning for each process with volumes whose old instance stops before the new one starts.
+fn downtime_warnings(state: &State, current: &Release, manifest: &Manifest, images: &Pins) -> Vec<String> {
+    let mut warnings = Vec::new();
+    let mut unique_warnings = Vec::new();
+    for (name, process) in &manifest.processes {
+        if stops_first(state, current, manifest, images, name) {
+            warnings.push(format!(
+                "{name} is down for a moment: with a volume, the old instance stops before the new one starts"
+            ));
+            continue;
+        }
+
+        let is_unique_sharer = process.unique && manifest.shared_volumes_of(name).next().is_some();
+        let runs_now = current.manifest.processes.contains_key(name);
+        if is_unique_sharer && runs_now && !current.has_same_spec(state, manifest, images, name) {
+            unique_warnings.push(format!(
+                "{name} is down for a moment: it is unique, so the old instance stops before the new one starts; if both \
+                 may use its shared volume at once, set `unique` to false (in a Compose file under x-holdfast)"
+            ));
+        }
+    }
+    warnings.extend(unique_warnings);
     warnings
 }
 
@@ -148,15 +206,17 @@ fn renames(state: &State, env: EnvId, manifest: &Manifest, names: &VolumeNames) 
 /// One warning for each process with a volume of its own that gets new values for secrets which it has now.
 pub(crate) fn of_changed_secrets(state: &State, env: Option<EnvId>, changed: &[&SecretKey]) -> Vec<String> {
     let serving = env.and_then(|env| state.deploys.get(&state.envs.get(&env)?.serving?));
-    let Some((deploy, release)) = serving.and_then(|it| Some((it, state.releases.get(&it.release)?))) else {
-        return Vec::new();
-    };
+    let Some(deploy) = serving else { return Vec::new() };
+    let Some(release) = state.releases.get(&deploy.release) else { return Vec::new() };
+
     let mut warnings = Vec::new();
     for process in release.manifest.processes.keys() {
-        let given = state.delivery(release, process, deploy.secrets).names;
+        // A delivery without names has all secrets.
+        let delivered = state.delivery(release, process, deploy.secrets).names;
         let mut names = changed.to_vec();
-        names
-            .retain(|name| state.has_secret(env, name) && given.as_ref().is_none_or(|it| it.contains(*name)));
+        names.retain(|name| {
+            state.has_secret(env, name) && delivered.as_ref().is_none_or(|names| names.contains(*name))
+        });
         if !names.is_empty() && release.manifest.volumes_of(process).next().is_some() {
             warnings.push(format!(
                 "{process} is down for a moment while it gets the new {}. A database keeps its password in its volume, so \
@@ -175,7 +235,8 @@ fn is_filled(manifest: &Manifest, volume: &Name) -> bool {
             let has_content = folder.source.is_some()
                 || !folder.directories.is_empty()
                 || process.files.iter().any(|file| folder.below(&file.path).is_some());
-            has_content && manifest.volume_filled_by(name, folder).is_some_and(|it| it.name == *volume)
+            has_content
+                && manifest.volume_filled_by(name, folder).is_some_and(|filled| filled.name == *volume)
         })
     })
 }
@@ -184,28 +245,36 @@ fn declared<'a>(manifest: &'a Manifest, name: &Name) -> Option<&'a manifest::Vol
     manifest.volumes.iter().find(|volume| volume.name == *name)
 }
 
-/// What a volume's policy of backups, declared or by default, leaves out or deletes.
+/// Warns if a volume is left without backups, or if its new policy keeps fewer backups than the old one.
 fn policy_change(
     state: &State,
     env: Option<EnvId>,
     before: Option<&manifest::Volume>,
     volume: &manifest::Volume,
 ) -> Option<String> {
+    if volume.disposable {
+        return None;
+    }
+
     let name = &volume.name;
     let default = env.and_then(|env| state.default_backup(env, name));
-    let old = before.map(|before| before.backup.as_ref().or(default.as_ref()));
-    match (old, volume.backup.as_ref().or(default.as_ref())) {
-        _ if volume.disposable => None,
-        (None | Some(Some(_)), None) if state.volumes.cluster_store.is_none() => Some(format!(
-            "volume {name} has no backup schedule; turn backups on with holdfast backups enable URL"
-        )),
-        (Some(Some(old)), Some(new))
-            if new.counts().iter().zip(old.counts()).any(|(new, old)| *new < old) =>
-        {
-            Some(format!("volume {name} keeps {} backups: others are deleted", new.retention()))
+    let old_policy = before.and_then(|before| before.backup.as_ref().or(default.as_ref()));
+    let Some(new_policy) = volume.backup.as_ref().or(default.as_ref()) else {
+        // The warning is not repeated for a volume that had no policy before either.
+        let is_new_lack = before.is_none() || old_policy.is_some();
+        if is_new_lack && state.volumes.cluster_store.is_none() {
+            return Some(format!(
+                "volume {name} has no backup schedule; turn backups on with holdfast backups enable URL"
+            ));
         }
-        _ => None,
+        return None;
+    };
+
+    let keeps_fewer = new_policy.counts().iter().zip(old_policy?.counts()).any(|(new, old)| *new < old);
+    if keeps_fewer {
+        return Some(format!("volume {name} keeps {} backups: others are deleted", new_policy.retention()));
     }
+    None
 }
 
 /// What it means that a volume becomes shared, or ceases to be.
@@ -224,23 +293,25 @@ fn sharing_change(before: &manifest::Volume, volume: &manifest::Volume) -> Optio
 }
 
 /// Whether the instances of a process are replaced by ones that need the same volume.
-fn stops_first(state: &State, now: &Release, manifest: &Manifest, images: &Pins, process: &Name) -> bool {
-    let is_kept = manifest.volumes_of(process).any(|volume| now.declared_volume(&volume.name).is_some());
-    is_kept && !now.has_same_spec(state, manifest, images, process)
+fn stops_first(state: &State, current: &Release, manifest: &Manifest, images: &Pins, process: &Name) -> bool {
+    let keeps_volume =
+        manifest.volumes_of(process).any(|volume| current.declared_volume(&volume.name).is_some());
+    keeps_volume && !current.has_same_spec(state, manifest, images, process)
 }
 
 /// The volumes on a node that the log does not know. One of them may have the data of a volume that is created empty.
 pub fn unknown_on(state: &State, observed: &Observed, node: NodeId) -> Option<String> {
-    let seen = observed.nodes.get(&node)?.agent.as_ref()?.volumes.as_ref()?;
-    let ids: Vec<String> = state.volumes.unknown(node, seen).map(|id| id.to_string()).collect();
-    (!ids.is_empty()).then(|| {
-        format!(
-            "{} keeps volumes that this log does not know, and no app gets their data: {}; to recover one \
-             from its backup: holdfast volumes restore NAME --repository STORE/ID --foreign --size SIZE",
-            node_name(state, node),
-            ids.join(", ")
-        )
-    })
+    let report = observed.nodes.get(&node)?.agent.as_ref()?.volumes.as_ref()?;
+    let ids: Vec<String> = state.volumes.unknown(node, report).map(|id| id.to_string()).collect();
+    if ids.is_empty() {
+        return None;
+    }
+    Some(format!(
+        "{} keeps volumes that this log does not know, and no app gets their data: {}; to recover one \
+         from its backup: holdfast volumes restore NAME --repository STORE/ID --foreign --size SIZE",
+        node_name(state, node),
+        ids.join(", ")
+    ))
 }
 
 /// The warnings of [`unknown_on`] for the first nodes that have such volumes.
@@ -288,17 +359,19 @@ pub fn of_scale(
     after: &BTreeMap<Name, u32>,
 ) -> Vec<String> {
     let mut warnings = Vec::new();
-    for (process, &now) in after {
-        let had = before.get(process).copied().unwrap_or(0);
-        let own = manifest.volumes.iter().filter(|volume| volume.process.as_ref() == Some(process));
-        let left = own.flat_map(|volume| (now..had).map(move |replica| format!("{}.{replica}", volume.name)));
-        let left: Vec<String> = left.collect();
-        // At 0 nothing is served at all, which surprises nobody.
-        if now > 0 && !left.is_empty() {
+    for (process, &new_count) in after {
+        let old_count = before.get(process).copied().unwrap_or(0);
+        let mut unserved = Vec::new();
+        for volume in manifest.volumes.iter().filter(|volume| volume.process.as_ref() == Some(process)) {
+            unserved.extend((new_count..old_count).map(|replica| format!("{}.{replica}", volume.name)));
+        }
+
+        // A user who scales to 0 expects that nothing is served.
+        if new_count > 0 && !unserved.is_empty() {
             warnings.push(format!(
                 "each replica of {process} has its own data, and that in {} is no longer served. It is kept, and \
-                 comes back with: holdfast scale {process}={had}",
-                left.join(", ")
+                 comes back with: holdfast scale {process}={old_count}",
+                unserved.join(", ")
             ));
         }
     }
