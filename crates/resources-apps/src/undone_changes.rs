@@ -113,11 +113,15 @@ fn restored_passwords(
             continue;
         }
 
-        let last_with_it = bundle.versions.iter().rfind(|(_, version)| version.values.contains_key(secret));
-        let Some(removal) = last_with_it.and_then(|(number, _)| bundle.versions.get(&(number + 1))) else {
+        // The version after the last one with the secret is the one that has removed it.
+        let last_with_secret =
+            bundle.versions.iter().rfind(|(_, version)| version.values.contains_key(secret));
+        let Some(removal) = last_with_secret.and_then(|(number, _)| bundle.versions.get(&(number + 1)))
+        else {
             continue;
         };
-        if Author::Actor(removal.by) != applier.author && Some(removal.event) > last_applied {
+        let is_unseen = last_applied.is_none_or(|applied| removal.event > applied);
+        if Author::Actor(removal.by) != applier.author && is_unseen {
             found.push(ReopenedRoute {
                 route: route_name(&key),
                 effect: format!("the secret {secret} with its password is set again"),

@@ -358,22 +358,22 @@ impl ConfigEvent {
 
     /// The stable name that users and scripts see.
     pub fn kind(&self) -> &'static str {
-        self.describe().0
+        self.header().kind
     }
 
     /// The namespace it is about.
     pub fn namespace(&self) -> NamespaceId {
-        *self.describe().1
+        self.header().namespace
     }
 
     /// The change it is about, if it is about one.
     pub fn change(&self) -> Option<ChangeId> {
-        self.describe().2.copied()
+        self.header().change
     }
 
     /// The actor; none for automatic events, or if only the envelope records it.
     pub fn by(&self) -> Option<Author> {
-        self.describe().3.copied()
+        self.header().author
     }
 
     /// The aggregate it belongs to.
@@ -391,60 +391,84 @@ impl ConfigEvent {
         }
     }
 
-    /// The event's name, namespace, change and author.
-    fn describe(&self) -> (&'static str, &NamespaceId, Option<&ChangeId>, Option<&Author>) {
+    /// Returns the name of the event, and the namespace, change and author that it refers to.
+    fn header(&self) -> Header {
         match self {
-            Self::NamespaceCreated { namespace, .. } => ("namespace.created", namespace, None, None),
-            Self::NamespaceSet { namespace, .. } => ("namespace.set", namespace, None, None),
-            Self::SchemaSet { namespace, .. } => ("namespace.schema_set", namespace, None, None),
-            Self::NamespaceDeleted { namespace, .. } => ("namespace.deleted", namespace, None, None),
-            Self::Written { namespace, by, .. } => ("config.written", namespace, None, Some(by)),
+            Self::NamespaceCreated { namespace, .. } => Header::new("namespace.created", namespace),
+            Self::NamespaceSet { namespace, .. } => Header::new("namespace.set", namespace),
+            Self::SchemaSet { namespace, .. } => Header::new("namespace.schema_set", namespace),
+            Self::StagesSet { namespace, .. } => Header::new("namespace.stages_set", namespace),
+            Self::WritersSet { namespace, .. } => Header::new("namespace.writers_set", namespace),
+            Self::NamespaceDeleted { namespace, .. } => Header::new("namespace.deleted", namespace),
+
+            Self::Written { namespace, by, .. } => Header::new("config.written", namespace).by(by),
+            Self::Revealed { namespace, by, .. } => Header::new("config.revealed", namespace).by(by),
 
             Self::Drafted { namespace, change, by, .. } => {
-                ("change.drafted", namespace, Some(change), Some(by))
+                Header::new("change.drafted", namespace).about(change).by(by)
             }
             Self::Edited { namespace, change, by, .. } => {
-                ("change.edited", namespace, Some(change), Some(by))
+                Header::new("change.edited", namespace).about(change).by(by)
             }
             Self::Submitted { namespace, change, by, .. } => {
-                ("change.submitted", namespace, Some(change), Some(by))
+                Header::new("change.submitted", namespace).about(change).by(by)
             }
             Self::Commented { namespace, change, by, .. } => {
-                ("change.commented", namespace, Some(change), Some(by))
+                Header::new("change.commented", namespace).about(change).by(by)
             }
             Self::Approved { namespace, change, by, .. } => {
-                ("change.approved", namespace, Some(change), Some(by))
+                Header::new("change.approved", namespace).about(change).by(by)
             }
             Self::Rejected { namespace, change, by, .. } => {
-                ("change.rejected", namespace, Some(change), Some(by))
+                Header::new("change.rejected", namespace).about(change).by(by)
             }
-            Self::Reopened { namespace, change, .. } => ("change.reopened", namespace, Some(change), None),
+            Self::Reopened { namespace, change, .. } => {
+                Header::new("change.reopened", namespace).about(change)
+            }
             Self::Withdrawn { namespace, change, by, .. } => {
-                ("change.withdrawn", namespace, Some(change), Some(by))
+                Header::new("change.withdrawn", namespace).about(change).by(by)
             }
             Self::Scheduled { namespace, change, by, .. } => {
-                ("change.scheduled", namespace, Some(change), Some(by))
+                Header::new("change.scheduled", namespace).about(change).by(by)
             }
-            Self::Suspended { namespace, change, .. } => ("change.suspended", namespace, Some(change), None),
-            Self::Published { namespace, change, by, break_glass: None, .. } => {
-                ("change.published", namespace, Some(change), Some(by))
+            Self::Suspended { namespace, change, .. } => {
+                Header::new("change.suspended", namespace).about(change)
             }
-            Self::Published { namespace, change, by, .. } => {
-                ("change.break_glass", namespace, Some(change), Some(by))
+            Self::Published { namespace, change, by, break_glass, .. } => {
+                let kind = if break_glass.is_some() { "change.break_glass" } else { "change.published" };
+                Header::new(kind, namespace).about(change).by(by)
             }
 
-            Self::StagesSet { namespace, .. } => ("namespace.stages_set", namespace, None, None),
-            Self::RolloutStarted { namespace, by, .. } => ("rollout.started", namespace, None, Some(by)),
-            Self::RolloutAdvanced { namespace, by, .. } => ("rollout.advanced", namespace, None, Some(by)),
-            Self::RolloutPaused { namespace, by, why: Some(_), .. } => {
-                ("rollout.paused", namespace, None, Some(by))
+            Self::RolloutStarted { namespace, by, .. } => Header::new("rollout.started", namespace).by(by),
+            Self::RolloutAdvanced { namespace, by, .. } => Header::new("rollout.advanced", namespace).by(by),
+            Self::RolloutPaused { namespace, by, why, .. } => {
+                let kind = if why.is_some() { "rollout.paused" } else { "rollout.resumed" };
+                Header::new(kind, namespace).by(by)
             }
-            Self::RolloutPaused { namespace, by, .. } => ("rollout.resumed", namespace, None, Some(by)),
-            Self::RolloutFinished { namespace, by, .. } => ("rollout.finished", namespace, None, Some(by)),
-            Self::RolloutAborted { namespace, by, .. } => ("rollout.aborted", namespace, None, Some(by)),
-
-            Self::Revealed { namespace, by, .. } => ("config.revealed", namespace, None, Some(by)),
-            Self::WritersSet { namespace, .. } => ("namespace.writers_set", namespace, None, None),
+            Self::RolloutFinished { namespace, by, .. } => Header::new("rollout.finished", namespace).by(by),
+            Self::RolloutAborted { namespace, by, .. } => Header::new("rollout.aborted", namespace).by(by),
         }
+    }
+}
+
+/// The name of an event, its namespace, and its change and author if it has them.
+struct Header {
+    kind: &'static str,
+    namespace: NamespaceId,
+    change: Option<ChangeId>,
+    author: Option<Author>,
+}
+
+impl Header {
+    const fn new(kind: &'static str, namespace: &NamespaceId) -> Self {
+        Self { kind, namespace: *namespace, change: None, author: None }
+    }
+
+    const fn about(self, change: &ChangeId) -> Self {
+        Self { change: Some(*change), ..self }
+    }
+
+    const fn by(self, author: &Author) -> Self {
+        Self { author: Some(*author), ..self }
     }
 }

@@ -221,7 +221,7 @@ impl Schema {
     pub fn required(&self) -> &BTreeSet<ConfigKey> {
         self.required.get_or_init(|| {
             let whole = whole(&self.text).unwrap_or_default();
-            required(whole.get("required")).unwrap_or_default()
+            parse_required(whole.get("required")).unwrap_or_default()
         })
     }
 }
@@ -244,6 +244,7 @@ impl Compiled {
         (parts as u64).saturating_mul(self.cost(key).steps as u64).saturating_add(self.own.len() as u64)
     }
 
+    /// Parses, checks and compiles the text of a schema, and computes what validating each key costs.
     fn read(text: &str) -> Result<Self, SchemaError> {
         if text.len() > CONFIG_SCHEMA_BYTES {
             return Err(SchemaError::new("its end", "it is longer than 256 KiB"));
@@ -260,9 +261,10 @@ impl Compiled {
             return Err(SchemaError::new("#/$schema", "only JSON Schema 2020-12 is supported"));
         }
 
-        // Required keys are kept apart, see [`Schema::required`].
-        let required_keys = fields.remove("required");
-        required(required_keys.as_ref())?;
+        // The validator sees one key at a time, so it must not get `required`. That list is only checked here, and
+        // [`Schema::required`] reads it later.
+        let required_list = fields.remove("required");
+        parse_required(required_list.as_ref())?;
         draft202012::meta::validate(&schema).map_err(|error| meta_schema_error(&error))?;
 
         let mut walk = Walk { root: &schema, within: Vec::new(), costs: BTreeMap::new(), patterns: 0 };
@@ -271,7 +273,8 @@ impl Compiled {
             return Err(SchemaError::new("#", "it is too complex once its references are resolved"));
         }
 
-        // A property costs only for its own key, and what is only defined is counted where it is referred to.
+        // The cost that all keys share is the total without the properties, which each apply to one key, and without the
+        // definitions, which are counted where they are referred to.
         let own = walk.costs_under("properties");
         let definitions = walk.costs_under("$defs");
         let mut separate = Cost::default();
@@ -284,7 +287,7 @@ impl Compiled {
         let patterns = PatternOptions::regex().size_limit(pattern_bytes).dfa_size_limit(pattern_bytes);
         let options = draft202012::options().with_pattern_options(patterns);
 
-        // What is no pattern at all was found before.
+        // The check against the meta-schema has found all other errors, so only an unsupported pattern can fail here.
         let validator = options.build(&schema).map_err(|error| SchemaError {
             location: format!("#{}", error.schema_path()),
             why: format!("{}: patterns allow no lookaround and at most 32 MiB in total", shortened(&error)),
@@ -325,37 +328,40 @@ fn sole_reference(schema: &serde_json::Value) -> Option<&str> {
     (is_alone && !location.contains('%')).then_some(location)
 }
 
-/// Refuses keywords about several keys anywhere in the schema: no value could be written, because each is validated
-/// alone. Following references terminates, as counting the steps has shown.
+/// Refuses keywords that are about several keys at once. Each key is validated alone, so no value could satisfy them.
+///
+/// The recursion ends, because [`Compiled::read`] has already refused cyclic references.
 fn check_single_key(
     whole: &serde_json::Value,
     location: &str,
     schema: &serde_json::Value,
 ) -> Result<(), SchemaError> {
     let Some(fields) = schema.as_object() else { return Ok(()) };
+
     for (name, value) in fields {
-        let inside = inside(location, name);
+        let child = inside(location, name);
         match name.as_str() {
             "required" if location == "#" => {}
             "required" => {
                 let why = "each key is validated separately: list required keys at the root";
-                return Err(SchemaError::new(inside, why));
+                return Err(SchemaError::new(child, why));
             }
             name if MULTI_KEY_KEYWORDS.contains(&name) => {
-                return Err(SchemaError::new(inside, "each key is validated separately"));
+                return Err(SchemaError::new(child, "each key is validated separately"));
             }
+
+            // These keywords apply other schemas to the same object, so those are checked too.
             "$ref" => {
-                let location = value.as_str().unwrap_or_default();
-                let target = location.strip_prefix('#').and_then(|location| whole.pointer(location));
-                if let Some(target) = target {
-                    check_single_key(whole, location, target)?;
+                let reference = value.as_str().unwrap_or_default();
+                if let Some(target) = reference.strip_prefix('#').and_then(|pointer| whole.pointer(pointer)) {
+                    check_single_key(whole, reference, target)?;
                 }
             }
-            "not" | "if" | "then" | "else" => check_single_key(whole, &inside, value)?,
+            "not" | "if" | "then" | "else" => check_single_key(whole, &child, value)?,
             "allOf" | "anyOf" | "oneOf" => {
                 let Some(parts) = value.as_array() else { continue };
                 for (index, part) in parts.iter().enumerate() {
-                    check_single_key(whole, &format!("{inside}/{index}"), part)?;
+                    check_single_key(whole, &format!("{child}/{index}"), part)?;
                 }
             }
             _ => {}
@@ -376,7 +382,7 @@ fn shortened(what: impl fmt::Display) -> String {
     }
 }
 
-fn required(value: Option<&serde_json::Value>) -> Result<BTreeSet<ConfigKey>, SchemaError> {
+fn parse_required(value: Option<&serde_json::Value>) -> Result<BTreeSet<ConfigKey>, SchemaError> {
     let location = "#/required";
     let Some(value) = value else { return Ok(BTreeSet::new()) };
     let keys = Vec::<String>::deserialize(value)
@@ -395,6 +401,7 @@ struct Walk<'s> {
 }
 
 impl<'s> Walk<'s> {
+    /// Computes the cost of the part of the schema at a location, with its references followed.
     fn cost(&mut self, location: &str, schema: &'s serde_json::Value) -> Result<Cost, SchemaError> {
         if let Some(cost) = self.costs.get(location) {
             return Ok(*cost);
@@ -515,13 +522,13 @@ fn compared(options: &[serde_json::Value]) -> usize {
     if options.iter().all(|option| option.is_string() || option.is_null()) { 1 } else { options.len() }
 }
 
-/// The positions of a pattern with its repetitions expanded, an upper bound on the attempts per character:
-/// `a[ab]{900}c` has 902. None if the flag `x` changes its syntax.
+/// Counts the positions of a pattern with its repetitions expanded: `a[ab]{900}c` has 902. That is an upper bound on the
+/// attempts per character. Returns `None` for a pattern with the flag `x`, which has another syntax.
 pub fn pattern_size(pattern: &str) -> Option<usize> {
     // A repetition multiplies only the last piece, so that is counted apart from the rest of its group.
     let mut last_piece = 0usize;
     let mut earlier_pieces = 0usize;
-    // The positions in front of each group that is still open.
+    // For each group that is still open, this has the count of the positions before it.
     let mut open_groups = Vec::new();
 
     let mut chars = pattern.chars().peekable();

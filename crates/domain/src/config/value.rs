@@ -198,8 +198,8 @@ pub fn control_character(text: &str) -> Option<usize> {
     }
 }
 
-/// The one form in which a value of this kind is kept: numbers and JSON without spaces, objects sorted
-/// by key, everything else as it is.
+/// Checks a value, and converts it to the one form in which it is stored. Numbers and JSON lose their spaces, and objects
+/// are sorted by key. Other kinds stay as they are.
 ///
 /// # Errors
 /// The bytes are not of that kind, or are too many.

@@ -48,16 +48,20 @@ pub fn alert(state: &State, alert: Alert, findings: impl IntoIterator<Item = Str
 
 /// Silent edges of nodes that are not offline. A restart of an edge raises nothing, nor does its first start.
 fn edges_down(state: &State, observed: &Observed, now: Timestamp) -> Vec<String> {
-    let down = state.nodes.iter().filter(|(id, node)| {
-        let edge = observed.edge(**id);
+    let mut findings = Vec::new();
+    for (id, node) in state.nodes.iter().filter(|(_, node)| node.roles.contains(&NodeRole::Edge)) {
+        let edge = observed.edge(*id);
+        let is_in_use = node.state == NodeState::Active && node.health == NodeHealth::Reachable;
+        let is_edge_silent =
+            now >= observed.expiry(edge).max(observed.last(edge).plus(limits::LEASE_OFFLINE));
+        let is_agent_live = now < observed.expiry(observed.agent(*id));
         let has_just_joined = (id.time()..id.time().plus(limits::LEASE_OFFLINE)).contains(&now);
-        node.roles.contains(&NodeRole::Edge)
-            && (node.state, node.health) == (NodeState::Active, NodeHealth::Reachable)
-            && now >= observed.expiry(edge).max(observed.last(edge).plus(limits::LEASE_OFFLINE))
-            && now < observed.expiry(observed.agent(**id))
-            && !has_just_joined
-    });
-    down.map(|(_, node)| format!("the edge of {} does not renew its lease", node.name)).collect()
+
+        if is_in_use && is_edge_silent && is_agent_live && !has_just_joined {
+            findings.push(format!("the edge of {} does not renew its lease", node.name));
+        }
+    }
+    findings
 }
 
 /// Reachable nodes under disk pressure.

@@ -51,7 +51,9 @@ struct BuildHost {
     has_cache: bool,
 }
 
-/// The host with the most memory for a pending build and, of equal ones, the host that has the environment's cache.
+/// Chooses the host for a pending build, and the limits that it gets there.
+///
+/// The host that can give it the most memory wins. Of equal hosts, the one that has the environment's cache wins.
 pub(super) fn choose_host(
     state: &State,
     observed: &Observed,
@@ -64,8 +66,11 @@ pub(super) fn choose_host(
     let memory = workload.host_memory(state.required_microvm(env));
     let ask = Ask { memory, ..Ask::new(state, env, &run.of.name, &workload, 1) };
 
-    let builds = state.runs.of(env).filter(|(_, run)| run.of.build.is_some());
-    let cache_node = builds.rev().find_map(|(_, build)| build.node);
+    // The cache is on the node of the environment's last build.
+    let earlier_builds = state.runs.of(env).filter(|(_, other)| other.of.build.is_some());
+    let cache_node = earlier_builds.rev().find_map(|(_, other)| other.node);
+
+    // The build of a preview leaves room for a waiting build of any other environment.
     let must_yield = state.is_preview(env) && has_pending_lasting_build(state);
     let is_deploying = has_deploy_ahead(state, run, now);
 
@@ -84,12 +89,12 @@ pub(super) fn choose_host(
         let has_other_builds = state.envs_building_on(node).next().is_some();
         let full_memory = limits.memory.bytes().max(memory.bytes());
         let is_crowded = (is_deploying || has_other_builds) && slot.free < full_memory;
-        let takes_turn_of_other = must_yield && slot.free < 2 * limits.memory.bytes();
+        let lacks_room_for_two = must_yield && slot.free < 2 * limits.memory.bytes();
 
         let obstacle = slot.obstacle(&ask, 0);
         if let Some(Obstacle::Runtime(obstacle)) = obstacle {
             why = format!("the host that builds {obstacle}");
-        } else if is_crowded || takes_turn_of_other || state.is_building_for(node, env) {
+        } else if is_crowded || lacks_room_for_two || state.is_building_for(node, env) {
             can_wait = true;
         } else if obstacle.is_some() {
             why = format!(
@@ -223,7 +228,7 @@ fn harmless_cap(state: &State, env: EnvId, node: NodeId, wanted: ByteSize) -> Op
     None
 }
 
-/// Why a build that runs has to stop, because something that goes before it waits for its memory.
+/// Says why a running build has to stop: a deploy, a task or a more urgent build needs its memory. `None` if it may go on.
 pub(super) fn displacement(
     state: &State,
     observed: &Observed,
@@ -243,11 +248,13 @@ pub(super) fn displacement(
     }
     let free_without_builds = ByteSize::from_bytes(free.bytes() + build_bytes);
 
+    // The build stops only if that helps: the rival lacks room now, and would have it without the node's builds.
     for rival in rivals(state, build.env) {
         let rolling = state.envs[&rival].rolling.and_then(|deploy| state.deploys.get(&deploy));
-        let is_new = rolling.is_some_and(|deploy| now.since(deploy.started) < DEPLOY_GRACE);
-        if !is_new
-            && is_held_up(state, rival, build.env, node, free)
+        if rolling.is_some_and(|deploy| now.since(deploy.started) < DEPLOY_GRACE) {
+            continue;
+        }
+        if is_held_up(state, rival, build.env, node, free)
             && !is_held_up(state, rival, build.env, node, free_without_builds)
         {
             let is_deploy = lacks_instances(state, rival);
@@ -255,7 +262,8 @@ pub(super) fn displacement(
         }
     }
 
-    // A build that waits for another one of its own kind gains nothing from the end of a preview's build.
+    // Builds of previews also make way for other builds, but only on a node that builds nothing else. Otherwise the
+    // waiting build would still have to wait.
     if !state.envs_building_on(node).all(|env| state.is_preview(env)) {
         return None;
     }

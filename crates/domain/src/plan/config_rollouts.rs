@@ -103,7 +103,8 @@ struct Window {
     now: Timestamp,
 }
 
-/// The health of the clients that have a namespace's release, directly or by inheritance, from reports since this time.
+/// Counts the clients that have the release of a rollout, and those of them that are unhealthy. Clients of inheriting
+/// namespaces count too. Reports from before the `window` are ignored.
 fn health(
     state: &State,
     clients: &ClientReports,
@@ -113,7 +114,8 @@ fn health(
 ) -> Health {
     let Window { since, now } = window;
 
-    // Gather the reports for the namespace and for all that inherit from it, and the best claim to each client id.
+    // Gather the reports of the namespace and its descendants. If several actors report under one client id, the one with
+    // the best claim owns that id.
     let mut reports = Vec::new();
     let mut claims = BTreeMap::new();
     let mut pending = vec![id];
@@ -134,8 +136,8 @@ fn health(
 
         let is_missing = report.is_missing(state, namespace, now);
         let has_release = if is_missing {
-            // The client may have died before it could report the release. A client that was already silent did not die
-            // of it.
+            // A missing client may have died of the release before it could report it. That is ruled out only if it was
+            // already silent when the release reached it.
             report.at.plus(CONFIG_HEARTBEAT_DEADLINE) >= reached_at
         } else {
             report.event >= rollout.begun
@@ -194,7 +196,7 @@ fn next_step(state: &State, clients: &ClientReports, namespace: NamespaceId, now
     let release = rollout.release;
     let cause = rollout.changed;
 
-    // After a pause only new reports count.
+    // Only reports since the stage began or was resumed can pause the rollout, or old ones would pause it again at once.
     let recent_health = health(state, clients, namespace, rollout, Window { since: rollout.since, now });
     if recent_health.is_bad() {
         let why = recent_health.describe();
@@ -203,6 +205,7 @@ fn next_step(state: &State, clients: &ClientReports, namespace: NamespaceId, now
         return Some(Step { command, cause, why });
     }
 
+    // A stage without a bake time is promoted only by a user.
     let bake = rollout.now()?.bake?;
     let has_listened = now.since(clients.since) >= bake.min(limits::CONFIG_HEARTBEAT_INTERVAL);
     if now.since(rollout.since) < bake || !has_listened {

@@ -221,7 +221,7 @@ impl<'a> Inventory<'a> {
         Self::with_edges(state, env_id, observed, now, Arc::new(Edges::new(state, observed, now)))
     }
 
-    /// The same with edges that were surveyed before.
+    /// Takes the inventory of an environment, with a survey of the edges that several environments share.
     pub(super) fn with_edges(
         state: &'a State,
         env_id: EnvId,
@@ -303,9 +303,11 @@ impl<'a> Inventory<'a> {
         }
     }
 
-    /// Puts an instance into the list of its group that says what becomes of it.
+    /// Sorts an instance into the group of its process, by what the planner will do with it.
     fn add_replica(&mut self, id: InstanceId, instance: &'a Arc<Instance>) {
         let replica = self.describe_replica(id, instance);
+
+        // A process that the target no longer declares has no group yet.
         self.groups.entry(instance.process.clone()).or_default();
 
         let is_evicted = self.state.is_evicted(instance);
@@ -313,7 +315,7 @@ impl<'a> Inventory<'a> {
         let is_stranded = self.is_stranded(instance);
         let may_stay = self.may_stay(&replica);
         let is_rolling = self.is_rolling();
-        let lingering = u32::from(self.lingers(instance));
+        let may_still_run = self.lingers(instance);
 
         let group = self.groups.get_mut(&instance.process).expect("the group was added above");
         match instance.state {
@@ -335,8 +337,10 @@ impl<'a> Inventory<'a> {
             }
         }
 
-        // The instance is on its way out, but may still be running.
-        group.lingering += lingering;
+        // Every instance that gets here is on its way out.
+        if may_still_run {
+            group.lingering += 1;
+        }
     }
 
     fn describe_replica(&mut self, id: InstanceId, instance: &'a Arc<Instance>) -> Replica<'a> {
@@ -380,7 +384,7 @@ impl<'a> Inventory<'a> {
             return false;
         }
 
-        // Until a deploy has succeeded, only the next one can give an instance another cap.
+        // An outdated memory cap calls for a replacement, unless there is no target to make one from.
         if target.is_some() && self.state.has_outdated_cap(instance) {
             return false;
         }
@@ -391,7 +395,7 @@ impl<'a> Inventory<'a> {
             return true;
         }
 
-        // An instance of a failed deploy that serves is kept until the next deploy.
+        // An instance of a failed deploy that serves is kept until the next deploy, if it can stand in for the target's.
         let group = &self.groups[&instance.process];
         let stops_before_target = self.strategy == Strategy::Recreate || replica.index.is_some();
         let must_recreate = group.unique || group.has_volumes || (target.is_some() && stops_before_target);

@@ -258,7 +258,7 @@ pub fn rollback_hint(state: &State, id: DeployId) -> Option<String> {
     Some(hint)
 }
 
-/// What answers now in an environment, by release.
+/// Says in words which releases of an environment have ready instances, and how many.
 pub fn serves(state: &State, env_id: EnvId) -> String {
     let Some(env) = state.envs.get(&env_id) else { return "nothing serves".to_owned() };
     if env.stopped.is_everything() {
@@ -322,6 +322,7 @@ fn processes_down(state: &State, env: EnvId, wanted: &BTreeMap<Name, u32>) -> St
     }
 }
 
+/// Describes how a process differs from what is declared; none if it is healthy and has not crashed recently.
 fn process_line(inventory: &Inventory<'_>, name: &Name, group: &Group<'_>) -> Option<Difference> {
     let waits = group_waits(inventory, name, group);
     let is_healthy =
@@ -337,7 +338,7 @@ fn process_line(inventory: &Inventory<'_>, name: &Name, group: &Group<'_>) -> Op
         return None;
     }
 
-    // The text may be cut, so errors come first.
+    // The text may be cut off, so the crashes come first.
     let mut problems = Vec::new();
     for (replica, crash) in crashes.iter().take(LISTED_INSTANCES_MAX) {
         problems.push(crash_text(replica, crash));
@@ -494,7 +495,7 @@ fn nodes_of(inventory: &Inventory<'_>) -> BTreeSet<NodeId> {
     nodes
 }
 
-/// What is wrong with such a node.
+/// Describes what is wrong with a node that matters to an environment; none if the node is well.
 fn node_line(inventory: &Inventory<'_>, id: NodeId) -> Option<Difference> {
     let Inventory { state, observed, env_id, now, .. } = *inventory;
     let node = state.nodes.get(&id)?;
@@ -523,7 +524,7 @@ fn node_line(inventory: &Inventory<'_>, id: NodeId) -> Option<Difference> {
             (NodeState::Disabled, _) => (Deploying, Severity::Problem, HostFault::Disabled),
             (_, Contact::Expected) => (Unknown, Severity::Problem, HostFault::Silent),
             (_, Contact::Silent) => (Degraded, Severity::Problem, HostFault::Silent),
-            // Instances with volumes stay, and the lines of processes wait for the others.
+            // Instances with volumes never leave, so such a drain is only a note. The other instances have their own lines.
             (NodeState::Draining, _) if has_volumes => (Healthy, Severity::Info, HostFault::Draining),
             (NodeState::Draining, _) => (Deploying, Severity::Problem, HostFault::Draining),
             _ => {

@@ -30,8 +30,9 @@ pub struct Candidate {
     pub why: String,
 }
 
-/// For each process the nodes that run it, then those that could, then the others; at most
-/// [`limits::EXPLAINED_NODES`] of them.
+/// Explains for each process of an environment how the nodes rank as places for it.
+///
+/// The nodes that run it come first, then those that could, then the others. At most [`limits::EXPLAINED_NODES`] are listed.
 pub fn candidates(state: &State, env: EnvId, observed: &Observed, now: Timestamp) -> Vec<Candidate> {
     let Some(inventory) = Inventory::new(state, env, observed, now) else { return Vec::new() };
     let Some(release) = inventory.release else { return Vec::new() };
@@ -45,7 +46,7 @@ pub fn candidates(state: &State, env: EnvId, observed: &Observed, now: Timestamp
             running.entry(replica.instance.node).or_default().push(replica.id);
         }
 
-        // Nodes are numbered in the planner's order, before those that run the process move to the front.
+        // Each node keeps its index in the planner's ranking, although those that run the process are listed first.
         let verdicts = fleet.verdicts_for(state, &release.manifest, &ask);
         let mut ranking: Vec<_> = verdicts.into_iter().enumerate().collect();
         ranking.sort_by_key(|(_, (id, _))| !running.contains_key(id));

@@ -1,4 +1,4 @@
-//! Explains what is wrong with a volume, each with the way on.
+//! Explains what is wrong with a volume, and what the user can do about it.
 
 use super::{
     Difference,
@@ -57,12 +57,12 @@ pub(super) fn snapshots_text(state: &State, deploy: &Deploy) -> Option<String> {
     Some(format!("to undo what release {number} wrote: {}", commands.join(", and ")))
 }
 
-/// The volumes of wanted replicas that cannot be used, or do not have their size.
+/// Describes each volume of a wanted replica that cannot be used, or does not have its declared size.
 pub(super) fn volume_lines(inventory: &Inventory<'_>) -> Vec<Difference> {
     let mut lines = Vec::new();
     if let Some((name, detail)) = inventory.unplaced_shared_volume() {
-        let state = VolumeFault::NotCreated;
-        let fault = EnvFault::Volume { name: name.to_string(), volume: None, state, detail };
+        let fault =
+            EnvFault::Volume { name: name.to_string(), volume: None, state: VolumeFault::NotCreated, detail };
         lines.push(inventory.line(EnvHealth::Degraded, fault));
     }
 
@@ -75,7 +75,7 @@ pub(super) fn volume_lines(inventory: &Inventory<'_>) -> Vec<Difference> {
             };
 
             let size = declared.size.max(volume.size);
-            let (state, detail) = if let Some(problem) = unusable(inventory, id, volume, process) {
+            let (kind, detail) = if let Some(problem) = unusable(inventory, id, volume, process) {
                 problem
             } else if let Some(why) = growth_obstacle(inventory, volume, size) {
                 (VolumeFault::TooSmall { desired: size, actual: volume.report.size }, why)
@@ -85,14 +85,14 @@ pub(super) fn volume_lines(inventory: &Inventory<'_>) -> Vec<Difference> {
 
             let is_new = volume.report.condition == Condition::Creating;
             let health = if is_new { EnvHealth::Deploying } else { EnvHealth::Degraded };
-            let fault = EnvFault::Volume { name: volume.short_name(), volume: Some(id), state, detail };
+            let fault = EnvFault::Volume { name: volume.short_name(), volume: Some(id), state: kind, detail };
             lines.push(inventory.line(health, fault));
         }
     }
     lines
 }
 
-/// Why a process cannot have its volume, with the way on; `None` if it can.
+/// Says why a process cannot use its volume, and what the user can do about it; `None` if the volume is usable.
 fn unusable(
     inventory: &Inventory<'_>,
     id: VolumeId,

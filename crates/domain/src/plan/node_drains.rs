@@ -65,7 +65,7 @@ pub fn drain(state: &State, id: NodeId, observed: &Observed, now: Timestamp) -> 
     Some(Drain { left, stuck })
 }
 
-/// Why the instances of a process do not leave a node.
+/// Says why the instances of a process are stuck on a draining node; none if they are leaving as planned.
 fn obstacle(inventory: &Inventory<'_>, name: &Name, group: &Group<'_>, node: NodeId) -> Option<String> {
     for replica in group.draining.iter().filter(|replica| replica.instance.node == node) {
         let open_wait = inventory.open_wait(replica).min(DRAIN_OPEN_MAX);

@@ -52,8 +52,8 @@ pub(super) fn is_offline(observed: &Observed, id: NodeId, node: &Node, now: Time
     node.health == NodeHealth::Offline && !has_live_lease(observed, id, now)
 }
 
-/// Why nothing is replaced though nodes are offline: most of them are silent at once. Disabled nodes and those that an
-/// operator confirmed as lost do not count.
+/// Returns a warning if most nodes are silent at once. This server may then be the one that is cut off, so no instance is
+/// replaced. Disabled nodes, and those that an operator has confirmed as lost, do not count.
 pub fn suspicion(state: &State, observed: &Observed, now: Timestamp) -> Option<String> {
     let counted = state.nodes.iter().filter(|(id, node)| {
         node.roles.contains(&NodeRole::Agent)
@@ -65,17 +65,19 @@ pub fn suspicion(state: &State, observed: &Observed, now: Timestamp) -> Option<S
     let soon = now.plus(DurationMs::from_ms(observed.lease().as_ms() / 2));
     let mut all = 0u64;
     let mut silent = 0u64;
-    let mut is_any_over = false;
+    let mut has_expired_lease = false;
     for (id, node) in counted {
         let is_offline = is_offline(observed, *id, node, now);
         let expiry = expiry(state, observed, *id, now);
         all += 1;
-        silent += u64::from(is_offline || soon >= expiry);
-        is_any_over |= is_offline || now >= expiry;
+        if is_offline || soon >= expiry {
+            silent += 1;
+        }
+        has_expired_lease |= is_offline || now >= expiry;
     }
 
-    let is_majority_silent = all >= 2 && silent * 2 > all;
-    if !is_any_over || !is_majority_silent {
+    let is_suspicious = has_expired_lease && all >= 2 && silent * 2 > all;
+    if !is_suspicious {
         return None;
     }
     Some(format!(

@@ -28,18 +28,20 @@ impl Inventory<'_> {
             Some(task) => ProcessWait::Task { task: task.clone() },
             None => ProcessWait::Dependency { on: self.pending_dependency(name)?.clone() },
         };
-        (!self.is_unchanged(name, deploy)).then_some(wait)
+        if self.is_unchanged(name, deploy) { None } else { Some(wait) }
     }
 
     /// The first process or task that another depends on, and that is not deployed and ready, or has not succeeded.
     pub(super) fn pending_dependency(&self, name: &Name) -> Option<&Name> {
         let manifest = &self.release?.manifest;
-        let mut dependencies = manifest.dependencies(name).into_iter();
-        dependencies.find(|other| match self.process(other) {
-            Some(_) => self.groups.get(*other).is_some_and(|group| {
-                !group.is_deployed() && (!group.has_started(self.now) || manifest.needs_ready(name, other))
-            }),
-            None => self.migrations().iter().any(|(task, _)| task == other),
+        manifest.dependencies(name).into_iter().find(|dependency| {
+            let is_task = self.process(dependency).is_none();
+            if is_task {
+                return self.migrations().iter().any(|(task, _)| task == dependency);
+            }
+            let Some(group) = self.groups.get(*dependency) else { return false };
+            let start_is_enough = group.has_started(self.now) && !manifest.needs_ready(name, dependency);
+            !group.is_deployed() && !start_is_enough
         })
     }
 
@@ -54,8 +56,9 @@ impl Inventory<'_> {
     /// Whether a deploy leaves the instances of a process as they are. More of them are then no part of the deploy.
     fn is_unchanged(&self, name: &Name, deploy: DeployId) -> bool {
         let own = self.state.replicas_of(self.env_id).map(|(_, instance)| instance);
-        let mut earlier =
-            own.filter(|it| it.process == *name && it.is_live() && it.deploy != deploy).peekable();
+        let mut earlier = own
+            .filter(|instance| instance.process == *name && instance.is_live() && instance.deploy != deploy)
+            .peekable();
         earlier.peek().is_some() && earlier.all(|instance| self.state.is_as_of(instance, deploy))
     }
 }
@@ -64,19 +67,19 @@ impl Group<'_> {
     /// Whether all wanted instances of the target have run for [`STARTED_DEPENDENCY_WAIT`] or are ready, and one of them
     /// is not ready.
     fn has_started(&self, now: Timestamp) -> bool {
-        let overdue = self.keep.iter().filter(|it| {
-            it.instance.state == InstanceState::Booting
-                && now >= it.instance.since.plus(STARTED_DEPENDENCY_WAIT)
-        });
-        let overdue = overdue.count() as u32;
-        let ready = self.keep.iter().filter(|it| it.ready()).count() as u32;
+        let booting = self.keep.iter().filter(|replica| replica.instance.state == InstanceState::Booting);
+        let overdue = booting
+            .filter(|replica| now >= replica.instance.since.plus(STARTED_DEPENDENCY_WAIT))
+            .count() as u32;
+        let ready = self.keep.iter().filter(|replica| replica.ready()).count() as u32;
         overdue > 0 && overdue + ready >= self.desired
     }
 
     /// Whether all wanted instances are of the target and ready, and no old one serves that could have gone by now.
     fn is_deployed(&self) -> bool {
-        let wanted = self.keep.iter().filter(|it| it.index.is_none_or(|index| index < self.desired));
-        let ready = wanted.filter(|it| it.ready()).count() as u32;
+        let wanted =
+            self.keep.iter().filter(|replica| replica.index.is_none_or(|index| index < self.desired));
+        let ready = wanted.filter(|replica| replica.ready()).count() as u32;
         self.desired == 0 || (ready >= self.desired && (self.old.is_empty() || self.held))
     }
 }

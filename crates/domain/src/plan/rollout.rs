@@ -16,7 +16,7 @@ use super::{
     edge_acks::{Edges, edge_nodes},
     environment_inventory::{Available, Group, Inventory, Mode, Replica},
     node_drains::Moves,
-    spread::{crowding, turn},
+    spread::{Crowding, crowding, turn},
     volume_placement::VolumePlacer,
     waits::{cutover_waits, waiting},
 };
@@ -29,9 +29,9 @@ use crate::{
     state::{Deploy, DeployState, RouteState, State},
 };
 use holdfast_types::{
-    DeployId, DurationMs, EnvId, EventId, Name, Timestamp, manifest::Strategy, plan::Reason,
+    DeployId, DurationMs, EnvId, EventId, InstanceId, Name, Timestamp, manifest::Strategy, plan::Reason,
 };
-use std::sync::Arc;
+use std::{cmp::Reverse, sync::Arc};
 
 /// What is missing in one environment. Bounded by [`PLAN_STEPS`].
 pub fn rollout(state: &State, env: EnvId, observed: &Observed, now: Timestamp) -> Vec<Step> {
@@ -137,6 +137,7 @@ impl Pass<'_, '_> {
         );
     }
 
+    /// Releases the draining instances that are no longer in use, and those whose time to drain is up.
     fn release_drained(&mut self) {
         let inventory = self.inventory;
         for replica in inventory.groups.values().flat_map(|group| &group.draining) {
@@ -144,21 +145,22 @@ impl Pass<'_, '_> {
             let instance = replica.instance;
 
             // An instance that was never ready was in no edge's plan.
-            let is_unrouted = !instance.was_ready || inventory.edges.acknowledged(instance.routed);
-            let is_unused = is_unrouted && inventory.callers_behind(instance).is_empty();
-            if is_unused && !inventory.is_connected(id) {
+            let edges_may_route = instance.was_ready && !inventory.edges.acknowledged(instance.routed);
+            let may_get_traffic = edges_may_route || !inventory.callers_behind(instance).is_empty();
+            let is_in_use = may_get_traffic || inventory.is_connected(id);
+            if !is_in_use {
                 let release = InstanceCommand::Release { instance: id, forced: false };
                 self.push(Command::Instance(release), instance.changed, "no edge routes to it any more");
                 continue;
             }
 
-            // If all edges seem dead at once, they may still route to it from a stored plan.
-            if !is_unrouted && inventory.edges.is_suspicious() {
+            // If most edges seem dead at once, they may still route to it from a stored plan, so it is not forced out.
+            if edges_may_route && inventory.edges.is_suspicious() {
                 continue;
             }
 
-            // The instance may still be in use, so it is released by force once its time is up.
-            let wait = if !is_unused {
+            // Open connections get no time if another instance waits for this one's volumes.
+            let wait = if may_get_traffic {
                 DRAIN_WAIT.max(inventory.request_wait(replica))
             } else if inventory.state.is_awaited(id) {
                 DurationMs::from_ms(0)
@@ -169,12 +171,12 @@ impl Pass<'_, '_> {
                 continue;
             }
 
-            let why = if is_unused {
-                format!("connections to it were still open after {wait}")
-            } else if is_unrouted {
+            let why = if edges_may_route {
+                format!("edges did not release it within {wait}")
+            } else if may_get_traffic {
                 format!("its callers did not release it within {wait}")
             } else {
-                format!("edges did not release it within {wait}")
+                format!("connections to it were still open after {wait}")
             };
             let release = InstanceCommand::Release { instance: id, forced: true };
             self.push(Command::Instance(release), instance.changed, why);
@@ -258,6 +260,7 @@ impl Pass<'_, '_> {
         }
     }
 
+    /// Adds the steps that bring one process to its desired instances.
     fn reconcile(&mut self, name: &Name, group: &Group<'_>) {
         let is_stopped = self.inventory.env.stopped.contains(name);
         for replica in &group.evicted {
@@ -285,7 +288,7 @@ impl Pass<'_, '_> {
             return self.reconcile_volumes(name, group, target);
         }
 
-        // A process that the new release no longer has serves until the new release does.
+        // A process that the new release has dropped keeps serving until the cutover.
         let is_before_cutover = self.inventory.is_rolling() && !self.inventory.is_cut_over();
         if !group.declared && is_before_cutover && self.inventory.strategy == Strategy::Rolling {
             return;
@@ -302,7 +305,8 @@ impl Pass<'_, '_> {
         }
     }
 
-    /// Replaces what a process loses while it waits for a task, with instances of the release that serves.
+    /// Keeps a process at its count while the deploy waits for a task. Lost instances are replaced with ones of the release
+    /// that serves.
     fn keep_serving(&mut self, name: &Name, group: &Group<'_>) {
         let inventory = self.inventory;
         let Inventory { state, observed, now, env_id: env, strategy, .. } = *inventory;
@@ -323,13 +327,15 @@ impl Pass<'_, '_> {
             let is_serving = instance.is_live() && state.is_as_of(instance, deploy);
             may_run && !is_serving && inventory.groups[&instance.process].awaits_task
         });
+        let is_blocked = (strategy == Strategy::Recreate && would_overlap)
+            || state.blocking_instance(env, release, name).is_some();
+        if is_blocked || inventory.held_until().is_some() {
+            return;
+        }
+
         let missing = wanted.saturating_sub(group.live() + inventory.unmoved(group));
         let count = missing.min(self.steps_left());
-        if count == 0
-            || (strategy == Strategy::Recreate && would_overlap)
-            || inventory.held_until().is_some()
-            || state.blocking_instance(env, release, name).is_some()
-        {
+        if count == 0 {
             return;
         }
 
@@ -380,17 +386,14 @@ impl Pass<'_, '_> {
 
         let crowding = crowding(self.inventory, name, group);
         let mut order: Vec<&Replica<'_>> = group.keep.iter().collect();
-        order.sort_by_key(|replica| {
-            let is_stable = replica.is_stable(self.inventory.now);
-            (
-                replica.ready(),
-                replica.available,
-                is_stable,
-                self.inventory.state.is_as_of(replica.instance, target),
-                std::cmp::Reverse(crowding[&replica.id]),
-                replica.instance.deploy == target,
-                std::cmp::Reverse(replica.id),
-            )
+        order.sort_by_key(|replica| Usefulness {
+            is_ready: replica.ready(),
+            is_available: replica.available,
+            is_stable: replica.is_stable(self.inventory.now),
+            matches_target: self.inventory.state.is_as_of(replica.instance, target),
+            crowding: Reverse(crowding[&replica.id]),
+            is_of_target_deploy: replica.instance.deploy == target,
+            id: Reverse(replica.id),
         });
 
         for replica in order.into_iter().take(surplus as usize) {
@@ -403,10 +406,12 @@ impl Pass<'_, '_> {
         }
     }
 
+    /// Places new instances of the target for a process without volumes of its own.
     fn allocate(&mut self, name: &Name, group: &Group<'_>, target: DeployId) {
         let inventory = self.inventory;
 
-        // What is missing is placed at once. One more than that begins a move.
+        // Missing instances are placed at once. An instance beyond those replaces an old one, which is a move, and a
+        // draining node allows only a few moves at a time.
         let mut count = inventory.room(group);
         let missing = group.desired.saturating_sub(group.live());
         if count > missing && self.round.moves.at_limit(inventory, group).is_some() {
@@ -416,7 +421,7 @@ impl Pass<'_, '_> {
             return;
         }
 
-        // Steps beyond the bound are dropped, and must not take memory from other environments.
+        // Steps beyond the limit of a pass would be dropped, so they must not reserve memory that other environments need.
         count = count.min(self.steps_left());
         let Some(ask) = ask(inventory, name, count) else { return };
 
@@ -463,12 +468,13 @@ impl Pass<'_, '_> {
 
     /// Drains old instances as new ones replace them.
     fn drain_old(&mut self, group: &Group<'_>, available: &mut Available) {
+        // Until a new instance is stable, as many instances must stay available as there were before the deploy.
         let is_proven = group.is_proven(self.inventory.now);
         available.least = if is_proven { group.desired } else { group.max };
         let new_one_serves = is_proven && (group.desired == 0 || group.keep.iter().any(Replica::ready));
 
-        // If old instances leave no room to try a new one, some are drained: first those that do not serve, then those
-        // of a failed deploy. They stay while a new one is on trial, since it may fail.
+        // Too many old instances leave no room to try a new one, so the excess is drained, first those that do not serve.
+        // Once a new instance is on trial the old ones stay, since it may fail.
         let is_untried = group.keep.is_empty();
         let mut excess = if is_untried { group.live().saturating_sub(group.max) } else { 0 };
         for replica in group.old.iter().filter(|replica| !replica.ready()) {
@@ -480,6 +486,7 @@ impl Pass<'_, '_> {
             }
         }
 
+        // Of the ready instances, those of a failed deploy go before those of the deploy that serves.
         let mut ready: Vec<&Replica<'_>> = group.old.iter().filter(|replica| replica.ready()).collect();
         ready.sort_by_cached_key(|replica| {
             let is_serving = self.inventory.env.serving == Some(replica.instance.deploy);
@@ -519,7 +526,19 @@ impl Pass<'_, '_> {
     }
 }
 
-/// The first instance of `count` to be placed of a process of the target.
+/// How useful an instance is when a process has too many. Fields are compared in order, and the lowest instance goes first.
+#[derive(PartialEq, Eq, PartialOrd, Ord)]
+struct Usefulness {
+    is_ready: bool,
+    is_available: bool,
+    is_stable: bool,
+    matches_target: bool,
+    crowding: Reverse<Crowding>,
+    is_of_target_deploy: bool,
+    id: Reverse<InstanceId>,
+}
+
+/// Makes the request to place `count` instances of a process of the target.
 pub(super) fn ask(inventory: &Inventory<'_>, name: &Name, count: u32) -> Option<Ask> {
     let kept = inventory.groups.get(name)?.keep.iter().map(|replica| replica.instance.node).collect();
     let source = MemorySource::of_replica(&inventory.release?.manifest, name);
@@ -549,6 +568,7 @@ fn drain_end(observed: &Observed, since: Timestamp, wait: DurationMs) -> Timesta
     since.max(observed.since).plus(wait)
 }
 
+/// Finds the next time at which the plan of an environment can change without any event.
 fn wake(inventory: &Inventory<'_>) -> Option<Timestamp> {
     let Inventory { state, observed, now, .. } = *inventory;
     let mut times = Vec::new();
@@ -568,7 +588,8 @@ fn wake(inventory: &Inventory<'_>) -> Option<Timestamp> {
     if inventory.groups.values().any(|group| inventory.room(group) > 0) {
         times.extend(inventory.held_until());
     }
-    // Room that another environment frees or a lease tells, or an edge's acknowledgement, is no event of this one.
+
+    // Placement is polled, because this environment gets no event when a node gains room.
     if needs_placement_retry(inventory) {
         times.push(now.plus(PLACEMENT_RETRY));
     }
@@ -582,7 +603,7 @@ fn wake(inventory: &Inventory<'_>) -> Option<Timestamp> {
         times.extend(inventory.callers().iter().map(|caller| caller.expiry));
     }
 
-    // A silent edge stops holding things up when its lease ends.
+    // While the environment waits for anything, the end of an edge's lease may end that wait.
     if !times.is_empty() {
         times.extend(edge_nodes(state, observed).map(|(_, _, expiry)| expiry));
     }

@@ -116,8 +116,10 @@ impl<'a> Inventory<'a> {
         })
     }
 
-    /// Chooses the node of a new shared volume, or says why there is none. The volumes of its users decide; else it is
-    /// the best node with memory and room for all of them, if possible with memory for one more instance too.
+    /// Chooses the node of a new shared volume, and reserves room there.
+    ///
+    /// If a process that uses the volume already has volumes, their node is taken. Otherwise the best node is taken that has
+    /// memory and room for all those processes.
     pub(super) fn choose_node(
         &self,
         volume: &manifest::Volume,
@@ -136,7 +138,7 @@ impl<'a> Inventory<'a> {
             return Ok(node);
         }
 
-        // What the users need of memory depends on the node, so the ranking leaves memory out.
+        // The memory that the processes need depends on the node, so it is checked below and not in the ranking.
         let mut ask = users.ask(state);
         let spare_bytes = ask.memory.bytes();
         ask.memory = ByteSize::default();
@@ -168,7 +170,7 @@ impl<'a> Inventory<'a> {
                 continue;
             }
 
-            // The memory is taken now, so that what else is placed in this round leaves it to them.
+            // The memory is reserved now, so that other placements in this round do not take it.
             fleet.place_on(state, &Ask { memory, ..ask }, node);
             fleet.note_home(self.env_id, manifest, node);
             return Ok(node);
@@ -228,8 +230,9 @@ impl Pass<'_, '_> {
         self.push(Command::Volume(create), self.inventory.env.changed, "the manifest declares it as shared");
     }
 
-    /// Stops the one writer of a volume that is shared now, when all that wait for it are prepared. Returns whether it
-    /// has added a step, which changes what the rest of the pass would see.
+    /// Hands over a volume that has just become shared, once all instances that wait for it are prepared.
+    ///
+    /// Returns whether it has added a step. The rest of the pass must then wait, because it would see an outdated state.
     pub(super) fn hand_over_to_sharers(&mut self) -> bool {
         let Inventory { state, env, env_id, .. } = *self.inventory;
         let target = state.placed_for(env);
@@ -242,7 +245,7 @@ impl Pass<'_, '_> {
                 continue;
             }
 
-            // A run is placed once, and gives up by itself.
+            // A waiting run is not drained: it is placed only once, and has a time limit of its own.
             if !instance.is_run && awaits_offline_node(state, id, instance) {
                 let drain = Command::Instance(InstanceCommand::Drain { instance: id });
                 self.push(drain, instance.changed, "it waits for an instance on an offline node");

@@ -12,9 +12,10 @@ use std::{
 };
 
 impl State {
-    /// The live instances of an environment that break a hard rule of its target: their node lacks a required label, or
-    /// has a better instance of a process with `one_per_host`, or is not the one host of an environment that may sleep.
-    /// Instances with volumes stay where these are.
+    /// Finds the live instances of an environment that break a hard placement rule of its target.
+    ///
+    /// An instance breaks a rule if its node lacks a required label, if it shares its host in spite of `one_per_host`, or
+    /// if it is not on the one host of an environment that may sleep. Instances with volumes are never listed.
     pub fn misplaced(&self, env: EnvId) -> BTreeSet<InstanceId> {
         let mut misplaced = BTreeSet::new();
         let Some(target) = self.envs.get(&env).and_then(|env| self.placed_for(env)) else { return misplaced };
@@ -62,13 +63,23 @@ impl State {
     }
 }
 
-/// For each kept instance: the preferred labels that it lacks, and how many come before it in its zone and on its host.
-/// Scaling down removes the highest first.
+/// How badly an instance is placed among the others of its process. Fields are compared in order.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub(super) struct Crowding {
+    /// The preferred labels that its node lacks.
+    missing_labels: usize,
+    /// How many instances come before it in its zone.
+    index_in_zone: u32,
+    /// How many instances come before it on its host.
+    index_on_host: u32,
+}
+
+/// Rates each instance that is to stay. Scaling down removes the most crowded one first.
 pub(super) fn crowding(
     inventory: &Inventory<'_>,
     name: &Name,
     group: &Group<'_>,
-) -> BTreeMap<InstanceId, (usize, u32, u32)> {
+) -> BTreeMap<InstanceId, Crowding> {
     let mut per_host = BTreeMap::new();
     let mut order: Vec<(u32, InstanceId, NodeId)> = Vec::new();
     for replica in &group.keep {
@@ -89,7 +100,7 @@ pub(super) fn crowding(
         };
         let zone = labels.and_then(|labels| labels.get(ZONE_LABEL));
         let index_in_zone = next_index(&mut per_zone, (missing_labels, zone));
-        ranks.insert(id, (missing_labels, index_in_zone, index_on_host));
+        ranks.insert(id, Crowding { missing_labels, index_in_zone, index_on_host });
     }
     ranks
 }

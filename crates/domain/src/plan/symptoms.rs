@@ -41,6 +41,7 @@ pub(super) struct Network {
 }
 
 impl Network {
+    /// Surveys the edges and the links once, for the verdicts on all environments.
     pub(super) fn new(state: &State, observed: &Observed, links: &DeadLinks, now: Timestamp) -> Self {
         let mut edges = BTreeMap::new();
         for (id, node) in state.nodes.iter().filter(|(_, node)| node.roles.contains(&NodeRole::Edge)) {
@@ -115,7 +116,7 @@ impl Network {
         }
     }
 
-    /// Why a route answers no client; none if it may answer some.
+    /// Finds the reason why no client can reach a route; none if some clients may.
     fn unreachable_cause(
         &self,
         inventory: &Inventory<'_>,
@@ -141,7 +142,7 @@ impl Network {
             return Some(Unreachable::NoReadyInstance { process });
         }
 
-        // The other causes lie between a live edge and a ready instance.
+        // The remaining causes are about the way from a live edge to a ready instance, so both must exist.
         let ready: Vec<&Replica<'_>> = group.ready().collect();
         if ready.is_empty() || self.live_edges().next().is_none() {
             return None;
@@ -155,15 +156,14 @@ impl Network {
             return Some(Unreachable::WrongProtocol { process });
         }
 
-        for edge in self.live_edges() {
-            if ready.iter().any(|replica| !self.is_cut(edge, replica.instance.node)) {
-                return None;
-            }
-        }
-        Some(Unreachable::CutOff { process })
+        let is_cut_off = self
+            .live_edges()
+            .all(|edge| ready.iter().all(|replica| self.is_cut(edge, replica.instance.node)));
+        if is_cut_off { Some(Unreachable::CutOff { process }) } else { None }
     }
 
-    /// Dead links from edges to the hosts of routed processes, and from its hosts to those of processes that it may call.
+    /// Describes the dead links between hosts that affect an environment. Those are the links from edges to its routed
+    /// instances, and from its instances to any that they may call.
     fn link_lines(&self, inventory: &Inventory<'_>, routes: &[&Route]) -> Vec<Difference> {
         if self.cuts.is_empty() && self.unreported.is_empty() {
             return Vec::new();
@@ -296,7 +296,8 @@ pub(super) fn of_sleep(inventory: &Inventory<'_>) -> Option<Difference> {
     Some(inventory.note(Healthy, EnvFault::Symptom { process, symptom: Symptom::CannotSleep, detail }))
 }
 
-/// The alerts of declared volumes, except those that are differences too, and their jobs that are held up.
+/// Describes the alerts of an environment's declared volumes, and their jobs that are held up. Alerts that
+/// [`explain`](super::explain()) reports anyway are left out.
 pub(super) fn of_volumes(inventory: &Inventory<'_>) -> Vec<Difference> {
     let state = inventory.state;
     let env = inventory.env_id;
@@ -306,8 +307,8 @@ pub(super) fn of_volumes(inventory: &Inventory<'_>) -> Vec<Difference> {
             continue;
         }
 
-        if let Some((state, detail)) = held_up_job(inventory, id, volume) {
-            let fault = EnvFault::Volume { name: volume.short_name(), volume: Some(id), state, detail };
+        if let Some((kind, detail)) = held_up_job(inventory, id, volume) {
+            let fault = EnvFault::Volume { name: volume.short_name(), volume: Some(id), state: kind, detail };
             lines.push(inventory.note(Degraded, fault));
         }
         if !volume.is_current() {
@@ -315,14 +316,14 @@ pub(super) fn of_volumes(inventory: &Inventory<'_>) -> Vec<Difference> {
         }
 
         for (alert, raised) in &volume.alerts {
-            let state = match alert {
+            let kind = match alert {
                 Alert::VolumeFull => VolumeFault::NearlyFull,
                 Alert::VolumeBackupFailed | Alert::DatabaseArchive => VolumeFault::BackupFailed,
                 Alert::VolumeUnproven => VolumeFault::Unproven,
                 _ => continue,
             };
             let detail = raised.text.clone();
-            let fault = EnvFault::Volume { name: volume.short_name(), volume: Some(id), state, detail };
+            let fault = EnvFault::Volume { name: volume.short_name(), volume: Some(id), state: kind, detail };
             lines.push(inventory.note(Degraded, fault));
         }
     }

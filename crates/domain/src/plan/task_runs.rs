@@ -158,7 +158,7 @@ impl<'a> Inventory<'a> {
         Some(format!("node {} {what}", node.name))
     }
 
-    /// Why a run that has not started must not start any more.
+    /// Says why a run that has not started yet must be withdrawn; none if it may still start.
     fn expiry(&self, id: InstanceId, run: &Run) -> Option<String> {
         if run.of.build.is_some() {
             return self.build_expiry(id, run);
@@ -176,7 +176,7 @@ impl<'a> Inventory<'a> {
             return Some(why.to_owned());
         };
 
-        // No process is stopped for a run of an earlier release, so that run would wait in vain.
+        // A run of an earlier release would wait for its volume in vain, because no process is stopped for it.
         let is_outdated = self.state.instances.get(&id).is_some_and(|instance| instance.release != release);
         if self.state.is_queued(id) && is_outdated {
             return Some(
@@ -231,6 +231,7 @@ impl<'a> Inventory<'a> {
 }
 
 impl Pass<'_, '_> {
+    /// Adds the next step for each run of the environment, and creates the runs that its schedules call for.
     pub(super) fn reconcile_runs(&mut self) {
         let inventory = self.inventory;
         let Inventory { state, env_id: env, now, .. } = *inventory;
@@ -329,7 +330,7 @@ fn is_due_for_hand_over(state: &State, id: InstanceId) -> bool {
         && state.instances.get(&id).is_some_and(|instance| obstacle(state, id, instance).is_none())
 }
 
-/// The node for a pending run, or why there is none now.
+/// Chooses the node for a pending run. The error tells the user what the run waits for.
 fn choose_node(
     state: &State,
     observed: &Observed,
@@ -338,7 +339,7 @@ fn choose_node(
     id: InstanceId,
     run: &Run,
 ) -> Result<NodeId, String> {
-    // The first retry waits a second.
+    // A retry waits for its backoff, which is one second for the first one.
     let earliest = run.created.plus(backoff(run.of.attempt + 1));
     if run.of.attempt > 1 && now < earliest {
         return Err(format!("attempt {} starts at {earliest}", run.of.attempt));
@@ -360,10 +361,12 @@ fn choose_node(
     let workload = manifest.workload(&run.of.name).ok_or("it is not declared")?;
 
     if let Some(loan) = Loan::of(&run.of, manifest) {
-        // The process gets the volumes back, so the node is the one that the process would get.
+        // The run borrows the volumes of a process and gives them back, so it goes to the node that the process would get.
         let inventory = Inventory::new(state, run.of.env, observed, now).ok_or("it is not declared")?;
         let mut placer = VolumePlacer::new(observed);
         let node = placer.take(&inventory, fleet, loan.lender, &[]).map_err(|error| error.to_string())?;
+
+        // The run must also be able to take over from the instances that have the volumes now.
         loan.predecessors(state, node).map_err(|rejection| rejection.to_string())?;
         return Ok(node);
     }

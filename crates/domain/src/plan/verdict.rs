@@ -65,7 +65,7 @@ impl<'a> Verdicts<'a> {
         Self { state, observed, now, edges, network, shortfalls: Shortfalls::new() }
     }
 
-    /// The verdict on an environment; none if there is no such environment.
+    /// Judges how an environment is doing; none if there is no such environment.
     pub fn of(&self, env: EnvId) -> Option<EnvVerdict> {
         let inventory =
             Inventory::with_edges(self.state, env, self.observed, self.now, Arc::clone(&self.edges))?;
@@ -77,7 +77,7 @@ impl<'a> Verdicts<'a> {
             reasons.extend(symptoms::of_sleep(&inventory));
             reasons.extend(network.symptoms(&inventory, &reasons));
         } else {
-            // Without leases every node seems silent.
+            // Only the leader has the leases of nodes, so on this server every node seems silent.
             reasons.retain(|reason| !matches!(reason.fault, EnvFault::Node { state: HostFault::Silent, .. }));
             reasons.insert(0, inventory.line(EnvHealth::Unknown, EnvFault::NotLeader));
         }
@@ -87,7 +87,7 @@ impl<'a> Verdicts<'a> {
             reasons.retain(|reason| !is_about_serving(&reason.fault));
         }
 
-        // An environment is down only if the leader knows that nothing of it answers.
+        // An environment counts as down only if this server leads, and no part of the environment answers.
         let has_down = reasons.iter().any(|reason| reason.health == EnvHealth::Down);
         if has_down && (self.network.is_none() || serves(&inventory, &reasons)) {
             for reason in reasons.iter_mut().filter(|reason| reason.health == EnvHealth::Down) {

@@ -112,7 +112,7 @@ impl Pass<'_, '_> {
         }
     }
 
-    /// Stops what no hand-over replaces. Volumes are only detached.
+    /// Stops the instances of a process with volumes that no hand-over will replace. Their volumes are kept.
     fn retire(&mut self, group: &Group<'_>) {
         let Inventory { state, now, .. } = *self.inventory;
         for replica in &group.keep {
@@ -157,7 +157,7 @@ impl Pass<'_, '_> {
         }
     }
 
-    /// Places an instance for each replica that has none of the target.
+    /// Places an instance of the target for each replica that lacks one.
     fn fill(&mut self, name: &Name, group: &Group<'_>, deploy: DeployId) {
         let inventory = self.inventory;
         let Inventory { state, observed, now, env_id: env, .. } = *inventory;
@@ -175,7 +175,7 @@ impl Pass<'_, '_> {
             let fleet = self.round.fleet.get_or_insert_with(|| Fleet::new(state, observed, now));
             let placer = self.round.placer.get_or_insert_with(|| VolumePlacer::new(observed));
             let Ok(node) = placer.take(inventory, fleet, replica_slot, &chosen) else {
-                // Where one replica without volumes finds no node, the next finds none either.
+                // If a replica that has no volumes yet finds no node, the following ones find none either.
                 if replica_slot.volumes(state).is_empty() {
                     return;
                 }
@@ -191,7 +191,8 @@ impl Pass<'_, '_> {
                 format!("replica {replica} of {name} is wanted"),
             );
 
-            // Which instance without volumes is left for the next replica shows in the next pass.
+            // The new replica may take over from an old instance without volumes. Only the next pass knows which ones are
+            // left for the other replicas.
             if group.old.iter().any(|old| old.index.is_none() && !state.is_awaited(old.id)) {
                 return;
             }

@@ -56,7 +56,8 @@ impl VolumePlacer {
         Self { rooms: Rooms::of(observed), promised: BTreeMap::new() }
     }
 
-    /// Chooses the node of a replica, or says why there is none. `chosen` has the replicas that were just placed.
+    /// Chooses the node of a replica with volumes, and reserves memory and room there. `chosen` has the index and the node
+    /// of each replica that this pass has placed already.
     pub(super) fn take(
         &mut self,
         inventory: &Inventory<'_>,
@@ -80,7 +81,7 @@ impl VolumePlacer {
             may_create(state, env, limits::VOLUME_MIN)?;
         }
 
-        // Volumes that exist decide the node.
+        // A replica that already has volumes can run only on their node.
         let mut ask = Ask::new(state, env, process, &manifest.processes[process], 1);
         if let Some(node) = affinity.node {
             check_node(state, replica_slot.rules(), &affinity, node)
@@ -97,7 +98,8 @@ impl VolumePlacer {
         let blockers = replica_slot.blockers(state)?;
         let pending = PendingReplica { replica_slot, affinity: &affinity, blockers: &blockers };
         ask.kept = nodes_of_replicas(state, replica_slot, chosen).into_values().collect();
-        // What it needs of memory depends on the node, where it may take over from a predecessor.
+
+        // The ranking leaves memory out, because a replica needs less on a node where it takes over from a predecessor.
         ask.memory = ByteSize::default();
 
         let mut reasons = Vec::new();
@@ -211,8 +213,10 @@ fn check_agent(
     }
 }
 
-/// Rejects a manifest whose volumes cannot work by what the leases say. What is declared already is not checked again,
-/// and a node that has not been heard of may have room.
+/// Checks that the nodes have room for the volumes of a manifest, by their latest reports.
+///
+/// Volumes that are already declared with the same size are not checked again. A node without a report is assumed to have
+/// room.
 ///
 /// # Errors
 /// A size is below what is used, a node has no room, or the volumes of a replica are on different nodes.
@@ -220,12 +224,12 @@ pub fn check_volumes(
     state: &State,
     observed: &Observed,
     org: OrgId,
-    env: &Name,
+    env_name: &Name,
     manifest: &Manifest,
 ) -> Result<(), Rejection> {
+    // A new environment gets an id that no volume belongs to.
     let app = state.app_names.get(&(org, manifest.app.clone()));
-    let existing_env = app.and_then(|app| state.env_names.get(&(*app, env.clone()))).copied();
-    // An environment that does not exist yet has no volumes.
+    let existing_env = app.and_then(|app| state.env_names.get(&(*app, env_name.clone()))).copied();
     let env = existing_env.unwrap_or(EnvId::from_u128(0));
     let state = &state.with_renames(env, manifest);
     let counts = state.replicas(state.envs.get(&env).map(Arc::as_ref), manifest);
@@ -248,6 +252,7 @@ pub fn check_volumes(
         }
     }
 
+    // Each replica of the other processes may have a node of its own.
     for (process, count) in &counts {
         if manifest.volumes_of(process).next().is_none() || colocated.contains(process) {
             continue;

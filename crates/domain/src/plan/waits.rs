@@ -151,7 +151,7 @@ pub(super) fn group_waits(inventory: &Inventory<'_>, name: &Name, group: &Group<
     waits
 }
 
-/// Why the missing instances of a process are not placed.
+/// Says why the missing instances of a process are not placed; none if they can be.
 pub(super) fn placement_wait(
     inventory: &Inventory<'_>,
     name: &Name,
@@ -180,6 +180,8 @@ pub(super) fn placement_wait(
     let mut fleet = Fleet::new(inventory.state, inventory.observed, inventory.now);
     let ask = ask(inventory, name, inventory.room(group))?;
     let detail = inventory.place(&mut fleet, &ask).unplaced?.to_string();
+
+    // A rolling deploy may lack room only because the old instances still run.
     let is_cramped = inventory.strategy == Strategy::Rolling
         && !group.old.is_empty()
         && inventory.unplaced_without_old().is_none();

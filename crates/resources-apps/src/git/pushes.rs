@@ -12,7 +12,7 @@ use holdfast_domain::{
     git::{FORK_QUESTION, GitStep, Identity, Push},
     previews::LIFETIME_MAX,
 };
-use holdfast_server_http::{Caller, Prepared, Result};
+use holdfast_server_http::{ApiError, Caller, Prepared, Result};
 use holdfast_types::{
     EnvId,
     git::{Privilege, PushKind, PushState},
@@ -25,10 +25,11 @@ const UNBUILT: &str = "it is not built yet, and waits again if its manifest need
 
 /// The wait after the log has not answered, and between looks while nothing changes.
 const RETRY_INTERVAL: Duration = Duration::from_secs(10);
-/// The refusals that say nothing about a push. Asking again is safe, because the log takes each of its steps once.
-const PASSING: [Code; 5] =
+/// The errors that are not the fault of a push. Trying again is safe, because the log takes each step of a push once.
+const TRANSIENT_ERRORS: [Code; 5] =
     [Code::Unavailable, Code::NoQuorum, Code::UnknownOutcome, Code::StorageFull, Code::SecretsSealed];
 
+/// Advances the newest push of the branch and of each pull request, until the environment is disconnected.
 pub(super) async fn run(followed: &Followed) {
     let mut changes = followed.http.core.relevant_changes();
     while let Some(connection) = followed.connection() {
@@ -36,24 +37,25 @@ pub(super) async fn run(followed: &Followed) {
         for &number in connection.heads.values() {
             let push = &connection.pushes[&number];
             let Err(error) = advance(followed, number, push).await else { continue };
-            if !PASSING.contains(&error.problem.code) && followed.pause().is_none() {
-                let why = [Some(error.problem.detail), error.problem.hint]
-                    .into_iter()
-                    .flatten()
-                    .collect::<Vec<_>>();
-                let end = GitStep::End {
-                    push: number,
-                    from: push.state,
-                    state: PushState::Failed,
-                    why: why.join("; "),
-                };
-                let _tried_again = followed.submit(Actor::System, end).await;
+            if !TRANSIENT_ERRORS.contains(&error.problem.code) && followed.pause().is_none() {
+                fail(followed, number, push, error).await;
             }
         }
+
         if let Ok(Err(_log_is_closed)) = tokio::time::timeout(RETRY_INTERVAL, changes.changed()).await {
             return;
         }
     }
+}
+
+/// Ends a push with the error that has stopped it.
+async fn fail(followed: &Followed, number: u64, push: &Push, error: ApiError) {
+    let mut why = error.problem.detail;
+    if let Some(hint) = error.problem.hint {
+        why.push_str(&format!("; {hint}"));
+    }
+    let end = GitStep::End { push: number, from: push.state, state: PushState::Failed, why };
+    let _tried_again = followed.submit(Actor::System, end).await;
 }
 
 /// Gives a connection its tokens, if it waits for them.
@@ -67,11 +69,12 @@ pub(super) async fn identify(followed: &Followed) {
 async fn advance(followed: &Followed, number: u64, push: &Push) -> Result<()> {
     match push.state {
         PushState::Building => {
-            let Some((state, why)) = build_failure(&followed.http.core.state(), push) else { return Ok(()) };
-            followed
-                .submit(Actor::System, GitStep::End { push: number, from: push.state, state, why })
-                .await
-                .map(drop)
+            let Some((end_state, why)) = build_failure(&followed.http.core.state(), push) else {
+                return Ok(());
+            };
+            let end = GitStep::End { push: number, from: push.state, state: end_state, why };
+            followed.submit(Actor::System, end).await?;
+            Ok(())
         }
         PushState::Queued | PushState::Built if followed.pause().is_none() => {
             let state = followed.http.core.state();
@@ -94,9 +97,10 @@ async fn advance(followed: &Followed, number: u64, push: &Push) -> Result<()> {
     }
 }
 
-/// How a push ends whose build has ended without a result.
+/// The final state of a push, and the reason for it, if its build has ended without a result.
 fn build_failure(state: &State, push: &Push) -> Option<(PushState, String)> {
-    let Some(run) = state.runs.get(push.run?.0) else {
+    let (run_id, _) = push.run?;
+    let Some(run) = state.runs.get(run_id) else {
         return Some((PushState::Skipped, "its preview was deleted".to_owned()));
     };
     let end = run.end.as_ref()?;
@@ -113,7 +117,8 @@ async fn hold(followed: &Followed, number: u64, review: Review) -> Result<()> {
     followed.submit(Actor::System, hold).await.map(drop)
 }
 
-/// Starts the build of a push. A build gets the secrets of its environment, so it needs all that the environment reads.
+/// Starts the build of a push. A build gets the secrets of its environment, so the push first needs the right to all
+/// namespaces that the environment reads.
 async fn build(followed: &Followed, actor: Actor, number: u64, push: &Push) -> Result<()> {
     let state = followed.http.core.state();
     let target =
@@ -148,13 +153,15 @@ fn is_own_target(followed: &Followed, push: &Push, target: EnvId) -> bool {
 
 /// The apply that the build of a push has reported, and the environment that it is for. None unless the push is built.
 async fn built_apply(followed: &Followed, push: &Push) -> Result<Option<(CommitApply, EnvId)>> {
-    let Some((sealed, (_, env))) = push.request.as_ref().zip(push.run) else { return Ok(None) };
+    let (Some(sealed), Some((_, env))) = (&push.request, push.run) else { return Ok(None) };
     let mut apply = keys::open_request(&followed.http, followed.org, sealed).await?;
     previews::generate_route_passwords(&followed.http.core.state(), followed.org, &mut apply.request);
 
     if push.is_of_fork() {
         for (name, process) in &mut apply.request.manifest.processes {
-            if process.database.as_mut().and_then(|database| database.copy_from.take()).is_some() {
+            let Some(database) = &mut process.database else { continue };
+            if database.copy_from.is_some() {
+                database.copy_from = None;
                 apply
                     .notes
                     .push(format!("the database {name} starts empty, because a fork gets no copied data"));
@@ -176,13 +183,9 @@ async fn plan(
 
 /// Fails unless the caller could apply a push that waits, as if it were the caller's own manifest.
 pub(super) async fn check_approver(followed: &Followed, caller: &Caller, number: u64) -> Result<()> {
-    // The refusals of the approval itself say best what is missing.
-    apply::check_decision(
-        &followed.http,
-        caller,
-        followed.org,
-        &followed.command(GitStep::Approve { push: number }),
-    )?;
+    // The approval is checked first, because its own refusals say best what is missing.
+    let approval = followed.command(GitStep::Approve { push: number });
+    apply::check_decision(&followed.http, caller, followed.org, &approval)?;
 
     let Some(push) = followed.connection().and_then(|connection| connection.pushes.get(&number).cloned())
     else {
@@ -194,6 +197,7 @@ pub(super) async fn check_approver(followed: &Followed, caller: &Caller, number:
     }
 }
 
+/// Applies the manifest of a built push, or holds the push until a user approves what it needs.
 async fn deploy(followed: &Followed, actor: Actor, number: u64, push: &Push) -> Result<()> {
     let Followed { http, org, .. } = followed;
     let Some((apply, env)) = built_apply(followed, push).await? else { return Ok(()) };
@@ -205,12 +209,13 @@ async fn deploy(followed: &Followed, actor: Actor, number: u64, push: &Push) -> 
         _ => Caller::deploying_as(&state, actor)?,
     };
 
-    // A fork gets no grants, and its plan says what it cannot have.
+    // A push from a fork cannot be granted privileges, so it is not reviewed here. Its plan fails if it needs any.
     let mut review = Review::default();
     if !push.is_of_fork() {
         review = review::of_manifest(followed, &caller, env, &request.manifest).await;
     }
 
+    // The plan may fail only for lack of the right to pull an image, which an approval can grant.
     let planned = plan(followed, &caller, push, &request).await;
     let may_lack_image = planned
         .as_ref()
@@ -229,17 +234,18 @@ async fn deploy(followed: &Followed, actor: Actor, number: u64, push: &Push) -> 
         return hold(followed, number, review).await;
     }
 
+    // The review has settled all that the plan asks about, so the request confirms it.
     notes.extend(plan.build_secret_warnings(&build_secrets));
     notes.extend(plan.warnings);
     request.take_ports = plan.ports_in_use;
-    request.allow_ephemeral = plan.uncovered.into_iter().map(|it| it.path).collect();
-    request.start_empty = plan.empty_starts.into_iter().map(|it| it.name).collect();
-    request.reopen = plan.reopened_routes.into_iter().map(|it| it.route).collect();
+    request.allow_ephemeral = plan.uncovered.into_iter().map(|uncovered| uncovered.path).collect();
+    request.start_empty = plan.empty_starts.into_iter().map(|empty| empty.name).collect();
+    request.reopen = plan.reopened_routes.into_iter().map(|reopened| reopened.route).collect();
     request.digest = Some(plan.image.digest);
     request.digests = plan.images.into_iter().map(|(name, image)| (name, image.digest)).collect();
 
     let prepared = apply::prepare(http, &caller, Author::Push, *org, request).await?;
-    let of_push = prepared
+    let step = prepared
         .map(|apply| followed.command(GitStep::Apply { push: number, apply: Box::new(apply), notes }));
-    of_push.decide(http, &caller).await
+    step.decide(http, &caller).await
 }

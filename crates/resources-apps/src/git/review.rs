@@ -146,36 +146,31 @@ pub(super) fn of_plan(plan: &PlanAnswer) -> Vec<String> {
     questions
 }
 
-/// What a manifest does within the role of a developer, and that a person has to agree to all the same.
+/// Lists what a manifest changes that needs no privilege, but that a person has to agree to all the same.
 fn questions(state: &State, env: EnvId, new: &Manifest) -> Vec<String> {
     let mut questions = Vec::new();
 
-    // A grant for a port says nothing about who may connect to it, so these are asked in spite of one.
+    // A grant for a port says nothing about who may connect to it, so these questions are asked even with a grant.
     for declared in &new.routes {
-        let Some(route) = declared.key() else { continue };
-        let Some(port) = route.listen() else { continue };
+        let Some(matches) = declared.key() else { continue };
+        let Some(port) = matches.listen() else { continue };
 
-        match state.routes_of(env).find(|(_, known)| known.matches == route) {
-            Some((_, known))
-                if known.process != declared.process || known.rules.allow_from != declared.allow_from =>
-            {
-                questions.push(format!("it changes the process or the allowed addresses of port {port}"));
-            }
-            Some(_) => {}
-            None => questions.push(format!("it makes port {port} public")),
+        let Some((_, existing)) = state.routes_of(env).find(|(_, route)| route.matches == matches) else {
+            questions.push(format!("it makes port {port} public"));
+            continue;
+        };
+        if existing.process != declared.process || existing.rules.allow_from != declared.allow_from {
+            questions.push(format!("it changes the process or the allowed addresses of port {port}"));
         }
     }
 
-    // A preview needs a grant for each peer, and its data is not kept.
+    // The other questions do not apply to a preview: it needs a grant for each peer anyway, and its data is not kept.
     if state.is_preview(env) {
         return questions;
     }
 
-    let old = state
-        .envs
-        .get(&env)
-        .and_then(|env| manifest_diff::target(state, env))
-        .map(|release| &*release.manifest);
+    let current = state.envs.get(&env).and_then(|record| manifest_diff::target(state, record));
+    let old = current.map(|release| &*release.manifest);
     for peer in &new.network.allow_from {
         if !old.is_some_and(|old| old.network.allow_from.contains(peer)) {
             questions.push(format!("it lets {peer} connect to its instances"));

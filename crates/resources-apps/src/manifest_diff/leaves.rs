@@ -42,32 +42,38 @@ pub(super) fn without_hash(value: &str) -> String {
 fn add(path: String, value: Value, leaves: &mut Flat) {
     match value {
         Value::Table(table) => {
-            table.into_iter().for_each(|(key, one)| add(format!("{path}.{key}"), one, leaves))
-        }
-        Value::Array(all) if all.iter().all(Value::is_table) => {
-            let mut taken = BTreeSet::new();
-            for (index, mut one) in all.into_iter().enumerate() {
-                let mut id = one.as_table_mut().map(take_identity).unwrap_or_default();
-                if id.is_empty() || !taken.insert(id.clone()) {
-                    id = format!("{id}[{index}]");
-                }
-                let path = format!("{path}.{id}");
-                let count = leaves.len();
-                add(path.clone(), one, leaves);
-                if leaves.len() == count {
-                    leaves.push((path, "declared".to_owned()));
-                }
+            for (key, field) in table {
+                add(format!("{path}.{key}"), field, leaves);
             }
         }
+        Value::Array(elements) if elements.iter().all(Value::is_table) => add_tables(&path, elements, leaves),
         Value::String(text)
             if is_file_content(&path) || text.contains('\n') || text.len() > SHOWN_BYTES_MAX =>
         {
-            leaves.push((
-                path,
-                format!("{} bytes{BEFORE_HASH}{}", text.len(), hex::encode(&Sha256::digest(&text)[..8])),
-            ));
+            let hash = hex::encode(&Sha256::digest(&text)[..8]);
+            leaves.push((path, format!("{} bytes{BEFORE_HASH}{hash}", text.len())));
         }
         other => leaves.push((path, shown(other))),
+    }
+}
+
+/// Adds a list of tables, each under its identity. A table without a unique identity also gets its index.
+fn add_tables(list_path: &str, elements: Vec<Value>, leaves: &mut Flat) {
+    let mut taken_ids = BTreeSet::new();
+    for (index, mut element) in elements.into_iter().enumerate() {
+        let mut id = element.as_table_mut().map(take_identity).unwrap_or_default();
+        let is_unique = !id.is_empty() && taken_ids.insert(id.clone());
+        if !is_unique {
+            id = format!("{id}[{index}]");
+        }
+
+        // A table with nothing but its identity still needs a leaf, so that its arrival is a difference.
+        let path = format!("{list_path}.{id}");
+        let count_before = leaves.len();
+        add(path.clone(), element, leaves);
+        if leaves.len() == count_before {
+            leaves.push((path, "declared".to_owned()));
+        }
     }
 }
 

@@ -61,8 +61,9 @@ fn image_changes(state: &State, env: EnvId, manifest: &Manifest, images: &Pins) 
     for process in manifest.processes.keys().filter(|name| current.manifest.processes.contains_key(*name)) {
         let old = current.images.of(process);
         let new = images.of(process);
-        let existing =
-            manifest.mounts_of(process).filter(|(it, _)| state.volumes.named(env, &it.name, 0).is_some());
+        let existing = manifest
+            .mounts_of(process)
+            .filter(|(volume, _)| state.volumes.named(env, &volume.name, 0).is_some());
         let paths: Vec<String> = existing.map(|(_, path)| path.to_owned()).collect();
         if old.digest != new.digest && !paths.is_empty() && manifest.processes[process].database.is_none() {
             changes.push(ImageChange { process: process.clone(), old: old.clone(), new: new.clone(), paths });

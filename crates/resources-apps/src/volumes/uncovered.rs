@@ -12,39 +12,50 @@ use holdfast_types::{
 };
 use std::path::Path;
 
-/// The paths that a request has to ask about. A path that is uncovered in the current release was accepted before.
+/// Finds the paths outside of volumes whose files a deploy would lose, and that the request has not allowed yet.
 pub(crate) fn paths(state: &State, org: OrgId, request: &ApplyRequest, images: &Pins) -> Vec<UncoveredPath> {
+    let manifest = &request.manifest;
     let env = existing_id(state, org, request);
     let current = env.and_then(|env| manifest_diff::target(state, state.envs.get(&env)?));
-    let manifest = &request.manifest;
-    let state = &env.map_or_else(|| state.clone(), |env| state.with_renames(env, manifest));
-    let mut found = Vec::new();
+    let renamed_state = match env {
+        Some(env) => state.with_renames(env, manifest),
+        None => state.clone(),
+    };
+
+    let mut uncovered = Vec::new();
     for process in manifest.processes.keys() {
-        let accepted = current.map_or_else(Vec::new, |it| beside_volumes(&it.manifest, &it.images, process));
-        let has_data = written_volumes(manifest, process)
-            .iter()
-            .any(|volume| env.is_some_and(|env| state.volumes.named(env, &volume.name, 0).is_some()));
+        // A path that is uncovered in the current release was accepted before.
+        let accepted = match current {
+            Some(release) => beside_volumes(&release.manifest, &release.images, process),
+            None => Vec::new(),
+        };
+        let has_data = env.is_some_and(|env| writes_existing_volume(&renamed_state, env, manifest, process));
+
         for path in beside_volumes(manifest, images, process) {
             if !accepted.contains(&path) && !request.allow_ephemeral.contains(path) {
-                found.push(UncoveredPath {
-                    process: process.clone(),
-                    path: path.to_owned(),
-                    moved_to: None,
-                    has_data,
-                });
+                let process = process.clone();
+                uncovered.push(UncoveredPath { process, path: path.to_owned(), moved_to: None, has_data });
             }
         }
     }
 
-    let Some(env) = env else { return found };
-    for moved in manifest.volumes.iter().flat_map(|volume| moved_mounts(state, env, manifest, images, volume))
-    {
-        let is_listed = found.iter().any(|known| known.process == moved.process && known.path == moved.path);
-        if !is_listed && !request.allow_ephemeral.contains(&moved.path) {
-            found.push(moved);
+    let Some(env) = env else { return uncovered };
+    for volume in &manifest.volumes {
+        for moved in moved_mounts(&renamed_state, env, manifest, images, volume) {
+            let is_listed =
+                uncovered.iter().any(|listed| listed.process == moved.process && listed.path == moved.path);
+            if !is_listed && !request.allow_ephemeral.contains(&moved.path) {
+                uncovered.push(moved);
+            }
         }
     }
-    found
+    uncovered
+}
+
+fn writes_existing_volume(state: &State, env: EnvId, manifest: &Manifest, process: &Name) -> bool {
+    written_volumes(manifest, process)
+        .iter()
+        .any(|volume| state.volumes.named(env, &volume.name, 0).is_some())
 }
 
 /// The paths from which a volume with data moves, in processes that seem to know nothing of its new path. `state` has
@@ -94,7 +105,7 @@ fn knows_path(manifest: &Manifest, images: &Pins, name: &Name, path: &str) -> bo
 
 /// Refuses a deploy after which a process may no longer find the data in its volume.
 pub(crate) fn check(state: &State, org: OrgId, request: &ApplyRequest, images: &Pins) -> Result<()> {
-    let first = paths(state, org, request, images).into_iter().find(|it| it.has_data);
+    let first = paths(state, org, request, images).into_iter().find(|uncovered| uncovered.has_data);
     let Some(uncovered) = first else { return Ok(()) };
     let detail = format!("{}; it may start without its data, and lose what it writes", uncovered.problem());
     let path = uncovered.path;

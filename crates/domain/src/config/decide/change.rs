@@ -136,6 +136,8 @@ impl ChangeContext<'_> {
         if moved.is_empty() { Ok(()) } else { Err(ConfigRefusal::BaseMoved(moved).into()) }
     }
 
+    /// Changes the title or the edits of a change, which makes it a draft again. With `rebase`, its earlier edits are based
+    /// on the current versions of their keys.
     fn edit(
         &self,
         title: Option<&Arc<str>>,
@@ -423,7 +425,7 @@ impl ChangeContext<'_> {
         let outcome = self.may_publish(by).and_then(|()| self.release(by, None, &self.policy.stages));
         match outcome {
             Ok(published) => published,
-            // The publication is retried shortly, and continues with the remaining schemas.
+            // Compiling the schemas can take several attempts. The planner tries again shortly.
             Err(why) if why.is_undecided() => done(Vec::new(), "waits until schemas are read"),
             Err(why) => {
                 let change = self.id;

@@ -33,6 +33,7 @@ pub(super) struct NewNamespace<'a> {
     pub(super) writers: Option<&'a Reviewers>,
 }
 
+/// Creates a namespace at a free path of an org.
 pub(super) fn create(state: &State, new: NewNamespace<'_>, context: &Context) -> Result<Decision, Rejection> {
     let NewNamespace { org, path, inherits, description, settings, writers } = new;
     if !state.orgs.contains_key(&org) {
@@ -43,10 +44,10 @@ pub(super) fn create(state: &State, new: NewNamespace<'_>, context: &Context) ->
     }
 
     // The parent path must exist even if the namespace inherits from another one.
-    let front = front(state, org, path)?;
+    let default_parent = default_parent(state, org, path)?;
     let parent = match inherits {
-        Inherits::Front => front,
-        Inherits::From(id) => Some(parent(state, org, id)?),
+        Inherits::Front => default_parent,
+        Inherits::From(id) => Some(named_parent(state, org, id)?),
     };
     let ancestors = parent.map_or(0, |parent| state.config.chain(parent).count());
     check_depth(ancestors + 1)?;
@@ -84,8 +85,8 @@ pub(super) fn set(
 
     let parent = match *inherits {
         None => record.parent,
-        Some(Inherits::Front) => front(state, record.org, &record.path)?,
-        Some(Inherits::From(id)) => Some(parent(state, record.org, id)?),
+        Some(Inherits::Front) => default_parent(state, record.org, &record.path)?,
+        Some(Inherits::From(id)) => Some(named_parent(state, record.org, id)?),
     };
     if parent != record.parent {
         check_move(state, namespace, parent)?;
@@ -185,7 +186,8 @@ pub(super) fn delete(
     Ok(one_event(deleted, format!("deleted namespace {path}")))
 }
 
-fn front(state: &State, org: OrgId, path: &NamespacePath) -> Result<Option<NamespaceId>, Rejection> {
+/// The namespace at the parent path; none for a top-level path.
+fn default_parent(state: &State, org: OrgId, path: &NamespacePath) -> Result<Option<NamespaceId>, Rejection> {
     let Some(front) = path.front() else { return Ok(None) };
     match state.config.at(org, &front) {
         Some((id, _)) => Ok(Some(id)),
@@ -193,7 +195,8 @@ fn front(state: &State, org: OrgId, path: &NamespacePath) -> Result<Option<Names
     }
 }
 
-fn parent(state: &State, org: OrgId, id: NamespaceId) -> Result<NamespaceId, Rejection> {
+/// Checks that a parent which a user has named exists in the org.
+fn named_parent(state: &State, org: OrgId, id: NamespaceId) -> Result<NamespaceId, Rejection> {
     match find_namespace(state, id) {
         Ok(parent) if parent.org == org => Ok(id),
         _ => Err(missing(format!("namespace {id}"))),

@@ -24,7 +24,7 @@ pub(super) struct DirectWrite<'a> {
     pub(super) stages: Option<&'a Stages>,
 }
 
-/// Writes values atomically, where no review is required.
+/// Writes values atomically as a new release, in a namespace that requires no review.
 pub(super) fn write(
     state: &State,
     namespace: NamespaceId,
@@ -70,7 +70,7 @@ pub(super) fn write(
     Ok(done(events, summary))
 }
 
-/// Bases the edits on the current versions, and checks each one.
+/// Checks each edit, and pairs it with the current version of its key.
 pub(super) fn prepare_edits(
     state: &State,
     namespace: NamespaceId,
@@ -207,7 +207,9 @@ pub(super) fn may_release(
     }
     check_limits(state, namespace, record, edits, own)?;
     schema::check(state, namespace, edits)?;
-    Ok(reopened(state, namespace, record.release + 1, edits, own))
+
+    let keys: Vec<&ConfigKey> = edits.iter().map(|edit| &edit.key).collect();
+    Ok(reopened(state, namespace, record.release + 1, &keys, own))
 }
 
 /// Checks that an org has room for this many more bytes.
@@ -257,7 +259,7 @@ fn top_level_name(path: &NamespacePath) -> &str {
     path.as_str().split('/').next().unwrap_or_default()
 }
 
-/// Whether a namespace and its org have room for these edits.
+/// Checks that a namespace and its org have room for these edits. `own` is the change that proposed them, if any.
 fn check_limits(
     state: &State,
     namespace: NamespaceId,
@@ -310,11 +312,11 @@ pub(super) fn reopened(
     state: &State,
     namespace: NamespaceId,
     release: u32,
-    edits: &[&VersionedEdit],
+    keys: &[&ConfigKey],
     own: Option<ChangeId>,
 ) -> Vec<Event> {
     let overlapping: BTreeSet<ChangeId> =
-        edits.iter().flat_map(|edit| state.config.touching(namespace, &edit.key)).collect();
+        keys.iter().flat_map(|key| state.config.touching(namespace, key)).collect();
 
     let mut events = Vec::new();
     for id in overlapping {
@@ -322,9 +324,9 @@ pub(super) fn reopened(
         if Some(id) == own || !change.stage.is_reviewed() {
             continue;
         }
-        let shared_edits = edits.iter().filter(|edit| change.edits.contains_key(&edit.key));
-        let keys = shared_edits.map(|edit| edit.key.clone()).collect();
-        events.push(event(ConfigEvent::Reopened { change: id, namespace, release, keys }));
+        let moved_keys =
+            keys.iter().copied().filter(|key| change.edits.contains_key(*key)).cloned().collect();
+        events.push(event(ConfigEvent::Reopened { change: id, namespace, release, keys: moved_keys }));
     }
     events
 }

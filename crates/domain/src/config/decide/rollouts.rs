@@ -6,12 +6,12 @@ use super::{
     review::{caller_is_operator, caller_is_writer, require_reviewer},
 };
 use crate::{
-    config::{Author, ConfigEvent, ConfigRefusal, Put, RolloutStep, VersionedEdit},
+    config::{Author, ConfigEvent, ConfigRefusal, RolloutStep},
     decide::{Context, Decision, Rejection, conflict, done},
     event::{Actor, Event},
     state::{Namespace, Rollout, State},
 };
-use holdfast_types::{NamespaceId, Stages, Timestamp, limits};
+use holdfast_types::{ConfigKey, NamespaceId, Stages, Timestamp, limits};
 use std::sync::Arc;
 
 /// The event that precedes a staged release.
@@ -47,7 +47,7 @@ pub(super) fn set(
     Ok(one_event(ConfigEvent::StagesSet { namespace, stages: stages.cloned() }, summary))
 }
 
-/// Takes a step with what goes out.
+/// Promotes, pauses, resumes, finishes or aborts the rollout of a release.
 pub(super) fn step(
     state: &State,
     namespace: NamespaceId,
@@ -63,13 +63,14 @@ pub(super) fn step(
         return Err(stage_mismatch(record, rollout, format!("release {release}")));
     }
 
-    // During a rollout nothing else can be published, not even by break-glass. So operators may pause or
-    // abort it without a review: no client gets new values by that.
+    // A rollout blocks all other publications, even by break-glass, so operators must be able to stop it. That needs no
+    // review, because it gives no client new values.
     let policy = state.config.policy(namespace);
     let is_stop = matches!(step, RolloutStep::Pause { .. } | RolloutStep::Abort { .. });
     let is_stop_by_operator = is_stop && caller_is_operator(state, &policy, context.actor);
     let may_write_directly = policy.direct && caller_is_writer(state, &policy, context);
-    if context.actor != Actor::System && !may_write_directly && !is_stop_by_operator {
+    let is_exempt = context.actor == Actor::System || may_write_directly || is_stop_by_operator;
+    if !is_exempt {
         require_reviewer(state, &policy, namespace, "control rollouts", context)?;
     }
 
@@ -138,7 +139,8 @@ fn promote(active: ActiveRollout<'_>, seen: u8, by: Author) -> Result<Decision, 
     Ok(one_event(advanced, format!("release {release} of {path} is in stage {}", stage + 1)))
 }
 
-/// An abort skips limits and schemas: the previous values satisfied them.
+/// Ends a rollout with a release that restores the previous values. Those satisfied the limits and schemas before, so they
+/// are not checked.
 fn abort(state: &State, active: ActiveRollout<'_>, why: &Arc<str>, by: Author, now: Timestamp) -> Decision {
     let ActiveRollout { namespace, record, rollout } = active;
     let release = record.release + 1;
@@ -146,13 +148,8 @@ fn abort(state: &State, active: ActiveRollout<'_>, why: &Arc<str>, by: Author, n
     let mut events =
         vec![event(ConfigEvent::RolloutAborted { namespace, by, release, keys, why: why.clone() })];
 
-    // Only the keys of these edits matter.
-    let mut edits = Vec::new();
-    for key in rollout.before.keys() {
-        edits.push(VersionedEdit { key: key.clone(), base: 0, put: Put::Inherit });
-    }
-    let borrowed_edits: Vec<&VersionedEdit> = edits.iter().collect();
-    events.extend(reopened(state, namespace, release, &borrowed_edits, None));
+    let restored_keys: Vec<&ConfigKey> = rollout.before.keys().collect();
+    events.extend(reopened(state, namespace, release, &restored_keys, None));
 
     // Changes scheduled to follow the aborted release are suspended until a user looks at them.
     let aborted = rollout.release;

@@ -54,7 +54,8 @@ pub(super) fn set(
     forced: Option<&(Content, Confirmed)>,
 ) -> Result<Decision, Rejection> {
     let record = find_namespace(state, namespace)?;
-    if record.schema.as_ref().map(|(schema, _)| schema.text()) == text {
+    let current_text = record.schema.as_ref().map(|(schema, _)| schema.text());
+    if current_text == text {
         return Ok(done(Vec::new(), "nothing to change"));
     }
 
@@ -94,8 +95,8 @@ fn listed(violations: &[SchemaViolation]) -> String {
     texts.join("; ")
 }
 
-/// The violations that a schema would have in the namespace, including inherited values, and in its descendants.
-/// Limited to what one response lists, plus a last entry that says there are more.
+/// Finds the values that would violate a schema in a namespace and in its descendants. If there are too many to check or
+/// to list, the last entry says so.
 fn find_violations(config: &Config, namespace: NamespaceId, schema: &Schema) -> Vec<SchemaViolation> {
     let mut violations = Vec::new();
     let mut values_checked = 0;
@@ -106,7 +107,7 @@ fn find_violations(config: &Config, namespace: NamespaceId, schema: &Schema) -> 
     while let Some(id) = pending.pop() {
         let Some(record) = config.namespaces.get(&id) else { continue };
 
-        // Inherited values pass through the first namespace, and are checked there.
+        // Values from above the namespace are checked only once, in the namespace itself.
         let inherited = if id == namespace { Some(config.inherited(id)) } else { None };
         let inherited_values = inherited.into_iter().flatten().map(|(_, key, value)| (key, value));
         for (key, value) in record.held().chain(inherited_values) {
@@ -212,7 +213,7 @@ pub(super) fn check(
     namespace: NamespaceId,
     edits: &[&VersionedEdit],
 ) -> Result<(), Rejection> {
-    // Most writes end here, however many namespaces inherit them.
+    // Most writes affect no schema, and return here without looking at the namespaces that inherit them.
     if affected_schemas(&state.config, namespace).next().is_none() {
         return Ok(());
     }

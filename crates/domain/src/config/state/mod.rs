@@ -243,7 +243,7 @@ impl Config {
         self.touched.range(from..=to).map(|(_, _, change)| *change)
     }
 
-    /// Folds one event in.
+    /// Applies an event to the state of configuration.
     pub(crate) fn apply(&mut self, event: &ConfigEvent, envelope: &Envelope) {
         match event {
             ConfigEvent::NamespaceCreated { .. }
@@ -287,6 +287,7 @@ impl Config {
         }
     }
 
+    /// Applies an event that creates, changes or deletes a namespace itself.
     fn apply_namespace(&mut self, event: &ConfigEvent, envelope: &Envelope) {
         match event {
             ConfigEvent::NamespaceCreated { namespace, org, path, parent, description, settings } => {
@@ -319,7 +320,7 @@ impl Config {
                 self.usage.entry(*org).or_default().namespaces += 1;
             }
             ConfigEvent::NamespaceSet { namespace, parent, description, settings } => {
-                // The index of schemas follows inheritance, so it is made anew around a change of the parent.
+                // The index of schemas depends on the parent, so the namespace is taken out of it and added again below.
                 self.unindex_schemas(*namespace);
                 let Some(record) = self.change_namespace(*namespace, envelope) else { return };
                 record.description = description.clone();
@@ -414,6 +415,7 @@ impl Config {
         }
     }
 
+    /// Applies the edits of a release to a namespace, and updates what it and its org use.
     fn publish<'e>(
         &mut self,
         id: NamespaceId,
@@ -543,6 +545,7 @@ impl Config {
 }
 
 impl Change {
+    /// Applies an event to a change that stays open.
     fn step(&mut self, event: &ConfigEvent, envelope: &Envelope) {
         match event {
             ConfigEvent::Edited { by, title, edits, dropped, rebased, .. } => {

@@ -97,6 +97,7 @@ impl Config {
         self.rollout(change.namespace)
     }
 
+    /// Applies an event that starts, advances, pauses or ends the rollout of a namespace.
     pub(super) fn apply_rollout(&mut self, event: &ConfigEvent, envelope: &Envelope) {
         let id = event.namespace();
         let Some(record) = self.namespaces.get_mut(&id).map(Arc::make_mut) else { return };
