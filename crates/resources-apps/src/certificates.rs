@@ -95,6 +95,7 @@ fn visible_names<Q>(read: &Read<Q>, org: OrgId) -> BTreeMap<&HostPattern, OrgId>
     owners
 }
 
+/// Describes the certificate of one host name, and its renewal. `in_use` has the fingerprints that are served.
 fn row<Q>(
     read: &Read<Q>,
     org: OrgId,

@@ -111,7 +111,7 @@ fn source(request: &DatabaseRestoreRequest) -> Result<Source> {
     }
 }
 
-/// `POST …/volumes/{volume}/restore-beside`
+/// `POST …/volumes/{volume}/restore-beside`: restores a database into a new environment.
 pub(crate) async fn restore_beside(
     write: Write<DatabaseRestoreRequest>,
     volume: VolumeRef,
@@ -151,7 +151,7 @@ pub(crate) async fn restore_beside(
     }))
 }
 
-/// `POST …/volumes/{volume}/upgrade`
+/// `POST …/volumes/{volume}/upgrade`: upgrades a database to another major version.
 pub(crate) async fn upgrade(
     write: Write<DatabaseUpgradeRequest>,
     volume: VolumeRef,

@@ -41,7 +41,8 @@ pub(crate) async fn list(read: Read, env: EnvironmentRef) -> Result<Page<DeployR
         snapshot.history.envs.get(&env.id).into_iter().flatten().copied().collect();
     ids.extend(env.record.latest);
 
-    // Rows are ordered by the event that started each deploy. A deploy that the history does not have yet is the newest.
+    // Rows are ordered by the event that started each deploy. A deploy that the history does not have yet is the
+    // newest.
     let mut rows = Vec::new();
     for id in ids.into_iter().rev() {
         let Some(row) = row(&snapshot, id) else { continue };
@@ -149,6 +150,7 @@ fn from_view(recorded: &holdfast_domain::view::DeployRow) -> Deploy {
     }
 }
 
+/// Describes a deploy for the API, with the reason why it has failed or what it waits for.
 fn row_of(snapshot: &Snapshot, id: DeployId, deploy: &Deploy, ended: Option<Timestamp>) -> DeployRow {
     let Snapshot { state, history, observed, now } = snapshot;
     let release = state.releases.get(&deploy.release);

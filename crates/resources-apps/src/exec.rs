@@ -44,7 +44,7 @@ const RECONNECT_WAIT: DurationMs = DurationMs::from_secs(5);
 /// The header that names a node when one server asks another to pass an ask on to that node's agent.
 const NODE: &str = "holdfast-node";
 
-/// `GET …/envs/{env}/exec`
+/// `GET …/envs/{env}/exec`: opens the WebSocket of a session.
 pub(crate) async fn open(
     extract::State(http): extract::State<Http>,
     caller: Caller,
@@ -316,8 +316,8 @@ impl Session {
     }
 }
 
-/// Finds the instance that a request names. Without one, chooses the newest running instance of its process, and prefers
-/// one that is ready.
+/// Finds the instance that a request names. Without one, chooses the newest running instance of its process, and
+/// prefers one that is ready.
 fn choose<'a>(
     state: &'a State,
     env: &EnvironmentRef,

@@ -43,7 +43,7 @@ pub(crate) const AGENT_REQUEST_TIMEOUT: DurationMs = DurationMs::from_secs(10);
 /// The default number of lines that are sent first.
 const TAIL: u32 = 100;
 
-/// `GET …/instances/{id}/logs`
+/// `GET …/instances/{id}/logs`: asks the agent for the log of an instance, and streams it to the client.
 pub(crate) async fn logs(
     extract::State(http): extract::State<Http>,
     caller: Caller,

@@ -32,8 +32,8 @@ use std::{cmp::Reverse, collections::BTreeMap};
 const UNUSED_NAMED_MAX: usize = 3;
 /// How long a default that was given back stays in the list of problems.
 const RESTORED_LISTED: DurationMs = DurationMs::from_secs(24 * 3600);
-/// How long a process gets no proposal after it got its default cap back. It may have been killed between two samples, so
-/// its peak is not known.
+/// How long a process gets no proposal after it got its default cap back. It may have been killed between two samples,
+/// so its peak is not known.
 const RESTORED_KEPT: DurationMs = DurationMs::from_secs(7 * 24 * 3600);
 
 /// `GET …/memory`
@@ -58,8 +58,8 @@ pub(crate) async fn report(read: Read, org: OrgId) -> Result<MemoryReport> {
 
 /// `POST …/memory`
 pub(crate) async fn set(write: Write<SetCapsRequest>, env: EnvironmentRef) -> Result<Command> {
-    // A host would not lower a running instance's cap to near what it uses. An instance that is replaced for a new cap is
-    // not checked, because a program that sizes itself may need less when it starts again.
+    // A host would not lower a running instance's cap to near what it uses. An instance that is replaced for a new cap
+    // is not checked, because a program that sizes itself may need less when it starts again.
     for (id, instance) in write.state.replicas_of(env.id).filter(|(_, instance)| instance.is_live()) {
         let Some(Some(cap)) = write.body.caps.get(&instance.process) else { continue };
         let Some(usage) = write.http.core.heartbeats().usage(instance.node, id) else { continue };

@@ -108,7 +108,8 @@ pub(crate) fn warnings(
     warnings
 }
 
-/// Says why each possible node cannot run a microVM; none if one can. A process with volumes can run only on their nodes.
+/// Says why each possible node cannot run a microVM; none if one can. A process with volumes can run only on their
+/// nodes.
 fn why_no_node(
     state: &State,
     observed: &Observed,

@@ -148,7 +148,8 @@ pub(crate) async fn blob(method: Method, call: RegistryRequest) -> Result<Respon
     let RegistryRequest { images, repository, .. } = &call;
     let digest = parsed::<Digest>(&call.path["digest"])?;
 
-    // A blob that is closed to the caller counts as unknown. A push then sends it, and so shows that it has the content.
+    // A blob that is closed to the caller counts as unknown. A push then sends it, and so shows that it has the
+    // content.
     if !call.closed_blobs([digest.clone()].into()).await.is_empty() {
         return Err(call.unknown(RegistryContent::Blob, digest.as_str()));
     }
@@ -423,8 +424,8 @@ impl RegistryRequest {
         self.caller.pullable_images(&self.http.core.state(), &self.repository)
     }
 
-    /// Whether the request comes from the build of a preview. Such a build may fill only half of the space, like a token
-    /// for previews.
+    /// Whether the request comes from the build of a preview. Such a build may fill only half of the space, like a
+    /// token for previews.
     fn is_for_preview(&self) -> bool {
         self.caller.delegation == Some(Delegation::Preview)
     }

@@ -140,7 +140,8 @@ pub(crate) async fn plain_values(
     values
 }
 
-/// Copies the values of the environment [`VALUES_OF_PREVIEWS`] to a preview. A value that the preview has got later stays.
+/// Copies the values of the environment [`VALUES_OF_PREVIEWS`] to a preview. A value that the preview has got later
+/// stays.
 pub(crate) async fn give_to_preview(http: &Http, caller: &Caller, env: &EnvironmentRef) -> Result<()> {
     let lock = http.core.keyring().map_err(Problem::from)?.lock().await;
     let state = http.core.state();
@@ -335,8 +336,8 @@ pub(crate) async fn set(write: Write<SecretsRequest>, org: OrgId) -> Result<Prep
     Ok(Prepared::from((Command::Secrets(command), lock)).with_warnings(warnings))
 }
 
-/// Adds secrets to an apply: the `given` values that differ from the stored ones, and random values for the secrets that
-/// the manifest generates and the environment lacks.
+/// Adds secrets to an apply: the `given` values that differ from the stored ones, and random values for the secrets
+/// that the manifest generates and the environment lacks.
 pub(crate) async fn with_generated(http: &Http, command: Command, given: Values) -> Result<Prepared> {
     let Command::Deploy(apply @ DeployCommand::Apply { org, env: env_name, manifest, .. }) = &command else {
         return Ok(command.into());
@@ -461,8 +462,8 @@ async fn compare(
     Ok(comparison)
 }
 
-/// Returns the changes that the values of an apply would make, and warnings about values that users have set. New secrets
-/// are added to the required ones of `manifest`, so that the apply can be decided without their values.
+/// Returns the changes that the values of an apply would make, and warnings about values that users have set. New
+/// secrets are added to the required ones of `manifest`, so that the apply can be decided without their values.
 pub(crate) async fn plan_given(
     http: &Http,
     org: OrgId,
@@ -512,7 +513,8 @@ pub(crate) async fn plan_given(
     Ok((changes, warnings))
 }
 
-/// Returns a change for each secret that an apply would generate, and a warning if some secrets would reach no instance.
+/// Returns a change for each secret that an apply would generate, and a warning if some secrets would reach no
+/// instance.
 pub(crate) fn plan(
     state: &State,
     env: Option<EnvId>,
@@ -703,8 +705,8 @@ async fn opened(http: &Http, env: EnvId, key: &Wrapped) -> Result<DataKey> {
 
 /// `POST …/secrets/rollback`
 pub(crate) async fn rollback(write: Write<SecretsRollbackRequest>, env: EnvironmentRef) -> Result<Prepared> {
-    // A rollback makes a new version. Without the lock, values that another request encrypts for that version at the same
-    // time would be refused.
+    // A rollback makes a new version. Without the lock, values that another request encrypts for that version at the
+    // same time would be refused.
     let lock = write.http.core.keyring().map_err(Problem::from)?.lock().await;
     let command = SecretsCommand::RollBack { env: env.id, to: write.body.version };
     Ok((Command::Secrets(command), lock).into())

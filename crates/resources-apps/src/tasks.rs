@@ -124,6 +124,7 @@ pub(crate) fn state_of(run: &Run) -> RunState {
     }
 }
 
+/// Describes a run for the API.
 fn row(read: &Read, id: InstanceId, run: &Run) -> RunRow {
     let state = &read.state;
     let NewRun { name, release, cause, attempt, command, .. } = &run.of;

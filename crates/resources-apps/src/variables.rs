@@ -65,7 +65,8 @@ pub(crate) fn choose(
         let recipients = match recipients(name, options, workloads, earlier) {
             Ok(Some(recipients)) => recipients,
             Ok(None) => continue,
-            // No process has to be chosen, because the Compose file in the repository may be the only user of the value.
+            // No process has to be chosen, because the Compose file in the repository may be the only user of the
+            // value.
             Err(_) if is_deployed_from_git => Recipients::Only(BTreeSet::new()),
             Err(error) => return Err(error),
         };

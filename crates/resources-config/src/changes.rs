@@ -109,7 +109,7 @@ fn no_change(id: &str) -> ApiError {
     missing(format_args!("change {id}"))
 }
 
-/// `GET …/changes/{change}`
+/// `GET …/changes/{change}`: describes a change, with one page of its differences.
 pub(crate) async fn show(
     extract::State(http): extract::State<Http>,
     caller: Caller,

@@ -113,8 +113,8 @@ pub(crate) fn must_reach_ancestors(state: &State, caller: &Caller, id: Namespace
     state.config.chain(id).try_for_each(|(id, _)| caller.must_reach(state, state.namespace_scope(id)))
 }
 
-/// Fails unless the caller has its permission on all namespaces that inherit from one. They get its settings, and whether
-/// a schema fits them reveals their values. The error does not name them.
+/// Fails unless the caller has its permission on all namespaces that inherit from one. They get its settings, and
+/// whether a schema fits them reveals their values. The error does not name them.
 pub(crate) fn must_reach_descendants(state: &State, caller: &Caller, id: NamespaceId) -> Result<()> {
     for child in state.config.children_of(id) {
         if !caller.reaches(state, state.namespace_scope(child)) {

@@ -29,7 +29,7 @@ pub(crate) async fn show(read: Read, namespace: NamespaceRef) -> Result<SchemaAn
     Ok(SchemaAnswer { of, schema: serde_json::from_str(schema.text()).unwrap_or_default() })
 }
 
-/// `POST …/schema`
+/// `POST …/schema`: sets the schema of a namespace, or removes it if the body has `null`.
 pub(crate) async fn set(
     write: Write<SchemaRequest>,
     VersionedNamespace(namespace_ref): VersionedNamespace,

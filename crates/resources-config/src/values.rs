@@ -65,7 +65,7 @@ const FORMS: [Representation<Form>; 5] = [
     Representation { form: Form::Document(Format::Env), name: "dotenv", media: &["text/plain"] },
 ];
 
-/// `GET …/values`
+/// `GET …/values`: returns the present or earlier values of a namespace, as rows or as one document.
 pub(crate) async fn list(
     extract::State(http): extract::State<Http>,
     caller: Caller,
@@ -238,7 +238,7 @@ const fn media(kind: ValueKind) -> &'static [&'static str] {
     }
 }
 
-/// `GET …/values/{key}`
+/// `GET …/values/{key}`: returns the present or an earlier value of a key, as a row or as its bytes.
 pub(crate) async fn show(
     extract::State(http): extract::State<Http>,
     caller: Caller,

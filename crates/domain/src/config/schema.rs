@@ -273,8 +273,8 @@ impl Compiled {
             return Err(SchemaError::new("#", "it is too complex once its references are resolved"));
         }
 
-        // The cost that all keys share is the total without the properties, which each apply to one key, and without the
-        // definitions, which are counted where they are referred to.
+        // The cost that all keys share is the total without the properties, which each apply to one key, and without
+        // the definitions, which are counted where they are referred to.
         let own = walk.costs_under("properties");
         let definitions = walk.costs_under("$defs");
         let mut separate = Cost::default();
@@ -522,8 +522,8 @@ fn compared(options: &[serde_json::Value]) -> usize {
     if options.iter().all(|option| option.is_string() || option.is_null()) { 1 } else { options.len() }
 }
 
-/// Counts the positions of a pattern with its repetitions expanded: `a[ab]{900}c` has 902. That is an upper bound on the
-/// attempts per character. Returns `None` for a pattern with the flag `x`, which has another syntax.
+/// Counts the positions of a pattern with its repetitions expanded: `a[ab]{900}c` has 902. That is an upper bound on
+/// the attempts per character. Returns `None` for a pattern with the flag `x`, which has another syntax.
 pub fn pattern_size(pattern: &str) -> Option<usize> {
     // A repetition multiplies only the last piece, so that is counted apart from the rest of its group.
     let mut last_piece = 0usize;

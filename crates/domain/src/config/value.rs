@@ -198,8 +198,8 @@ pub fn control_character(text: &str) -> Option<usize> {
     }
 }
 
-/// Checks a value, and converts it to the one form in which it is stored. Numbers and JSON lose their spaces, and objects
-/// are sorted by key. Other kinds stay as they are.
+/// Checks a value, and converts it to the one form in which it is stored. Numbers and JSON lose their spaces, and
+/// objects are sorted by key. Other kinds stay as they are.
 ///
 /// # Errors
 /// The bytes are not of that kind, or are too many.

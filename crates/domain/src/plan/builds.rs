@@ -228,7 +228,8 @@ fn harmless_cap(state: &State, env: EnvId, node: NodeId, wanted: ByteSize) -> Op
     None
 }
 
-/// Says why a running build has to stop: a deploy, a task or a more urgent build needs its memory. `None` if it may go on.
+/// Says why a running build has to stop: a deploy, a task or a more urgent build needs its memory. `None` if it may go
+/// on.
 pub(super) fn displacement(
     state: &State,
     observed: &Observed,

@@ -114,8 +114,8 @@ fn health(
 ) -> Health {
     let Window { since, now } = window;
 
-    // Gather the reports of the namespace and its descendants. If several actors report under one client id, the one with
-    // the best claim owns that id.
+    // Gather the reports of the namespace and its descendants. If several actors report under one client id, the one
+    // with the best claim owns that id.
     let mut reports = Vec::new();
     let mut claims = BTreeMap::new();
     let mut pending = vec![id];
@@ -196,7 +196,8 @@ fn next_step(state: &State, clients: &ClientReports, namespace: NamespaceId, now
     let release = rollout.release;
     let cause = rollout.changed;
 
-    // Only reports since the stage began or was resumed can pause the rollout, or old ones would pause it again at once.
+    // Only reports since the stage began or was resumed can pause the rollout, or old ones would pause it again at
+    // once.
     let recent_health = health(state, clients, namespace, rollout, Window { since: rollout.since, now });
     if recent_health.is_bad() {
         let why = recent_health.describe();

@@ -395,7 +395,8 @@ impl<'a> Inventory<'a> {
             return true;
         }
 
-        // An instance of a failed deploy that serves is kept until the next deploy, if it can stand in for the target's.
+        // An instance of a failed deploy that serves is kept until the next deploy, if it can stand in for the
+        // target's.
         let group = &self.groups[&instance.process];
         let stops_before_target = self.strategy == Strategy::Recreate || replica.index.is_some();
         let must_recreate = group.unique || group.has_volumes || (target.is_some() && stops_before_target);

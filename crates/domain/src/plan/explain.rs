@@ -136,6 +136,7 @@ fn refusal_lines(inventory: &Inventory<'_>) -> impl Iterator<Item = Difference> 
     })
 }
 
+/// Describes the latest deploy of an environment, unless it has succeeded.
 fn deploy_line(inventory: &Inventory<'_>) -> Option<Difference> {
     let id = inventory.env.latest?;
     let deploy = inventory.state.deploys.get(&id)?;
@@ -186,7 +187,7 @@ pub(super) fn secrets_wanted(state: &State, deploy: &Deploy) -> String {
     format!("{}: {command}", secrets_wait(state, deploy))
 }
 
-/// Instances that have other secrets than the newest: a rollout of them is under way, or has stopped.
+/// Describes the instances that do not have the newest secrets, and whether a deploy is bringing them those.
 fn secrets_line(inventory: &Inventory<'_>) -> Option<Difference> {
     let bundle = inventory.state.secrets.bundles.get(&inventory.env_id)?;
     let newest = bundle.newest();
@@ -223,7 +224,7 @@ fn secrets_line(inventory: &Inventory<'_>) -> Option<Difference> {
     Some(Difference { severity: inventory.severity_of_deploy(), since: bundle.current()?.event, ..line })
 }
 
-/// What to do about a deploy that failed, or whose instances crash; none for a healthy one.
+/// Tells a user what to do about a deploy that failed, or whose instances crash; none for a healthy one.
 pub fn rollback_hint(state: &State, id: DeployId) -> Option<String> {
     let deploy = state.deploys.get(&id)?;
     let env = state.envs.get(&deploy.env)?;
@@ -524,7 +525,8 @@ fn node_line(inventory: &Inventory<'_>, id: NodeId) -> Option<Difference> {
             (NodeState::Disabled, _) => (Deploying, Severity::Problem, HostFault::Disabled),
             (_, Contact::Expected) => (Unknown, Severity::Problem, HostFault::Silent),
             (_, Contact::Silent) => (Degraded, Severity::Problem, HostFault::Silent),
-            // Instances with volumes never leave, so such a drain is only a note. The other instances have their own lines.
+            // Instances with volumes never leave, so such a drain is only a note. The other instances have their own
+            // lines.
             (NodeState::Draining, _) if has_volumes => (Healthy, Severity::Info, HostFault::Draining),
             (NodeState::Draining, _) => (Deploying, Severity::Problem, HostFault::Draining),
             _ => {

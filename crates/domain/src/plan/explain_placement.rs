@@ -32,7 +32,8 @@ pub struct Candidate {
 
 /// Explains for each process of an environment how the nodes rank as places for it.
 ///
-/// The nodes that run it come first, then those that could, then the others. At most [`limits::EXPLAINED_NODES`] are listed.
+/// The nodes that run it come first, then those that could, then the others. At most [`limits::EXPLAINED_NODES`] are
+/// listed.
 pub fn candidates(state: &State, env: EnvId, observed: &Observed, now: Timestamp) -> Vec<Candidate> {
     let Some(inventory) = Inventory::new(state, env, observed, now) else { return Vec::new() };
     let Some(release) = inventory.release else { return Vec::new() };

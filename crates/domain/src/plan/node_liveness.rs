@@ -52,8 +52,8 @@ pub(super) fn is_offline(observed: &Observed, id: NodeId, node: &Node, now: Time
     node.health == NodeHealth::Offline && !has_live_lease(observed, id, now)
 }
 
-/// Returns a warning if most nodes are silent at once. This server may then be the one that is cut off, so no instance is
-/// replaced. Disabled nodes, and those that an operator has confirmed as lost, do not count.
+/// Returns a warning if most nodes are silent at once. This server may then be the one that is cut off, so no instance
+/// is replaced. Disabled nodes, and those that an operator has confirmed as lost, do not count.
 pub fn suspicion(state: &State, observed: &Observed, now: Timestamp) -> Option<String> {
     let counted = state.nodes.iter().filter(|(id, node)| {
         node.roles.contains(&NodeRole::Agent)

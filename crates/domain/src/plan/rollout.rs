@@ -305,8 +305,8 @@ impl Pass<'_, '_> {
         }
     }
 
-    /// Keeps a process at its count while the deploy waits for a task. Lost instances are replaced with ones of the release
-    /// that serves.
+    /// Keeps a process at its count while the deploy waits for a task. Lost instances are replaced with ones of the
+    /// release that serves.
     fn keep_serving(&mut self, name: &Name, group: &Group<'_>) {
         let inventory = self.inventory;
         let Inventory { state, observed, now, env_id: env, strategy, .. } = *inventory;
@@ -421,7 +421,8 @@ impl Pass<'_, '_> {
             return;
         }
 
-        // Steps beyond the limit of a pass would be dropped, so they must not reserve memory that other environments need.
+        // Steps beyond the limit of a pass would be dropped, so they must not reserve memory that other environments
+        // need.
         count = count.min(self.steps_left());
         let Some(ask) = ask(inventory, name, count) else { return };
 
@@ -473,8 +474,8 @@ impl Pass<'_, '_> {
         available.least = if is_proven { group.desired } else { group.max };
         let new_one_serves = is_proven && (group.desired == 0 || group.keep.iter().any(Replica::ready));
 
-        // Too many old instances leave no room to try a new one, so the excess is drained, first those that do not serve.
-        // Once a new instance is on trial the old ones stay, since it may fail.
+        // Too many old instances leave no room to try a new one, so the excess is drained, first those that do not
+        // serve. Once a new instance is on trial the old ones stay, since it may fail.
         let is_untried = group.keep.is_empty();
         let mut excess = if is_untried { group.live().saturating_sub(group.max) } else { 0 };
         for replica in group.old.iter().filter(|replica| !replica.ready()) {
@@ -526,7 +527,8 @@ impl Pass<'_, '_> {
     }
 }
 
-/// How useful an instance is when a process has too many. Fields are compared in order, and the lowest instance goes first.
+/// How useful an instance is when a process has too many. Fields are compared in order, and the lowest instance goes
+/// first.
 #[derive(PartialEq, Eq, PartialOrd, Ord)]
 struct Usefulness {
     is_ready: bool,

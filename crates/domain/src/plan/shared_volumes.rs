@@ -118,8 +118,8 @@ impl<'a> Inventory<'a> {
 
     /// Chooses the node of a new shared volume, and reserves room there.
     ///
-    /// If a process that uses the volume already has volumes, their node is taken. Otherwise the best node is taken that has
-    /// memory and room for all those processes.
+    /// If a process that uses the volume already has volumes, their node is taken. Otherwise the best node is taken
+    /// that has memory and room for all those processes.
     pub(super) fn choose_node(
         &self,
         volume: &manifest::Volume,
@@ -232,7 +232,8 @@ impl Pass<'_, '_> {
 
     /// Hands over a volume that has just become shared, once all instances that wait for it are prepared.
     ///
-    /// Returns whether it has added a step. The rest of the pass must then wait, because it would see an outdated state.
+    /// Returns whether it has added a step. The rest of the pass must then wait, because it would see an outdated
+    /// state.
     pub(super) fn hand_over_to_sharers(&mut self) -> bool {
         let Inventory { state, env, env_id, .. } = *self.inventory;
         let target = state.placed_for(env);

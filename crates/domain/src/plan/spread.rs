@@ -14,8 +14,8 @@ use std::{
 impl State {
     /// Finds the live instances of an environment that break a hard placement rule of its target.
     ///
-    /// An instance breaks a rule if its node lacks a required label, if it shares its host in spite of `one_per_host`, or
-    /// if it is not on the one host of an environment that may sleep. Instances with volumes are never listed.
+    /// An instance breaks a rule if its node lacks a required label, if it shares its host in spite of `one_per_host`,
+    /// or if it is not on the one host of an environment that may sleep. Instances with volumes are never listed.
     pub fn misplaced(&self, env: EnvId) -> BTreeSet<InstanceId> {
         let mut misplaced = BTreeSet::new();
         let Some(target) = self.envs.get(&env).and_then(|env| self.placed_for(env)) else { return misplaced };

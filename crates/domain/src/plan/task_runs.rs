@@ -361,7 +361,8 @@ fn choose_node(
     let workload = manifest.workload(&run.of.name).ok_or("it is not declared")?;
 
     if let Some(loan) = Loan::of(&run.of, manifest) {
-        // The run borrows the volumes of a process and gives them back, so it goes to the node that the process would get.
+        // The run borrows the volumes of a process and gives them back, so it goes to the node that the process would
+        // get.
         let inventory = Inventory::new(state, run.of.env, observed, now).ok_or("it is not declared")?;
         let mut placer = VolumePlacer::new(observed);
         let node = placer.take(&inventory, fleet, loan.lender, &[]).map_err(|error| error.to_string())?;

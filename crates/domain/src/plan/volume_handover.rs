@@ -191,8 +191,8 @@ impl Pass<'_, '_> {
                 format!("replica {replica} of {name} is wanted"),
             );
 
-            // The new replica may take over from an old instance without volumes. Only the next pass knows which ones are
-            // left for the other replicas.
+            // The new replica may take over from an old instance without volumes. Only the next pass knows which ones
+            // are left for the other replicas.
             if group.old.iter().any(|old| old.index.is_none() && !state.is_awaited(old.id)) {
                 return;
             }

@@ -56,8 +56,8 @@ impl VolumePlacer {
         Self { rooms: Rooms::of(observed), promised: BTreeMap::new() }
     }
 
-    /// Chooses the node of a replica with volumes, and reserves memory and room there. `chosen` has the index and the node
-    /// of each replica that this pass has placed already.
+    /// Chooses the node of a replica with volumes, and reserves memory and room there. `chosen` has the index and the
+    /// node of each replica that this pass has placed already.
     pub(super) fn take(
         &mut self,
         inventory: &Inventory<'_>,
@@ -215,8 +215,8 @@ fn check_agent(
 
 /// Checks that the nodes have room for the volumes of a manifest, by their latest reports.
 ///
-/// Volumes that are already declared with the same size are not checked again. A node without a report is assumed to have
-/// room.
+/// Volumes that are already declared with the same size are not checked again. A node without a report is assumed to
+/// have room.
 ///
 /// # Errors
 /// A size is below what is used, a node has no room, or the volumes of a replica are on different nodes.

@@ -106,7 +106,7 @@ pub(crate) async fn restart(write: Write<RestartRequest>, env: EnvironmentRef) -
     }))
 }
 
-/// `GET …/rollback`
+/// `GET …/rollback`: describes what a rollback would change.
 pub(crate) async fn rollback_plan(read: Read<RollbackQuery>, env: EnvironmentRef) -> Result<RollbackPlan> {
     let state = &read.state;
     let (id, target) = rollback_target(state, &env, read.query.target.as_deref())?;

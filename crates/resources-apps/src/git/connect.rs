@@ -23,7 +23,7 @@ fn invalid(detail: impl ToString) -> ApiError {
     refused(Code::InvalidRequest, detail.to_string())
 }
 
-/// `POST …/git`
+/// `POST …/git`: connects an environment to a repository, or changes its connection.
 pub(crate) async fn connect(write: Write<GitConnectRequest>, org: OrgId) -> Result<Prepared> {
     let Write { http, caller, state, path, body, .. } = write;
     let label = EnvLabel { app: parsed(&path["app"])?, env: parsed(&path["env"])? };

@@ -135,7 +135,7 @@ fn console_url(http: &Http) -> Option<String> {
     Some(EdgePorts::known(&state, &observed).url(&host))
 }
 
-/// `GET …/git`
+/// `GET …/git`: describes the connection of an environment, and its pushes.
 pub(crate) async fn show(read: Read, env: EnvironmentRef) -> Result<GitStatus> {
     let Read { http, state, .. } = &read;
     let connection = connection_of(state, &env)?;

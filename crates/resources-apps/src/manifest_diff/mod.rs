@@ -274,8 +274,8 @@ fn takes_over(new: &Route, old: &Route) -> bool {
     has_same_address && (new.path == old.path || new.path.matches(old.path.as_str()))
 }
 
-/// Warns about passwords and allowed ranges that are lost when the routes `after` replace those `before`. Either a route
-/// stays without them, or it is removed and a shorter path of its host leads to the same process.
+/// Warns about passwords and allowed ranges that are lost when the routes `after` replace those `before`. Either a
+/// route stays without them, or it is removed and a shorter path of its host leads to the same process.
 pub fn lost_protection_warnings(before: &[Route], after: &[Route]) -> Vec<String> {
     let mut warnings = Vec::new();
     for old in before {

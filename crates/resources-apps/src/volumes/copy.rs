@@ -102,7 +102,8 @@ pub(crate) async fn into(
     }
 }
 
-/// Passes a client's body to the agent until it ends, or the client's credential does. The agent notices missing frames.
+/// Passes a client's body to the agent until it ends, or the client's credential does. The agent notices missing
+/// frames.
 async fn pass_upload(http: &Http, caller: &Caller, body: &mut Draining, input: mpsc::Sender<Bytes>) {
     while let Some(piece) = body.next().await {
         if !caller.lives(http) || input.send(piece).await.is_err() {
@@ -125,6 +126,7 @@ pub(crate) async fn input(
 }
 
 impl Copy {
+    /// Checks the request for a copy, and finds the node whose agent makes it.
     fn new(
         http: &Http,
         caller: &Caller,

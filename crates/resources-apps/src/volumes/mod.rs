@@ -281,8 +281,8 @@ fn innermost_length(folders: &[manifest::Folder], file: &str) -> Option<usize> {
     folders.iter().filter(|folder| folder.below(file).is_some()).map(|folder| folder.path.len()).max()
 }
 
-/// Refuses a volume that a manifest cannot name. A name in a manifest stands for all replicas, and for the volume that has
-/// that name now.
+/// Refuses a volume that a manifest cannot name. A name in a manifest stands for all replicas, and for the volume that
+/// has that name now.
 fn check_holds_name(state: &State, id: Option<VolumeId>, replica: u32) -> Result<()> {
     let detail = if replica > 0 {
         "the volumes of all replicas are attached and detached together".to_owned()

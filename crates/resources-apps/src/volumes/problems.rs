@@ -131,6 +131,7 @@ impl Rows<'_> {
         if is_full { Some(VolumeProblem::new("it is nearly full", grow)) } else { None }
     }
 
+    /// Lists what is wrong with the backups of a volume, with their verification, and with its archive.
     fn backup_problems(&self, id: VolumeId, volume: &Volume) -> Vec<VolumeProblem> {
         let name = handle(id, volume);
         let report = &volume.report;

@@ -33,8 +33,8 @@ pub(crate) async fn restore(write: Write<VolumeRestoreRequest>, volume: VolumeNa
     let VolumeName { env, name, replica, id } = volume;
     let act = format!("volumes restore {}/{}", state.env_label(env.id), replica_name(&name, replica));
 
-    // Two sources need a role on the cluster. A node opens a named repository with the rights of its machine. For a deleted
-    // environment, it is no longer known who may pull the image that filled its volumes.
+    // Two sources need a role on the cluster. A node opens a named repository with the rights of its machine. For a
+    // deleted environment, it is no longer known who may pull the image that filled its volumes.
     let is_of_deleted_env =
         id.and_then(|id| state.volumes.get(id)).is_some_and(|volume| volume.env != env.id);
     if request.repository.is_some() || is_of_deleted_env {
@@ -59,6 +59,7 @@ pub(crate) async fn restore(write: Write<VolumeRestoreRequest>, volume: VolumeNa
     }))
 }
 
+/// Finds the source that a request names, and refuses options that contradict each other.
 fn source(request: &VolumeRestoreRequest, cluster: String) -> Result<Source> {
     if request.replay_wal && (request.backup.is_none() || request.repository.is_some()) {
         let detail = "replay_wal needs a backup that the cluster knows";

@@ -267,8 +267,8 @@ fn named<'a>(state: &'a State, label: &str) -> Option<&'a Volume> {
     })
 }
 
-/// The command that restores a volume from a foreign repository. Only a harmless label is used, because a node has chosen
-/// it and a user pastes the command into a shell.
+/// The command that restores a volume from a foreign repository. Only a harmless label is used, because a node has
+/// chosen it and a user pastes the command into a shell.
 pub fn restore_command(label: &str, (url, size): &(String, ByteSize)) -> String {
     let is_harmless =
         label.chars().all(|character| character.is_ascii_alphanumeric() || "-_./".contains(character));

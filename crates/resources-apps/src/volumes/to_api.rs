@@ -84,8 +84,8 @@ impl<'a> Rows<'a> {
         rows
     }
 
-    /// How full a volume is, while the lease of its node lasts. The age is checked, because a former leader still has old
-    /// leases.
+    /// How full a volume is, while the lease of its node lasts. The age is checked, because a former leader still has
+    /// old leases.
     pub fn usage(&self, id: VolumeId, volume: &Volume) -> Option<&Usage> {
         let agent = self.observed.nodes.get(&volume.node)?.agent.as_ref()?;
         if self.now > agent.last.plus(self.observed.lease()) {

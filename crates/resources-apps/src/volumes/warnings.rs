@@ -38,7 +38,8 @@ pub(crate) fn of_rollback(state: &State, observed: &Observed, id: ReleaseId) -> 
     warnings
 }
 
-/// Lists all warnings about volumes except those about renames. In `state` the volumes have the manifest's names already.
+/// Lists all warnings about volumes except those about renames. In `state` the volumes have the manifest's names
+/// already.
 fn after_renames(
     state: &State,
     observed: &Observed,

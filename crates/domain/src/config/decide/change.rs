@@ -136,8 +136,8 @@ impl ChangeContext<'_> {
         if moved.is_empty() { Ok(()) } else { Err(ConfigRefusal::BaseMoved(moved).into()) }
     }
 
-    /// Changes the title or the edits of a change, which makes it a draft again. With `rebase`, its earlier edits are based
-    /// on the current versions of their keys.
+    /// Changes the title or the edits of a change, which makes it a draft again. With `rebase`, its earlier edits are
+    /// based on the current versions of their keys.
     fn edit(
         &self,
         title: Option<&Arc<str>>,

@@ -139,8 +139,8 @@ fn promote(active: ActiveRollout<'_>, seen: u8, by: Author) -> Result<Decision, 
     Ok(one_event(advanced, format!("release {release} of {path} is in stage {}", stage + 1)))
 }
 
-/// Ends a rollout with a release that restores the previous values. Those satisfied the limits and schemas before, so they
-/// are not checked.
+/// Ends a rollout with a release that restores the previous values. Those satisfied the limits and schemas before, so
+/// they are not checked.
 fn abort(state: &State, active: ActiveRollout<'_>, why: &Arc<str>, by: Author, now: Timestamp) -> Decision {
     let ActiveRollout { namespace, record, rollout } = active;
     let release = record.release + 1;

@@ -95,8 +95,8 @@ fn listed(violations: &[SchemaViolation]) -> String {
     texts.join("; ")
 }
 
-/// Finds the values that would violate a schema in a namespace and in its descendants. If there are too many to check or
-/// to list, the last entry says so.
+/// Finds the values that would violate a schema in a namespace and in its descendants. If there are too many to check
+/// or to list, the last entry says so.
 fn find_violations(config: &Config, namespace: NamespaceId, schema: &Schema) -> Vec<SchemaViolation> {
     let mut violations = Vec::new();
     let mut values_checked = 0;

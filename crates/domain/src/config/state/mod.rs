@@ -320,7 +320,8 @@ impl Config {
                 self.usage.entry(*org).or_default().namespaces += 1;
             }
             ConfigEvent::NamespaceSet { namespace, parent, description, settings } => {
-                // The index of schemas depends on the parent, so the namespace is taken out of it and added again below.
+                // The index of schemas depends on the parent, so the namespace is taken out of it and added again
+                // below.
                 self.unindex_schemas(*namespace);
                 let Some(record) = self.change_namespace(*namespace, envelope) else { return };
                 record.description = description.clone();
