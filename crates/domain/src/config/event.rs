@@ -93,17 +93,27 @@ pub enum Setting {
 impl Settings {
     /// These settings without those to inherit again, and with those of `newer` in their place.
     pub(crate) fn with(&self, newer: &Self, inherit: &BTreeSet<Setting>) -> Self {
-        fn one<T: Clone>(newer: &Option<T>, own: &Option<T>, inherits: bool) -> Option<T> {
-            newer.as_ref().or(own.as_ref().filter(|_| !inherits)).cloned()
+        let mut own = self.clone();
+        for setting in inherit {
+            match setting {
+                Setting::Direct => own.direct = None,
+                Setting::Approvals => own.approvals = None,
+                Setting::FourEyes => own.four_eyes = None,
+                Setting::Reviewers => own.reviewers = None,
+                Setting::Entries => own.entries = None,
+                Setting::Bytes => own.bytes = None,
+                // A namespace keeps its writers apart from these settings.
+                Setting::Writers => {}
+            }
         }
-        let inherits = |setting| inherit.contains(&setting);
+
         Self {
-            direct: one(&newer.direct, &self.direct, inherits(Setting::Direct)),
-            approvals: one(&newer.approvals, &self.approvals, inherits(Setting::Approvals)),
-            four_eyes: one(&newer.four_eyes, &self.four_eyes, inherits(Setting::FourEyes)),
-            reviewers: one(&newer.reviewers, &self.reviewers, inherits(Setting::Reviewers)),
-            entries: one(&newer.entries, &self.entries, inherits(Setting::Entries)),
-            bytes: one(&newer.bytes, &self.bytes, inherits(Setting::Bytes)),
+            direct: newer.direct.or(own.direct),
+            approvals: newer.approvals.or(own.approvals),
+            four_eyes: newer.four_eyes.or(own.four_eyes),
+            reviewers: newer.reviewers.clone().or(own.reviewers),
+            entries: newer.entries.or(own.entries),
+            bytes: newer.bytes.or(own.bytes),
         }
     }
 }
@@ -348,22 +358,22 @@ impl ConfigEvent {
 
     /// The stable name that users and scripts see.
     pub fn kind(&self) -> &'static str {
-        self.describe().0
+        self.header().kind
     }
 
     /// The namespace it is about.
     pub fn namespace(&self) -> NamespaceId {
-        *self.describe().1
+        self.header().namespace
     }
 
     /// The change it is about, if it is about one.
     pub fn change(&self) -> Option<ChangeId> {
-        self.describe().2.copied()
+        self.header().change
     }
 
     /// The actor; none for automatic events, or if only the envelope records it.
     pub fn by(&self) -> Option<Author> {
-        self.describe().3.copied()
+        self.header().author
     }
 
     /// The aggregate it belongs to.
@@ -381,53 +391,84 @@ impl ConfigEvent {
         }
     }
 
-    /// The event's name, namespace, change and author.
-    fn describe(&self) -> (&'static str, &NamespaceId, Option<&ChangeId>, Option<&Author>) {
+    /// Returns the name of the event, and the namespace, change and author that it refers to.
+    fn header(&self) -> Header {
         match self {
-            Self::NamespaceCreated { namespace: at, .. } => ("namespace.created", at, None, None),
-            Self::NamespaceSet { namespace: at, .. } => ("namespace.set", at, None, None),
-            Self::SchemaSet { namespace: at, .. } => ("namespace.schema_set", at, None, None),
-            Self::NamespaceDeleted { namespace: at, .. } => ("namespace.deleted", at, None, None),
-            Self::Written { namespace: at, by, .. } => ("config.written", at, None, Some(by)),
-            Self::Drafted { namespace: at, change, by, .. } => ("change.drafted", at, Some(change), Some(by)),
-            Self::Edited { namespace: at, change, by, .. } => ("change.edited", at, Some(change), Some(by)),
-            Self::Submitted { namespace: at, change, by, .. } => {
-                ("change.submitted", at, Some(change), Some(by))
+            Self::NamespaceCreated { namespace, .. } => Header::new("namespace.created", namespace),
+            Self::NamespaceSet { namespace, .. } => Header::new("namespace.set", namespace),
+            Self::SchemaSet { namespace, .. } => Header::new("namespace.schema_set", namespace),
+            Self::StagesSet { namespace, .. } => Header::new("namespace.stages_set", namespace),
+            Self::WritersSet { namespace, .. } => Header::new("namespace.writers_set", namespace),
+            Self::NamespaceDeleted { namespace, .. } => Header::new("namespace.deleted", namespace),
+
+            Self::Written { namespace, by, .. } => Header::new("config.written", namespace).by(by),
+            Self::Revealed { namespace, by, .. } => Header::new("config.revealed", namespace).by(by),
+
+            Self::Drafted { namespace, change, by, .. } => {
+                Header::new("change.drafted", namespace).about(change).by(by)
             }
-            Self::Commented { namespace: at, change, by, .. } => {
-                ("change.commented", at, Some(change), Some(by))
+            Self::Edited { namespace, change, by, .. } => {
+                Header::new("change.edited", namespace).about(change).by(by)
             }
-            Self::Approved { namespace: at, change, by, .. } => {
-                ("change.approved", at, Some(change), Some(by))
+            Self::Submitted { namespace, change, by, .. } => {
+                Header::new("change.submitted", namespace).about(change).by(by)
             }
-            Self::Rejected { namespace: at, change, by, .. } => {
-                ("change.rejected", at, Some(change), Some(by))
+            Self::Commented { namespace, change, by, .. } => {
+                Header::new("change.commented", namespace).about(change).by(by)
             }
-            Self::Reopened { namespace: at, change, .. } => ("change.reopened", at, Some(change), None),
-            Self::Withdrawn { namespace: at, change, by, .. } => {
-                ("change.withdrawn", at, Some(change), Some(by))
+            Self::Approved { namespace, change, by, .. } => {
+                Header::new("change.approved", namespace).about(change).by(by)
             }
-            Self::Scheduled { namespace: at, change, by, .. } => {
-                ("change.scheduled", at, Some(change), Some(by))
+            Self::Rejected { namespace, change, by, .. } => {
+                Header::new("change.rejected", namespace).about(change).by(by)
             }
-            Self::Suspended { namespace: at, change, .. } => ("change.suspended", at, Some(change), None),
-            Self::Published { namespace: at, change, by, break_glass: None, .. } => {
-                ("change.published", at, Some(change), Some(by))
+            Self::Reopened { namespace, change, .. } => {
+                Header::new("change.reopened", namespace).about(change)
             }
-            Self::Published { namespace: at, change, by, .. } => {
-                ("change.break_glass", at, Some(change), Some(by))
+            Self::Withdrawn { namespace, change, by, .. } => {
+                Header::new("change.withdrawn", namespace).about(change).by(by)
             }
-            Self::StagesSet { namespace: at, .. } => ("namespace.stages_set", at, None, None),
-            Self::RolloutStarted { namespace: at, by, .. } => ("rollout.started", at, None, Some(by)),
-            Self::RolloutAdvanced { namespace: at, by, .. } => ("rollout.advanced", at, None, Some(by)),
-            Self::RolloutPaused { namespace: at, by, why: Some(_), .. } => {
-                ("rollout.paused", at, None, Some(by))
+            Self::Scheduled { namespace, change, by, .. } => {
+                Header::new("change.scheduled", namespace).about(change).by(by)
             }
-            Self::RolloutPaused { namespace: at, by, .. } => ("rollout.resumed", at, None, Some(by)),
-            Self::RolloutFinished { namespace: at, by, .. } => ("rollout.finished", at, None, Some(by)),
-            Self::RolloutAborted { namespace: at, by, .. } => ("rollout.aborted", at, None, Some(by)),
-            Self::Revealed { namespace: at, by, .. } => ("config.revealed", at, None, Some(by)),
-            Self::WritersSet { namespace: at, .. } => ("namespace.writers_set", at, None, None),
+            Self::Suspended { namespace, change, .. } => {
+                Header::new("change.suspended", namespace).about(change)
+            }
+            Self::Published { namespace, change, by, break_glass, .. } => {
+                let kind = if break_glass.is_some() { "change.break_glass" } else { "change.published" };
+                Header::new(kind, namespace).about(change).by(by)
+            }
+
+            Self::RolloutStarted { namespace, by, .. } => Header::new("rollout.started", namespace).by(by),
+            Self::RolloutAdvanced { namespace, by, .. } => Header::new("rollout.advanced", namespace).by(by),
+            Self::RolloutPaused { namespace, by, why, .. } => {
+                let kind = if why.is_some() { "rollout.paused" } else { "rollout.resumed" };
+                Header::new(kind, namespace).by(by)
+            }
+            Self::RolloutFinished { namespace, by, .. } => Header::new("rollout.finished", namespace).by(by),
+            Self::RolloutAborted { namespace, by, .. } => Header::new("rollout.aborted", namespace).by(by),
         }
+    }
+}
+
+/// The name of an event, its namespace, and its change and author if it has them.
+struct Header {
+    kind: &'static str,
+    namespace: NamespaceId,
+    change: Option<ChangeId>,
+    author: Option<Author>,
+}
+
+impl Header {
+    const fn new(kind: &'static str, namespace: &NamespaceId) -> Self {
+        Self { kind, namespace: *namespace, change: None, author: None }
+    }
+
+    const fn about(self, change: &ChangeId) -> Self {
+        Self { change: Some(*change), ..self }
+    }
+
+    const fn by(self, author: &Author) -> Self {
+        Self { author: Some(*author), ..self }
     }
 }

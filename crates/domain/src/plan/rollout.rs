@@ -16,7 +16,7 @@ use super::{
     edge_acks::{Edges, edge_nodes},
     environment_inventory::{Available, Group, Inventory, Mode, Replica},
     node_drains::Moves,
-    spread::{crowding, turn},
+    spread::{Crowding, crowding, turn},
     volume_placement::VolumePlacer,
     waits::{cutover_waits, waiting},
 };
@@ -29,9 +29,9 @@ use crate::{
     state::{Deploy, DeployState, RouteState, State},
 };
 use holdfast_types::{
-    DeployId, DurationMs, EnvId, EventId, Name, Timestamp, manifest::Strategy, plan::Reason,
+    DeployId, DurationMs, EnvId, EventId, InstanceId, Name, Timestamp, manifest::Strategy, plan::Reason,
 };
-use std::sync::Arc;
+use std::{cmp::Reverse, sync::Arc};
 
 /// What is missing in one environment. Bounded by [`PLAN_STEPS`].
 pub fn rollout(state: &State, env: EnvId, observed: &Observed, now: Timestamp) -> Vec<Step> {
@@ -60,6 +60,7 @@ impl Round {
     pub fn rollout(&mut self, state: &State, env: EnvId, observed: &Observed, now: Timestamp) -> Vec<Step> {
         let Some(inventory) = self.inventory(state, env, observed, now) else { return Vec::new() };
         let mut pass = Pass { inventory: &inventory, steps: Vec::new(), round: self };
+
         pass.release_drained();
         pass.activate_routes();
         pass.withdraw_failed();
@@ -68,6 +69,7 @@ impl Round {
         if pass.end_failed_deploy() {
             return pass.bounded();
         }
+
         pass.start_rolling();
         pass.migrate();
         pass.grow_volume();
@@ -75,6 +77,7 @@ impl Round {
         if pass.hand_over_to_sharers() {
             return pass.bounded();
         }
+
         for (name, group) in &inventory.groups {
             pass.reconcile(name, group);
         }
@@ -118,6 +121,10 @@ impl Pass<'_, '_> {
         self.steps
     }
 
+    fn steps_left(&self) -> u32 {
+        PLAN_STEPS.saturating_sub(self.steps.len()) as u32
+    }
+
     pub(super) fn push(&mut self, command: Command, cause: EventId, why: impl Into<String>) {
         self.steps.push(Step { command, cause, why: why.into() });
     }
@@ -130,45 +137,57 @@ impl Pass<'_, '_> {
         );
     }
 
+    /// Releases the draining instances that are no longer in use, and those whose time to drain is up.
     fn release_drained(&mut self) {
         let inventory = self.inventory;
         for replica in inventory.groups.values().flat_map(|group| &group.draining) {
             let id = replica.id;
             let instance = replica.instance;
+
             // An instance that was never ready was in no edge's plan.
-            let unrouted = !instance.was_ready || inventory.edges.acknowledged(instance.routed);
-            let unused = unrouted && inventory.callers_behind(instance).is_empty();
-            let gone = unused && !inventory.is_connected(id);
-            let wait = match unused {
-                true if inventory.state.is_awaited(id) => DurationMs::from_ms(0),
-                true => inventory.open_wait(replica),
-                false => DRAIN_WAIT.max(inventory.request_wait(replica)),
-            };
-            // If all edges seem dead at once, they may still route to it from a stored plan.
-            let may_force = unrouted || !inventory.edges.is_suspicious();
-            let forced =
-                !gone && may_force && inventory.now >= drain_end(inventory.observed, instance.since, wait);
-            if gone || forced {
-                let why = match (forced, unused) {
-                    (false, _) => "no edge routes to it any more".to_owned(),
-                    (true, true) => format!("connections to it were still open after {wait}"),
-                    (true, false) if unrouted => format!("its callers did not release it within {wait}"),
-                    (true, false) => format!("edges did not release it within {wait}"),
-                };
-                self.push(
-                    Command::Instance(InstanceCommand::Release { instance: id, forced }),
-                    instance.changed,
-                    why,
-                );
+            let edges_may_route = instance.was_ready && !inventory.edges.acknowledged(instance.routed);
+            let may_get_traffic = edges_may_route || !inventory.callers_behind(instance).is_empty();
+            let is_in_use = may_get_traffic || inventory.is_connected(id);
+            if !is_in_use {
+                let release = InstanceCommand::Release { instance: id, forced: false };
+                self.push(Command::Instance(release), instance.changed, "no edge routes to it any more");
+                continue;
             }
+
+            // If most edges seem dead at once, they may still route to it from a stored plan, so it is not forced out.
+            if edges_may_route && inventory.edges.is_suspicious() {
+                continue;
+            }
+
+            // Open connections get no time if another instance waits for this one's volumes.
+            let wait = if may_get_traffic {
+                DRAIN_WAIT.max(inventory.request_wait(replica))
+            } else if inventory.state.is_awaited(id) {
+                DurationMs::from_ms(0)
+            } else {
+                inventory.open_wait(replica)
+            };
+            if inventory.now < drain_end(inventory.observed, instance.since, wait) {
+                continue;
+            }
+
+            let why = if edges_may_route {
+                format!("edges did not release it within {wait}")
+            } else if may_get_traffic {
+                format!("its callers did not release it within {wait}")
+            } else {
+                format!("connections to it were still open after {wait}")
+            };
+            let release = InstanceCommand::Release { instance: id, forced: true };
+            self.push(Command::Instance(release), instance.changed, why);
         }
     }
 
     fn activate_routes(&mut self) {
         let inventory = self.inventory;
         for (id, route) in inventory.state.routes_of(inventory.env_id) {
-            let waits = matches!(route.state, RouteState::Validated | RouteState::Updating);
-            if waits && inventory.edges.acknowledged(route.routed) {
+            let is_pending = matches!(route.state, RouteState::Validated | RouteState::Updating);
+            if is_pending && inventory.edges.acknowledged(route.routed) {
                 self.push(
                     Command::Deploy(DeployCommand::ActivateRoute { route: id }),
                     inventory.env.changed,
@@ -190,13 +209,13 @@ impl Pass<'_, '_> {
 
     /// Fails a deploy whose secrets were not set in time.
     fn end_waiting(&mut self) {
-        if let Some((deploy, found)) = self.inventory.waiting
-            && self.inventory.now >= found.deadline
+        if let Some((id, deploy)) = self.inventory.waiting
+            && self.inventory.now >= deploy.deadline
         {
-            let waiting = super::explain::secrets_wanted(self.inventory.state, found);
+            let waiting = super::explain::secrets_wanted(self.inventory.state, deploy);
             let failure = DeployFailure::Deadline { waiting };
             self.push(
-                Command::Deploy(DeployCommand::Fail { deploy, failure }),
+                Command::Deploy(DeployCommand::Fail { deploy: id, failure }),
                 self.inventory.env.changed,
                 "it timed out",
             );
@@ -211,6 +230,7 @@ impl Pass<'_, '_> {
             return false;
         }
         let Some(failure) = failure_of(self.inventory, deploy) else { return false };
+
         let why = match &failure {
             DeployFailure::Attempts { reason, .. } => {
                 format!("{} of {} attempts failed, the last with {reason}", deploy.failures, deploy.attempts)
@@ -229,17 +249,18 @@ impl Pass<'_, '_> {
     }
 
     fn start_rolling(&mut self) {
-        if let Mode::Rolling(deploy, found) = self.inventory.mode
-            && found.state == DeployState::Started
+        if let Mode::Rolling(id, deploy) = self.inventory.mode
+            && deploy.state == DeployState::Started
         {
             self.push(
-                Command::Deploy(DeployCommand::StartRolling { deploy }),
+                Command::Deploy(DeployCommand::StartRolling { deploy: id }),
                 self.inventory.env.changed,
                 "its first instances are placed",
             );
         }
     }
 
+    /// Adds the steps that bring one process to its desired instances.
     fn reconcile(&mut self, name: &Name, group: &Group<'_>) {
         let is_stopped = self.inventory.env.stopped.contains(name);
         for replica in &group.evicted {
@@ -255,6 +276,7 @@ impl Pass<'_, '_> {
         for replica in &group.useless {
             self.drain(replica, "its deploy did not succeed and it does not serve");
         }
+
         let target = match self.inventory.mode {
             Mode::Idle => return self.lose_left_over(group),
             Mode::Rolling(id, _) | Mode::Steady(id) => id,
@@ -265,11 +287,13 @@ impl Pass<'_, '_> {
         if group.has_volumes {
             return self.reconcile_volumes(name, group, target);
         }
-        // A process that the new release no longer has serves until the new release does.
-        let is_rolling = matches!(self.inventory.mode, Mode::Rolling(..)) && !self.inventory.is_cut_over();
-        if !group.declared && is_rolling && self.inventory.strategy == Strategy::Rolling {
+
+        // A process that the new release has dropped keeps serving until the cutover.
+        let is_before_cutover = self.inventory.is_rolling() && !self.inventory.is_cut_over();
+        if !group.declared && is_before_cutover && self.inventory.strategy == Strategy::Rolling {
             return;
         }
+
         let mut available = group.available();
         self.drain_surplus(name, group, target, &mut available);
         self.allocate(name, group, target);
@@ -281,36 +305,46 @@ impl Pass<'_, '_> {
         }
     }
 
-    /// Replaces what a process loses while it waits for a task, with instances of the release that serves.
+    /// Keeps a process at its count while the deploy waits for a task. Lost instances are replaced with ones of the
+    /// release that serves.
     fn keep_serving(&mut self, name: &Name, group: &Group<'_>) {
         let inventory = self.inventory;
         let Inventory { state, observed, now, env_id: env, strategy, .. } = *inventory;
-        let serving = state.serving_meanwhile(env, name).filter(|_| !group.has_volumes);
-        let Some((deploy, release)) = serving else { return };
+        if group.has_volumes {
+            return;
+        }
+        let Some((deploy, release)) = state.serving_meanwhile(env, name) else { return };
         let manifest = &release.manifest;
         let wanted = state.replicas(Some(inventory.env.as_ref()), manifest)[name];
+
         let mut available = group.available();
         available.least = wanted.max(group.desired);
         self.lose_stranded(group, &mut available);
-        let overlaps = state.replicas_of(env).any(|(_, it)| {
-            let may_run = it.holds_memory() && state.is_reachable(it.node);
-            let serves = it.is_live() && state.is_as_of(it, deploy);
-            may_run && !serves && inventory.groups[&it.process].awaits_task
+
+        // With `recreate`, the release that serves must not start beside an instance of another one.
+        let would_overlap = state.replicas_of(env).any(|(_, instance)| {
+            let may_run = instance.holds_memory() && state.is_reachable(instance.node);
+            let is_serving = instance.is_live() && state.is_as_of(instance, deploy);
+            may_run && !is_serving && inventory.groups[&instance.process].awaits_task
         });
-        let missing = wanted.saturating_sub(group.live() + inventory.unmoved(group));
-        let count = missing.min(PLAN_STEPS.saturating_sub(self.steps.len()) as u32);
-        if count == 0
-            || (strategy == Strategy::Recreate && overlaps)
-            || inventory.held_until().is_some()
-            || state.blocking_instance(env, release, name).is_some()
-        {
+        let is_blocked = (strategy == Strategy::Recreate && would_overlap)
+            || state.blocking_instance(env, release, name).is_some();
+        if is_blocked || inventory.held_until().is_some() {
             return;
         }
+
+        let missing = wanted.saturating_sub(group.live() + inventory.unmoved(group));
+        let count = missing.min(self.steps_left());
+        if count == 0 {
+            return;
+        }
+
         let kept = group.keep.iter().chain(&group.old).map(|replica| replica.instance.node).collect();
         let source = MemorySource::of_replica(manifest, name);
         let ask = Ask { kept, source, ..Ask::new(state, env, name, &manifest.processes[name], count) };
         let fleet = self.round.fleet.get_or_insert_with(|| Fleet::new(state, observed, now));
         let Assignment { nodes, .. } = fleet.place_without_volumes(state, manifest, &ask);
+
         for node in nodes {
             let allocate = InstanceCommand::Allocate { env, process: name.clone(), deploy, node };
             let why = format!("{wanted} of {name} serve until the tasks of the deploy have succeeded");
@@ -349,20 +383,19 @@ impl Pass<'_, '_> {
         if surplus == 0 {
             return;
         }
+
         let crowding = crowding(self.inventory, name, group);
         let mut order: Vec<&Replica<'_>> = group.keep.iter().collect();
-        order.sort_by_key(|replica| {
-            let is_stable = replica.is_stable(self.inventory.now);
-            (
-                replica.ready(),
-                replica.available,
-                is_stable,
-                self.inventory.state.is_as_of(replica.instance, target),
-                std::cmp::Reverse(crowding[&replica.id]),
-                replica.instance.deploy == target,
-                std::cmp::Reverse(replica.id),
-            )
+        order.sort_by_key(|replica| Usefulness {
+            is_ready: replica.ready(),
+            is_available: replica.available,
+            is_stable: replica.is_stable(self.inventory.now),
+            matches_target: self.inventory.state.is_as_of(replica.instance, target),
+            crowding: Reverse(crowding[&replica.id]),
+            is_of_target_deploy: replica.instance.deploy == target,
+            id: Reverse(replica.id),
         });
+
         for replica in order.into_iter().take(surplus as usize) {
             // A ready instance may serve through an edge that has not reported yet, so it is drained only if enough
             // others are known to be available.
@@ -373,9 +406,12 @@ impl Pass<'_, '_> {
         }
     }
 
+    /// Places new instances of the target for a process without volumes of its own.
     fn allocate(&mut self, name: &Name, group: &Group<'_>, target: DeployId) {
         let inventory = self.inventory;
-        // What is missing is placed at once. One more than that begins a move.
+
+        // Missing instances are placed at once. An instance beyond those replaces an old one, which is a move, and a
+        // draining node allows only a few moves at a time.
         let mut count = inventory.room(group);
         let missing = group.desired.saturating_sub(group.live());
         if count > missing && self.round.moves.at_limit(inventory, group).is_some() {
@@ -384,17 +420,19 @@ impl Pass<'_, '_> {
         if count == 0 || inventory.held_until().is_some() {
             return;
         }
-        // Steps beyond the bound are dropped, and must not take memory from other environments.
-        count = count.min(PLAN_STEPS.saturating_sub(self.steps.len()) as u32);
+
+        // Steps beyond the limit of a pass would be dropped, so they must not reserve memory that other environments
+        // need.
+        count = count.min(self.steps_left());
         let Some(ask) = ask(inventory, name, count) else { return };
-        let fleet = self
-            .round
-            .fleet
-            .get_or_insert_with(|| Fleet::new(inventory.state, inventory.observed, inventory.now));
+
+        let Inventory { state, observed, now, .. } = *inventory;
+        let fleet = self.round.fleet.get_or_insert_with(|| Fleet::new(state, observed, now));
         let Assignment { nodes, .. } = inventory.place(fleet, &ask);
         if nodes.len() > missing as usize {
             self.round.moves.begin(inventory, group);
         }
+
         for node in nodes {
             let command = Command::Instance(InstanceCommand::Allocate {
                 env: inventory.env_id,
@@ -409,41 +447,52 @@ impl Pass<'_, '_> {
 
     /// Drains all old instances before a new one is placed, unless it could not be placed even then.
     fn clear_old(&mut self, group: &Group<'_>) {
-        let waits = group.held_back.is_some() && self.inventory.strategy != Strategy::Recreate;
-        if waits || self.round.moves.at_limit(self.inventory, group).is_some() {
+        let is_held_back = group.held_back.is_some() && self.inventory.strategy != Strategy::Recreate;
+        if is_held_back || self.round.moves.at_limit(self.inventory, group).is_some() {
             return;
         }
-        let is_blocked = || group.unique && self.inventory.has_unconfirmed(group);
-        if !group.old.is_empty() && !is_blocked() && self.inventory.unplaced_without_old().is_none() {
-            self.round.moves.begin(self.inventory, group);
-            let why = if group.unique { "unique" } else { "recreate" };
-            for replica in &group.old {
-                self.drain(replica, format!("old ones stop before new ones start ({why})"));
-            }
+        if group.old.is_empty() {
+            return;
+        }
+
+        let is_blocked = group.unique && self.inventory.has_unconfirmed(group);
+        if is_blocked || self.inventory.unplaced_without_old().is_some() {
+            return;
+        }
+
+        self.round.moves.begin(self.inventory, group);
+        let why = if group.unique { "unique" } else { "recreate" };
+        for replica in &group.old {
+            self.drain(replica, format!("old ones stop before new ones start ({why})"));
         }
     }
 
     /// Drains old instances as new ones replace them.
     fn drain_old(&mut self, group: &Group<'_>, available: &mut Available) {
+        // Until a new instance is stable, as many instances must stay available as there were before the deploy.
         let is_proven = group.is_proven(self.inventory.now);
         available.least = if is_proven { group.desired } else { group.max };
-        let answered = is_proven && (group.desired == 0 || group.keep.iter().any(Replica::ready));
-        // If old instances leave no room to try a new one, some are drained: first those that do not serve, then those
-        // of a failed deploy. They stay while a new one is on trial, since it may fail.
+        let new_one_serves = is_proven && (group.desired == 0 || group.keep.iter().any(Replica::ready));
+
+        // Too many old instances leave no room to try a new one, so the excess is drained, first those that do not
+        // serve. Once a new instance is on trial the old ones stay, since it may fail.
         let is_untried = group.keep.is_empty();
         let mut excess = if is_untried { group.live().saturating_sub(group.max) } else { 0 };
         for replica in group.old.iter().filter(|replica| !replica.ready()) {
-            if answered {
+            if new_one_serves {
                 self.drain(replica, "it does not serve and a new one does");
             } else if excess > 0 {
                 excess -= 1;
                 self.drain(replica, "it does not serve and leaves no room to try a new one");
             }
         }
-        let serving = self.inventory.env.serving;
+
+        // Of the ready instances, those of a failed deploy go before those of the deploy that serves.
         let mut ready: Vec<&Replica<'_>> = group.old.iter().filter(|replica| replica.ready()).collect();
-        let is_serving = |replica: &Replica<'_>| serving == Some(replica.instance.deploy);
-        ready.sort_by_cached_key(|replica| (is_serving(replica), turn(self.inventory, group, replica)));
+        ready.sort_by_cached_key(|replica| {
+            let is_serving = self.inventory.env.serving == Some(replica.instance.deploy);
+            (is_serving, turn(self.inventory, group, replica))
+        });
         for replica in ready {
             if !is_proven && excess == 0 {
                 break;
@@ -456,9 +505,9 @@ impl Pass<'_, '_> {
     }
 
     fn finish(&mut self) {
-        let Mode::Rolling(deploy, found) = self.inventory.mode else { return };
+        let Mode::Rolling(deploy, record) = self.inventory.mode else { return };
         let inventory = self.inventory;
-        match found.state {
+        match record.state {
             DeployState::Rolling if inventory.is_rolled() => {
                 self.push(
                     Command::Deploy(DeployCommand::CutOver { deploy }),
@@ -478,27 +527,42 @@ impl Pass<'_, '_> {
     }
 }
 
-/// The first instance of `count` to be placed of a process of the target.
+/// How useful an instance is when a process has too many. Fields are compared in order, and the lowest instance goes
+/// first.
+#[derive(PartialEq, Eq, PartialOrd, Ord)]
+struct Usefulness {
+    is_ready: bool,
+    is_available: bool,
+    is_stable: bool,
+    matches_target: bool,
+    crowding: Reverse<Crowding>,
+    is_of_target_deploy: bool,
+    id: Reverse<InstanceId>,
+}
+
+/// Makes the request to place `count` instances of a process of the target.
 pub(super) fn ask(inventory: &Inventory<'_>, name: &Name, count: u32) -> Option<Ask> {
     let kept = inventory.groups.get(name)?.keep.iter().map(|replica| replica.instance.node).collect();
     let source = MemorySource::of_replica(&inventory.release?.manifest, name);
-    Some(Ask {
-        kept,
-        source,
-        ..Ask::new(inventory.state, inventory.env_id, name, inventory.process(name)?, count)
-    })
+    let process = inventory.process(name)?;
+    Some(Ask { kept, source, ..Ask::new(inventory.state, inventory.env_id, name, process, count) })
 }
 
 fn failure_of(inventory: &Inventory<'_>, deploy: &Deploy) -> Option<DeployFailure> {
     if deploy.failures >= deploy.attempts {
-        let last = deploy.last_failure.clone().map(|last| (last.reason, last.detail));
-        let (reason, detail) = last.unwrap_or((Reason::RuntimeFailed, String::new()));
+        let (reason, detail) = match &deploy.last_failure {
+            Some(failure) => (failure.reason, failure.detail.clone()),
+            None => (Reason::RuntimeFailed, String::new()),
+        };
         return Some(DeployFailure::Attempts { reason, detail });
     }
-    inventory.migration_failure().or_else(|| {
-        (inventory.now >= deploy.deadline && !inventory.is_rolled() && !inventory.is_deadline_paused())
-            .then(|| DeployFailure::Deadline { waiting: waiting(inventory) })
-    })
+    if let Some(failure) = inventory.migration_failure() {
+        return Some(failure);
+    }
+    if inventory.now >= deploy.deadline && !inventory.is_rolled() && !inventory.is_deadline_paused() {
+        return Some(DeployFailure::Deadline { waiting: waiting(inventory) });
+    }
+    None
 }
 
 /// When a draining instance is stopped even if edges still use it.
@@ -506,48 +570,63 @@ fn drain_end(observed: &Observed, since: Timestamp, wait: DurationMs) -> Timesta
     since.max(observed.since).plus(wait)
 }
 
+/// Finds the next time at which the plan of an environment can change without any event.
 fn wake(inventory: &Inventory<'_>) -> Option<Timestamp> {
     let Inventory { state, observed, now, .. } = *inventory;
-    let mut times: Vec<Timestamp> = inventory.waiting.iter().map(|(_, deploy)| deploy.deadline).collect();
+    let mut times = Vec::new();
+
+    if let Some((_, deploy)) = inventory.waiting {
+        times.push(deploy.deadline);
+    }
     if let Mode::Rolling(_, deploy) = inventory.mode
         && deploy.state != DeployState::Cutover
     {
         times.push(deploy.deadline);
         times.extend(inventory.dependency_wakes());
-        let kept = inventory.groups.values().flat_map(|group| &group.keep);
-        times.extend(kept.filter_map(|replica| replica.stable));
+        let staying = inventory.groups.values().flat_map(|group| &group.keep);
+        times.extend(staying.filter_map(|replica| replica.stable));
     }
+
     if inventory.groups.values().any(|group| inventory.room(group) > 0) {
         times.extend(inventory.held_until());
     }
-    let sleeps = inventory.release.is_some_and(|release| release.manifest.sleeps());
-    let lacks_node = |group: &Group<'_>| {
-        (sleeps || group.has_volumes || group.shares_volumes) && inventory.room(group) > 0
-    };
-    if !inventory.misplaced.is_empty()
-        || inventory
-            .groups
-            .values()
-            .flat_map(|group| &group.old)
-            .any(|it| state.has_outdated_cap(it.instance))
-        || inventory.groups.values().any(lacks_node)
-        || !inventory.undersized().is_empty()
-        || inventory.missing_shared_volume().is_some()
-    {
-        // Room that another environment frees or a lease tells, or an edge's acknowledgement, is no event of this one.
+
+    // Placement is polled, because this environment gets no event when a node gains room.
+    if needs_placement_retry(inventory) {
         times.push(now.plus(PLACEMENT_RETRY));
     }
-    let draining = inventory.groups.values().flat_map(|group| &group.draining);
-    times.extend(draining.flat_map(|replica| {
-        let waits = [inventory.open_wait(replica), inventory.request_wait(replica), DRAIN_WAIT];
-        waits.map(|wait| drain_end(observed, replica.instance.since, wait))
-    }));
+
+    for replica in inventory.groups.values().flat_map(|group| &group.draining) {
+        for wait in [inventory.open_wait(replica), inventory.request_wait(replica), DRAIN_WAIT] {
+            times.push(drain_end(observed, replica.instance.since, wait));
+        }
+    }
     if inventory.groups.values().any(|group| !group.draining.is_empty()) {
         times.extend(inventory.callers().iter().map(|caller| caller.expiry));
     }
+
+    // While the environment waits for anything, the end of an edge's lease may end that wait.
     if !times.is_empty() {
-        let silent = edge_nodes(state, observed).map(|(_, _, expiry)| expiry);
-        times.extend(silent);
+        times.extend(edge_nodes(state, observed).map(|(_, _, expiry)| expiry));
     }
-    times.into_iter().chain(inventory.run_wakes()).filter(|time| *time > now).min()
+
+    times.extend(inventory.run_wakes());
+    times.into_iter().filter(|time| *time > now).min()
+}
+
+/// Whether an instance or a volume waits for room on a node.
+fn needs_placement_retry(inventory: &Inventory<'_>) -> bool {
+    let may_sleep = inventory.release.is_some_and(|release| release.manifest.sleeps());
+    for group in inventory.groups.values() {
+        let has_outdated_cap =
+            group.old.iter().any(|replica| inventory.state.has_outdated_cap(replica.instance));
+        let is_tied_to_node = may_sleep || group.has_volumes || group.shares_volumes;
+        if has_outdated_cap || (is_tied_to_node && inventory.room(group) > 0) {
+            return true;
+        }
+    }
+
+    !inventory.misplaced.is_empty()
+        || !inventory.undersized().is_empty()
+        || inventory.missing_shared_volume().is_some()
 }
