@@ -1,60 +1,76 @@
 //! Options that many commands and roles share. Arguments of one command are beside its code.
 
+pub mod declarations;
 pub mod time_spec;
 
 use crate::output::Form;
 use clap::{ArgMatches, Args, Subcommand, parser::ValueSource};
+use declarations::GlobalFlag;
 use holdfast_types::{DurationMs, Name, RequestId};
 use std::path::PathBuf;
 
 /// The maximum width of help.
 pub const HELP_COLUMNS: usize = 100;
 
-/// Options of many commands; `cli::global_flags` says which command uses which.
+/// Options of many commands; each command declares which of them it uses.
 #[derive(Clone, Debug, Default, Args)]
 #[command(next_help_heading = "Global options")]
 pub struct Global {
     /// The URL of the server. If you list several with commas, the others are used when the first does not answer
     #[arg(long, global = true, env = "HOLDFAST_SERVER", value_name = "URL[,URL…]")]
+    #[arg(add = GlobalFlag::Server)]
     pub server: Option<String>,
     /// The saved server and login to use, as `holdfast contexts` lists them
     #[arg(long, global = true, env = "HOLDFAST_CONTEXT", value_name = "NAME")]
+    #[arg(add = GlobalFlag::Context)]
     pub context: Option<Name>,
     /// The API token. Prefer the variable, because other users of this machine can see a command line
     #[arg(long, global = true, env = "HOLDFAST_TOKEN", value_name = "SECRET", hide_env_values = true)]
+    #[arg(add = GlobalFlag::Token)]
     pub token: Option<String>,
     /// The org [default: that of the context, else main]
     #[arg(long, global = true, env = "HOLDFAST_ORG", value_name = "NAME")]
+    #[arg(add = GlobalFlag::Org)]
     pub org: Option<Name>,
     /// The app [default: the app in this folder]
     #[arg(long, global = true, env = "HOLDFAST_APP", value_name = "NAME")]
+    #[arg(add = GlobalFlag::App)]
     pub app: Option<Name>,
     /// The environment [default: that of the context, else prod]
     #[arg(long, global = true, env = "HOLDFAST_ENV", value_name = "NAME")]
+    #[arg(add = GlobalFlag::Env)]
     pub env: Option<Name>,
     /// Repeat the request with this id. It takes effect at most once
     #[arg(long, global = true, value_name = "ULID")]
+    #[arg(add = GlobalFlag::RequestId)]
     pub request_id: Option<RequestId>,
     /// Wait until the operation has completed (the default)
     #[arg(long, global = true, overrides_with = "no_wait")]
+    #[arg(add = GlobalFlag::Wait)]
     pub wait: bool,
     /// Return as soon as the operation is accepted
     #[arg(long, global = true, overrides_with = "wait")]
+    #[arg(add = GlobalFlag::NoWait)]
     pub no_wait: bool,
     /// The maximum time to wait, as in 90s
     #[arg(long, global = true, value_name = "DURATION")]
+    #[arg(add = GlobalFlag::Timeout)]
     pub timeout: Option<DurationMs>,
     /// Accept an answer that may be out of date, as when most servers are down
     #[arg(long, global = true)]
+    #[arg(add = GlobalFlag::Stale)]
     pub stale: bool,
     /// Print each step, with request ids, event numbers, and ids and digests in full
     #[arg(long, global = true)]
+    #[arg(add = GlobalFlag::Verbose)]
     pub verbose: bool,
     /// Print all columns of a table, with nothing shortened
     #[arg(long, global = true)]
+    #[arg(add = GlobalFlag::Wide)]
     pub wide: bool,
     /// Print JSON
     #[arg(long, global = true)]
+    #[arg(add = GlobalFlag::Json)]
     pub json: bool,
     /// What `--org`, `--app` and `--env` on the command line say.
     #[arg(skip)]

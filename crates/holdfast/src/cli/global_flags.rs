@@ -1,214 +1,143 @@
-//! Which command uses which global flags. Typing another one is an error, before the command does anything.
+//! Refuses a flag that its command would ignore, before the command does anything.
 //!
-//! Only the command line counts: variables, the saved context, the manifest and `--config` files apply to many commands.
-//! A command that is not in [`USES`] takes only [`SERVER`], and fails a test.
+//! Each command declares the flags that it uses beside its definition; see [`crate::args::declarations`]. Only the
+//! command line counts: variables, the saved context, the manifest and `--config` files apply to many commands.
 
-use crate::{args::is_typed, cli::Cli, failure::Failure};
-use clap::{ArgMatches, Command, CommandFactory as _};
-use holdfast_types::EventId;
+use crate::{
+    args::{
+        declarations::{Enables, Mode, Uses, ValueMode},
+        is_typed,
+    },
+    cli::Cli,
+    failure::Failure,
+};
+use clap::{Arg, ArgMatches, Command, CommandFactory as _};
 use std::ffi::OsString;
 
-/// The flags of a command that asks a server.
-const SERVER: &str = "server context token timeout json verbose";
-const READ: &str = "server context token timeout json verbose wide stale";
-const WRITE: &str = "server context token timeout json verbose request-id";
-/// The flags of a command that works on this machine.
-const LOCAL: &str = "json";
-const WAIT: &str = "wait no-wait";
-const ORG: &str = "org";
-const APP: &str = "org app";
-const ENV: &str = "org app env";
+/// The command that a command line runs.
+struct Invocation<'a> {
+    /// The words of the command, as in `cluster fence`.
+    path: String,
+    command: &'a Command,
+    matches: &'a ArgMatches,
+}
 
-/// Global flags, and the commands that use them. A command with one of its own flags (`cluster fence --data-dir`) is
-/// another mode of it. A command whose subcommand is optional is listed without it too.
-const USES: &[(&[&str], &str)] = &[
-    (&[], "help, completion, manual, schema"),
-    (&[LOCAL], "server, resolver, builder"),
-    (&[LOCAL, "app"], "init"),
-    (&[LOCAL, "server"], "agent, edge"),
-    (&[LOCAL, "context token timeout"], "up"),
-    (&[LOCAL, "server token timeout"], "join"),
-    (&[LOCAL, "wide"], "contexts, contexts list, consent, consent list"),
-    (&[LOCAL], "contexts use, contexts rename, contexts remove, contexts share"),
-    (&[LOCAL], "consent give, consent withdraw"),
-    (&[LOCAL, "server token"], "contexts add"),
-    (&[LOCAL, "server context timeout request-id"], "login"),
-    (&[WRITE], "logout"),
-    (&[READ], "whoami, version, images, audit, audit verify, requests show, views, views list"),
-    (&[SERVER, "wide"], "views verify"),
-    (&[SERVER], "requests void, views rebuild, secrets rotate-key"),
-    (&[LOCAL], "audit verify --data-dir, log verify, log cat, log export, log copy, log migrate"),
-    (&[READ, "app env"], "events"),
-    (&[READ], "wait ready, wait EVENT"),
-    (&[READ, ENV], "status, explain, ps, top, logs, releases, wait, apply --plan"),
-    (&["server context token json", ENV], "exec, shell, port-forward, db shell, db export, db import"),
-    (&[READ, ENV], "db, db list"),
-    (&[SERVER, ENV], "db url, db rotate-password"),
-    (&[WRITE, ENV, WAIT], "db restore, db upgrade"),
-    (&[WRITE, ENV], "run"),
-    (&[READ, ENV], "git, git show, git logs, git webhook"),
-    (&[WRITE, ENV, WAIT], "git connect, git deploy, git approve"),
-    (&[WRITE, ENV], "git pause, git resume, git revoke, git disconnect"),
-    (&[WRITE, ENV, WAIT], "apply, deploy, restart, rollback"),
-    (&[WRITE, ENV, WAIT], "scale, stop, start"),
-    (&[READ, ENV], "memory, memory list"),
-    (&[SERVER, ENV, WAIT], "memory fit"),
-    (&[READ, ORG], "apps, apps list, apps show, routes, routes list, dns, doctor"),
-    (&[READ, ENV], "tasks, tasks list, tasks runs, tasks logs"),
-    (&[WRITE, ENV, WAIT], "tasks start"),
-    (&[WRITE, ENV], "tasks stop, tasks confirm, tasks pause, tasks resume"),
-    (&[READ, ENV], "routes grants, open"),
-    (&[READ], "domain, domain show"),
-    (&[WRITE], "domain set, domain unset"),
-    (&[WRITE, ENV], "routes grant, routes withdraw"),
-    (&[WRITE, ORG], "apps delete"),
-    (&[READ, WRITE, ENV, WAIT], "undelete"),
-    (&[READ, APP], "envs, envs list, images --pushed"),
-    (&[WRITE, APP], "envs delete, images --remove"),
-    (&[READ, ORG], "certs, certs list"),
-    (&[WRITE, ORG], "certs upload, certs renew, certs delete"),
-    (&[READ], "nodes, nodes list, nodes links"),
-    (&[WRITE, WAIT], "nodes drain"),
-    (&[WRITE], "nodes label, nodes set, nodes activate, nodes rotate-key, nodes join-token"),
-    (&[WRITE], "nodes disable, nodes confirm-lost, nodes remove, nodes revoke"),
-    (&[READ, ENV], "vars, vars list"),
-    (&[WRITE, ENV, WAIT], "vars set, vars unset"),
-    (&[READ, ENV], "secrets, secrets list, secrets history"),
-    (&[WRITE, ENV], "secrets show"),
-    (&[WRITE, ENV, WAIT], "secrets set, secrets unset, secrets rollback"),
-    (&[READ, ENV], "volumes, volumes list, volumes show, volumes copy-out"),
-    (&[SERVER, ENV], "volumes copy-in"),
-    (&[WRITE, ENV], "volumes grow, volumes delete, volumes trust"),
-    (&[WRITE, ENV, WAIT], "volumes create, volumes attach, volumes detach, volumes restore"),
-    (&[WRITE, ENV, WAIT], "volumes snapshot, volumes backup, volumes verify"),
-    (&[READ], "backups, backups show"),
-    (&[WRITE], "backups enable"),
-    (&[LOCAL, "wide"], "backups list"),
-    (&[LOCAL], "backups recover"),
-    (&[READ, ORG], "volumes store, volumes store show, volumes store list"),
-    (&[WRITE, ORG], "volumes store set"),
-    (&[READ], "tokens, tokens list, users, users list, orgs, orgs list"),
-    (&[WRITE], "orgs create"),
-    (&[READ, APP], "quotas, quotas list"),
-    (&[WRITE, APP], "quotas set, quotas unset"),
-    (&[READ, ORG], "microvms, microvms list"),
-    (&[WRITE, ENV], "microvms require, microvms clear"),
-    (&[WRITE, ENV], "tokens create, tokens grant, users create, users grant, users revoke"),
-    (&[WRITE], "tokens revoke, users link, users unlink, users set, users delete, users password"),
-    (&[READ], "users second-factor status"),
-    (&[WRITE], "users second-factor recovery-codes, users second-factor disable, users second-factor reset"),
-    (&[WRITE, ORG], "users second-factor require"),
-    (&[READ, ORG], "registries, registries list"),
-    (&[WRITE, ORG], "registries login, registries logout, registries import"),
-    (&[READ, ORG], "webhooks, webhooks list, webhooks deliveries, channels, channels list"),
-    (&[WRITE, ORG], "webhooks create, webhooks delete, webhooks key, webhooks test, webhooks retry"),
-    (&[WRITE, ORG], "channels create, channels test, channels delete"),
-    (&[LOCAL], "setup"),
-    (&[LOCAL, "server context token"], "setup --join"),
-    (&[WRITE, WAIT], "upgrade, upgrade rollback"),
-    (&[SERVER, "wide wait"], "upgrade status"),
-    (&[WRITE], "upgrade stop, upgrade finalise"),
-    (&[READ], "cluster status"),
-    (&[WRITE], "cluster join-token, cluster snapshot, cluster adopt, cluster remove"),
-    (&[WRITE], "cluster promote, cluster handover, cluster fence, cluster restore-tail"),
-    (&[WRITE, WAIT], "cluster backup"),
-    (&[LOCAL], "cluster init, cluster join, cluster recover, cluster fence --data-dir"),
-    (&[LOCAL], "cluster backup --to, cluster restore, cluster drill, cluster repair-backups"),
-    (&[READ, ORG], "config get, config list, config explain, config history, config diff, config export"),
-    (&[READ, ORG], "config changes, config change show, config clients, config rollout show"),
-    (&[READ, ORG], "config watch, config render, config exec, config import --dry-run, config schema"),
-    (&[READ, ORG], "config namespaces, config namespaces list, config namespaces show"),
-    (&[READ, WRITE, ORG], "config rollout stages"),
-    (&[WRITE, ORG], "config get --reveal, config set, config unset, config rollback, config import"),
-    (&[WRITE, ORG], "config draft, config edit, config submit, config comment, config withdraw"),
-    (&[WRITE, ORG], "config approve, config reject, config schedule, config publish, config break-glass"),
-    (&[WRITE, ORG], "config rollout promote, config rollout pause, config rollout resume"),
-    (&[WRITE, ORG], "config rollout abort, config schema --set, config schema --inherit"),
-    (&[WRITE, ORG], "config namespaces create, config namespaces set, config namespaces delete"),
-];
-
-/// Flags of a command that it uses only with one of some others: the command, the flags, the others.
-const NEEDS: &[(&str, &str, &str)] = &[
-    ("undelete", "explain confirm reason", "purge"),
-    ("db restore", "explain confirm reason", "in-place"),
-    ("volumes store set", "explain confirm reason", "replace"),
-    ("backups enable", "explain confirm reason", "replace"),
-    ("config schema", "explain confirm reason", "set inherit"),
-    ("cluster backup", "data-dir", "to"),
-];
+/// A command in the mode that its arguments select.
+struct SelectedMode {
+    /// What an error calls it, as in `cluster fence --data-dir`.
+    name: String,
+    uses: Uses,
+}
 
 /// Refuses a command line with a flag that its command would ignore.
 ///
 /// # Errors
 /// It has such a flag. Other errors of the command line are reported when it is parsed again.
 pub fn check(line: &[OsString]) -> Result<(), Failure> {
-    let cli = Cli::command();
-    let globals = global_flags(&cli);
-    let Ok(matches) = cli.try_get_matches_from(line) else { return Ok(()) };
-    let mut words = Vec::new();
-    let mut own = &matches;
-    while let Some((word, below)) = own.subcommand() {
-        words.push(word);
-        own = below;
-    }
-    let path = words.join(" ");
-    let help = format!("holdfast help {path}");
-    for (_, flags, others) in NEEDS.iter().filter(|(command, ..)| *command == path) {
-        let typed = |flags: &'static str| flags.split(' ').find(|flag| is_typed(own, flag));
-        if let (Some(flag), None) = (typed(flags), typed(others)) {
-            let others = others.replace(' ', " or --");
-            let what = format!("`holdfast {path}` uses --{flag} only with --{others}; nothing was done");
-            return Err(Failure::usage(what, help));
+    let mut cli = Cli::command();
+    let Ok(matches) = cli.try_get_matches_from_mut(line) else { return Ok(()) };
+
+    let invocation = Invocation::new(&cli, &matches);
+    invocation.check_own_flags()?;
+
+    let mode = invocation.mode();
+    let unused_flags = cli.get_arguments().filter(|arg| mode.uses.excludes(arg));
+    for flag in unused_flags.filter_map(Arg::get_long) {
+        if is_typed(&matches, flag) {
+            let message = format!("`holdfast {}` does not use --{flag}; nothing was done", mode.name);
+            let hint = format!("the same command without --{flag} (see {})", invocation.help_command());
+            return Err(Failure::usage(message, hint));
         }
     }
-    let command = with_mode(&path, own);
-    let used = used_by(&command);
-    let is_ignored = |flag: &&String| is_typed(&matches, flag) && !used.contains(&flag.as_str());
-    let Some(flag) = globals.iter().find(is_ignored) else { return Ok(()) };
-    let what = format!("`holdfast {command}` does not use --{flag}; nothing was done");
-    Err(Failure::usage(what, format!("the same command without --{flag} (see {help})")))
+    Ok(())
 }
 
-/// The global flags that a command uses.
-pub(super) fn used_by(command: &str) -> Vec<&'static str> {
-    let sets = declared().find(|(name, _)| *name == command).map_or(&[SERVER][..], |(_, sets)| sets);
-    sets.iter().flat_map(|set| set.split(' ')).collect()
+/// The global flags that a command uses outside its modes. One that declares none takes [`Uses::SERVER`], and
+/// fails a test.
+pub(super) fn used_by(command: &Command) -> Uses {
+    command.get::<Uses>().copied().unwrap_or(Uses::SERVER)
 }
 
 /// The global flags that a command uses by itself or in one of its modes. A mere group of commands uses none.
-pub(super) fn used_by_any_mode(path: &str) -> Vec<&'static str> {
-    let modes = declared().filter(|(name, _)| name.split(" --").next() == Some(path));
-    modes.flat_map(|(name, _)| used_by(name)).collect()
-}
-
-fn declared() -> impl Iterator<Item = (&'static str, &'static [&'static str])> {
-    USES.iter().flat_map(|&(sets, names)| names.split(", ").map(move |name| (name, sets)))
-}
-
-fn global_flags(cli: &Command) -> Vec<String> {
-    let globals = cli.get_arguments().filter(|flag| flag.is_global_set());
-    globals.filter_map(|flag| flag.get_long().map(str::to_owned)).collect()
-}
-
-/// The name of a command in [`USES`].
-fn with_mode(path: &str, own: &ArgMatches) -> String {
-    if path == "wait" {
-        return match own.get_one::<String>("what").map(String::as_str) {
-            Some("ready") => "wait ready",
-            Some(what) if what.parse::<EventId>().is_ok() => "wait EVENT",
-            _ => path,
+pub(super) fn used_by_any_mode(command: &Command) -> Uses {
+    let mut uses = command.get::<Uses>().copied().unwrap_or(Uses::NONE);
+    for arg in command.get_arguments() {
+        if let Some(Mode(mode_uses)) = arg.get::<Mode>() {
+            uses = uses | *mode_uses;
         }
-        .to_owned();
+        if let Some(mode) = arg.get::<ValueMode>() {
+            uses = uses | mode.uses;
+        }
     }
-    let is_mode =
-        |name: &&str| name.split_once(" --").is_some_and(|(of, flag)| of == path && is_typed(own, flag));
-    declared().map(|(name, _)| name).find(is_mode).unwrap_or(path).to_owned()
+    uses
+}
+
+impl<'a> Invocation<'a> {
+    /// Follows the subcommands of a parsed command line to the last one.
+    fn new(mut command: &'a Command, mut matches: &'a ArgMatches) -> Self {
+        let mut words = Vec::new();
+        while let Some((word, subcommand_matches)) = matches.subcommand() {
+            words.push(word);
+            command = command.find_subcommand(word).expect("clap has matched this subcommand");
+            matches = subcommand_matches;
+        }
+        Self { path: words.join(" "), command, matches }
+    }
+
+    /// Refuses a flag of the command itself that has no effect without another one.
+    fn check_own_flags(&self) -> Result<(), Failure> {
+        for enables in self.command.get_arguments().filter_map(Arg::get::<Enables>) {
+            let Some(flag) = enables.flags().iter().find(|flag| is_typed(self.matches, flag)) else {
+                continue;
+            };
+
+            let enabling_flags = self.flags_marked(*enables);
+            if !enabling_flags.iter().any(|flag| is_typed(self.matches, flag)) {
+                let path = &self.path;
+                let others = enabling_flags.join(" or --");
+                let message =
+                    format!("`holdfast {path}` uses --{flag} only with --{others}; nothing was done");
+                return Err(Failure::usage(message, self.help_command()));
+            }
+        }
+        Ok(())
+    }
+
+    fn flags_marked(&self, enables: Enables) -> Vec<&'a str> {
+        let marked = self.command.get_arguments().filter(|arg| arg.get::<Enables>() == Some(&enables));
+        marked.filter_map(Arg::get_long).collect()
+    }
+
+    /// The mode of the first argument that selects one, or else the plain command.
+    fn mode(&self) -> SelectedMode {
+        let path = &self.path;
+        for arg in self.command.get_arguments() {
+            if let Some(Mode(uses)) = arg.get::<Mode>()
+                && let Some(flag) = arg.get_long()
+                && is_typed(self.matches, flag)
+            {
+                return SelectedMode { name: format!("{path} --{flag}"), uses: *uses };
+            }
+
+            if let Some(mode) = arg.get::<ValueMode>()
+                && let Some(value) = self.matches.get_one::<String>(arg.get_id().as_str())
+                && let Some(label) = (mode.label)(value)
+            {
+                return SelectedMode { name: format!("{path} {label}"), uses: mode.uses };
+            }
+        }
+        SelectedMode { name: path.clone(), uses: used_by(self.command) }
+    }
+
+    fn help_command(&self) -> String {
+        format!("holdfast help {}", self.path)
+    }
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::cli::tests::samples;
+    use crate::{args::declarations::GlobalFlag, cli::tests::samples};
 
     /// The message for a refused line.
     fn refusal(line: &str) -> Option<String> {
@@ -218,25 +147,39 @@ mod tests {
         Some(failure.problem.detail.clone())
     }
 
-    /// Everything that can be run, also what is hidden.
-    fn runnable(command: &Command, path: &str) -> Vec<String> {
-        let own = (!command.is_subcommand_required_set()).then(|| path.trim().to_owned());
-        let below = |verb: &Command| runnable(verb, &format!("{path} {}", verb.get_name()));
-        own.into_iter().chain(command.get_subcommands().flat_map(below)).collect()
+    /// A command and all below it, also the hidden ones, each with its words.
+    fn all_commands<'a>(command: &'a Command, path: &str) -> Vec<(String, &'a Command)> {
+        let mut commands = vec![(path.to_owned(), command)];
+        for subcommand in command.get_subcommands() {
+            commands.extend(all_commands(subcommand, &format!("{path} {}", subcommand.get_name())));
+        }
+        commands
     }
 
     #[test]
     fn every_command_declares_its_global_flags() {
-        let cli = Cli::command();
-        let all = runnable(&cli, "");
-        let globals = global_flags(&cli);
-        let count = |command: &str| declared().filter(|(name, _)| *name == command).count();
-        let missing: Vec<&String> = all.iter().filter(|command| count(command) != 1).collect();
-        assert!(missing.is_empty(), "not exactly once in `USES`: {missing:?}");
-        for (name, _) in declared() {
-            let command = name.split(" --").next().unwrap_or_default();
-            assert!(name.starts_with("wait ") || all.iter().any(|known| known == command), "{name}");
-            assert!(used_by(name).iter().all(|flag| globals.iter().any(|known| known == flag)), "{name}");
+        for (path, command) in all_commands(&Cli::command(), "holdfast") {
+            let is_runnable = !command.is_subcommand_required_set();
+            assert_eq!(command.get::<Uses>().is_some(), is_runnable, "the `Uses` of `{path}`");
+        }
+    }
+
+    #[test]
+    fn every_global_flag_is_marked_with_its_own_variant() {
+        for arg in Cli::command().get_arguments().filter(|arg| arg.is_global_set()) {
+            let long = arg.get_long().expect("a long name");
+            let variant = arg.get::<GlobalFlag>().expect(long);
+            assert_eq!(format!("{variant:?}").to_lowercase(), long.replace('-', ""));
+        }
+    }
+
+    #[test]
+    fn commands_have_the_flags_that_their_flags_enable() {
+        for (path, command) in all_commands(&Cli::command(), "holdfast") {
+            let longs: Vec<&str> = command.get_arguments().filter_map(Arg::get_long).collect();
+            for enables in command.get_arguments().filter_map(Arg::get::<Enables>) {
+                assert!(enables.flags().iter().all(|flag| longs.contains(flag)), "{path}: {enables:?}");
+            }
         }
     }
 

@@ -24,9 +24,9 @@ fn prepare_below(parent: Command, path: &str) -> Command {
     parent.mut_subcommands(|command| {
         let path = format!("{path} {}", command.get_name());
         let path = path.trim_start();
-        let used = global_flags::used_by_any_mode(path);
+        let uses = global_flags::used_by_any_mode(&command);
         let command = command.mut_args(|arg| {
-            let is_unused = arg.is_global_set() && arg.get_long().is_some_and(|long| !used.contains(&long));
+            let is_unused = uses.excludes(&arg);
             without_env_value(if is_unused { arg.hide(true) } else { arg })
         });
         prepare_below(with_examples(command, path), path)
@@ -150,9 +150,13 @@ mod tests {
     #[test]
     fn help_of_daily_commands_matches_its_snapshot() {
         let mut cli = cli();
-        let names = help::DAILY.iter().flat_map(|(_, names)| names.split(' '));
-        let pages: Vec<String> =
-            names.map(|name| format!("$ holdfast {name} --help\n{}", help_of(&mut cli, name))).collect();
+        let sections = help::daily_sections(&cli);
+        let names = sections.iter().flat_map(|section| &section.commands).map(|command| command.get_name());
+        let names: Vec<String> = names.map(str::to_owned).collect();
+        let pages: Vec<String> = names
+            .iter()
+            .map(|name| format!("$ holdfast {name} --help\n{}", help_of(&mut cli, name)))
+            .collect();
         assert_transcript!("help_of_daily_commands", pages.join("\n"));
     }
 }

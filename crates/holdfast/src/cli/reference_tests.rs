@@ -1,7 +1,7 @@
 //! Generates the manual's references of the command line and of settings from the help of the program.
 
 use super::with_help;
-use crate::commands::help::GROUPS;
+use crate::commands::help::{Section, all_sections};
 use clap::{Arg, Command};
 use std::path::Path;
 
@@ -169,11 +169,12 @@ fn reference_of_the_command_line_is_current() {
     let global: Vec<String> = visible_args(&cli).into_iter().map(item).collect();
     let mut blocks = vec![format!("{CLI_INTRODUCTION}{}", global.join("\n"))];
     let all = visible_commands(&cli, "");
-    for (heading, names) in GROUPS {
+    for Section { heading, commands } in all_sections(&cli) {
         blocks.push(format!("## {heading}"));
-        let links: Vec<String> = names.split(' ').map(|name| format!("[{name}](#holdfast-{name})")).collect();
+        let names: Vec<&str> = commands.into_iter().map(Command::get_name).collect();
+        let links: Vec<String> = names.iter().map(|name| format!("[{name}](#holdfast-{name})")).collect();
         blocks.push(links.join(" · "));
-        for name in names.split(' ') {
+        for name in names {
             let below = all.iter().filter(|(path, _)| path.split(' ').next() == Some(name));
             blocks.extend(below.map(|(path, command)| section(path, command)));
         }

@@ -431,7 +431,8 @@ fn wrong(mut at: &clap::Command, command: &str) -> Option<String> {
             if known.is_none() && !["help", "version"].contains(&name) {
                 return Some(format!("no option --{name}"));
             }
-            globals.extend(known.filter(|argument| argument.is_global_set()).map(|_| name));
+            globals
+                .extend(known.filter(|argument| argument.is_global_set()).map(|argument| (name, argument)));
         } else if let Some(next) = at.find_subcommand(word) {
             at = next;
             path.push(next.get_name());
@@ -440,9 +441,10 @@ fn wrong(mut at: &clap::Command, command: &str) -> Option<String> {
             return Some(format!("no subcommand {word}"));
         }
     }
-    let used = global_flags::used_by(&path.join(" "));
-    let ignored = globals.into_iter().find(|name| !at.is_subcommand_required_set() && !used.contains(name));
-    ignored.map(|name| format!("--{name} is not used"))
+    let uses = global_flags::used_by(at);
+    let ignored =
+        globals.into_iter().find(|(_, flag)| !at.is_subcommand_required_set() && uses.excludes(flag));
+    ignored.map(|(name, _)| format!("--{name} is not used"))
 }
 
 #[test]

@@ -11,7 +11,10 @@ use super::{
     write_progress,
 };
 use crate::{
-    args::{Global, YesArgs},
+    args::{
+        Global, YesArgs,
+        declarations::{Mode, Uses},
+    },
     consent::Consent,
     context::{Context, EnvironmentName},
     failure::Failure,
@@ -47,6 +50,7 @@ pub struct ApplyArgs {
     pub file: Vec<PathBuf>,
     /// Only show what would change
     #[arg(long)]
+    #[arg(add = Mode(Uses::READ | Uses::ENV))]
     pub plan: bool,
     /// Build on the cluster [default: only if this machine has no builder, or another architecture]
     #[arg(long)]

@@ -4,7 +4,7 @@ use super::{
     confirm::{self, Action, Resolve},
     delete::{DeleteArgs, PurgeArgs},
 };
-use crate::{context::Context, failure::Failure, output};
+use crate::{args::declarations::Uses, context::Context, failure::Failure, output};
 use clap::Subcommand;
 use holdfast_api::routes;
 use holdfast_types::Name;
@@ -12,8 +12,10 @@ use holdfast_types::Name;
 #[derive(Debug, Subcommand)]
 pub enum AppsVerb {
     /// List the apps of the org
+    #[command(add = Uses::READ | Uses::ORG)]
     List,
     /// Show an app
+    #[command(add = Uses::READ | Uses::ORG)]
     Show {
         /// The app
         name: Name,
@@ -21,6 +23,7 @@ pub enum AppsVerb {
     /// Delete an app with its environments, instances, routes and volumes
     ///
     /// For 48 hours, `holdfast undelete` can bring it back. Backups stay.
+    #[command(add = Uses::WRITE | Uses::ORG)]
     Delete {
         #[command(flatten)]
         args: DeleteArgs,

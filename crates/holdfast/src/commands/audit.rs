@@ -2,7 +2,10 @@
 
 use super::write_progress;
 use crate::{
-    args::time_spec::When,
+    args::{
+        declarations::{Mode, Uses},
+        time_spec::When,
+    },
     context::Context,
     failure::Failure,
     output::{self, Form},
@@ -45,9 +48,11 @@ pub struct AuditArgs {
 #[derive(Clone, Debug, Subcommand)]
 pub enum AuditVerb {
     /// Verify the hash chain of the journal on every server
+    #[command(add = Uses::READ)]
     Verify {
         /// Verify the journal in this data directory, offline
         #[arg(long, value_name = "DIR")]
+        #[arg(add = Mode(Uses::LOCAL))]
         data_dir: Option<PathBuf>,
     },
 }

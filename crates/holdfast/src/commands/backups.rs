@@ -5,7 +5,12 @@ use super::{
     volumes::backup_store,
     write_progress,
 };
-use crate::{context::Context, failure::Failure, output};
+use crate::{
+    args::declarations::{Enables, Uses},
+    context::Context,
+    failure::Failure,
+    output,
+};
 use clap::{Args, Subcommand};
 use holdfast_api::{BackupStoreRequest, StoredVolume, routes};
 use serde_json::json;
@@ -14,8 +19,10 @@ use std::path::PathBuf;
 #[derive(Debug, Subcommand)]
 pub enum BackupsVerb {
     /// Show the store, and what the loss of a machine would cost
+    #[command(add = Uses::READ)]
     Show,
     /// Back up the log, secrets, pushed images and volumes to one store, and print its recovery key once
+    #[command(add = Uses::WRITE)]
     Enable(EnableArgs),
     #[cfg(feature = "roles")]
     #[command(flatten)]
@@ -31,6 +38,7 @@ pub struct EnableArgs {
     key_file: Option<PathBuf>,
     /// Change the URL or the recovery key
     #[arg(long)]
+    #[arg(add = Enables::Confirmation)]
     replace: bool,
     /// Give the access key to this node alone; its backups then go below URL/volumes/NODE_ID
     #[arg(long, value_name = "NODE", conflicts_with = "replace")]

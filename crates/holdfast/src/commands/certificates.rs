@@ -4,7 +4,7 @@ use super::{
     confirm::{OptionalReasonArgs, quoted},
     delete, write_progress,
 };
-use crate::{context::Context, failure::Failure, files};
+use crate::{args::declarations::Uses, context::Context, failure::Failure, files};
 use clap::Subcommand;
 use holdfast_api::{CertificateRequest, SecretText, routes};
 use holdfast_types::HostPattern;
@@ -16,8 +16,10 @@ const CERTIFICATE_FILE_BYTES: usize = 64 << 10;
 #[derive(Debug, Subcommand)]
 pub enum CertsVerb {
     /// List the names of the org with their certificates
+    #[command(add = Uses::READ | Uses::ORG)]
     List,
     /// Upload a certificate of your own; it is served for the hosts that it covers, and is not renewed
+    #[command(add = Uses::WRITE | Uses::ORG)]
     Upload {
         /// The certificate, then its issuers, in PEM
         #[arg(long, value_name = "FILE")]
@@ -27,11 +29,13 @@ pub enum CertsVerb {
         key: PathBuf,
     },
     /// Order a certificate now, as far as the rate limits of the CA allow
+    #[command(add = Uses::WRITE | Uses::ORG)]
     Renew {
         /// The host of a route
         name: HostPattern,
     },
     /// Delete a certificate and its key
+    #[command(add = Uses::WRITE | Uses::ORG)]
     Delete {
         /// A name in the certificate
         name: HostPattern,

@@ -4,7 +4,7 @@ use super::{
     delete::{self, DeleteArgs},
     write_progress,
 };
-use crate::{context::Context, failure::Failure, password};
+use crate::{args::declarations::Uses, context::Context, failure::Failure, password};
 use clap::{Subcommand, ValueEnum};
 use holdfast_api::{ChannelKind, ChannelRequest, SecretText, routes};
 use holdfast_types::Name;
@@ -12,8 +12,10 @@ use holdfast_types::Name;
 #[derive(Debug, Subcommand)]
 pub enum ChannelsVerb {
     /// List the notification channels of the org
+    #[command(add = Uses::READ | Uses::ORG)]
     List,
     /// Create a channel. Holdfast asks for its URL, or reads it from standard input
+    #[command(add = Uses::WRITE | Uses::ORG)]
     Create {
         /// The name of the channel
         name: Name,
@@ -25,11 +27,13 @@ pub enum ChannelsVerb {
         alerts: Vec<String>,
     },
     /// Send a test notification
+    #[command(add = Uses::WRITE | Uses::ORG)]
     Test {
         /// The name of the channel
         name: Name,
     },
     /// Delete a channel
+    #[command(add = Uses::WRITE | Uses::ORG)]
     Delete(DeleteArgs),
 }
 

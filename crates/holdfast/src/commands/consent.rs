@@ -1,7 +1,10 @@
 //! `consent`, and the question that `apply` and `init` ask before a project gets anything from outside its folder.
 
 use crate::{
-    args::Global,
+    args::{
+        Global,
+        declarations::{GlobalFlag, Uses},
+    },
     consent::{Consent, Grants, Store, Thing},
     context::{Context, saved::saved_path},
     failure::Failure,
@@ -35,8 +38,10 @@ impl AllowArgs {
 #[derive(Debug, Subcommand)]
 pub enum ConsentVerb {
     /// List what each project may read outside its folder
+    #[command(add = Uses::LOCAL | GlobalFlag::Wide)]
     List,
     /// Let a project read these things from now on
+    #[command(add = Uses::LOCAL)]
     Give {
         /// A variable as NAME, a file or folder as ../PATH, an image as local:NAME, or .git for builds
         #[arg(required = true, value_name = "THING")]
@@ -46,6 +51,7 @@ pub enum ConsentVerb {
         folder: PathBuf,
     },
     /// Withdraw consent from a project, which then has to ask again
+    #[command(add = Uses::LOCAL)]
     Withdraw {
         /// The things, as they are listed [default: all]
         #[arg(value_name = "THING")]

@@ -1,7 +1,10 @@
 //! `contexts`: saved servers, and the current one. Contacts no server.
 
 use crate::{
-    args::Global,
+    args::{
+        Global,
+        declarations::{GlobalFlag, Uses},
+    },
     context::{
         DEFAULT_SERVER,
         saved::{SavedContexts, saved_path},
@@ -27,18 +30,22 @@ struct Row {
 #[derive(Debug, Subcommand)]
 pub enum ContextsVerb {
     /// List contexts; the current one has a star
+    #[command(add = Uses::LOCAL | GlobalFlag::Wide)]
     List,
     /// Switch to a context
+    #[command(add = Uses::LOCAL)]
     Use {
         /// The name of the context
         name: Name,
     },
     /// Add a context with the server of --server and the token of HOLDFAST_TOKEN, and switch to it
+    #[command(add = Uses::LOCAL | GlobalFlag::Server | GlobalFlag::Token)]
     Add {
         /// The name [default: the host of the server]
         name: Option<Name>,
     },
     /// Rename a context
+    #[command(add = Uses::LOCAL)]
     Rename {
         /// The name of the context
         name: Name,
@@ -46,11 +53,13 @@ pub enum ContextsVerb {
         to: Name,
     },
     /// Remove a context with its token
+    #[command(add = Uses::LOCAL)]
     Remove {
         /// The name of the context
         name: Name,
     },
     /// Copy root's current context and its token to your own user. Run this with sudo
+    #[command(add = Uses::LOCAL)]
     Share,
 }
 

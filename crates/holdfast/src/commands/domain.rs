@@ -1,7 +1,7 @@
 //! `holdfast domain`: the domain below which HTTP routes without a host get their names.
 
 use super::write_progress;
-use crate::{context::Context, failure::Failure, output};
+use crate::{args::declarations::Uses, context::Context, failure::Failure, output};
 use clap::Subcommand;
 use holdfast_api::{AppDomain, routes};
 use holdfast_types::HostName;
@@ -9,16 +9,19 @@ use holdfast_types::HostName;
 #[derive(Debug, Subcommand)]
 pub enum DomainVerb {
     /// Print the domain
+    #[command(add = Uses::READ)]
     Show,
     /// Generate host names below this domain, from each app's next apply
     ///
     /// All names below it are then reserved, so choose one that has no others.
+    #[command(add = Uses::WRITE)]
     Set {
         /// The domain, as in apps.example.com
         #[arg(value_parser = HostName::from_input)]
         name: HostName,
     },
     /// Generate host names below localhost again
+    #[command(add = Uses::WRITE)]
     Unset,
 }
 

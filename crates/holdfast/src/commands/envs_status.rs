@@ -5,6 +5,7 @@ use super::{
     delete::{DeleteArgs, PurgeArgs},
 };
 use crate::{
+    args::declarations::Uses,
     context::Context,
     failure::Failure,
     output::{self, ago},
@@ -19,11 +20,13 @@ use holdfast_types::{Timestamp, image::PinnedImage};
 #[derive(Debug, Subcommand)]
 pub enum EnvsVerb {
     /// List the environments of the app
+    #[command(add = Uses::READ | Uses::APP)]
     List,
     /// Delete an environment with its instances, routes and volumes
     ///
     /// For 48 hours, `holdfast undelete` can bring it back. A preview is deleted for good and without a question, and
     /// its backups are deleted too.
+    #[command(add = Uses::WRITE | Uses::APP)]
     Delete {
         #[command(flatten)]
         args: DeleteArgs,

@@ -2,6 +2,7 @@
 
 use super::{deploy_result, logs, urls, write_progress};
 use crate::{
+    args::declarations::Uses,
     context::{Context, EnvironmentName},
     failure::Failure,
     manifest::project_id,
@@ -29,10 +30,13 @@ const COMMIT_DIGITS_MIN: usize = 7;
 pub enum GitVerb {
     /// Show the connection, and what became of the latest pushes
     #[command(alias = "status")]
+    #[command(add = Uses::READ | Uses::ENV)]
     Show,
     /// Deploy each push to a branch, or change the connection
+    #[command(add = Uses::WRITE | Uses::ENV | Uses::WAIT)]
     Connect(Box<ConnectArgs>),
     /// Look for a new commit now; without one, build and deploy the last commit again
+    #[command(add = Uses::WRITE | Uses::ENV | Uses::WAIT)]
     Deploy {
         /// The number of a pull request, instead of the branch
         #[arg(long, value_name = "NUMBER")]
@@ -42,16 +46,19 @@ pub enum GitVerb {
     ///
     /// You must be able to apply it yourself. The rights that it needs beyond those of a developer become grants, which
     /// later commits may use too.
+    #[command(add = Uses::WRITE | Uses::ENV | Uses::WAIT)]
     Approve {
         /// The commit, as `holdfast git` shows it. That of a fork needs its full id
         commit: String,
     },
     /// End a grant that an approval has given to the connection
+    #[command(add = Uses::WRITE | Uses::ENV)]
     Revoke {
         /// The number of the grant, as `holdfast git` shows it
         grant: u32,
     },
     /// Print the output of a build
+    #[command(add = Uses::READ | Uses::ENV)]
     Logs {
         /// The commit [default: the last one of the branch]
         commit: Option<String>,
@@ -60,12 +67,16 @@ pub enum GitVerb {
         follow: bool,
     },
     /// Print the URL and the secret for a webhook, with which pushes are noticed at once
+    #[command(add = Uses::READ | Uses::ENV)]
     Webhook,
     /// Stop deploying pushes for now
+    #[command(add = Uses::WRITE | Uses::ENV)]
     Pause,
     /// Deploy the newest push, and later ones
+    #[command(add = Uses::WRITE | Uses::ENV)]
     Resume,
     /// Forget the repository with its token and keys; the app keeps running
+    #[command(add = Uses::WRITE | Uses::ENV)]
     Disconnect,
 }
 

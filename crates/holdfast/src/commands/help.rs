@@ -1,39 +1,58 @@
 //! `help`: the daily commands, all commands, the help of one command, and the page of an error code. Contacts no server.
 
-use crate::{failure::Failure, output};
+use crate::{
+    args::declarations::{Group, Listing},
+    failure::Failure,
+    output,
+};
 use clap::Command;
 use holdfast_api::Code;
 
-/// The headings of `holdfast --help` with their commands. They must fit on one screen.
-pub const DAILY: [(&str, &str); 3] = [
-    ("Deploy an app", "init apply git deploy releases rollback"),
-    ("Look at it", "status logs ps open exec run"),
-    ("Change it", "vars secrets scale restart stop start"),
-];
-
-/// The headings of `holdfast help --all` with their commands. Every visible command is in exactly one group.
-pub const GROUPS: [(&str, &str); 8] = [
-    ("Deploy apps", "init apply git deploy releases rollback wait apps envs undelete"),
-    ("Look at apps", "status explain logs ps top events open exec shell run port-forward"),
-    ("Change apps", "vars secrets config scale memory restart stop start tasks"),
-    ("Addresses and data", "routes domain dns certs db volumes backups"),
-    ("Users and access", "login logout whoami contexts consent orgs users tokens registries"),
-    (
-        "Operate servers",
-        "setup upgrade doctor nodes cluster channels webhooks quotas microvms images audit requests log views",
-    ),
-    ("Run Holdfast on a machine", "up join server agent edge"),
-    ("This program", "version completion schema help"),
-];
-
 /// The minimum Jaro similarity of a suggestion, from 0 to 1.
 const SIMILARITY_MIN: f64 = 0.8;
+
+/// A heading of the help, and the commands below it.
+pub struct Section<'a> {
+    pub heading: &'static str,
+    pub commands: Vec<&'a Command>,
+}
+
+/// The sections of `holdfast --help`.
+pub fn daily_sections(cli: &Command) -> Vec<Section<'_>> {
+    let mut sections = Vec::new();
+    for group in Group::ALL {
+        if let Some(heading) = group.daily_heading() {
+            let commands = listed_commands(cli, |listing| listing.group == group && listing.is_daily);
+            sections.push(Section { heading, commands });
+        }
+    }
+    sections
+}
+
+/// The sections of `holdfast help --all`.
+pub fn all_sections(cli: &Command) -> Vec<Section<'_>> {
+    let mut sections = Vec::new();
+    for group in Group::ALL {
+        let commands = listed_commands(cli, |listing| listing.group == group);
+        sections.push(Section { heading: group.heading(), commands });
+    }
+    sections
+}
+
+/// The commands whose listing passes `is_wanted`, in the order of their ranks.
+fn listed_commands(cli: &Command, is_wanted: impl Fn(&Listing) -> bool) -> Vec<&Command> {
+    let mut commands: Vec<&Command> =
+        cli.get_subcommands().filter(|command| command.get::<Listing>().is_some_and(&is_wanted)).collect();
+    commands.sort_by_key(|command| command.get::<Listing>().map(|listing| listing.rank));
+    commands
+}
 
 /// The command line whose own help lists only the daily commands.
 pub fn with_daily_commands(cli: Command) -> Command {
     let end = "Run `holdfast help COMMAND` to see the options of a command, with examples.\n\
                Run `holdfast help --all` for domains, databases, backups, users, servers and all other commands.";
-    listing(cli, &DAILY, end)
+    let template = help_template(&cli, &daily_sections(&cli), end);
+    cli.help_template(template)
 }
 
 /// Prints all commands and the global options, and exits.
@@ -58,27 +77,30 @@ fn with_all_commands(cli: Command) -> Command {
         "{header}Options that many commands share:{header:#}\n{{options}}\n\n\
          Run `holdfast help COMMAND` for a command, or `holdfast help CODE` for an error code."
     );
-    listing(cli, &GROUPS, &end)
+    let template = help_template(&cli, &all_sections(&cli), &end);
+    cli.help_template(template)
 }
 
-/// The command line with a help that lists these groups of commands, because clap has only one heading for all of them.
-/// `end` is the rest of the help's template.
-fn listing(cli: Command, groups: &[(&str, &str)], end: &str) -> Command {
+/// The template of a help that lists these sections, because clap has only one heading for all commands.
+/// `end` is the rest of the template.
+fn help_template(cli: &Command, sections: &[Section<'_>], end: &str) -> String {
     let header = *cli.get_styles().get_header();
     let literal = *cli.get_styles().get_literal();
-    let width = groups.iter().flat_map(|(_, names)| names.split(' ')).map(str::len).max().unwrap_or_default();
+    let all_commands = sections.iter().flat_map(|section| &section.commands);
+    let width = all_commands.map(|command| command.get_name().len()).max().unwrap_or_default();
+
     let mut text = String::new();
-    for (heading, names) in groups {
+    for Section { heading, commands } in sections {
         text.push_str(&format!("{header}{heading}:{header:#}\n"));
-        for name in names.split(' ') {
-            // A build without roles lacks some commands.
-            if let Some(about) = cli.find_subcommand(name).and_then(Command::get_about) {
+        for command in commands {
+            let name = command.get_name();
+            if let Some(about) = command.get_about() {
                 text.push_str(&format!("  {literal}{name:width$}{literal:#}  {about}\n"));
             }
         }
         text.push('\n');
     }
-    cli.help_template(format!("{{about-with-newline}}\n{{usage-heading}} {{usage}}\n\n{text}{end}"))
+    format!("{{about-with-newline}}\n{{usage-heading}} {{usage}}\n\n{text}{end}")
 }
 
 /// What `holdfast PATH --help` prints, if there is such a command.
@@ -129,23 +151,29 @@ mod tests {
     }
 
     #[test]
-    fn every_visible_command_is_in_exactly_one_group() {
-        let cli = Cli::command();
-        let visible = cli.get_subcommands().filter(|command| !command.is_hide_set());
-        let mut visible: Vec<&str> = visible.map(Command::get_name).collect();
-        let mut listed: Vec<&str> = GROUPS.iter().flat_map(|(_, names)| names.split(' ')).collect();
-        visible.sort_unstable();
-        listed.sort_unstable();
-        assert_eq!(listed, visible);
+    fn every_visible_command_has_its_own_place_in_a_group() {
+        let mut places = Vec::new();
+        for command in Cli::command().get_subcommands() {
+            let name = command.get_name();
+            let listing = command.get::<Listing>();
+            assert_eq!(listing.is_some(), !command.is_hide_set(), "the `Listing` of {name}");
+            let Some(&Listing { group, rank, is_daily }) = listing else { continue };
+
+            assert!(Group::ALL.contains(&group), "{group:?}");
+            assert!(!is_daily || group.daily_heading().is_some(), "{name} needs a daily heading");
+            assert!(!places.contains(&(group, rank)), "{name} has the rank of another command");
+            places.push((group, rank));
+        }
     }
 
     #[test]
     fn help_all_lists_every_command_on_one_line() {
         let text = help_of(with_all_commands(cli::with_help()), &[]).to_string();
-        for (heading, names) in GROUPS {
+        for Section { heading, commands } in all_sections(&Cli::command()) {
+            let mut names = commands.into_iter().map(Command::get_name);
             let (_, rest) = text.split_once(&format!("\n\n{heading}:")).expect(heading);
             let (group, _) = rest.split_once("\n\n").expect("more follows");
-            assert!(names.split(' ').all(|name| group.contains(&format!("\n  {name} "))), "{group}");
+            assert!(names.all(|name| group.contains(&format!("\n  {name} "))), "{group}");
             assert!(group.lines().all(|line| line.chars().count() <= HELP_COLUMNS), "{group}");
         }
         assert!(text.contains("--server") && !text.contains("Commands:"), "{text}");

@@ -2,7 +2,7 @@
 
 use super::write_progress;
 use crate::{
-    args::YesArgs,
+    args::{YesArgs, declarations::Uses},
     context::{Context, EnvironmentName},
     failure::Failure,
     output,
@@ -30,11 +30,13 @@ const CHANGE_POLL: Duration = Duration::from_secs(1);
 #[derive(Debug, Subcommand)]
 pub enum MemoryVerb {
     /// List the cap and the peak of each process of the org, or with --app of one app
+    #[command(add = Uses::READ | Uses::ENV)]
     List,
     /// Lower default caps to what processes use, so that more apps fit
     ///
     /// A process must have run for ten minutes. Its new cap outlives deploys, and it gets its default back when it comes
     /// near that cap. Caps that you have chosen yourself stay as they are.
+    #[command(add = Uses::SERVER | Uses::ENV | Uses::WAIT)]
     Fit(YesArgs),
 }
 

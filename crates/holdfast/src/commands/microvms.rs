@@ -1,7 +1,7 @@
 //! `holdfast microvms`: where operators require microVMs.
 
 use super::write_progress;
-use crate::{context::Context, failure::Failure};
+use crate::{args::declarations::Uses, context::Context, failure::Failure};
 use clap::Subcommand;
 use holdfast_api::{MicrovmsRequest, routes};
 use holdfast_types::manifest::EnvLabel;
@@ -9,16 +9,19 @@ use holdfast_types::manifest::EnvLabel;
 #[derive(Debug, Subcommand)]
 pub enum MicrovmsVerb {
     /// List the requirements of the org, and the instances that do not meet them yet
+    #[command(add = Uses::READ | Uses::ORG)]
     List,
     /// Run every new instance of the org, or with --app and --env of one environment, in a microVM
     ///
     /// Instances that run stay as they are until `holdfast restart` replaces them.
+    #[command(add = Uses::WRITE | Uses::ENV)]
     Require {
         /// Accept nodes that emulate microVMs, which promises no isolation
         #[arg(long)]
         allow_emulation: bool,
     },
     /// Remove the requirement of the org, or with --app and --env of one environment
+    #[command(add = Uses::WRITE | Uses::ENV)]
     Clear,
 }
 

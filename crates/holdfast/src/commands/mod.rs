@@ -81,7 +81,10 @@ mod write_progress;
 pub use config::SAMPLES as CONFIG_SAMPLES;
 
 use crate::{
-    args::{Global, OptionalVerb, YesArgs},
+    args::{
+        Global, OptionalVerb, YesArgs,
+        declarations::{GlobalFlag, Group, Listing, Mode, Uses, ValueMode},
+    },
     context::Context,
     failure::Failure,
     output,
@@ -95,48 +98,78 @@ use std::path::PathBuf;
 #[derive(Debug, Subcommand)]
 pub enum Daily {
     /// Write a holdfast.toml from a Compose file, a Dockerfile or a Procfile
+    #[command(add = Uses::LOCAL | GlobalFlag::App)]
+    #[command(add = Listing::daily(Group::Deploy, 10))]
     Init(init_from_compose::InitArgs),
     /// Show what would change, then build and deploy the app in this folder
+    #[command(add = Uses::WRITE | Uses::ENV | Uses::WAIT)]
+    #[command(add = Listing::daily(Group::Deploy, 20))]
     Apply(Box<apply_deploy_rollback::ApplyArgs>),
     /// Deploy a container image, as a new app or as a new release of an app
+    #[command(add = Uses::WRITE | Uses::ENV | Uses::WAIT)]
+    #[command(add = Listing::daily(Group::Deploy, 40))]
     Deploy(apply_deploy_rollback::DeployArgs),
     /// Deploy each push to a branch of a Git repository
+    #[command(add = Uses::READ | Uses::ENV)]
+    #[command(add = Listing::daily(Group::Deploy, 30))]
     Git(OptionalVerb<git::GitVerb>),
     /// Show how your app is doing, or all apps if this folder has none
+    #[command(add = Uses::READ | Uses::ENV)]
+    #[command(add = Listing::daily(Group::Look, 10))]
     Status,
     /// Print the address of an app, and open it in a browser
+    #[command(add = Uses::READ | Uses::ENV)]
+    #[command(add = Listing::daily(Group::Look, 70))]
     Open {
         /// The process [default: web, else the first with an HTTP route]
         #[arg(value_parser = process_name::parse)]
         process: Option<Name>,
     },
     /// Explain why a process, an instance or a route is in its current state
+    #[command(add = Uses::READ | Uses::ENV)]
+    #[command(add = Listing::new(Group::Look, 20))]
     Explain {
         /// A process, an instance or a route [default: everything]
         what: Option<String>,
     },
     /// List the running instances of your app
+    #[command(add = Uses::READ | Uses::ENV)]
+    #[command(add = Listing::daily(Group::Look, 40))]
     Ps {
         /// Also list stopped instances
         #[arg(long, short)]
         all: bool,
     },
     /// Show what instances use: CPU, memory, network and scratch space
+    #[command(add = Uses::READ | Uses::ENV)]
+    #[command(add = Listing::new(Group::Look, 50))]
     Top,
     /// Print the logs of your app
     #[command(after_help = "On a terminal, control sequences other than colours are escaped.")]
+    #[command(add = Uses::READ | Uses::ENV)]
+    #[command(add = Listing::daily(Group::Look, 30))]
     Logs(logs::LogsArgs),
     /// Run a command in a running instance
     #[command(after_help = "Holdfast exits with the exit code of that command.")]
+    #[command(add = Uses::CONNECTION | GlobalFlag::Json | Uses::ENV)]
+    #[command(add = Listing::daily(Group::Look, 80))]
     Exec(exec::ExecArgs),
     /// Open a shell in a running instance
+    #[command(add = Uses::CONNECTION | GlobalFlag::Json | Uses::ENV)]
+    #[command(add = Listing::new(Group::Look, 90))]
     Shell(exec::ShellArgs),
     /// Run a one-off command in a new instance
     #[command(after_help = "Holdfast exits with the exit code of that command.")]
+    #[command(add = Uses::WRITE | Uses::ENV)]
+    #[command(add = Listing::daily(Group::Look, 100))]
     Run(exec::RunArgs),
     /// Forward a port of this machine to an instance
+    #[command(add = Uses::CONNECTION | GlobalFlag::Json | Uses::ENV)]
+    #[command(add = Listing::new(Group::Look, 110))]
     PortForward(exec::port_forward::PortForwardArgs),
     /// Set how many instances of a process run, or how much memory each gets
+    #[command(add = Uses::WRITE | Uses::ENV | Uses::WAIT)]
+    #[command(add = Listing::daily(Group::Change, 40))]
     Scale {
         /// Each process and its number, as in web=3; with --memory the number may be left out
         #[arg(value_name = "PROCESS=N", required_unless_present = "memory", value_parser = scale_restart::scale_of)]
@@ -148,125 +181,213 @@ pub enum Daily {
         yes: YesArgs,
     },
     /// Show what processes reserve and use of memory, and make room for more apps
+    #[command(add = Uses::READ | Uses::ENV)]
+    #[command(add = Listing::new(Group::Change, 50))]
     Memory(OptionalVerb<memory_caps::MemoryVerb>),
     /// Stop your app or some of its processes, and keep its data
+    #[command(add = Uses::WRITE | Uses::ENV | Uses::WAIT)]
+    #[command(add = Listing::daily(Group::Change, 70))]
     Stop {
         /// The processes [default: the whole environment, with its schedules]
         #[arg(value_name = "PROCESS", value_parser = process_name::parse)]
         processes: Vec<Name>,
     },
     /// Start a stopped app or process again, with as many instances as before
+    #[command(add = Uses::WRITE | Uses::ENV | Uses::WAIT)]
+    #[command(add = Listing::daily(Group::Change, 80))]
     Start {
         /// The processes [default: the whole environment, with its schedules]
         #[arg(value_name = "PROCESS", value_parser = process_name::parse)]
         processes: Vec<Name>,
     },
     /// Restart your app or one process, one instance at a time
+    #[command(add = Uses::WRITE | Uses::ENV | Uses::WAIT)]
+    #[command(add = Listing::daily(Group::Change, 60))]
     Restart {
         /// The process [default: all]
         #[arg(value_parser = process_name::parse)]
         process: Option<Name>,
     },
     /// Go back to an earlier release
+    #[command(add = Uses::WRITE | Uses::ENV | Uses::WAIT)]
+    #[command(add = Listing::daily(Group::Deploy, 60))]
     Rollback(apply_deploy_rollback::RollbackArgs),
     /// List, run and pause tasks, such as scheduled jobs and migrations
+    #[command(add = Uses::READ | Uses::ENV)]
+    #[command(add = Listing::new(Group::Change, 90))]
     Tasks(OptionalVerb<tasks::TasksVerb>),
     /// List the releases of your app
+    #[command(add = Uses::READ | Uses::ENV)]
+    #[command(add = Listing::daily(Group::Deploy, 50))]
     Releases,
     /// List what has happened, in the whole cluster or to one app
+    #[command(add = Uses::READ | GlobalFlag::App | GlobalFlag::Env)]
+    #[command(add = Listing::new(Group::Look, 60))]
     Events(events::EventsArgs),
     /// Show the audit log
+    #[command(add = Uses::READ)]
+    #[command(add = Listing::new(Group::Operate, 110))]
     Audit(audit::AuditArgs),
     /// Wait until a deploy has ended, an app is healthy or the server is ready
+    #[command(add = Uses::READ | Uses::ENV)]
+    #[command(add = Listing::new(Group::Deploy, 70))]
     Wait {
         /// What to wait for: `converged` (no change of the app is under way), `healthy` (the app is healthy), `ready`
         /// (the server is ready), the id of a deploy, or the number of an event
         #[arg(default_value = "converged")]
+        #[arg(add = ValueMode { label: wait::cluster_wide_label, uses: Uses::READ })]
         what: String,
     },
     /// List, show and delete apps
+    #[command(add = Uses::READ | Uses::ORG)]
+    #[command(add = Listing::new(Group::Deploy, 80))]
     Apps(OptionalVerb<apps::AppsVerb>),
     /// List and delete the environments of an app, such as staging and previews
+    #[command(add = Uses::READ | Uses::APP)]
+    #[command(add = Listing::new(Group::Deploy, 90))]
     Envs(OptionalVerb<envs_status::EnvsVerb>),
     /// Bring back an app, an environment or a volume that was deleted in the last 48 hours
+    #[command(add = Uses::READ | Uses::WRITE | Uses::ENV | Uses::WAIT)]
+    #[command(add = Listing::new(Group::Deploy, 100))]
     Undelete(undelete::UndeleteArgs),
     /// List routes, and share host names with other environments
+    #[command(add = Uses::READ | Uses::ORG)]
+    #[command(add = Listing::new(Group::AddressesAndData, 10))]
     Routes(OptionalVerb<routes_and_grants::RoutesVerb>),
     /// Show or set the domain below which apps get their generated names
+    #[command(add = Uses::READ)]
+    #[command(add = Listing::new(Group::AddressesAndData, 20))]
     Domain(OptionalVerb<domain::DomainVerb>),
     /// Print the DNS records that your apps need
+    #[command(add = Uses::READ | Uses::ORG)]
+    #[command(add = Listing::new(Group::AddressesAndData, 30))]
     Dns,
     /// List, upload and renew TLS certificates
+    #[command(add = Uses::READ | Uses::ORG)]
+    #[command(add = Listing::new(Group::AddressesAndData, 40))]
     Certs(OptionalVerb<certificates::CertsVerb>),
     /// List, add, drain and remove the machines that run apps
+    #[command(add = Uses::READ)]
+    #[command(add = Listing::new(Group::Operate, 40))]
     Nodes(OptionalVerb<nodes::NodesVerb>),
     /// Show how much disk space images use, and remove pushed images
+    #[command(add = Uses::READ)]
+    #[command(add = Listing::new(Group::Operate, 100))]
     Images {
         /// List the images that were pushed for an app instead
         #[arg(long, conflicts_with = "node")]
+        #[arg(add = Mode(Uses::READ | Uses::APP))]
         pushed: bool,
         /// Remove the pushed image with this digest or tag; its releases can no longer be rolled back to
         #[arg(long, value_name = "IMAGE", conflicts_with_all = ["node", "pushed"])]
+        #[arg(add = Mode(Uses::WRITE | Uses::APP))]
         remove: Option<String>,
         /// Only show this node
         #[arg(long)]
         node: Option<String>,
     },
     /// List and set environment variables
+    #[command(add = Uses::READ | Uses::ENV)]
+    #[command(add = Listing::daily(Group::Change, 10))]
     Vars(OptionalVerb<vars::VarsVerb>),
     /// List and set secrets, such as passwords and API keys
+    #[command(add = Uses::READ | Uses::ENV)]
+    #[command(add = Listing::daily(Group::Change, 20))]
     Secrets(OptionalVerb<secrets::SecretsVerb>),
     /// Open, export, restore and upgrade your PostgreSQL databases
+    #[command(add = Uses::READ | Uses::ENV)]
+    #[command(add = Listing::new(Group::AddressesAndData, 50))]
     Db(OptionalVerb<db::DbVerb>),
     /// Manage volumes, their snapshots and their backups
+    #[command(add = Uses::READ | Uses::ENV)]
+    #[command(add = Listing::new(Group::AddressesAndData, 60))]
     Volumes(OptionalVerb<volumes::VolumesVerb>),
     /// Back up the whole cluster, and recover it on a new machine
+    #[command(add = Uses::READ)]
+    #[command(add = Listing::new(Group::AddressesAndData, 70))]
     Backups(OptionalVerb<backups::BackupsVerb>),
     /// List and create orgs, which keep the apps of different teams apart
+    #[command(add = Uses::READ)]
+    #[command(add = Listing::new(Group::Access, 60))]
     Orgs(OptionalVerb<orgs::OrgsVerb>),
     /// Create and revoke API tokens, for example for CI
+    #[command(add = Uses::READ)]
+    #[command(add = Listing::new(Group::Access, 80))]
     Tokens(OptionalVerb<tokens_whoami::TokensVerb>),
     /// Create users, and give them roles
     #[command(alias = "members")]
+    #[command(add = Uses::READ)]
+    #[command(add = Listing::new(Group::Access, 70))]
     Users(OptionalVerb<users::UsersVerb>),
     /// Log in to image registries, so that apps can use private images
+    #[command(add = Uses::READ | Uses::ORG)]
+    #[command(add = Listing::new(Group::Access, 90))]
     Registries(OptionalVerb<registries::RegistriesVerb>),
     /// Limit the memory, disk space and instances of an org or an app
+    #[command(add = Uses::READ | Uses::APP)]
+    #[command(add = Listing::new(Group::Operate, 80))]
     Quotas(OptionalVerb<quotas::QuotasVerb>),
     /// Make the apps of an org, or one environment, run in microVMs
+    #[command(add = Uses::READ | Uses::ORG)]
+    #[command(add = Listing::new(Group::Operate, 90))]
     Microvms(OptionalVerb<microvms::MicrovmsVerb>),
     /// Send events to other services with webhooks
+    #[command(add = Uses::READ | Uses::ORG)]
+    #[command(add = Listing::new(Group::Operate, 70))]
     Webhooks(OptionalVerb<webhooks::WebhooksVerb>),
     /// Choose where alerts are sent, such as a Slack channel
+    #[command(add = Uses::READ | Uses::ORG)]
+    #[command(add = Listing::new(Group::Operate, 60))]
     Channels(OptionalVerb<channels::ChannelsVerb>),
     /// Switch between the servers that you have logged in to
+    #[command(add = Uses::LOCAL | GlobalFlag::Wide)]
+    #[command(add = Listing::new(Group::Access, 40))]
     Contexts(OptionalVerb<contexts::ContextsVerb>),
     /// Choose what a project may read outside its folder
+    #[command(add = Uses::LOCAL | GlobalFlag::Wide)]
+    #[command(add = Listing::new(Group::Access, 50))]
     Consent(OptionalVerb<consent::ConsentVerb>),
     /// Log in to a server with your name and password
+    #[command(add = Uses::LOCAL | GlobalFlag::Server | GlobalFlag::Context | GlobalFlag::Timeout
+        | GlobalFlag::RequestId)]
+    #[command(add = Listing::new(Group::Access, 10))]
     Login(login::LoginArgs),
     /// Log out, which revokes and deletes the saved token
+    #[command(add = Uses::WRITE)]
+    #[command(add = Listing::new(Group::Access, 20))]
     Logout,
     /// Find out whether a command whose answer was lost has taken effect
     #[command(subcommand)]
+    #[command(add = Listing::new(Group::Operate, 120))]
     Requests(requests::RequestsVerb),
     /// Manage the servers of the cluster, and the backups of their log
     #[command(subcommand)]
+    #[command(add = Listing::new(Group::Operate, 50))]
     Cluster(cluster::ClusterVerb),
     /// Manage configuration values that apps can read while they run
     #[command(subcommand)]
+    #[command(add = Listing::new(Group::Change, 30))]
     Config(Box<config::ConfigVerb>),
     /// Read and verify the event log on a server's disk
     #[cfg(feature = "roles")]
     #[command(subcommand)]
+    #[command(add = Listing::new(Group::Operate, 130))]
     Log(offline::log_inspect::LogVerb),
     /// Verify or rebuild the views that a server derives from its event log
+    #[command(add = Uses::READ)]
+    #[command(add = Listing::new(Group::Operate, 140))]
     Views(OptionalVerb<views::ViewsVerb>),
     /// Install Holdfast on a server over SSH, or add a server to your cluster
+    #[command(add = Uses::LOCAL)]
+    #[command(add = Listing::new(Group::Operate, 10))]
     Setup(Box<setup::SetupArgs>),
     /// Upgrade Holdfast on all hosts, one after the other, while apps keep running
+    #[command(add = Uses::WRITE | Uses::WAIT)]
+    #[command(add = Listing::new(Group::Operate, 20))]
     Upgrade(Box<upgrade::UpgradeArgs>),
     /// Check this machine and the server for problems
+    #[command(add = Uses::READ | Uses::ORG)]
+    #[command(add = Listing::new(Group::Operate, 30))]
     Doctor {
         /// The data directory of a role [default: .holdfast, or that of the package]
         #[arg(long, env = "HOLDFAST_DATA_DIR", value_name = "DIR")]
@@ -277,20 +398,31 @@ pub enum Daily {
         resolver: Option<std::net::SocketAddr>,
     },
     /// Print the script that sets up completion with Tab in your shell
+    #[command(add = Uses::NONE)]
+    #[command(add = Listing::new(Group::Program, 20))]
     Completion {
         /// The shell
         shell: clap_complete::Shell,
     },
     /// Print the JSON Schema of holdfast.toml, for editors
+    #[command(add = Uses::NONE)]
+    #[command(add = Listing::new(Group::Program, 30))]
     Schema,
     /// Write manual pages to a directory
     #[command(hide = true)]
+    #[command(add = Uses::NONE)]
     Manual { dir: PathBuf },
     /// Show who you are, and what you may do where
+    #[command(add = Uses::READ)]
+    #[command(add = Listing::new(Group::Access, 30))]
     Whoami,
     /// Show the versions of this program and of the server
+    #[command(add = Uses::READ)]
+    #[command(add = Listing::new(Group::Program, 10))]
     Version,
     /// Show the help of a command, or explain an error code
+    #[command(add = Uses::NONE)]
+    #[command(add = Listing::new(Group::Program, 40))]
     Help {
         /// A command, as in `config set`, or an error code [default: list the daily commands]
         topic: Vec<String>,

@@ -7,6 +7,7 @@ use super::{
     join_token, node_label_drain, write_progress,
 };
 use crate::{
+    args::declarations::Uses,
     context::{Context, fresh_request_id},
     failure::Failure,
     output,
@@ -18,15 +19,18 @@ use holdfast_types::{ByteSize, MilliCpu};
 #[derive(Debug, Subcommand)]
 pub enum NodesVerb {
     /// List nodes
+    #[command(add = Uses::READ)]
     List,
     /// Drain a node: move its instances to other nodes, and place no new ones on it
     ///
     /// Returns at once. With --wait it returns when the node has no instances left.
+    #[command(add = Uses::WRITE | Uses::WAIT)]
     Drain {
         /// The name or id of the node
         node: String,
     },
     /// Set or remove labels of a node; the label `zone` names its zone
+    #[command(add = Uses::WRITE)]
     Label {
         /// The name or id of the node
         node: String,
@@ -36,6 +40,7 @@ pub enum NodesVerb {
     },
     /// Change settings of a node, such as its memory after you have resized the machine
     #[command(group(clap::ArgGroup::new("settings").required(true).multiple(true)))]
+    #[command(add = Uses::WRITE)]
     Set {
         /// The name or id of the node
         node: String,
@@ -50,25 +55,31 @@ pub enum NodesVerb {
         drain_parallel: Option<u32>,
     },
     /// Allow instances on a drained or disabled node again
+    #[command(add = Uses::WRITE)]
     Activate {
         /// The name or id of the node
         node: String,
     },
     /// List the links between hosts, with round-trip time, loss and MTU
+    #[command(add = Uses::READ)]
     Links,
     /// Replace the WireGuard key of a node; open connections continue
+    #[command(add = Uses::WRITE)]
     RotateKey {
         /// The name or id of the node
         node: String,
     },
     /// Disable a node: stop its instances immediately, even if they cannot run elsewhere
+    #[command(add = Uses::WRITE)]
     Disable(NodeArgs),
     /// Revoke a node whose host is compromised: cut it off for good, and list what it knew
     ///
     /// Its credential and its place in the overlay end at once, whatever its state. With --explain this only lists what
     /// the host knew, also after it is revoked.
+    #[command(add = Uses::WRITE)]
     Revoke(NodeArgs),
     /// Confirm that offline nodes are switched off: all their instances are replaced, unique ones too
+    #[command(add = Uses::WRITE)]
     ConfirmLost {
         /// The names or ids of the nodes; each is confirmed separately
         #[arg(required = true, value_name = "NODE")]
@@ -77,8 +88,10 @@ pub enum NodesVerb {
         why: OptionalReasonArgs,
     },
     /// Remove a disabled node and revoke its credential
+    #[command(add = Uses::WRITE)]
     Remove(NodeArgs),
     /// Create a single-use join token, with which a machine becomes a node, a server or both
+    #[command(add = Uses::WRITE)]
     JoinToken(join_token::JoinTokenArgs),
 }
 

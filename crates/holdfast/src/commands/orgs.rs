@@ -1,7 +1,7 @@
 //! `orgs`
 
 use super::write_progress;
-use crate::{context::Context, failure::Failure};
+use crate::{args::declarations::Uses, context::Context, failure::Failure};
 use clap::Subcommand;
 use holdfast_api::{OrgRequest, routes};
 use holdfast_types::Name;
@@ -9,8 +9,10 @@ use holdfast_types::Name;
 #[derive(Debug, Subcommand)]
 pub enum OrgsVerb {
     /// List orgs
+    #[command(add = Uses::READ)]
     List,
     /// Create an org; you get the role on it that you have on the cluster
+    #[command(add = Uses::WRITE)]
     Create {
         /// The name of the new org
         name: Name,

@@ -1,7 +1,7 @@
 //! `holdfast quotas`: the use and the limits of an org and its apps.
 
 use super::write_progress;
-use crate::{context::Context, failure::Failure, output};
+use crate::{args::declarations::Uses, context::Context, failure::Failure, output};
 use clap::{Args, Subcommand};
 use holdfast_api::{QuotaRequest, routes};
 use holdfast_types::{ByteSize, MilliCpu, Name, quota::Resource};
@@ -10,10 +10,13 @@ use std::collections::BTreeMap;
 #[derive(Debug, Subcommand)]
 pub enum QuotasVerb {
     /// List use and limits of the org and its apps, or with --app of one app
+    #[command(add = Uses::READ | Uses::APP)]
     List,
     /// Set limits of the org, or with --app of one app
+    #[command(add = Uses::WRITE | Uses::APP)]
     Set(SetArgs),
     /// Remove limits of the org, or with --app of one app
+    #[command(add = Uses::WRITE | Uses::APP)]
     Unset(UnsetArgs),
 }
 

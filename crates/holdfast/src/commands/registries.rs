@@ -1,7 +1,7 @@
 //! `registries`
 
 use super::write_progress;
-use crate::{context::Context, failure::Failure, password};
+use crate::{args::declarations::Uses, context::Context, failure::Failure, password};
 use clap::Subcommand;
 use holdfast_api::{Code, RegistryLoginRequest, SecretText, routes};
 use holdfast_formats::without_line_end;
@@ -16,8 +16,10 @@ use std::path::PathBuf;
 #[derive(Debug, Subcommand)]
 pub enum RegistriesVerb {
     /// List the registries that the org is logged in to
+    #[command(add = Uses::READ | Uses::ORG)]
     List,
     /// Log in to a registry, for all apps of the org
+    #[command(add = Uses::WRITE | Uses::ORG)]
     Login {
         /// The host and port, as in registry.example:5000; docker.io is Docker Hub
         registry: String,
@@ -29,11 +31,13 @@ pub enum RegistriesVerb {
         password_stdin: bool,
     },
     /// Log out of a registry
+    #[command(add = Uses::WRITE | Uses::ORG)]
     Logout {
         /// The host and port of the registry
         registry: String,
     },
     /// Import logins from the configuration of Docker or Podman on this machine
+    #[command(add = Uses::WRITE | Uses::ORG)]
     Import {
         /// The registries; without any, the available ones are listed
         registries: Vec<String>,

@@ -1,6 +1,7 @@
 //! `requests`
 
 use crate::{
+    args::declarations::Uses,
     context::Context,
     failure::Failure,
     output::{self, Form},
@@ -12,11 +13,13 @@ use holdfast_types::RequestId;
 #[derive(Debug, Subcommand)]
 pub enum RequestsVerb {
     /// Show the outcome of a request
+    #[command(add = Uses::READ)]
     Show {
         /// The id of the request, as the command that sent it printed it
         id: RequestId,
     },
     /// Void a request that was not executed, so that it can never run
+    #[command(add = Uses::SERVER)]
     Void {
         /// The id of the request, as the command that sent it printed it
         id: RequestId,

@@ -1,7 +1,7 @@
 //! `holdfast routes`: routes, and grants of host names to other environments.
 
 use super::write_progress;
-use crate::{context::Context, failure::Failure};
+use crate::{args::declarations::Uses, context::Context, failure::Failure};
 use clap::Subcommand;
 use holdfast_api::{RouteGrant, RouteGrantWithdrawal, routes};
 use holdfast_types::{HostPattern, ParseError, PathPrefix, manifest::EnvLabel};
@@ -9,10 +9,13 @@ use holdfast_types::{HostPattern, ParseError, PathPrefix, manifest::EnvLabel};
 #[derive(Debug, Subcommand)]
 pub enum RoutesVerb {
     /// List the routes of the org
+    #[command(add = Uses::READ | Uses::ORG)]
     List,
     /// List the grants that this environment has given
+    #[command(add = Uses::READ | Uses::ENV)]
     Grants,
     /// Let another environment route a host name that this one owns, a wildcard over it, or a name below its wildcard
+    #[command(add = Uses::WRITE | Uses::ENV)]
     Grant {
         /// The host as the other environment's route has it; with a path, only that path and those below it
         #[arg(value_name = "HOST[/PATH]", value_parser = route_of)]
@@ -22,6 +25,7 @@ pub enum RoutesVerb {
         to: EnvLabel,
     },
     /// Withdraw the grants for a host, and remove the other environment's routes that needed them
+    #[command(add = Uses::WRITE | Uses::ENV)]
     Withdraw {
         /// The host of the grants, without a path
         host: HostPattern,

@@ -3,7 +3,7 @@
 //! Codes are read as passwords are, and never from an argument: a recovery code stays valid until it is used.
 
 use super::write_progress;
-use crate::{context::Context, failure::Failure, output, password};
+use crate::{args::declarations::Uses, context::Context, failure::Failure, output, password};
 use clap::Subcommand;
 use holdfast_api::{
     ClientError, EnrolmentRequest, LoginRequest, LoginStep, Password, SecondFactorProof,
@@ -24,17 +24,22 @@ const DEFAULT_COLOURS: &str = "\x1b[0m";
 #[derive(Debug, Subcommand)]
 pub enum SecondFactorVerb {
     /// Show whether you have a second factor, and how many recovery codes are left
+    #[command(add = Uses::READ)]
     Status,
     /// Replace your recovery codes; the password and a code are prompted for, or read as two lines from standard input
+    #[command(add = Uses::WRITE)]
     RecoveryCodes,
     /// Switch off your second factor; the password and a code are prompted for, or read as two lines from standard input
+    #[command(add = Uses::WRITE)]
     Disable,
     /// Remove the second factor of a user who has lost it; the user's tokens and sessions from the password end
+    #[command(add = Uses::WRITE)]
     Reset {
         /// The name of the user
         name: Name,
     },
     /// Require a second factor of each user who has a role in the org and logs in by password
+    #[command(add = Uses::WRITE | Uses::ORG)]
     Require {
         /// Stop requiring it
         #[arg(long)]

@@ -2,6 +2,7 @@
 
 use super::{write, write_progress};
 use crate::{
+    args::declarations::Uses,
     context::{Context, EnvironmentName},
     failure::Failure,
     output::{self, Form},
@@ -69,11 +70,13 @@ pub struct ProcessArgs {
 #[derive(Debug, Subcommand)]
 pub enum SecretsVerb {
     /// List the names of secrets, and the version that each instance has
+    #[command(add = Uses::READ | Uses::ENV)]
     List,
     /// Set secrets, and give them to the app as variables
     ///
     /// Holdfast asks for each value without showing it, or reads it from standard input. All secrets of one command
     /// change together.
+    #[command(add = Uses::WRITE | Uses::ENV | Uses::WAIT)]
     Set {
         /// The name, as in DATABASE_URL; with NAME=VALUE the value stays in the history of the shell
         #[arg(value_name = "NAME")]
@@ -92,14 +95,17 @@ pub enum SecretsVerb {
         build_only: bool,
     },
     /// Delete secrets
+    #[command(add = Uses::WRITE | Uses::ENV | Uses::WAIT)]
     Unset {
         /// The names of the secrets
         #[arg(required = true, value_name = "NAME")]
         names: Vec<SecretKey>,
     },
     /// List versions, newest first
+    #[command(add = Uses::READ | Uses::ENV)]
     History,
     /// Roll back to an earlier version; this starts a deploy
+    #[command(add = Uses::WRITE | Uses::ENV | Uses::WAIT)]
     Rollback {
         /// The version [default: the previous one]
         #[arg(id = "secrets_version", value_name = "VERSION")]
@@ -111,6 +117,7 @@ pub enum SecretsVerb {
     /// Print the value of a secret
     ///
     /// This is logged. Your token needs the scope secrets:reveal, except for the password of a preview's route.
+    #[command(add = Uses::WRITE | Uses::ENV)]
     Show {
         /// The name of the secret
         name: SecretKey,
@@ -118,6 +125,7 @@ pub enum SecretsVerb {
     /// Switch to a new master key
     ///
     /// First add the new key in front of the old one. This command then encrypts all data keys with the new key.
+    #[command(add = Uses::SERVER)]
     RotateKey,
 }
 

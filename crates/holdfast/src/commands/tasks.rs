@@ -2,6 +2,7 @@
 
 use super::{logs, process_name, short_ids::IdArg, write::Executed, write_progress};
 use crate::{
+    args::declarations::Uses,
     context::{Context, EnvironmentName, WAIT_DEFAULT},
     failure::Failure,
     output::{self, Progress},
@@ -16,14 +17,17 @@ use tokio::time::Instant;
 #[derive(Debug, Subcommand)]
 pub enum TasksVerb {
     /// List tasks with their next and last runs
+    #[command(add = Uses::READ | Uses::ENV)]
     List,
     /// List the latest runs
+    #[command(add = Uses::READ | Uses::ENV)]
     Runs {
         /// Only those of this task or process
         #[arg(value_parser = process_name::parse)]
         task: Option<Name>,
     },
     /// Print the output of a run
+    #[command(add = Uses::READ | Uses::ENV)]
     Logs {
         /// A run (ins_…), or a task for its last run
         run: String,
@@ -33,29 +37,34 @@ pub enum TasksVerb {
     },
     /// Run a task now, and wait for its end
     #[command(alias = "run")]
+    #[command(add = Uses::WRITE | Uses::ENV | Uses::WAIT)]
     Start {
         /// The task
         #[arg(value_parser = process_name::parse)]
         task: Name,
     },
     /// Stop a run; it fails, and is not retried
+    #[command(add = Uses::WRITE | Uses::ENV)]
     Stop {
         /// A run (ins_…), or a task for its last run that has not ended
         run: String,
     },
     /// Pause the schedule of a task; runs that have begun go on
+    #[command(add = Uses::WRITE | Uses::ENV)]
     Pause {
         /// The task
         #[arg(value_parser = process_name::parse)]
         task: Name,
     },
     /// Resume a paused schedule. The task runs again at its next scheduled time
+    #[command(add = Uses::WRITE | Uses::ENV)]
     Resume {
         /// The task
         #[arg(value_parser = process_name::parse)]
         task: Name,
     },
     /// Confirm how an unknown run ended, after checking what it did
+    #[command(add = Uses::WRITE | Uses::ENV)]
     Confirm {
         /// The run
         run: IdArg<InstanceId>,

@@ -1,7 +1,12 @@
 //! `tokens` and `whoami`
 
 use super::{role_scopes::ScopeArgs, short_ids::IdArg, write_progress};
-use crate::{args::Global, context::Context, failure::Failure, output};
+use crate::{
+    args::{Global, declarations::Uses},
+    context::Context,
+    failure::Failure,
+    output,
+};
 use clap::Subcommand;
 use holdfast_api::{GrantRequest, RoleRow, TokenRequest, TokenRole, routes};
 use holdfast_types::{DurationMs, Name, RoleScope, TokenId};
@@ -9,11 +14,13 @@ use holdfast_types::{DurationMs, Name, RoleScope, TokenId};
 #[derive(Debug, Subcommand)]
 pub enum TokensVerb {
     /// List tokens, without their secrets
+    #[command(add = Uses::READ)]
     List,
     /// Create a token; its secret is printed only once
     ///
     /// Its role is on what --org, --app, --env, --previews, --namespace and --cluster name. Without them it is on your org
     /// and, in the first org, on the cluster.
+    #[command(add = Uses::WRITE | Uses::ENV)]
     Create {
         /// The name of the new token
         name: Name,
@@ -35,6 +42,7 @@ pub enum TokensVerb {
     /// Give a token a role on an org, an app, an environment, a namespace or the cluster
     ///
     /// The token's creator has seen its secret, so the token gets only roles that its creator could give.
+    #[command(add = Uses::WRITE | Uses::ENV)]
     Grant {
         /// The id of the token, as `holdfast tokens list` shows it
         #[arg(id = "token_id", value_name = "TOKEN")]
@@ -46,6 +54,7 @@ pub enum TokensVerb {
         on: ScopeArgs,
     },
     /// Revoke a token
+    #[command(add = Uses::WRITE)]
     Revoke {
         // Not `token`: that is the global argument with the secret.
         /// The id of the token, as `holdfast tokens list` shows it

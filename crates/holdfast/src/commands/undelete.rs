@@ -5,7 +5,7 @@ use super::{
     deploy_result, write_progress,
 };
 use crate::{
-    args::Global,
+    args::{Global, declarations::Enables},
     context::{Context, EnvironmentName},
     failure::Failure,
     output,
@@ -27,6 +27,7 @@ pub struct UndeleteArgs {
     skip_taken_routes: bool,
     /// Do not bring it back, but remove it for good and free its disk space; needs an owner or a fresh login
     #[arg(long, requires = "target", conflicts_with_all = ["name", "skip_taken_routes"])]
+    #[arg(add = Enables::Confirmation)]
     purge: bool,
     #[command(flatten)]
     why: OptionalReasonArgs,

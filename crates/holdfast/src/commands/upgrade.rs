@@ -3,6 +3,7 @@
 use super::confirm::{self, Action, OptionalReasonArgs, Resolve, quoted};
 use super::write_progress;
 use crate::{
+    args::declarations::{GlobalFlag, Uses},
     context::Context,
     failure::Failure,
     interrupt,
@@ -44,13 +45,17 @@ pub struct UpgradeArgs {
 #[derive(Debug, Subcommand)]
 enum UpgradeVerb {
     /// Show the version on each host, and how far an upgrade has come
+    #[command(add = Uses::SERVER | GlobalFlag::Wide | GlobalFlag::Wait)]
     Status,
     /// Stop the running upgrade after the present host
+    #[command(add = Uses::WRITE)]
     Stop,
     /// Go back to the version from before the last upgrade
+    #[command(add = Uses::WRITE | Uses::WAIT)]
     Rollback(OptionalReasonArgs),
     /// Keep the present version for good, and let it use its new formats
     #[command(alias = "finalize")]
+    #[command(add = Uses::WRITE)]
     Finalise(OptionalReasonArgs),
 }
 

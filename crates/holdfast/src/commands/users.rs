@@ -1,7 +1,12 @@
 //! `users`
 
 use super::{role_scopes::ScopeArgs, second_factor, write_progress};
-use crate::{args::Global, context::Context, failure::Failure, password};
+use crate::{
+    args::{Global, declarations::Uses},
+    context::Context,
+    failure::Failure,
+    password,
+};
 use clap::Subcommand;
 use holdfast_api::{GrantRequest, PasswordChange, PersonChange, PersonIdentity, PersonRequest, routes};
 use holdfast_types::Name;
@@ -9,11 +14,13 @@ use holdfast_types::Name;
 #[derive(Debug, Subcommand)]
 pub enum UsersVerb {
     /// List users
+    #[command(add = Uses::READ)]
     List,
     /// Create a user; the password is prompted for, or read as one line from standard input
     ///
     /// Its role is on what --org, --app, --env, --namespace and --cluster name. Without them it is on your org and, in the
     /// first org, on the cluster.
+    #[command(add = Uses::WRITE | Uses::ENV)]
     Create {
         /// The name of the user
         name: Name,
@@ -30,6 +37,7 @@ pub enum UsersVerb {
     ///
     /// A password, link or token of the user ends if it was set by someone who could not give this role. The command says
     /// what has ended, and how the user logs in again.
+    #[command(add = Uses::WRITE | Uses::ENV)]
     Grant {
         /// The name of the user
         name: Name,
@@ -40,6 +48,7 @@ pub enum UsersVerb {
         on: ScopeArgs,
     },
     /// Take away a user's role on an org, an app, an environment, a namespace or the cluster
+    #[command(add = Uses::WRITE | Uses::ENV)]
     Revoke {
         /// The name of the user
         name: Name,
@@ -47,6 +56,7 @@ pub enum UsersVerb {
         on: ScopeArgs,
     },
     /// Link a user to an identity of a login provider
+    #[command(add = Uses::WRITE)]
     Link {
         /// The name of the user
         name: Name,
@@ -58,11 +68,13 @@ pub enum UsersVerb {
         subject: String,
     },
     /// Unlink a user from its login provider; the sessions opened through it and their tokens end
+    #[command(add = Uses::WRITE)]
     Unlink {
         /// The name of the user
         name: Name,
     },
     /// Change the role or password of a user; sessions and tokens of the old password end
+    #[command(add = Uses::WRITE)]
     Set {
         /// The name of the user
         name: Name,
@@ -74,12 +86,14 @@ pub enum UsersVerb {
         password: bool,
     },
     /// Delete a user with its sessions and tokens
+    #[command(add = Uses::WRITE)]
     Delete {
         /// The name of the user
         name: Name,
     },
     /// Change your own password; your sessions and tokens end. Both passwords are prompted for, or read as two lines
     /// from standard input
+    #[command(add = Uses::WRITE)]
     Password,
     /// Manage second factors; to set up your own, run `holdfast login NAME --enrol`
     SecondFactor {

@@ -1,7 +1,7 @@
 //! `vars`: variables that are no secrets. They are stored and rolled out together with the secrets of their environment.
 
 use super::secrets::{self, ProcessArgs, SecretArgument};
-use crate::{context::Context, failure::Failure, output};
+use crate::{args::declarations::Uses, context::Context, failure::Failure, output};
 use clap::Subcommand;
 use holdfast_api::{SecretText, SecretsRequest, VariableOptions, routes};
 use holdfast_types::SecretKey;
@@ -10,8 +10,10 @@ use std::{collections::BTreeMap, path::PathBuf};
 #[derive(Debug, Subcommand)]
 pub enum VarsVerb {
     /// List the variables that were set with this command or as secrets, and the processes that get them
+    #[command(add = Uses::READ | Uses::ENV)]
     List,
     /// Set variables, and replace the instances that get them; they override the manifest
+    #[command(add = Uses::WRITE | Uses::ENV | Uses::WAIT)]
     Set {
         /// The variables, as in LOG_LEVEL=debug. Everyone who may read the environment sees their values
         #[arg(value_name = "NAME=VALUE", required_unless_present = "from")]
@@ -23,6 +25,7 @@ pub enum VarsVerb {
         processes: ProcessArgs,
     },
     /// Remove variables; the values of the manifest apply again
+    #[command(add = Uses::WRITE | Uses::ENV | Uses::WAIT)]
     Unset {
         /// The names of the variables
         #[arg(required = true, value_name = "NAME")]

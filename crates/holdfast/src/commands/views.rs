@@ -1,6 +1,7 @@
 //! `views`
 
 use crate::{
+    args::declarations::{GlobalFlag, Uses},
     context::Context,
     failure::Failure,
     output::{self, Form},
@@ -13,13 +14,16 @@ use std::time::Duration;
 #[derive(Debug, Subcommand)]
 pub enum ViewsVerb {
     /// List read views
+    #[command(add = Uses::READ)]
     List,
     /// Rebuild a view from the first event, and compare it with the present one
+    #[command(add = Uses::SERVER)]
     Rebuild {
         /// The view [default: all]
         name: Option<String>,
     },
     /// Compare live and rebuilt views on every server, without replacing any
+    #[command(add = Uses::SERVER | GlobalFlag::Wide)]
     Verify,
 }
 

@@ -132,3 +132,14 @@ fn is_ahead(problem: &Problem) -> bool {
 fn too_long(what: &str) -> Failure {
     Failure::new(Code::StillGoing, format!("timed out: {what}"), "the same command with a longer --timeout")
 }
+
+/// What an error calls a target that does not belong to an app. Returns `None` for the other targets.
+pub fn cluster_wide_label(what: &str) -> Option<&'static str> {
+    if what == "ready" {
+        Some("ready")
+    } else if what.parse::<EventId>().is_ok() {
+        Some("EVENT")
+    } else {
+        None
+    }
+}

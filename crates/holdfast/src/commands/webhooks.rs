@@ -1,7 +1,7 @@
 //! `webhooks`
 
 use super::write_progress;
-use crate::{context::Context, failure::Failure};
+use crate::{args::declarations::Uses, context::Context, failure::Failure};
 use clap::Subcommand;
 use holdfast_api::{WebhookRequest, routes};
 use holdfast_types::Name;
@@ -10,8 +10,10 @@ use holdfast_types::NamespacePath;
 #[derive(Debug, Subcommand)]
 pub enum WebhooksVerb {
     /// List the webhooks of the org, with their pending deliveries
+    #[command(add = Uses::READ | Uses::ORG)]
     List,
     /// Create a webhook; its signing key is printed only once
+    #[command(add = Uses::WRITE | Uses::ORG)]
     Create {
         /// The name of the webhook
         name: Name,
@@ -25,26 +27,31 @@ pub enum WebhooksVerb {
         below: Option<NamespacePath>,
     },
     /// Delete a webhook
+    #[command(add = Uses::WRITE | Uses::ORG)]
     Delete {
         /// The name of the webhook
         name: Name,
     },
     /// Replace the signing key; the new one is printed only once
+    #[command(add = Uses::WRITE | Uses::ORG)]
     Key {
         /// The name of the webhook
         name: Name,
     },
     /// Send a test message
+    #[command(add = Uses::WRITE | Uses::ORG)]
     Test {
         /// The name of the webhook
         name: Name,
     },
     /// List successful, pending and failed deliveries
+    #[command(add = Uses::READ | Uses::ORG)]
     Deliveries {
         /// The name of the webhook
         name: Name,
     },
     /// Retry failed deliveries, and resume a suspended webhook
+    #[command(add = Uses::WRITE | Uses::ORG)]
     Retry {
         /// The name of the webhook
         name: Name,

@@ -27,7 +27,14 @@ pub mod server;
 mod supervised_child;
 mod up;
 
-use crate::{args::Global, failure::Failure, images::builder};
+use crate::{
+    args::{
+        Global,
+        declarations::{GlobalFlag, Group, Listing, Uses},
+    },
+    failure::Failure,
+    images::builder,
+};
 use clap::{ArgMatches, Subcommand};
 use std::path::PathBuf;
 
@@ -36,23 +43,35 @@ use std::path::PathBuf;
 #[allow(clippy::large_enum_variant, reason = "there is one in a process")]
 pub enum Role {
     /// Run all of Holdfast on this machine: the server, the agent and the edge
+    #[command(add = Uses::LOCAL | GlobalFlag::Context | GlobalFlag::Token | GlobalFlag::Timeout)]
+    #[command(add = Listing::new(Group::Roles, 10))]
     Up(Box<up::UpArgs>),
     /// Add this machine to a cluster, and start Holdfast on it
+    #[command(add = Uses::LOCAL | GlobalFlag::Server | GlobalFlag::Token | GlobalFlag::Timeout)]
+    #[command(add = Listing::new(Group::Roles, 20))]
     Join(Box<join::JoinArgs>),
     /// Run only the server, which keeps the state and decides what runs where
+    #[command(add = Uses::LOCAL)]
+    #[command(add = Listing::new(Group::Roles, 30))]
     Server(server::ServerArgs),
     /// Run only the agent, which runs instances on this machine
+    #[command(add = Uses::LOCAL | GlobalFlag::Server)]
+    #[command(add = Listing::new(Group::Roles, 40))]
     Agent(agent::AgentArgs),
     /// Run only the edge, which routes connections to instances
+    #[command(add = Uses::LOCAL | GlobalFlag::Server)]
+    #[command(add = Listing::new(Group::Roles, 50))]
     Edge(edge::EdgeArgs),
     /// Resolve names for the instances of an agent; started by the agent
     #[command(hide = true)]
+    #[command(add = Uses::LOCAL)]
     Resolver {
         /// The directory that the agent has prepared
         directory: PathBuf,
     },
     /// Build images inside a container; started by the agent
     #[command(hide = true)]
+    #[command(add = Uses::LOCAL)]
     Builder {
         /// The part of the work that this process does [default: all]
         part: Option<builder::Part>,

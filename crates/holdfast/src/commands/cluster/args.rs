@@ -1,6 +1,12 @@
 //! Arguments of commands that ask a server or, with one of these flags, work offline.
 
-use crate::{args::KeyArgs, commands::confirm::OptionalReasonArgs};
+use crate::{
+    args::{
+        KeyArgs,
+        declarations::{Enables, Mode, Uses},
+    },
+    commands::confirm::OptionalReasonArgs,
+};
 use clap::Args;
 use std::{num::NonZeroUsize, path::PathBuf};
 
@@ -14,6 +20,7 @@ pub struct FenceArgs {
     pub node: Option<String>,
     /// Fence the server of this data directory offline; it must not be running
     #[arg(long, value_name = "DIR")]
+    #[arg(add = Mode(Uses::LOCAL))]
     pub data_dir: Option<PathBuf>,
     #[command(flatten)]
     pub why: OptionalReasonArgs,
@@ -24,6 +31,8 @@ pub struct BackupArgs {
     /// The destination: a directory, or s3://BUCKET/PREFIX with the usual AWS_… variables. Without it the server makes a
     /// backup now, with its own settings
     #[arg(long, value_name = "PLACE")]
+    #[arg(add = Mode(Uses::LOCAL))]
+    #[arg(add = Enables::DataDir)]
     pub to: Option<String>,
     #[command(flatten)]
     pub key: KeyArgs,

@@ -9,6 +9,7 @@ use super::{
     write,
 };
 use crate::{
+    args::declarations::Uses,
     context::Context,
     failure::Failure,
     output::{self, Form},
@@ -20,32 +21,42 @@ use holdfast_types::{DurationMs, EventId};
 #[derive(Debug, Subcommand)]
 pub enum ClusterVerb {
     /// Show the servers, the leader, and how far each server has replicated
+    #[command(add = Uses::READ)]
     Status,
     /// Create a single-use token with which a server can join
+    #[command(add = Uses::WRITE)]
     JoinToken {
         /// The lifetime of the token
         #[arg(long, default_value = "1h", value_name = "DURATION")]
         expires_in: DurationMs,
     },
     /// Promote a server after the leader has failed
+    #[command(add = Uses::WRITE)]
     Promote(ServerArgs),
     /// Transfer leadership to another server without losing a write
+    #[command(add = Uses::WRITE)]
     Handover(ServerArgs),
     /// Fence a server: it cannot lead until it learns of a higher epoch
+    #[command(add = Uses::WRITE)]
     Fence(args::FenceArgs),
     /// Remove a server permanently
+    #[command(add = Uses::WRITE)]
     Remove(ServerArgs),
     /// Restore the entries that a PostgreSQL database has lost from a server's copy
     ///
     /// After a failover to an asynchronous standby or a restore, the database lacks acknowledged entries, and the servers
     /// stop writing. Name the server with the highest event in `holdfast cluster status`. To keep the older state
     /// instead, stop the servers and run `holdfast cluster recover --log URL`.
+    #[command(add = Uses::WRITE)]
     RestoreTail(ServerArgs),
     /// Take a snapshot on the server
+    #[command(add = Uses::WRITE)]
     Snapshot,
     /// Adopt nodes that hold plans which are newer than a restored or recovered log
+    #[command(add = Uses::WRITE)]
     Adopt(ReasonArgs),
     /// Back up the log: on the server, or offline with --to; list and verify backups
+    #[command(add = Uses::WRITE | Uses::WAIT)]
     Backup(args::BackupArgs),
     #[cfg(feature = "roles")]
     #[command(flatten)]

@@ -9,7 +9,7 @@ use super::{
     rollout,
 };
 use crate::{
-    args::{YesArgs, time_spec::When},
+    args::{YesArgs, declarations::Uses, time_spec::When},
     commands::{
         confirm::{self, Action, ConfirmArgs, Resolve},
         write::Executed,
@@ -58,6 +58,7 @@ pub struct ChangesArgs {
 #[derive(Debug, Subcommand)]
 pub enum ChangeVerb {
     /// Show the difference and the history of a change
+    #[command(add = Uses::READ | Uses::ORG)]
     Show {
         /// The id of the change or its last characters [default: the only open change]
         change: Option<String>,

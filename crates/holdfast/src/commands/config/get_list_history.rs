@@ -5,6 +5,7 @@ use super::{
     namespaces,
 };
 use crate::{
+    args::declarations::{Mode, Uses},
     commands::secrets,
     context::Context,
     failure::Failure,
@@ -40,6 +41,7 @@ pub struct GetArgs {
     pub default: Option<String>,
     /// Print the text of a secret. This needs a token with the scope secrets:reveal, and is logged
     #[arg(long, conflicts_with_all = ["number", "event", "client", "default"])]
+    #[arg(add = Mode(Uses::WRITE | Uses::ORG))]
     pub reveal: bool,
 }
 

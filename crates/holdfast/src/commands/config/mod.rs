@@ -27,7 +27,7 @@ mod watch;
 
 use super::confirm::ConfirmArgs;
 use crate::{
-    args::{OptionalVerb, YesArgs},
+    args::{OptionalVerb, YesArgs, declarations::Uses},
     context::Context,
     failure::Failure,
 };
@@ -38,14 +38,19 @@ use holdfast_types::{ClientId, ConfigKey, NamespacePath, Stages};
 #[derive(Debug, Subcommand)]
 pub enum ConfigVerb {
     /// Print a value
+    #[command(add = Uses::READ | Uses::ORG)]
     Get(get_list_history::GetArgs),
     /// List the effective values of a namespace, or all namespaces
+    #[command(add = Uses::READ | Uses::ORG)]
     List(get_list_history::ListArgs),
     /// Set values atomically
+    #[command(add = Uses::WRITE | Uses::ORG)]
     Set(set_unset_rollback::SetArgs),
     /// Delete values, so that inherited ones apply
+    #[command(add = Uses::WRITE | Uses::ORG)]
     Unset(set_unset_rollback::UnsetArgs),
     /// Show where a value comes from, and which inherited values it overrides
+    #[command(add = Uses::READ | Uses::ORG)]
     Explain {
         /// The namespace
         namespace: NamespacePath,
@@ -56,6 +61,7 @@ pub enum ConfigVerb {
         client: Option<ClientId>,
     },
     /// List the releases of a namespace, or the versions of a key
+    #[command(add = Uses::READ | Uses::ORG)]
     History {
         /// The namespace
         namespace: NamespacePath,
@@ -63,19 +69,25 @@ pub enum ConfigVerb {
         key: Option<ConfigKey>,
     },
     /// Compare two releases of a namespace, or show what a change would do
+    #[command(add = Uses::READ | Uses::ORG)]
     Diff(get_list_history::DiffArgs),
     /// Draft a change for review
+    #[command(add = Uses::WRITE | Uses::ORG)]
     Draft(changes::DraftArgs),
     /// List open changes
+    #[command(add = Uses::READ | Uses::ORG)]
     Changes(changes::ChangesArgs),
     /// Show a change
     #[command(subcommand)]
     Change(changes::ChangeVerb),
     /// Edit a change; it becomes a draft again
+    #[command(add = Uses::WRITE | Uses::ORG)]
     Edit(changes::EditArgs),
     /// Submit a change for review
+    #[command(add = Uses::WRITE | Uses::ORG)]
     Submit(changes::ChangeArgs),
     /// Comment on a change
+    #[command(add = Uses::WRITE | Uses::ORG)]
     Comment {
         /// The id of the change or its last characters
         change: String,
@@ -84,8 +96,10 @@ pub enum ConfigVerb {
         text: Vec<String>,
     },
     /// Review a change and approve it
+    #[command(add = Uses::WRITE | Uses::ORG)]
     Approve(changes::ChangeArgs),
     /// Reject a change
+    #[command(add = Uses::WRITE | Uses::ORG)]
     Reject {
         #[command(flatten)]
         target: changes::ChangeArgs,
@@ -94,6 +108,7 @@ pub enum ConfigVerb {
         reason: String,
     },
     /// Withdraw a change
+    #[command(add = Uses::WRITE | Uses::ORG)]
     Withdraw {
         /// The id of the change or its last characters
         change: String,
@@ -102,18 +117,22 @@ pub enum ConfigVerb {
         reason: String,
     },
     /// Schedule an approved change for publication
+    #[command(add = Uses::WRITE | Uses::ORG)]
     Schedule(changes::ScheduleArgs),
     /// Publish an approved change
+    #[command(add = Uses::WRITE | Uses::ORG)]
     Publish(changes::PublishArgs),
     /// Manage the staged rollout of a release
     #[command(subcommand)]
     Rollout(rollout::RolloutVerb),
     /// List the clients of a namespace with their release and health
+    #[command(add = Uses::READ | Uses::ORG)]
     Clients {
         /// The namespace. This includes clients of namespaces that inherit from it
         namespace: NamespacePath,
     },
     /// Publish a change without approval; this is logged with the reason
+    #[command(add = Uses::WRITE | Uses::ORG)]
     BreakGlass {
         /// The id of the change or its last characters
         change: String,
@@ -124,6 +143,7 @@ pub enum ConfigVerb {
         confirm: ConfirmArgs,
     },
     /// Roll a namespace back to an earlier release
+    #[command(add = Uses::WRITE | Uses::ORG)]
     Rollback {
         /// The namespace
         namespace: NamespacePath,
@@ -142,18 +162,25 @@ pub enum ConfigVerb {
         yes: YesArgs,
     },
     /// Show or set the JSON Schema of a namespace
+    #[command(add = Uses::READ | Uses::ORG)]
     Schema(schema::SchemaArgs),
     /// Print the values and then each change. This keeps working without servers
+    #[command(add = Uses::READ | Uses::ORG)]
     Watch(subscription::FollowArgs),
     /// Keep a file up to date, from a template or in a format, and notify its reader
+    #[command(add = Uses::READ | Uses::ORG)]
     Render(render::RenderArgs),
     /// Run a program with the values, and restart it when they change
+    #[command(add = Uses::READ | Uses::ORG)]
     Exec(exec::ExecArgs),
     /// Import values from a file, a directory or etcd
+    #[command(add = Uses::WRITE | Uses::ORG)]
     Import(import::ImportArgs),
     /// Export values to a file, a directory or standard output
+    #[command(add = Uses::READ | Uses::ORG)]
     Export(export::ExportArgs),
     /// Manage namespaces and their settings
+    #[command(add = Uses::READ | Uses::ORG)]
     Namespaces(OptionalVerb<namespaces::NamespacesVerb>),
 }
 

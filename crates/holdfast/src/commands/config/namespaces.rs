@@ -1,6 +1,7 @@
 //! `holdfast config namespaces`: namespaces and their settings.
 
 use crate::{
+    args::declarations::Uses,
     commands::{confirm::OptionalReasonArgs, delete, write_progress},
     context::Context,
     failure::Failure,
@@ -16,13 +17,16 @@ use holdfast_types::{ByteSize, Name, NamespacePath};
 #[derive(Debug, Subcommand)]
 pub enum NamespacesVerb {
     /// List the namespaces of the org
+    #[command(add = Uses::READ | Uses::ORG)]
     List,
     /// Show the settings of a namespace
+    #[command(add = Uses::READ | Uses::ORG)]
     Show {
         /// The namespace
         namespace: NamespacePath,
     },
     /// Create a namespace
+    #[command(add = Uses::WRITE | Uses::ORG)]
     Create {
         /// The namespace, as in shop/prod; its parent must exist
         namespace: NamespacePath,
@@ -30,6 +34,7 @@ pub enum NamespacesVerb {
         settings: SettingsArgs,
     },
     /// Change the settings of a namespace
+    #[command(add = Uses::WRITE | Uses::ORG)]
     Set {
         /// The namespace
         namespace: NamespacePath,
@@ -41,6 +46,7 @@ pub enum NamespacesVerb {
         reset: Vec<SettingName>,
     },
     /// Delete a namespace with its values
+    #[command(add = Uses::WRITE | Uses::ORG)]
     Delete {
         /// The namespace
         namespace: NamespacePath,

@@ -1,6 +1,7 @@
 //! Staged rollouts of releases, and the clients of a namespace.
 
 use crate::{
+    args::declarations::Uses,
     commands::{write::Executed, write_progress},
     context::Context,
     failure::Failure,
@@ -15,11 +16,13 @@ use holdfast_types::{DurationMs, NamespacePath, Stages};
 #[derive(Debug, Subcommand)]
 pub enum RolloutVerb {
     /// Show the rollout of a namespace, its stages, and the clients of each
+    #[command(add = Uses::READ | Uses::ORG)]
     Show {
         /// The namespace, as in shop/prod
         namespace: NamespacePath,
     },
     /// Advance a rollout to the next stage; after the last one to all clients
+    #[command(add = Uses::WRITE | Uses::ORG)]
     Promote {
         /// The namespace, as in shop/prod
         namespace: NamespacePath,
@@ -28,6 +31,7 @@ pub enum RolloutVerb {
         all: bool,
     },
     /// Pause a rollout
+    #[command(add = Uses::WRITE | Uses::ORG)]
     Pause {
         /// The namespace, as in shop/prod
         namespace: NamespacePath,
@@ -36,11 +40,13 @@ pub enum RolloutVerb {
         reason: String,
     },
     /// Resume a paused rollout
+    #[command(add = Uses::WRITE | Uses::ORG)]
     Resume {
         /// The namespace, as in shop/prod
         namespace: NamespacePath,
     },
     /// Abort a rollout: all clients get the previous release again
+    #[command(add = Uses::WRITE | Uses::ORG)]
     Abort {
         /// The namespace, as in shop/prod
         namespace: NamespacePath,
@@ -49,6 +55,7 @@ pub enum RolloutVerb {
         reason: String,
     },
     /// Show or set the default stages of a namespace
+    #[command(add = Uses::READ | Uses::WRITE | Uses::ORG)]
     Stages {
         /// The namespace, as in shop/prod
         namespace: NamespacePath,

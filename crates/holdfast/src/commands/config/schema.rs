@@ -2,6 +2,7 @@
 
 use super::edits;
 use crate::{
+    args::declarations::{Enables, Mode, Uses},
     commands::confirm::{self, Action, OptionalReasonArgs, Resolve, quoted},
     context::Context,
     failure::Failure,
@@ -19,9 +20,13 @@ pub struct SchemaArgs {
     pub namespace: NamespacePath,
     /// Set the JSON Schema (2020-12) in this file, or on standard input for -
     #[arg(long, value_name = "FILE")]
+    #[arg(add = Mode(Uses::WRITE | Uses::ORG))]
+    #[arg(add = Enables::Confirmation)]
     pub set: Option<PathBuf>,
     /// Delete the namespace's own schema, so that the inherited one applies
     #[arg(long, conflicts_with = "set")]
+    #[arg(add = Mode(Uses::WRITE | Uses::ORG))]
+    #[arg(add = Enables::Confirmation)]
     pub inherit: bool,
     #[command(flatten)]
     pub why: OptionalReasonArgs,

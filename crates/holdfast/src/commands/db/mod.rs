@@ -7,7 +7,12 @@ mod restore;
 pub mod upgrade;
 
 use super::exec;
-use crate::{context::Context, failure::Failure, output};
+use crate::{
+    args::declarations::{GlobalFlag, Uses},
+    context::Context,
+    failure::Failure,
+    output,
+};
 use clap::{Args, Subcommand};
 use holdfast_api::{Code, VolumeRow, VolumeState, VolumesQuery, routes};
 use holdfast_types::Name;
@@ -20,8 +25,10 @@ const SUPERUSER_PSQL: &str = r#"PGOPTIONS='-c track_activities=off -c pg_stat_st
 #[derive(Debug, Subcommand)]
 pub enum DbVerb {
     /// Show each database, and the times that it can be restored to
+    #[command(add = Uses::READ | Uses::ENV)]
     List,
     /// Open psql in a database, as the app's role
+    #[command(add = Uses::CONNECTION | GlobalFlag::Json | Uses::ENV)]
     Shell {
         #[command(flatten)]
         database: DatabaseArg,
@@ -36,6 +43,7 @@ pub enum DbVerb {
         arguments: Vec<String>,
     },
     /// Print the URL that the app connects with, including its password
+    #[command(add = Uses::SERVER | Uses::ENV)]
     Url {
         #[command(flatten)]
         database: DatabaseArg,
@@ -44,16 +52,21 @@ pub enum DbVerb {
         jdbc: bool,
     },
     /// Write a dump of a database
+    #[command(add = Uses::CONNECTION | GlobalFlag::Json | Uses::ENV)]
     Export(export::ExportArgs),
     /// Replace the content of a database by a dump
     ///
     /// If the import fails, the database stays as it was.
+    #[command(add = Uses::CONNECTION | GlobalFlag::Json | Uses::ENV)]
     Import(import::ImportArgs),
     /// Give the app a new password, without a failed request
+    #[command(add = Uses::SERVER | Uses::ENV)]
     RotatePassword(DatabaseArg),
     /// Restore a database to an earlier time, as a copy or in its place
+    #[command(add = Uses::WRITE | Uses::ENV | Uses::WAIT)]
     Restore(restore::RestoreArgs),
     /// Upgrade a database to a higher major version of PostgreSQL
+    #[command(add = Uses::WRITE | Uses::ENV | Uses::WAIT)]
     Upgrade(upgrade::UpgradeArgs),
 }
 

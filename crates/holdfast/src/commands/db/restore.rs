@@ -2,7 +2,7 @@
 
 use super::DatabaseArg;
 use crate::{
-    args::time_spec::When,
+    args::{declarations::Enables, time_spec::When},
     commands::{
         confirm::{self, Action, OptionalReasonArgs, Resolve, quoted},
         volumes::Target,
@@ -34,6 +34,7 @@ pub struct RestoreArgs {
     into: Option<Name>,
     /// Replace the app's database, instead of making a copy. The app loses all later writes
     #[arg(long, conflicts_with = "into")]
+    #[arg(add = Enables::Confirmation)]
     in_place: bool,
     /// The node of the restored database [default: that of the old one]
     #[arg(long, value_name = "NODE")]

@@ -2,6 +2,7 @@
 
 use super::log_copy_migrate;
 use crate::{
+    args::declarations::Uses,
     failure::Failure,
     output::{self, Form},
 };
@@ -28,8 +29,10 @@ pub struct LogPlace {
 #[derive(Debug, Subcommand)]
 pub enum LogVerb {
     /// Verify every record
+    #[command(add = Uses::LOCAL)]
     Verify(LogPlace),
     /// Print events, one per line
+    #[command(add = Uses::LOCAL)]
     Cat {
         #[command(flatten)]
         place: LogPlace,
@@ -41,6 +44,7 @@ pub enum LogVerb {
         limit: Option<usize>,
     },
     /// Export events to a file, one JSON object per line
+    #[command(add = Uses::LOCAL)]
     Export {
         #[command(flatten)]
         place: LogPlace,
@@ -49,8 +53,10 @@ pub enum LogVerb {
         output: PathBuf,
     },
     /// Move the log to PostgreSQL or back; stop all servers, and run it on each
+    #[command(add = Uses::LOCAL)]
     Copy(log_copy_migrate::CopyArgs),
     /// Create or update the tables of the log in PostgreSQL
+    #[command(add = Uses::LOCAL)]
     Migrate(log_copy_migrate::MigrateArgs),
 }
 

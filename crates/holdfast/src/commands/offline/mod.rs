@@ -17,23 +17,33 @@ use super::{
     backups::BackupsVerb,
     cluster::ClusterVerb,
 };
-use crate::{args::OptionalVerb, failure::Failure, output::Form};
+use crate::{
+    args::{OptionalVerb, declarations::Uses},
+    failure::Failure,
+    output::Form,
+};
 use clap::Subcommand;
 
 // Subcommands of `cluster`. A doc comment here would replace the help of that command.
 #[derive(Debug, Subcommand)]
 pub enum OfflineVerb {
     /// Create a cluster with this machine as its first server
+    #[command(add = Uses::LOCAL)]
     Init(Box<cluster_init_join::InitArgs>),
     /// Join this machine to a cluster as a server
+    #[command(add = Uses::LOCAL)]
     Join(Box<cluster_init_join::JoinArgs>),
     /// Create a new cluster from the disk of one server, after a permanent loss of quorum
+    #[command(add = Uses::LOCAL)]
     Recover(quorum_recovery::RecoverArgs),
     /// Restore a backup into a new data directory, up to any event or time
+    #[command(add = Uses::LOCAL)]
     Restore(log_backup::RestoreArgs),
     /// Test the latest backup: restore it to a temporary directory and replay every event
+    #[command(add = Uses::LOCAL)]
     Drill(log_backup::DrillArgs),
     /// Return a backup destination to its cluster after another cluster has used it by mistake
+    #[command(add = Uses::LOCAL)]
     RepairBackups(repair_backups::RepairBackupsArgs),
 }
 

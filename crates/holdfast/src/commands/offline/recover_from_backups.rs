@@ -5,7 +5,10 @@
 
 use super::log_inspect::each_event;
 use crate::{
-    args::KeyArgs,
+    args::{
+        KeyArgs,
+        declarations::{GlobalFlag, Uses},
+    },
     commands::{backups::volume_table, volumes::backup_store},
     context::DEFAULT_SERVER,
     failure::Failure,
@@ -39,8 +42,10 @@ const ASIDE: &str = "unused-";
 #[derive(Debug, Subcommand)]
 pub enum RecoveryVerb {
     /// List the clusters and volumes in a store. This needs no server
+    #[command(add = Uses::LOCAL | GlobalFlag::Wide)]
     List(StoreArgs),
     /// Bring a lost cluster back on this machine, with its secrets, pushed images and volumes
+    #[command(add = Uses::LOCAL)]
     Recover(RecoverArgs),
 }
 

@@ -1,7 +1,10 @@
 //! The options of `setup`.
 
 use crate::{
-    args::YesArgs,
+    args::{
+        YesArgs,
+        declarations::{Mode, Uses},
+    },
     failure::Failure,
     node_names::{MachineRole, parse_role},
 };
@@ -22,6 +25,7 @@ pub struct SetupArgs {
     pub local: bool,
     /// Add the machine to the cluster that you are logged in to
     #[arg(long, conflicts_with_all = ["domain", "wildcard_dns", "backups", "user", "release"])]
+    #[arg(add = Mode(Uses::LOCAL | Uses::CONNECTION))]
     pub join: bool,
     /// Only check the machine, and change nothing
     #[arg(long)]

@@ -1,6 +1,7 @@
 //! `volumes store`: where the volumes of an org are backed up to.
 
 use crate::{
+    args::declarations::{Enables, Uses},
     commands::{
         backups,
         confirm::{self, Action, OptionalReasonArgs, Resolve, quoted},
@@ -24,10 +25,13 @@ use std::{
 #[derive(Debug, Subcommand)]
 pub enum StoreVerb {
     /// Show the backup store
+    #[command(add = Uses::READ | Uses::ORG)]
     Show,
     /// List what the store holds by app and volume, also backups that this cluster has no record of
+    #[command(add = Uses::READ | Uses::ORG)]
     List,
     /// Set the backup store; endpoint, region and credentials of S3 are taken from the AWS_… variables
+    #[command(add = Uses::WRITE | Uses::ORG)]
     Set(SetArgs),
 }
 
@@ -40,6 +44,7 @@ pub struct SetArgs {
     password_file: Option<PathBuf>,
     /// Change the URL or the password although the store holds backups
     #[arg(long)]
+    #[arg(add = Enables::Confirmation)]
     replace: bool,
     /// Give the access key to this node alone; its backups then go below URL/NODE_ID
     #[arg(long, value_name = "NODE", conflicts_with = "replace")]

@@ -12,7 +12,7 @@ use super::{
     write_progress,
 };
 use crate::{
-    args::OptionalVerb,
+    args::{OptionalVerb, declarations::Uses},
     context::{Context, EnvironmentName, WAIT_DEFAULT},
     failure::Failure,
     output::{self, Progress},
@@ -29,17 +29,20 @@ use tokio::time::Instant;
 #[derive(Debug, Subcommand)]
 pub enum VolumesVerb {
     /// List the volumes of the org
+    #[command(add = Uses::READ | Uses::ENV)]
     List {
         /// Also list deleted volumes, whose backups can still be restored
         #[arg(long, short)]
         all: bool,
     },
     /// Show a volume with its snapshots and backups
+    #[command(add = Uses::READ | Uses::ENV)]
     Show(VolumeArg),
     /// Create an empty volume
     ///
     /// The app need not be deployed yet. You do not need this command for a volume in a manifest, because the first
     /// deploy creates that volume.
+    #[command(add = Uses::WRITE | Uses::ENV | Uses::WAIT)]
     Create {
         /// The name of the new volume
         name: Name,
@@ -51,6 +54,7 @@ pub enum VolumesVerb {
         node: Option<String>,
     },
     /// Make a volume larger
+    #[command(add = Uses::WRITE | Uses::ENV)]
     Grow {
         #[command(flatten)]
         volume: VolumeArg,
@@ -59,6 +63,7 @@ pub enum VolumesVerb {
         size: ByteSize,
     },
     /// Mount a volume in a process, with a deploy
+    #[command(add = Uses::WRITE | Uses::ENV | Uses::WAIT)]
     Attach {
         #[command(flatten)]
         volume: VolumeArg,
@@ -70,8 +75,10 @@ pub enum VolumesVerb {
         path: String,
     },
     /// Unmount a volume, with a deploy; its data is kept
+    #[command(add = Uses::WRITE | Uses::ENV | Uses::WAIT)]
     Detach(VolumeArg),
     /// Take a snapshot, which stays on the volume's node
+    #[command(add = Uses::WRITE | Uses::ENV | Uses::WAIT)]
     Snapshot {
         #[command(flatten)]
         volume: VolumeArg,
@@ -80,18 +87,24 @@ pub enum VolumesVerb {
         delete: Option<u32>,
     },
     /// Make a backup now
+    #[command(add = Uses::WRITE | Uses::ENV | Uses::WAIT)]
     Backup(VolumeArg),
     /// Test the newest backup by restoring it to a temporary copy
+    #[command(add = Uses::WRITE | Uses::ENV | Uses::WAIT)]
     Verify(VolumeArg),
     /// Replace a volume with a snapshot or a backup. The old copy is kept, but can no longer be written
+    #[command(add = Uses::WRITE | Uses::ENV | Uses::WAIT)]
     Restore(restore::RestoreArgs),
     /// Copy files into a volume that is not in use
+    #[command(add = Uses::SERVER | Uses::ENV)]
     CopyIn(copy::CopyIn),
     /// Copy files out of a volume as they are at one moment, or out of a snapshot or a backup
+    #[command(add = Uses::READ | Uses::ENV)]
     CopyOut(copy::CopyOut),
     /// Delete a volume and its snapshots
     ///
     /// For 48 hours, `holdfast undelete` can bring it back. Its backups stay.
+    #[command(add = Uses::WRITE | Uses::ENV)]
     Delete {
         #[command(flatten)]
         volume: VolumeArg,
@@ -104,6 +117,7 @@ pub enum VolumesVerb {
         why: OptionalReasonArgs,
     },
     /// Let a container have a volume that a microVM has written; the host's kernel then mounts it
+    #[command(add = Uses::WRITE | Uses::ENV)]
     Trust {
         #[command(flatten)]
         volume: VolumeArg,
@@ -111,6 +125,7 @@ pub enum VolumesVerb {
         why: OptionalReasonArgs,
     },
     /// Manage where volumes are backed up to
+    #[command(add = Uses::READ | Uses::ORG)]
     Store(OptionalVerb<backup_store::StoreVerb>),
 }
 

@@ -16,7 +16,16 @@ use self::{
     writes::{Writes, batches, json_len, max_edit_bytes},
 };
 use super::file_formats::{self, Format, InvalidEntry, Source};
-use crate::{args::YesArgs, context::Context, failure::Failure, output, prompt::confirm};
+use crate::{
+    args::{
+        YesArgs,
+        declarations::{Mode, Uses},
+    },
+    context::Context,
+    failure::Failure,
+    output,
+    prompt::confirm,
+};
 use clap::Args;
 use holdfast_api::{
     ByWhom, ChangeRow, ChangeStage, ChangesQuery, Code, EditBody, PutBody, Receipt, ValueRow, ValuesQuery,
@@ -57,6 +66,7 @@ pub struct ImportArgs {
     pub delete: bool,
     /// Only show what would change
     #[arg(long)]
+    #[arg(add = Mode(Uses::READ | Uses::ORG))]
     pub dry_run: bool,
     /// A note for the history, or the title of the changes if changes are reviewed
     #[arg(long, short = 'm', value_name = "TEXT")]
