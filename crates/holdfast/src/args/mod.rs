@@ -91,22 +91,29 @@ pub struct TypedScope {
 impl Global {
     /// Takes note of which options were typed, and which come from variables.
     pub fn note_typed(&mut self, matches: &ArgMatches) {
-        let is_typed = |flag: &str| is_typed(matches, flag);
         self.typed = TypedScope {
-            org: self.org.clone().filter(|_| is_typed("org")),
-            app: self.app.clone().filter(|_| is_typed("app")),
-            env: self.env.clone().filter(|_| is_typed("env")),
+            org: if is_typed(matches, "org") { self.org.clone() } else { None },
+            app: if is_typed(matches, "app") { self.app.clone() } else { None },
+            env: if is_typed(matches, "env") { self.env.clone() } else { None },
         };
-        self.prefer_flags(["context", "server", "token"].map(is_typed));
+        self.prefer_flags(["context", "server", "token"].map(|flag| is_typed(matches, flag)));
     }
 
     /// `--context` on the command line takes precedence over `HOLDFAST_SERVER`, and then over the `HOLDFAST_TOKEN` for that
     /// server. Empty variables count as unset. Takes which of `--context`, `--server` and `--token` are flags.
-    fn prefer_flags(&mut self, [context, server, token]: [bool; 3]) {
-        self.server.take_if(|given| !server && given.trim().is_empty());
-        self.token.take_if(|given| !token && given.trim().is_empty());
-        if context && !server && self.server.take().is_some() && !token {
-            self.token = None;
+    fn prefer_flags(&mut self, [is_context_typed, is_server_typed, is_token_typed]: [bool; 3]) {
+        if !is_server_typed {
+            self.server.take_if(|server| server.trim().is_empty());
+        }
+        if !is_token_typed {
+            self.token.take_if(|token| token.trim().is_empty());
+        }
+
+        if is_context_typed && !is_server_typed && self.server.is_some() {
+            self.server = None;
+            if !is_token_typed {
+                self.token = None;
+            }
         }
     }
 

@@ -16,21 +16,26 @@ impl FromStr for When {
     type Err = String;
 
     fn from_str(text: &str) -> Result<Self, String> {
-        let span = text.parse().map(Self::Span);
-        let time = |_| time_of(text).map(Self::At);
-        span.or_else(time).map_err(|wrong| format!("{wrong}, or a duration, as in 90m"))
+        if let Ok(span) = text.parse() {
+            return Ok(Self::Span(span));
+        }
+        time_of(text).map(Self::At).map_err(|why| format!("{why}, or a duration, as in 90m"))
     }
 }
 
 /// Parses a time in UTC, or one with an offset, as PostgreSQL prints it.
 pub fn time_of(text: &str) -> Result<Timestamp, String> {
-    let wrong = || "must be a time in UTC, as in 2026-11-20T09:00:00Z".to_owned();
-    let with_offset = |_| text.parse::<jiff::Timestamp>().map(std::time::SystemTime::from);
-    let at = humantime::parse_rfc3339_weak(text.trim_end_matches(" UTC"))
-        .or_else(with_offset)
-        .map_err(|_| wrong())?;
-    let since = at.duration_since(std::time::UNIX_EPOCH).map_err(|_| wrong())?;
-    u64::try_from(since.as_millis()).map(Timestamp::from_ms).map_err(|_| wrong())
+    parse_time(text).ok_or_else(|| "must be a time in UTC, as in 2026-11-20T09:00:00Z".to_owned())
+}
+
+fn parse_time(text: &str) -> Option<Timestamp> {
+    let time = match humantime::parse_rfc3339_weak(text.trim_end_matches(" UTC")) {
+        Ok(time) => time,
+        Err(_) => text.parse::<jiff::Timestamp>().ok()?.into(),
+    };
+    let since_epoch = time.duration_since(std::time::UNIX_EPOCH).ok()?;
+    let ms = u64::try_from(since_epoch.as_millis()).ok()?;
+    Some(Timestamp::from_ms(ms))
 }
 
 #[cfg(test)]

@@ -12,26 +12,33 @@ pub fn parse<T>(
         Ok(parsed) => return Ok(parsed),
         Err(error) => error,
     };
+
     let hidden: Vec<OsString> = line.iter().map(|word| hide(&word.to_string_lossy()).into()).collect();
     // This error quotes nothing.
     if hidden == line || error.kind() == ErrorKind::InvalidUtf8 {
         return Err(error);
     }
-    let unquoted = || clap::Error::raw(error.kind(), "an argument that contains a password is invalid\n");
-    Err(parser(&hidden).err().unwrap_or_else(unquoted))
+
+    match parser(&hidden) {
+        Err(hidden_error) => Err(hidden_error),
+        Ok(_) => Err(clap::Error::raw(error.kind(), "an argument that contains a password is invalid\n")),
+    }
 }
 
 /// A word without the login of its URL, and without what follows `password=`. The URL may be malformed.
 fn hide(word: &str) -> String {
     const KEY: &str = "password=";
-    let end = word.find(KEY).map_or(word.len(), |at| at + KEY.len());
-    let rest = if end < word.len() { "***" } else { "" };
-    match word.find(":/").zip(word.rfind('@')) {
-        Some((scheme, at)) if scheme < at.min(end) => {
-            format!("{}://***{}{rest}", &word[..scheme], &word[at.min(end)..end])
-        }
-        _ => format!("{}{rest}", &word[..end]),
+    let shown_end = word.find(KEY).map_or(word.len(), |start| start + KEY.len());
+    let mask = if shown_end < word.len() { "***" } else { "" };
+
+    if let Some(scheme_end) = word.find(":/")
+        && let Some(last_at_sign) = word.rfind('@')
+        && let login_end = last_at_sign.min(shown_end)
+        && scheme_end < login_end
+    {
+        return format!("{}://***{}{mask}", &word[..scheme_end], &word[login_end..shown_end]);
     }
+    format!("{}{mask}", &word[..shown_end])
 }
 
 #[cfg(test)]

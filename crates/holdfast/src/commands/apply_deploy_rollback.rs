@@ -30,7 +30,7 @@ use holdfast_api::{
     RollbackPlan, RollbackQuery, RollbackRequest, SecretText, builds::BuildRequest, routes, short_plan,
 };
 use holdfast_types::manifest::{DeployPolicy, Image, Manifest, Process, SCHEMA};
-use holdfast_types::{ByteSize, DurationMs, EventId, Name, SecretKey, plan::PinnedImage};
+use holdfast_types::{ByteSize, DeployId, DurationMs, EventId, Name, SecretKey, plan::PinnedImage};
 use serde::Serialize;
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -41,6 +41,8 @@ use unicode_width::UnicodeWidthStr as _;
 
 /// A longer subject in a plan does not push the details of the others to the right.
 const SUBJECT_WIDTH_MAX: usize = 32;
+/// What a rollback does with secrets that have changed, unless it is told to restore them.
+const SECRETS_KEPT: &str = "They keep their present values, because an old key may have leaked.";
 
 #[derive(Debug, Args)]
 pub struct ApplyArgs {
@@ -114,11 +116,14 @@ pub struct RollbackArgs {
 pub async fn apply(context: &Context, global: &Global, args: ApplyArgs) -> Result<(), Failure> {
     let file = args.file.first().map_or(Path::new(manifest::HERE), PathBuf::as_path);
     let ports = if args.plan || args.yes.yes { PortConsent::FlagsOnly } else { PortConsent::Ask };
-    let mut grants = args.allow.grants();
-    // The user has named these variables already.
-    grants.typed.extend(args.secret.iter().map(ToString::to_string));
     let env = context.env.as_str();
     let target = if args.expires.is_some() { Target::Preview(env) } else { Target::Env(env) };
+
+    // Variables that the user has named with `--secret` need no further consent.
+    let mut grants = args.allow.grants();
+    grants.typed.extend(args.secret.iter().map(ToString::to_string));
+
+    // The manifest is translated from another kind of file, such as a Compose file, or else read as it is.
     let translated =
         init_from_compose::translated(context, &args.file, &args.compose, global, &grants, ports, target)
             .await?;
@@ -130,53 +135,71 @@ pub async fn apply(context: &Context, global: &Global, args: ApplyArgs) -> Resul
         Some(translated) => translated,
         None => {
             let consent = Rc::new(Consent::new(files::parent(file), &grants));
-            let loaded = manifest::read(file, target, &consent).map_err(Failure::from);
-            (settle_loaded(context, &consent, loaded).await?, Secrets::new(), Notes::default())
+            let read_result = manifest::read(file, target, &consent).map_err(Failure::from);
+            let loaded = settle_loaded(context, &consent, read_result).await?;
+            (loaded, Secrets::new(), Notes::default())
         }
     };
+
     for name in args.secret {
-        let value = std::env::var(name.as_str()).ok().filter(|value| !value.is_empty());
-        let value =
-            value.ok_or_else(|| Failure::usage(format!("the variable {name} is not set"), "export it"))?;
-        secrets.insert(name, SecretText::new(value));
+        let value = secret_from_variable(&name)?;
+        secrets.insert(name, value);
     }
+
     let loaded = preview_manifest::manifest_for(context, loaded, target).await?;
-    if let Some(app) = global.app.as_ref().filter(|app| **app != loaded.manifest.app) {
+    if let Some(app) = &global.app
+        && *app != loaded.manifest.app
+    {
         return Err(Failure::usage(
             format!("--app is {app}, and {} is the manifest of {}", file.display(), loaded.manifest.app),
             "leave --app out, or name the other manifest with -f",
         ));
     }
+
     // The manifest of a preview may need more than the first question has named.
     let sources = Sources::find(context, &loaded).await?;
     settle(&loaded.consent)?;
+
     let build_secrets = manifest::build_secrets(&loaded.manifest, &loaded.builds);
     let manifest = sources.send_all(context, loaded, &BuildRequest { expires: args.expires }).await?;
+
     let mode = if args.plan { ApplyMode::PlanOnly } else { ApplyMode::Apply(args.yes, naming) };
-    let take_ports = args.take_port.into_iter().collect();
-    let allow_ephemeral = args.allow_ephemeral.into_iter().collect();
-    let expires = args.expires;
     let request = ApplyRequest {
-        take_ports,
-        allow_ephemeral,
+        take_ports: args.take_port.into_iter().collect(),
+        allow_ephemeral: args.allow_ephemeral.into_iter().collect(),
         start_empty: args.start_empty.into_iter().collect(),
         reopen: args.reopen.into_iter().collect(),
         project,
-        expires,
+        expires: args.expires,
         secrets,
         ..ApplyRequest::new(context.env.clone(), manifest)
     };
-    apply_manifest(context, request, mode, &build_secrets).await.map_err(|failure| {
-        match sources.flags_to_send() {
-            Some(flags) if failure.problem.code == Code::ImageNotFound => failure
-                .with_hint(format!("to send the image from this machine, the same command with {flags}")),
-            _ => failure,
-        }
-    })?;
+    if let Err(failure) = apply_manifest(context, request, mode, &build_secrets).await {
+        return Err(with_hint_to_send(failure, &sources));
+    }
+
     if !args.plan && context.form.is_text() {
         notes.remember();
     }
     Ok(())
+}
+
+/// The value of a `--secret`, which is in the variable of the same name.
+fn secret_from_variable(name: &SecretKey) -> Result<SecretText, Failure> {
+    match std::env::var(name.as_str()) {
+        Ok(value) if !value.is_empty() => Ok(SecretText::new(value)),
+        _ => Err(Failure::usage(format!("the variable {name} is not set"), "export it")),
+    }
+}
+
+/// If the server has not found an image that this machine could send, says how to send it.
+fn with_hint_to_send(failure: Failure, sources: &Sources) -> Failure {
+    match sources.flags_to_send() {
+        Some(flags) if failure.problem.code == Code::ImageNotFound => {
+            failure.with_hint(format!("to send the image from this machine, the same command with {flags}"))
+        }
+        _ => failure,
+    }
 }
 
 /// Whether the apply follows after the difference.
@@ -206,36 +229,13 @@ async fn apply_manifest(
         app: request.manifest.app.clone(),
         env: request.env.clone(),
     };
-    let mut plan = context.client.plan(&env.org, &request).await;
-    let is_asked = matches!(mode, ApplyMode::Apply(yes, _) if !yes.yes)
-        && has_terminal()
-        && context.wait
-        && !context.names_request();
-    if is_asked
-        && plan.as_ref().is_err_and(|error| error.code() == Some(Code::Conflict))
-        && request.manifest.databases().next().is_some()
-    {
-        super::db::upgrade::offer(context, &env, &request.manifest).await?;
-        plan = context.client.plan(&env.org, &request).await;
-    }
-    let mut plan = plan.map_err(|error| {
-        let failure = Failure::of_read(error);
-        let manifest = &request.manifest;
-        let failed =
-            manifest.images().find(|(name, _)| failure.problem.path == Some(manifest.image_path(*name)));
-        let image = failed.map_or(manifest.image.reference.as_str(), |(_, reference)| reference);
-        context.advised(Some(&env.app), with_import(failure, image))
-    })?;
+
+    let mut plan = read_plan(context, &env, &request, mode).await?;
     plan.warnings.extend(plan.build_secret_warnings(build_secrets));
-    // With JSON standard error has only problems; `--plan` includes the warnings.
-    let warn = || {
-        for warning in &plan.warnings {
-            context.form.note(&context.advice_about(Some(&env.app), &format!("warning: {warning}")));
-        }
-    };
+
     if let ApplyMode::PlanOnly = mode {
         context.form.print(&plan, || difference(&env, &plan.changes, output::line));
-        warn();
+        show_warnings(context, &env, &plan);
         show_refusals(context, &plan);
         return Ok(());
     }
@@ -246,7 +246,8 @@ async fn apply_manifest(
 
     // A named request is always sent, so that the log has its outcome.
     if plan.changes.is_empty() && !context.names_request() {
-        warn();
+        show_warnings(context, &env, &plan);
+
         // The file has caught up with the changes of others. From now on it may change them as its own.
         let may_be_other_app =
             plan.is_of_other_project && matches!(mode, ApplyMode::Apply(_, Naming::ByFolder));
@@ -255,18 +256,65 @@ async fn apply_manifest(
         }
         return nothing_to_do(context, &env, &plan).await;
     }
+
     if context.form.is_text() {
         difference(&env, &plan.changes, output::note);
     }
-    warn();
+    show_warnings(context, &env, &plan);
     if let ApplyMode::Apply(yes, naming) = mode
         && !plan.changes.is_empty()
     {
         answer_questions(&mut request, &plan, yes, naming)?;
         confirm(yes, &format!("Deploy {env}?"))?;
     }
+
     let done = context.write(routes::APPLY, &[&env.org], &request).await?;
     write_progress::finish(context, Some(&env), done).await
+}
+
+/// Asks the server what the request would change. A conflict may come from a new version of a database, so a user who
+/// can be asked is offered the upgrade.
+async fn read_plan(
+    context: &Context,
+    env: &EnvironmentName,
+    request: &ApplyRequest,
+    mode: ApplyMode,
+) -> Result<PlanAnswer, Failure> {
+    let manifest = &request.manifest;
+    let mut plan = context.client.plan(&env.org, request).await;
+
+    let can_ask = matches!(mode, ApplyMode::Apply(yes, _) if !yes.yes)
+        && has_terminal()
+        && context.wait
+        && !context.names_request();
+    let is_conflict = plan.as_ref().is_err_and(|error| error.code() == Some(Code::Conflict));
+    if can_ask && is_conflict && manifest.databases().next().is_some() {
+        super::db::upgrade::offer(context, env, manifest).await?;
+        plan = context.client.plan(&env.org, request).await;
+    }
+
+    plan.map_err(|error| {
+        let failure = Failure::of_read(error);
+        let image = refused_image(manifest, &failure);
+        context.advised(Some(&env.app), with_import(failure, image))
+    })
+}
+
+/// The image whose field the failure names, or else the image of the app.
+fn refused_image<'a>(manifest: &'a Manifest, failure: &Failure) -> &'a str {
+    for (name, reference) in manifest.images() {
+        if failure.problem.path == Some(manifest.image_path(name)) {
+            return reference;
+        }
+    }
+    &manifest.image.reference
+}
+
+/// Prints the warnings of a plan. With JSON standard error has only problems; `--plan` includes the warnings.
+fn show_warnings(context: &Context, env: &EnvironmentName, plan: &PlanAnswer) {
+    for warning in &plan.warnings {
+        context.form.note(&context.advice_about(Some(&env.app), &format!("warning: {warning}")));
+    }
 }
 
 /// Says after `--plan` for what the apply would be refused.
@@ -299,7 +347,9 @@ fn answer_questions(
     }
     for uncovered in &plan.uncovered {
         data_questions::confirm_uncovered(yes, uncovered)?;
-        request.allow_ephemeral.extend(uncovered.has_data.then(|| uncovered.path.clone()));
+        if uncovered.has_data {
+            request.allow_ephemeral.insert(uncovered.path.clone());
+        }
     }
     for reopened in &plan.reopened_routes {
         data_questions::confirm_reopening(yes, reopened)?;
@@ -310,23 +360,38 @@ fn answer_questions(
 
 /// There is nothing to change. Follows the deploy of this manifest if it is still running.
 async fn nothing_to_do(context: &Context, env: &EnvironmentName, plan: &PlanAnswer) -> Result<(), Failure> {
-    let followed = plan.rolling.filter(|_| context.wait);
-    let Some(deploy) = followed else {
-        let under_way = plan
-            .rolling
-            .map(|deploy| format!(". A deploy is in progress; follow it with: {}", env.wait_deploy(deploy)));
-        let serving = urls::read(context, env).await;
-        match context.form {
-            Form::Json => output::outcome_json(&WithUrls { result: plan, serving: &serving }),
-            Form::Text => output::outcome(&format!("{env}: no changes{}\n", under_way.unwrap_or_default())),
-        }
-        urls::print(context, &serving);
-        return Ok(());
+    if context.wait
+        && let Some(deploy) = plan.rolling
+    {
+        return follow_running_deploy(context, env, plan, deploy).await;
+    }
+
+    let advice = match plan.rolling {
+        Some(deploy) => format!(". A deploy is in progress; follow it with: {}", env.wait_deploy(deploy)),
+        None => String::new(),
     };
+    let serving = urls::read(context, env).await;
+    match context.form {
+        Form::Json => output::outcome_json(&WithUrls { result: plan, serving: &serving }),
+        Form::Text => output::outcome(&format!("{env}: no changes{advice}\n")),
+    }
+    urls::print(context, &serving);
+    Ok(())
+}
+
+/// Waits for a deploy that an earlier command has started, and prints how it ends.
+async fn follow_running_deploy(
+    context: &Context,
+    env: &EnvironmentName,
+    plan: &PlanAnswer,
+    deploy: DeployId,
+) -> Result<(), Failure> {
     let name = if output::is_verbose() { format!("deploy {deploy}") } else { "the deploy".to_owned() };
     context.form.note(&format!("{env}: no changes; following {name}, which is in progress"));
-    let row = write_progress::deploy_to_end(context, env, deploy, EventId::ZERO).await;
-    let row = row.map_err(|ended| ended.of_read(&env.wait_deploy(deploy)))?;
+    let row = write_progress::deploy_to_end(context, env, deploy, EventId::ZERO)
+        .await
+        .map_err(|ended| ended.of_read(&env.wait_deploy(deploy)))?;
+
     let failure = deploy_result::failure(context, env, &row).await;
     let serving = if failure.is_none() { urls::read(context, env).await } else { Serving::default() };
     let result = WithUrls { result: Followed { plan, deploy: &row }, serving: &serving };
@@ -338,7 +403,11 @@ async fn nothing_to_do(context: &Context, env: &EnvironmentName, plan: &PlanAnsw
         Form::Text => deploy_result::print_followed(&row, &deploy_result::live(&row, None)),
     }
     urls::print(context, &serving);
-    failure.map_or(Ok(()), |failure| Err(context.advised(Some(&env.app), failure)))
+
+    match failure {
+        Some(failure) => Err(context.advised(Some(&env.app), failure)),
+        None => Ok(()),
+    }
 }
 
 /// The JSON output of an apply that changed nothing and followed a running deploy.
@@ -355,19 +424,24 @@ fn difference(env: &EnvironmentName, changes: &[Difference], print: fn(&str)) {
         print(&format!("{env}: no changes"));
         return;
     }
+
     print(&env.to_string());
     if !output::is_verbose() {
-        short_lines(changes).iter().for_each(|line| print(line));
+        for line in short_lines(changes) {
+            print(&line);
+        }
         return;
     }
+
     for change in changes {
         let path = &change.path;
-        print(&output::plain(&match (&change.before, &change.after) {
+        let line = match (&change.before, &change.after) {
             (None, Some(after)) => format!("  + {path} = {after}"),
             (Some(before), None) => format!("  - {path} = {before}"),
             (Some(before), Some(after)) => format!("  ~ {path} = {before} → {after}"),
             (None, None) => format!("    {path}"),
-        }));
+        };
+        print(&output::plain(&line));
     }
 }
 
@@ -376,6 +450,7 @@ fn short_lines(changes: &[Difference]) -> Vec<String> {
     let groups = short_plan(changes);
     let widths = groups.iter().map(|group| group.subject.width());
     let width = widths.filter(|width| *width <= SUBJECT_WIDTH_MAX).max().unwrap_or_default();
+
     let mut lines = Vec::new();
     for group in &groups {
         let first = group.details.first().map_or("", String::as_str);
@@ -394,6 +469,7 @@ fn confirm_port(yes: YesArgs, port: u16) -> Result<(), Failure> {
             format!("another program listens on port {port}, and that was not confirmed; nothing was sent");
         return Err(not_confirmed(&what, &next));
     }
+
     let answer = ask(&format!("Type {port} to take that port when the other program ends: "))?;
     if answer == port.to_string() {
         Ok(())
@@ -406,41 +482,48 @@ fn confirm_port(yes: YesArgs, port: u16) -> Result<(), Failure> {
 pub async fn deploy(context: &Context, args: DeployArgs) -> Result<(), Failure> {
     let env = context.environment()?;
     let image = images::send_typed(context, &env.app, &args.image).await?;
-    let before = match context.client.read(routes::ENV, &env.names()).await {
+
+    let current_release = match context.client.read(routes::ENV, &env.names()).await {
         Ok(status) => status.release,
         Err(ClientError::Problem(problem)) if problem.code == Code::NotFound => None,
         Err(error) => return Err(Failure::of_read(error)),
     };
-    let Some(before) = before else {
-        let manifest = least_manifest(env.app, args.process, image);
-        return apply_manifest(
-            context,
-            ApplyRequest::new(env.env, manifest),
-            ApplyMode::Apply(args.yes, Naming::Explicit),
-            &BTreeSet::new(),
-        )
-        .await;
+    let Some(current_release) = current_release else {
+        let manifest = minimal_manifest(env.app, args.process, image);
+        let request = ApplyRequest::new(env.env, manifest);
+        let mode = ApplyMode::Apply(args.yes, Naming::Explicit);
+        return apply_manifest(context, request, mode, &BTreeSet::new()).await;
     };
-    check_receiver(&before, args.process.as_ref(), &args.image)?;
+
+    let process = args.process.as_ref();
+    check_receiver(&current_release, process, &args.image)?;
     if context.form.is_text() {
-        let own = args.process.as_ref().and_then(|name| before.images.get(name));
-        let change = Difference {
-            path: args
-                .process
-                .as_ref()
-                .map_or("image.ref".to_owned(), |name| format!("processes.{name}.image")),
-            before: Some(own.unwrap_or(&before.image).reference.clone()),
-            after: Some(image.clone()),
-        };
-        difference(&env, &[change], output::note);
-        let left = args.process.as_ref().and_then(|name| left_behind(&before.images, name));
-        left.into_iter().for_each(|warning| output::note(&context.advice(&warning)));
+        difference(&env, &[image_change(&current_release, process, &image)], output::note);
+        if let Some(process) = process
+            && let Some(warning) = left_behind(&current_release.images, process)
+        {
+            output::note(&context.advice(&warning));
+        }
     }
     confirm(args.yes, &format!("Deploy {env}?"))?;
+
     let request = DeployRequest { image, process: args.process };
-    let done = context.write(routes::DEPLOY, &env.names(), &request).await;
-    let done = done.map_err(|failure| with_import(failure, &request.image))?;
+    let done = context
+        .write(routes::DEPLOY, &env.names(), &request)
+        .await
+        .map_err(|failure| with_import(failure, &request.image))?;
     write_progress::finish(context, Some(&env), done).await
+}
+
+/// The line of the plan for a new image of one process, or of the whole app.
+fn image_change(release: &ReleaseRow, process: Option<&Name>, image: &str) -> Difference {
+    let path = match process {
+        Some(name) => format!("processes.{name}.image"),
+        None => "image.ref".to_owned(),
+    };
+    let own_image = process.and_then(|name| release.images.get(name));
+    let old_image = own_image.unwrap_or(&release.image);
+    Difference { path, before: Some(old_image.reference.clone()), after: Some(image.to_owned()) }
 }
 
 /// Refuses an image that no process would get, before a plan is shown for it.
@@ -467,20 +550,22 @@ fn left_behind(images: &BTreeMap<Name, PinnedImage>, process: &Name) -> Option<S
     let own = images.get(process)?;
     let others = images.iter().filter(|(name, image)| *name != process && *image == own);
     let others = others.map(|(name, _)| name.as_str()).collect::<Vec<_>>().join(", ");
-    (!others.is_empty()).then(|| {
-        format!("warning: the old image stays in {others}; to change several at once, use holdfast apply")
-    })
+    if others.is_empty() {
+        return None;
+    }
+    Some(format!("warning: the old image stays in {others}; to change several at once, use holdfast apply"))
 }
 
 /// One process with the image's own command and no way in.
-fn least_manifest(app: Name, name: Option<Name>, reference: String) -> Manifest {
+fn minimal_manifest(app: Name, name: Option<Name>, reference: String) -> Manifest {
+    let name = name.unwrap_or_else(|| "web".parse().expect("a valid name"));
     let process = Process::new(ByteSize::from_mib(256));
     Manifest {
         schema: SCHEMA,
         sleep_after: None,
         app,
         image: Image { reference },
-        processes: BTreeMap::from([(name.unwrap_or_else(|| "web".parse().expect("a valid name")), process)]),
+        processes: BTreeMap::from([(name, process)]),
         tasks: Default::default(),
         routes: Vec::new(),
         volumes: Vec::new(),
@@ -493,10 +578,10 @@ fn least_manifest(app: Name, name: Option<Name>, reference: String) -> Manifest 
 
 /// Goes back to an earlier release. A script that names the release needs no `--yes`.
 pub async fn rollback(context: &Context, args: RollbackArgs) -> Result<(), Failure> {
-    const KEPT: &str = "They keep their present values, because an old key may have leaked.";
     let RollbackArgs { release, with_secrets, yes } = args;
     let env = context.environment()?;
     let needs_answer = !yes.yes && (release.is_none() || has_terminal());
+
     let query = RollbackQuery { target: release.clone() };
     let plan = match context.client.read_with(routes::ROLLBACK_PLAN, &env.names(), &query).await {
         // A named request is always sent, so that the log has its outcome.
@@ -506,42 +591,55 @@ pub async fn rollback(context: &Context, args: RollbackArgs) -> Result<(), Failu
         // Other errors come again with the rollback.
         plan => plan.ok(),
     };
-    if let Some(plan) = plan.as_ref().filter(|_| context.form.is_text()) {
+
+    if let Some(plan) = &plan
+        && context.form.is_text()
+    {
         show_rollback(context, &env, plan);
         if !plan.changed_secrets.is_empty() {
-            let names = plan.changed_secrets.iter().map(SecretKey::as_str).collect::<Vec<_>>().join(", ");
             let number = plan.release.number;
-            let outcome = if with_secrets {
+            let advice = if with_secrets {
                 "They get their earlier values back.".to_owned()
             } else if needs_answer {
                 format!(
-                    "{KEPT} To restore them too, run this instead: holdfast rollback {number} --with-secrets"
+                    "{SECRETS_KEPT} To restore them too, run this instead: holdfast rollback {number} --with-secrets"
                 )
             } else {
                 // Once the release serves again, it has served with the present values: `--with-secrets` comes too late.
                 format!(
-                    "{KEPT} To restore them afterwards: holdfast secrets rollback VERSION (holdfast secrets history \
-                     lists the versions)"
+                    "{SECRETS_KEPT} To restore them afterwards: holdfast secrets rollback VERSION (holdfast secrets \
+                     history lists the versions)"
                 )
             };
-            output::note(&context.advice(&format!(
-                "warning: these secrets or variables have changed since release {number} served: {names}. {outcome}"
-            )));
+            warn_of_changed_secrets(context, plan, &advice);
         }
     }
+
     if needs_answer {
-        let number = plan.as_ref().map(|plan| plan.release.number.to_string()).or(release.clone());
-        let to = number.map(|number| format!("release {number}"));
-        confirm(
-            yes,
-            &format!("Roll {env} back to {}?", to.as_deref().unwrap_or("the last release that worked")),
-        )?;
+        let destination = match (&plan, &release) {
+            (Some(plan), _) => format!("release {}", plan.release.number),
+            (None, Some(release)) => format!("release {release}"),
+            (None, None) => "the last release that worked".to_owned(),
+        };
+        confirm(yes, &format!("Roll {env} back to {destination}?"))?;
     }
+
     // Deploy the release that was shown. A named request must have the same body when it is repeated.
-    let shown = plan.filter(|_| !context.names_request()).map(|plan| plan.release.id.to_string());
-    let request = RollbackRequest { release: release.or(shown), with_secrets };
+    let shown_release = match plan {
+        Some(plan) if !context.names_request() => Some(plan.release.id.to_string()),
+        _ => None,
+    };
+    let request = RollbackRequest { release: release.or(shown_release), with_secrets };
     let done = context.write(routes::ROLLBACK, &env.names(), &request).await?;
     write_progress::finish(context, Some(&env), done).await
+}
+
+fn warn_of_changed_secrets(context: &Context, plan: &RollbackPlan, advice: &str) {
+    let names = plan.changed_secrets.iter().map(SecretKey::as_str).collect::<Vec<_>>().join(", ");
+    let number = plan.release.number;
+    output::note(&context.advice(&format!(
+        "warning: these secrets or variables have changed since release {number} served: {names}. {advice}"
+    )));
 }
 
 fn show_rollback(context: &Context, env: &EnvironmentName, plan: &RollbackPlan) {
@@ -550,8 +648,13 @@ fn show_rollback(context: &Context, env: &EnvironmentName, plan: &RollbackPlan) 
     let age = output::ago(*created, context.client.time());
     output::note(&format!("Release {number} was created {age} ago by {author}."));
     difference(env, changes, output::note);
-    let failed = failure.iter().map(|failure| format!("a deploy of release {number} has failed: {failure}"));
-    for warning in failed.chain(warnings.iter().cloned()) {
+
+    if let Some(failure) = failure {
+        output::note(
+            &context.advice(&format!("warning: a deploy of release {number} has failed: {failure}")),
+        );
+    }
+    for warning in warnings {
         output::note(&context.advice(&format!("warning: {warning}")));
     }
 }
@@ -608,7 +711,8 @@ mod tests {
 
     #[test]
     fn minimal_manifest_is_valid() {
-        let manifest = least_manifest("shop".parse().expect("valid"), None, "registry.example/shop:1".into());
+        let manifest =
+            minimal_manifest("shop".parse().expect("valid"), None, "registry.example/shop:1".into());
         assert_eq!(manifest.check(), Ok(()));
     }
 }

@@ -59,8 +59,8 @@ pub enum AuditVerb {
 
 fn outcome_of(text: &str) -> Result<Outcome, String> {
     let all = [Outcome::Executed, Outcome::NotExecuted, Outcome::Unknown];
-    let found = all.into_iter().find(|outcome| outcome.to_string() == text);
-    found.ok_or_else(|| "must be executed, not_executed or unknown".to_owned())
+    let outcome = all.into_iter().find(|outcome| outcome.to_string() == text);
+    outcome.ok_or_else(|| "must be executed, not_executed or unknown".to_owned())
 }
 
 /// Prints rows and, if wished, those that follow; or verifies.
@@ -68,6 +68,7 @@ pub async fn run(context: &Context, args: AuditArgs) -> Result<(), Failure> {
     if let Some(AuditVerb::Verify { .. }) = args.verb {
         return verify(context).await;
     }
+
     let since = match args.since {
         Some(When::At(at)) => Some(at),
         Some(When::Span(span)) => Some(context.time().await?.minus(span)),
@@ -78,10 +79,11 @@ pub async fn run(context: &Context, args: AuditArgs) -> Result<(), Failure> {
         kind: args.r#type,
         outcome: args.outcome,
         since,
-        last: (!args.all).then_some(args.limit),
+        last: if args.all { None } else { Some(args.limit) },
         ..AuditQuery::default()
     };
-    let mut printer = Printer { form: context.form, journals: Vec::new(), headed: false };
+
+    let mut printer = Printer { form: context.form, journals: Vec::new(), has_heading: false };
     if args.follow {
         follow_rows(context, query, &mut printer).await
     } else {
@@ -100,24 +102,29 @@ async fn pages(
         let what = format!("at most {} rows are shown at once", limits::PAGE_ROWS);
         return Err(Failure::usage(what, "holdfast audit --all"));
     }
-    let mut earlier = false;
+
+    let mut has_earlier_rows = false;
     loop {
         let page = context.read_with(routes::AUDIT, &[], &query).await?;
-        page.rows.iter().for_each(|row| printer.row(row));
+        for row in &page.rows {
+            printer.row(row);
+        }
         printer.journals(&page.journals, context.client.time());
-        earlier |= page.earlier;
-        let moved = query.cursor.as_ref() != Some(&page.cursor);
-        if !page.more || !moved {
+        has_earlier_rows |= page.earlier;
+
+        let has_advanced = query.cursor.as_ref() != Some(&page.cursor);
+        if !page.more || !has_advanced {
             break;
         }
         query = AuditQuery { cursor: Some(page.cursor), last: None, ..query };
     }
-    if earlier {
+
+    if has_earlier_rows {
         let lines = limits::AUDIT_SCAN;
         output::note(&format!(
             "note: only the last {lines} journal lines and log events were searched; --all searches all"
         ));
-    } else if !printer.headed && context.form.is_text() {
+    } else if !printer.has_heading && context.form.is_text() {
         output::note("No entries match.");
     }
     Ok(())
@@ -125,23 +132,25 @@ async fn pages(
 
 /// Prints new rows as they arrive.
 async fn follow_rows(context: &Context, query: AuditQuery, printer: &mut Printer) -> Result<(), Failure> {
-    let open = async |query: &AuditQuery| context.client.audit_stream(query).await;
-    let next = query.clone();
-    let take = |(cursor, news)| {
-        match news {
-            AuditNews::Row(row) => printer.row(&row),
-            AuditNews::Journals(journals) => printer.journals(&journals, context.client.time()),
-        }
-        AuditQuery { cursor: Some(cursor), last: None, ..next.clone() }
-    };
-    write_progress::stream(query, open, take).await
+    write_progress::stream(
+        query.clone(),
+        async |query: &AuditQuery| context.client.audit_stream(query).await,
+        |(cursor, news)| {
+            match news {
+                AuditNews::Row(row) => printer.row(&row),
+                AuditNews::Journals(journals) => printer.journals(&journals, context.client.time()),
+            }
+            AuditQuery { cursor: Some(cursor), last: None, ..query.clone() }
+        },
+    )
+    .await
 }
 
 /// Prints rows under one heading, and notes which journals are missing.
 struct Printer {
     form: Form,
     journals: Vec<AuditJournal>,
-    headed: bool,
+    has_heading: bool,
 }
 
 impl Printer {
@@ -149,13 +158,20 @@ impl Printer {
         if !self.form.is_text() {
             return output::json(row);
         }
-        let is_first = !std::mem::replace(&mut self.headed, true);
+
+        let is_first = !self.has_heading;
+        self.has_heading = true;
+
         if output::is_fitted() {
             if is_first {
                 output::line(&format!("{:<20}  {:<12}  {:<30}  WHAT", "TIME", "OUTCOME", "ACTOR"));
             }
-            return brief(row).iter().for_each(|line| output::line(line));
+            for line in brief(row) {
+                output::line(&line);
+            }
+            return;
         }
+
         if is_first {
             output::line(&format!(
                 "{:<20}  {:<9}  {:<12}  {:<30}  {:<44}  WHY",
@@ -198,11 +214,16 @@ fn brief(row: &AuditRow) -> Vec<String> {
     let what = row.act.clone().unwrap_or_else(|| format!("{} {}", request.method, request.path));
     let time = output::time(row.at);
     let start = format!("{time}  {:<12}  {}", row.outcome.to_string(), output::padded(&row.actor, 30));
+
     let mut lines = output::streamed_row(&start, what.trim());
     if !row.reason.is_empty() {
         lines.extend(output::streamed_row("", &row.reason));
     }
-    lines.extend(request.id.filter(|_| row.outcome == Outcome::Unknown).map(|id| format!("  request {id}")));
+    if let Some(id) = request.id
+        && row.outcome == Outcome::Unknown
+    {
+        lines.push(format!("  request {id}"));
+    }
     lines
 }
 
@@ -211,19 +232,16 @@ pub fn line(row: &AuditRow) -> String {
     let request = &row.request;
     let call = format!("{} {}", request.method, request.path);
     let what = row.act.clone().unwrap_or_else(|| call.trim().to_owned());
-    let id = request.id.map_or(String::new(), |id| format!(" ({id})"));
-    let confirmed = row.confirmation.as_ref().map_or(String::new(), |given| {
-        let risks = given.acknowledged.join(", ");
-        let risks = if risks.is_empty() { String::new() } else { format!(", acknowledging {risks}") };
-        format!(" [confirmed by {}{risks}]", given.kind)
-    });
-    let code = row.code.as_ref().map_or(String::new(), |code| format!("{code}: "));
+    let id = request.id.map(|id| format!(" ({id})")).unwrap_or_default();
+    let confirmed = confirmation_text(row);
+    let code = row.code.as_ref().map(|code| format!("{code}: ")).unwrap_or_default();
     let location = match row.node {
         Some(node) => format!("{node} line {}", row.seq),
         None => format!("event {}", row.seq),
     };
     let actor = output::padded(&row.actor, 30);
     let kind = row.kind.as_str();
+
     let line = format!(
         "{:<20}  {kind:<9}  {:<12}  {actor}  {}  {code}{}{confirmed}  [{location}]",
         output::time(row.at),
@@ -234,45 +252,60 @@ pub fn line(row: &AuditRow) -> String {
     output::plain(&line).into_owned()
 }
 
+/// How the action of a row was confirmed, or nothing.
+fn confirmation_text(row: &AuditRow) -> String {
+    let Some(confirmation) = &row.confirmation else { return String::new() };
+    let risks = confirmation.acknowledged.join(", ");
+    let acknowledging = if risks.is_empty() { String::new() } else { format!(", acknowledging {risks}") };
+    format!(" [confirmed by {}{acknowledging}]", confirmation.kind)
+}
+
 /// Verifies the journals of all servers.
 async fn verify(context: &Context) -> Result<(), Failure> {
-    let all = context.rows(routes::AUDIT_VERIFY, &[]).await?;
+    let journals = context.rows(routes::AUDIT_VERIFY, &[]).await?;
     match context.form {
-        Form::Json => all.iter().for_each(output::json),
+        Form::Json => journals.iter().for_each(output::json),
         Form::Text => {
-            let rows: Vec<Vec<String>> = all.iter().map(cells).collect();
+            let rows: Vec<Vec<String>> = journals.iter().map(cells).collect();
             output::table(&["MEMBER", "LINES", "HEAD", "VERDICT"], &rows, "there is no journal");
         }
     }
-    let named = |fits: fn(&AuditVerified) -> bool| -> Vec<&str> {
-        all.iter().filter(|one| fits(one)).map(|one| one.name.as_str()).collect()
-    };
-    // The journal of a removed server cannot be verified any more, which is no failure.
-    let unread = named(|one| one.unread.is_some() && one.removed.is_none());
-    let differ = named(|one| one.differs.is_some());
-    if !differ.is_empty() {
-        return Err(damaged(format!("the journal was modified or damaged: {}", differ.join(", "))));
+
+    let mut damaged_names = Vec::new();
+    let mut unread_names = Vec::new();
+    for journal in &journals {
+        if journal.differs.is_some() {
+            damaged_names.push(journal.name.as_str());
+        }
+        // The journal of a removed server cannot be verified any more, which is no failure.
+        if journal.unread.is_some() && journal.removed.is_none() {
+            unread_names.push(journal.name.as_str());
+        }
     }
-    if !unread.is_empty() {
-        let what = format!("the journal could not be verified: {}", unread.join(", "));
+
+    if !damaged_names.is_empty() {
+        return Err(damaged(format!("the journal was modified or damaged: {}", damaged_names.join(", "))));
+    }
+    if !unread_names.is_empty() {
+        let what = format!("the journal could not be verified: {}", unread_names.join(", "));
         let hint = "holdfast audit verify --data-dir DIR (on that machine)";
         return Err(Failure::new(Code::Unavailable, what, hint));
     }
     Ok(())
 }
 
-pub(super) fn cells(one: &AuditVerified) -> Vec<String> {
-    let verdict = match (&one.differs, &one.unread) {
+pub(super) fn cells(journal: &AuditVerified) -> Vec<String> {
+    let verdict = match (&journal.differs, &journal.unread) {
         (Some(why), _) => format!("DIFFERS  {why}"),
         (None, Some(why)) => format!("not verified: {why}"),
         (None, None) => "intact".to_owned(),
     };
-    let lines = match (one.first, one.last) {
+    let lines = match (journal.first, journal.last) {
         (Some(0), _) | (_, Some(0)) => "none".to_owned(),
         (Some(first), Some(last)) => format!("{first}-{last}"),
         _ => "-".to_owned(),
     };
-    vec![one.name.clone(), lines, output::or_dash(one.head.clone()), verdict]
+    vec![journal.name.clone(), lines, output::or_dash(journal.head.clone()), verdict]
 }
 
 pub(super) fn damaged(what: String) -> Failure {

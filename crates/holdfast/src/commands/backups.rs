@@ -55,6 +55,7 @@ pub async fn run(context: &Context, verb: Option<BackupsVerb>) -> Result<(), Fai
     if let Some(BackupsVerb::Enable(args)) = verb {
         return enable(context, args).await;
     }
+
     let status = context.read(routes::BACKUPS, &[]).await?;
     context.form.print(&status, || {
         output::line(&format!("store: {}", status.store.as_deref().unwrap_or("none")));
@@ -71,16 +72,21 @@ async fn enable(context: &Context, args: EnableArgs) -> Result<(), Failure> {
     let EnableArgs { url, key_file, replace, node, skip_check, why } = args;
     let request =
         BackupStoreRequest { node, skip_check, ..backup_store::request(&url, key_file.as_deref())? };
+
+    // Replacing a store is a guarded action, which must be confirmed.
     if replace {
-        let file = key_file.map(|file| format!(" --key-file {}", quoted(&file.to_string_lossy())));
-        let file = file.unwrap_or_default();
-        let skip = if skip_check { " --skip-check" } else { "" };
-        let command = format!("backups enable {}{file}{skip} --replace", quoted(&url));
+        let key_flag = match key_file {
+            Some(file) => format!(" --key-file {}", quoted(&file.to_string_lossy())),
+            None => String::new(),
+        };
+        let skip_flag = if skip_check { " --skip-check" } else { "" };
+        let command = format!("backups enable {}{key_flag}{skip_flag} --replace", quoted(&url));
         let path = routes::BACKUPS_REPLACE.path().to_owned();
         let mut action = Action::new(&command, path, Resolve::Request, None, &why.reason);
         action.body["store"] = json!(request);
         return confirm::run(context, action, why.confirm).await;
     }
+
     let done = context.write(routes::BACKUPS_SET, &[], &request).await?;
     if done.receipt.result.secret.is_some() {
         context.form.note(
@@ -91,6 +97,7 @@ async fn enable(context: &Context, args: EnableArgs) -> Result<(), Failure> {
         let summary = format!("{summary}\nYour recovery key is:");
         return write_progress::finish_with(context, None, done, &summary).await;
     }
+
     if request.password.is_none() && done.is_recovered {
         output::note(
             "the answer was lost; if it had a new key, set one of your own with --key-file and --replace",
@@ -108,19 +115,23 @@ pub fn volume_table(rows: &mut [StoredVolume]) -> String {
     if rows.is_empty() {
         return "no backups of volumes\n".to_owned();
     }
-    rows.sort_by(|one, other| (&one.label, one.newest).cmp(&(&other.label, other.newest)));
-    let cells = |row: &StoredVolume| {
-        vec![
-            output::or_dash(Some(&row.label).filter(|label| !label.is_empty())),
-            output::or_dash(row.size),
-            row.backups.to_string(),
-            output::or_dash(row.newest.map(output::time)),
-            output::or_dash(row.proven.map(output::time)),
-            row.error
-                .as_ref()
-                .map_or_else(|| row.repository.clone(), |why| format!("{}: {why}", row.repository)),
-        ]
-    };
-    let rows: Vec<Vec<String>> = rows.iter().map(cells).collect();
+    rows.sort_by(|left, right| (&left.label, left.newest).cmp(&(&right.label, right.newest)));
+    let rows: Vec<Vec<String>> = rows.iter().map(volume_cells).collect();
     output::columns(&["VOLUME", "SIZE", "BACKUPS", "NEWEST", "NEWEST PROVEN", "REPOSITORY"], &rows)
+}
+
+fn volume_cells(volume: &StoredVolume) -> Vec<String> {
+    let label = if volume.label.is_empty() { None } else { Some(&volume.label) };
+    let repository = match &volume.error {
+        Some(why) => format!("{}: {why}", volume.repository),
+        None => volume.repository.clone(),
+    };
+    vec![
+        output::or_dash(label),
+        output::or_dash(volume.size),
+        volume.backups.to_string(),
+        output::or_dash(volume.newest.map(output::time)),
+        output::or_dash(volume.proven.map(output::time)),
+        repository,
+    ]
 }

@@ -141,6 +141,7 @@ impl Names {
         let matches = parser.try_get_matches_from(typed_flags(&words, self.scope())).ok()?;
         let mut global = Global::from_arg_matches(&matches).ok()?;
         global.note_typed(&matches);
+
         let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().ok()?;
         let names = holdfast_rt::block_on(&runtime, async {
             tokio::time::timeout(TIMEOUT, self.read(&global)).await
@@ -174,15 +175,29 @@ impl Names {
 /// Those of `flags` that an unfinished command has, each as `--flag=value`.
 fn typed_flags(line: &[String], flags: &[&str]) -> Vec<String> {
     // bash passes a colon and an equals sign as words of their own.
-    let is_joint = |word: &String| [":", "="].contains(&word.as_str());
-    let words = line.chunk_by(|one, next| is_joint(one) || is_joint(next)).map(<[String]>::concat);
-    let words: Vec<String> = words.take_while(|word| word != "--").collect();
-    let typed = |flag: &&str| {
-        let joined = words.iter().find_map(|word| word.strip_prefix(*flag)?.strip_prefix('='));
-        let apart = words.windows(2).find(|pair| pair[0] == *flag).map(|pair| pair[1].as_str());
-        Some(format!("{flag}={}", joined.or(apart)?))
-    };
-    flags.iter().filter_map(typed).collect()
+    let joined = line.chunk_by(|word, next| is_separator(word) || is_separator(next)).map(<[String]>::concat);
+    let words: Vec<String> = joined.take_while(|word| word != "--").collect();
+
+    let mut typed = Vec::new();
+    for flag in flags {
+        if let Some(value) = value_of(flag, &words) {
+            typed.push(format!("{flag}={value}"));
+        }
+    }
+    typed
+}
+
+fn is_separator(word: &str) -> bool {
+    word == ":" || word == "="
+}
+
+/// The value in `--flag=value`, or else in `--flag value`.
+fn value_of<'a>(flag: &str, words: &'a [String]) -> Option<&'a str> {
+    if let Some(value) = words.iter().find_map(|word| word.strip_prefix(flag)?.strip_prefix('=')) {
+        return Some(value);
+    }
+    let flag_index = words.iter().position(|word| word == flag)?;
+    words.get(flag_index + 1).map(String::as_str)
 }
 
 #[cfg(test)]

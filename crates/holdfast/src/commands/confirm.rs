@@ -137,27 +137,33 @@ pub async fn act(
         action.acknowledge(&args.acknowledge);
         return send(context, &action, id, Some((token, ConfirmedBy::Script))).await;
     }
-    let explained = context.client.explain_act(&action.path, id, &action.body).await;
-    // An explanation changes nothing.
-    let mut explained = explained.map_err(Failure::of_read)?;
+
+    // An explanation changes nothing, so it fails as a read does.
+    let mut explained =
+        context.client.explain_act(&action.path, id, &action.body).await.map_err(Failure::of_read)?;
     holdfast_rt::Failpoint::CallExplained.reached();
     if explained.token.is_empty() && !args.explain {
         // The action destroys nothing, and needs no confirmation.
         return send(context, &action, id, None).await;
     }
-    if !show(context.form, &explained, &args, || confirming_command(context, &action, &explained))? {
+
+    let is_asked =
+        show(context.form, &explained, &args, || confirming_command(context, &action, &explained))?;
+    if !is_asked {
         return Ok(None);
     }
+
+    // A token is bound to the reason that it was issued for, so a new reason needs a new explanation.
     if action.lacks_reason(&explained) {
         action.body["reason"] = ask_reason()?.into();
-        // A token is bound to the reason that it was issued for.
-        let again = context.client.explain_act(&action.path, id, &action.body).await;
-        let again = again.map_err(Failure::of_read)?;
-        if for_person(&again) != for_person(&explained) {
-            output::notes(&format!("Something has changed in the meantime.\n{}", for_person(&again)));
+        let renewed =
+            context.client.explain_act(&action.path, id, &action.body).await.map_err(Failure::of_read)?;
+        if for_person(&renewed) != for_person(&explained) {
+            output::notes(&format!("Something has changed in the meantime.\n{}", for_person(&renewed)));
         }
-        explained = again;
+        explained = renewed;
     }
+
     let acknowledged = ask_person(&explained, action.name.as_deref())?;
     action.acknowledge(&acknowledged);
     send(context, &action, id, Some((&explained.token, ConfirmedBy::Person))).await
@@ -178,6 +184,7 @@ pub fn show(
         output::notes(&for_person(explained));
         return Ok(true);
     }
+
     if form.is_text() {
         let mut text = confirm_text::text(explained) + &confirm_text::acknowledgements(explained);
         if args.explain || output::is_verbose() {
@@ -277,36 +284,43 @@ fn ask(
     from: &mut impl BufRead,
     to: &mut impl Write,
 ) -> Result<Vec<String>, Failure> {
-    let not_confirmed = |why: String| {
-        let what = format!("{why}; nothing was done");
-        Failure::new(Code::ConfirmationRequired, what, "run the command again and type the requested text")
-    };
-    let mut answer_to = |question: String| -> Result<String, Failure> {
-        output::ask(to, &question)
-            .map_err(|error| Failure::local(format!("cannot ask for the confirmation: {error}")))?;
-        let mut answer = String::new();
-        from.read_line(&mut answer)
-            .map_err(|error| Failure::local(format!("cannot read the answer: {error}")))?;
-        Ok(answer.trim_end_matches(['\n', '\r']).to_owned())
-    };
-    let mut typed = Vec::new();
-    for each in &explained.overrides {
-        let answer = answer_to(format!("To override the rule, type {:?}: ", each.type_this))?;
-        if answer != each.type_this {
-            return Err(not_confirmed(format!("the answer was not {:?}", each.type_this)));
+    let mut acknowledgements = Vec::new();
+    for rule in &explained.overrides {
+        let expected = &rule.type_this;
+        let answer = read_answer(&format!("To override the rule, type {expected:?}: "), from, to)?;
+        if answer != *expected {
+            return Err(wrong_answer(expected));
         }
-        typed.push(answer);
+        acknowledgements.push(answer);
     }
-    let is_typed = |name: &str| typed.iter().any(|text| text.split(' ').any(|word| word == name));
+
+    let mut typed_words = acknowledgements.iter().flat_map(|text| text.split(' '));
     let (what, expected) = match name {
-        Some(name) if !is_typed(name) => ("the name ", name),
-        None if typed.is_empty() => ("", "yes"),
-        _ => return Ok(typed),
+        Some(name) if !typed_words.any(|word| word == name) => ("the name ", name),
+        None if acknowledgements.is_empty() => ("", "yes"),
+        _ => return Ok(acknowledgements),
     };
-    if answer_to(format!("To go on, type {what}{expected:?}: "))?.trim() != expected {
-        return Err(not_confirmed(format!("the answer was not {expected:?}")));
+
+    let answer = read_answer(&format!("To go on, type {what}{expected:?}: "), from, to)?;
+    if answer.trim() != expected {
+        return Err(wrong_answer(expected));
     }
-    Ok(typed)
+    Ok(acknowledgements)
+}
+
+/// Asks a question, and returns the next line without its end.
+fn read_answer(question: &str, from: &mut impl BufRead, to: &mut impl Write) -> Result<String, Failure> {
+    output::ask(to, question)
+        .map_err(|error| Failure::local(format!("cannot ask for the confirmation: {error}")))?;
+    let mut answer = String::new();
+    from.read_line(&mut answer)
+        .map_err(|error| Failure::local(format!("cannot read the answer: {error}")))?;
+    Ok(answer.trim_end_matches(['\n', '\r']).to_owned())
+}
+
+fn wrong_answer(expected: &str) -> Failure {
+    let what = format!("the answer was not {expected:?}; nothing was done");
+    Failure::new(Code::ConfirmationRequired, what, "run the command again and type the requested text")
 }
 
 async fn send(
@@ -315,26 +329,27 @@ async fn send(
     id: RequestId,
     confirmation: Option<(&str, ConfirmedBy)>,
 ) -> Result<Option<EventId>, Failure> {
-    let call =
+    let run_action =
         async |client: &Client| client.run_act::<ActDone>(&action.path, id, confirmation, &action.body).await;
-    let sent = match action.resolve {
-        Resolve::Request => {
-            write::once(context, id, &context.resolves(id), call).await.map(|result| match result {
-                WriteResult::Answered(done) => done,
-                WriteResult::Recovered { state, .. } => ActDone {
-                    event: state.event,
-                    ..ActDone::executed("the log confirms that it was executed")
-                },
-            })
-        }
+
+    let result = match action.resolve {
+        Resolve::Request => match write::once(context, id, &context.resolves(id), run_action).await {
+            Ok(WriteResult::Answered(done)) => Ok(done),
+            Ok(WriteResult::Recovered { state, .. }) => Ok(ActDone {
+                event: state.event,
+                ..ActDone::executed("the log confirms that it was executed")
+            }),
+            Err(failure) => Err(failure),
+        },
         Resolve::Status => {
             let interrupted =
                 unknown("interrupted before the server responded", id, &context.shows_cluster());
             interrupt::set_failure(interrupted, context.form);
-            call(&context.client).await.map_err(|error| failed(error, id, &context.shows_cluster()))
+            run_action(&context.client).await.map_err(|error| failed(error, id, &context.shows_cluster()))
         }
     };
-    let done = sent.map_err(with_command)?;
+
+    let done = result.map_err(with_command)?;
     context.form.result(&done, || summary(&done));
     Ok(done.event)
 }
@@ -381,11 +396,23 @@ fn unknown(why: &str, id: RequestId, resolve: &str) -> Failure {
 }
 
 fn summary(done: &ActDone) -> String {
-    let epoch = done.epoch.map(|epoch| format!("epoch {epoch}")).filter(|epoch| !done.done.contains(epoch));
-    let event = done.event.filter(|_| output::is_verbose()).map(|event| format!("event {event}"));
-    let gap = done.gap_ms.map(|gap| format!("no writes for {gap} ms"));
-    let details: Vec<String> = [epoch, event, gap].into_iter().flatten().collect();
+    let mut details = Vec::new();
+    if let Some(epoch) = done.epoch {
+        let epoch_text = format!("epoch {epoch}");
+        if !done.done.contains(&epoch_text) {
+            details.push(epoch_text);
+        }
+    }
+    if let Some(event) = done.event
+        && output::is_verbose()
+    {
+        details.push(format!("event {event}"));
+    }
+    if let Some(gap) = done.gap_ms {
+        details.push(format!("no writes for {gap} ms"));
+    }
     let details = if details.is_empty() { String::new() } else { format!(" ({})", details.join(", ")) };
+
     // What the server says may have several lines.
     format!("{}{details}", done.done).lines().map(output::sentence).collect::<Vec<_>>().join("\n")
 }

@@ -8,18 +8,23 @@ use std::collections::BTreeSet;
 /// What will happen and what cannot be undone, without the token.
 pub fn text(explained: &Explained) -> String {
     let Explained { will, touches, irreversible, overrides, facts, .. } = explained;
-    let mut text: String =
-        will.iter().chain(touches).map(|line| format!("{}\n", output::plain(line))).collect();
+    let mut text = String::new();
+    for line in will.iter().chain(touches) {
+        text.push_str(&format!("{}\n", output::plain(line)));
+    }
     if explained.has_rows() {
         text.push_str(&format!("\n{}", table(facts)));
     }
     section(&mut text, "This cannot be undone:", irreversible);
+
     let mut warnings: Vec<String> = overrides.iter().map(Override::warning).collect();
     warnings.dedup();
     if !warnings.is_empty() {
         text.push('\n');
     }
-    text.extend(warnings.iter().map(|line| format!("{}\n", output::plain(line))));
+    for warning in &warnings {
+        text.push_str(&format!("{}\n", output::plain(warning)));
+    }
     text
 }
 
@@ -38,8 +43,8 @@ pub fn checks(explained: &Explained) -> String {
 
 /// What has to be acknowledged, for a reader who is not asked for it.
 pub fn acknowledgements(explained: &Explained) -> String {
-    let line = |each: &Override| format!("To accept that, you have to type {:?}.\n", each.type_this);
-    explained.overrides.iter().map(line).collect()
+    let overrides = explained.overrides.iter();
+    overrides.map(|rule| format!("To accept that, you have to type {:?}.\n", rule.type_this)).collect()
 }
 
 fn section(text: &mut String, heading: &str, lines: &[String]) {
@@ -53,7 +58,7 @@ fn section(text: &mut String, heading: &str, lines: &[String]) {
 pub fn table(facts: &Value) -> String {
     match facts {
         Value::Null => String::new(),
-        Value::Array(rows) if !rows.is_empty() && rows.iter().all(Value::is_object) => rows_of(rows),
+        Value::Array(rows) if is_table(facts) => rows_of(rows),
         Value::Object(fields) => {
             let (tables, plain): (Vec<_>, Vec<_>) = fields.iter().partition(|(_, value)| is_table(value));
             let pairs: Vec<Vec<String>> =
@@ -76,10 +81,12 @@ fn is_table(value: &Value) -> bool {
 fn rows_of(rows: &[Value]) -> String {
     let names: BTreeSet<&String> =
         rows.iter().filter_map(Value::as_object).flat_map(|row| row.keys()).collect();
+
     // The name first, the rest in alphabetical order.
     let (first, rest): (Vec<&String>, Vec<&String>) =
         names.into_iter().partition(|name| ["name", "node"].contains(&name.as_str()));
     let names: Vec<&String> = first.into_iter().chain(rest).collect();
+
     let headings: Vec<String> = names.iter().map(|name| name.to_uppercase().replace('_', " ")).collect();
     let headings: Vec<&str> = headings.iter().map(String::as_str).collect();
     let cells: Vec<Vec<String>> =

@@ -69,35 +69,37 @@ struct Row {
     allowed: String,
 }
 
-/// Runs one verb. Contacts no server.
+/// Gives or withdraws consent, and then lists what each project may read. Contacts no server.
 pub fn run(verb: Option<ConsentVerb>, global: &Global) -> Result<(), Failure> {
     let store = store().ok_or_else(|| {
         Failure::usage("there is no place to save consent in", "name a file with HOLDFAST_CONFIG")
     })?;
-    let saved = match verb.unwrap_or(ConsentVerb::List) {
-        ConsentVerb::List => Ok(()),
+
+    match verb.unwrap_or(ConsentVerb::List) {
+        ConsentVerb::List => {}
         ConsentVerb::Give { things, folder } => {
             let folder = real_folder(&folder)?;
-            let mut all = store.load(&folder);
-            all.extend(things.iter().map(|text| Thing::parse(text, &folder)));
-            store.save(&folder, all)
+            let mut allowed = store.load(&folder);
+            allowed.extend(things.iter().map(|text| Thing::parse(text, &folder)));
+            store.save(&folder, allowed).map_err(not_saved)?;
         }
         ConsentVerb::Withdraw { things, folder } => {
             let folder = real_folder(&folder)?;
-            let mut all = store.load(&folder);
+            let mut allowed = store.load(&folder);
             if things.is_empty() {
-                all.clear();
+                allowed.clear();
             }
             for text in &things {
-                if !all.remove(&Thing::parse(text, &folder)) {
+                let was_allowed = allowed.remove(&Thing::parse(text, &folder));
+                if !was_allowed {
                     let what = format!("the project in {} has no consent for {text}", folder.display());
                     return Err(Failure::usage(what, "holdfast consent list"));
                 }
             }
-            store.save(&folder, all)
+            store.save(&folder, allowed).map_err(not_saved)?;
         }
-    };
-    saved.map_err(|error| Failure::local(format!("the consent cannot be saved: {error}")))?;
+    }
+
     let mut rows = Vec::new();
     for (folder, things) in store.all() {
         let project = folder.display().to_string();
@@ -108,6 +110,10 @@ pub fn run(verb: Option<ConsentVerb>, global: &Global) -> Result<(), Failure> {
         vec![row.project.clone(), row.allowed.clone()]
     });
     Ok(())
+}
+
+fn not_saved(error: std::io::Error) -> Failure {
+    Failure::local(format!("the consent cannot be saved: {error}"))
 }
 
 fn store() -> Option<Store> {
@@ -130,15 +136,15 @@ pub async fn settle_loaded(
     consent: &Consent,
     loaded: Result<Loaded, Failure>,
 ) -> Result<Loaded, Failure> {
-    let found = match loaded {
+    let result = match loaded {
         Ok(loaded) => Sources::find(context, &loaded).await.map(|_| loaded),
-        failed => failed,
+        Err(failure) => Err(failure),
     };
     settle(consent)?;
-    found
+    result
 }
 
-/// Returns when the project has consent for all that it has asked for so far.
+/// Asks the user until the project has consent for everything that it has tried to read so far.
 ///
 /// # Errors
 /// `confirmation_required`, with the flags that give the consent: the user has declined, or there is no terminal.
@@ -148,6 +154,7 @@ pub fn settle(consent: &Consent) -> Result<(), Failure> {
         if missing.is_empty() {
             return Ok(());
         }
+
         let folder = consent.checkout().display();
         if !has_terminal() {
             let things: Vec<String> = missing.iter().map(Thing::description).collect();
@@ -157,19 +164,21 @@ pub fn settle(consent: &Consent) -> Result<(), Failure> {
             );
             return Err(not_confirmed(&what, &with_flags(&missing)));
         }
+
+        // Things that do not fit into this question come in the next round of the loop.
         let shown = &missing[..missing.len().min(QUESTION_THINGS_MAX)];
         output::note(&output::plain(&format!("The project in {folder} wants to read:")));
         for thing in shown {
             output::note(&output::plain(&format!("  {}", thing.description())));
         }
         output::note("Its builds and its app can send what they read anywhere.");
+
         let answer = ask("Allow this, and remember it for this project? [y/N] ")?;
         if !matches!(answer.to_ascii_lowercase().as_str(), "y" | "yes") {
-            return Err(not_confirmed(
-                "consent was not given; nothing was built or sent",
-                &with_flags(&missing),
-            ));
+            let what = "consent was not given; nothing was built or sent";
+            return Err(not_confirmed(what, &with_flags(&missing)));
         }
+
         match consent.give(shown) {
             Ok(()) => output::note("To see or withdraw your consent: holdfast consent"),
             Err(error) => output::note(&format!("warning: your consent cannot be remembered: {error}")),

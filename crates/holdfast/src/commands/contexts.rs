@@ -27,6 +27,13 @@ struct Row {
     in_use: bool,
 }
 
+impl Row {
+    fn new(name: Name, context: &SavedContexts) -> Self {
+        let server = context.server.clone().unwrap_or_else(|| DEFAULT_SERVER.to_owned());
+        Self { name, server, token: context.token.is_some(), in_use: false }
+    }
+}
+
 #[derive(Debug, Subcommand)]
 pub enum ContextsVerb {
     /// List contexts; the current one has a star
@@ -80,6 +87,7 @@ pub fn run(verb: Option<ContextsVerb>, global: &Global) -> Result<(), Failure> {
         ContextsVerb::Rename { name, to } => rename(&mut saved, &name, to)?,
         ContextsVerb::Remove { name } => remove(&mut saved, &name)?,
     }
+
     store(&saved, &path)?;
     output::note(&format!(
         "in use: {} ({}), saved in {}",
@@ -97,15 +105,12 @@ fn store(saved: &SavedContexts, path: &Path) -> Result<(), Failure> {
 }
 
 fn list(saved: &SavedContexts, global: &Global) {
-    let row = |name: Name, one: &SavedContexts, in_use| Row {
-        name,
-        server: one.server.clone().unwrap_or_else(|| DEFAULT_SERVER.to_owned()),
-        token: one.token.is_some(),
-        in_use,
-    };
-    let mut rows = vec![row(saved.name(), saved, true)];
-    rows.extend(saved.contexts.iter().map(|(name, one)| row(name.clone(), one, false)));
-    rows.sort_by(|one, other| one.name.cmp(&other.name));
+    let mut rows = vec![Row { in_use: true, ..Row::new(saved.name(), saved) }];
+    for (name, context) in &saved.contexts {
+        rows.push(Row::new(name.clone(), context));
+    }
+    rows.sort_by(|left, right| left.name.cmp(&right.name));
+
     output::list(global.form(), &rows, &["", "CONTEXT", "SERVER", "TOKEN"], "", |row| {
         let star = if row.in_use { "*" } else { "" };
         let token = if row.token { "saved" } else { "none" };
@@ -117,15 +122,17 @@ fn add(saved: &mut SavedContexts, name: Option<Name>, global: &Global) -> Result
     let Some(server) = &global.server else {
         return Err(Failure::usage("no server given", "holdfast contexts add NAME --server URL"));
     };
-    crate::context::servers(server)
-        .iter()
-        .try_for_each(|one| one.parse::<holdfast_api::ServerAddress>().map(drop))
-        .map_err(|why| Failure::usage(why, "holdfast contexts add NAME --server https://HOST:7070"))?;
+    for url in crate::context::servers(server) {
+        if let Err(why) = url.parse::<holdfast_api::ServerAddress>() {
+            return Err(Failure::usage(why, "holdfast contexts add NAME --server https://HOST:7070"));
+        }
+    }
+
     match (name, &global.token) {
         (None, Some(token)) => saved.keep(server, token),
         (name, token) => {
             let name = name.unwrap_or_else(|| saved.name_for(server));
-            free(saved, &name)?;
+            require_unused_name(saved, &name)?;
             saved.begin(name);
             saved.server = Some(server.clone());
             saved.token = token.clone();
@@ -135,13 +142,13 @@ fn add(saved: &mut SavedContexts, name: Option<Name>, global: &Global) -> Result
 }
 
 fn rename(saved: &mut SavedContexts, name: &Name, to: Name) -> Result<(), Failure> {
-    free(saved, &to)?;
+    require_unused_name(saved, &to)?;
     if *name == saved.name() {
         saved.name = Some(to);
         return Ok(());
     }
-    let found = saved.contexts.remove(name).ok_or_else(|| missing(name))?;
-    saved.contexts.insert(to, found);
+    let context = saved.contexts.remove(name).ok_or_else(|| missing(name))?;
+    saved.contexts.insert(to, context);
     Ok(())
 }
 
@@ -173,11 +180,13 @@ fn share(saved: &SavedContexts) -> Result<(), Failure> {
 }
 
 /// A context must not be overwritten.
-fn free(saved: &SavedContexts, name: &Name) -> Result<(), Failure> {
-    let is_taken =
-        saved.contexts.contains_key(name) || *name == saved.name() && *saved != SavedContexts::default();
-    let what = format!("context `{name}` already exists");
-    if is_taken { Err(Failure::usage(what, format!("holdfast contexts remove {name}"))) } else { Ok(()) }
+fn require_unused_name(saved: &SavedContexts, name: &Name) -> Result<(), Failure> {
+    let is_current = *name == saved.name() && *saved != SavedContexts::default();
+    if is_current || saved.contexts.contains_key(name) {
+        let what = format!("context `{name}` already exists");
+        return Err(Failure::usage(what, format!("holdfast contexts remove {name}")));
+    }
+    Ok(())
 }
 
 fn missing(name: &Name) -> Failure {

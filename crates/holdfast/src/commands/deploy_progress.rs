@@ -63,14 +63,20 @@ impl Table {
     pub fn lines(&self, deploy: &DeployRow, waited: &str) -> Vec<String> {
         let mut states = self.states(deploy);
         states.sort_by_key(|(_, state)| *state == Activity::Done);
+
         // The heading gives the reason only if no other line shows what the deploy waits for.
-        let reason =
-            deploy.reason.as_deref().filter(|_| states.iter().all(|(_, state)| *state == Activity::Done));
-        let reason = reason.map(|reason| format!(": {reason}")).unwrap_or_default();
-        [format!("{}{reason}", heading(deploy, waited))].into_iter().chain(aligned(&states)).collect()
+        let mut first_line = heading(deploy, waited);
+        let is_all_done = states.iter().all(|(_, state)| *state == Activity::Done);
+        if is_all_done && let Some(reason) = &deploy.reason {
+            first_line.push_str(&format!(": {reason}"));
+        }
+
+        let mut lines = vec![first_line];
+        lines.extend(aligned(&states));
+        lines
     }
 
-    /// Tasks and processes with their states.
+    /// Lists the tasks and then the processes of a deploy, each with what it is doing.
     fn states<'a>(&'a self, deploy: &'a DeployRow) -> Vec<(&'a str, Activity)> {
         let mut tasks = BTreeMap::new();
         // A later attempt replaces an earlier one.
@@ -86,6 +92,7 @@ impl Table {
             };
             tasks.insert(task.as_str(), activity);
         }
+
         for wait in &deploy.waits {
             let DeployWait::Task { task, wait } = wait else { continue };
             let text = match wait {
@@ -95,21 +102,27 @@ impl Table {
             };
             tasks.insert(task.as_str(), Activity::Busy(text));
         }
-        let processes = self.processes.iter().filter(|_| self.release == Some(deploy.release));
-        let processes = processes.map(|process| (process.process.as_str(), self.state(process, deploy)));
-        tasks.into_iter().chain(processes).collect()
+
+        let mut states: Vec<_> = tasks.into_iter().collect();
+        if self.release == Some(deploy.release) {
+            for process in &self.processes {
+                states.push((process.process.as_str(), self.state(process, deploy)));
+            }
+        }
+        states
     }
 
     fn state(&self, process: &ProcessStatus, deploy: &DeployRow) -> Activity {
         let ProcessStatus { process: name, desired, current, placed, why, waits, .. } = process;
-        let starting = || self.starting(name.as_str(), deploy, &STARTING);
         let activity = if current < desired {
-            Some(starting().or_else(|| process_waits(waits)).unwrap_or_else(|| "waiting".to_owned()))
+            let activity = self.starting(name.as_str(), deploy, &STARTING).or_else(|| process_waits(waits));
+            Some(activity.unwrap_or_else(|| "waiting".to_owned()))
         } else if placed > current {
             Some(format!("{} old to stop", placed - current))
         } else {
             None
         };
+
         match activity {
             Some(activity) if *current == 0 => Activity::Busy(activity),
             Some(activity) => Activity::Busy(format!("{current}/{desired} ready, {activity}")),

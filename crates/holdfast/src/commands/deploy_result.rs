@@ -41,11 +41,12 @@ pub fn print_followed(deploy: &DeployRow, success: &str) {
     }
 }
 
-/// The failure of a finished deploy, if it has failed. For people it has the last output of the app.
+/// Returns the failure of a finished deploy, if it has failed. Its text for people includes the last output of the app.
 pub async fn failure(context: &Context, env: &EnvironmentName, deploy: &DeployRow) -> Option<Failure> {
     if deploy.state != DeployState::Failed {
         return None;
     }
+
     let reason = deploy.reason.as_deref().unwrap_or("no reason is recorded");
     let way_back = deploy.way_back.as_deref().unwrap_or("holdfast status");
     let failure = Failure::new(
@@ -56,21 +57,34 @@ pub async fn failure(context: &Context, env: &EnvironmentName, deploy: &DeployRo
     if !context.form.is_text() {
         return Some(failure);
     }
-    let advice = |text: String| context.advice_about(Some(&env.app), &text);
-    let serves = deploy.steps.iter().find_map(|step| match step {
+
+    let app = Some(&env.app);
+    let serving_text = deploy.steps.iter().find_map(|step| match step {
         DeployStep::GivenUp { detail } => Some(detail.as_str()),
         _ => None,
     });
-    let mut lines = vec![heading(deploy, serves), advice(format!("  why: {reason}"))];
+    let mut lines =
+        vec![heading(deploy, serving_text), context.advice_about(app, &format!("  why: {reason}"))];
     if deploy.superseded_by.is_none() {
         lines.extend(last_output(context, env, deploy.release).await);
     }
-    // The way back begins with what serves, which the heading has said.
-    let next = serves.and_then(|serves| way_back.strip_prefix(serves)?.strip_prefix("; "));
-    let steps = next.map_or_else(|| vec![way_back], super::explain::clauses);
-    lines.extend(steps.iter().map(|step| advice(format!("  next: {step}"))));
+    for step in next_steps(way_back, serving_text) {
+        lines.push(context.advice_about(app, &format!("  next: {step}")));
+    }
+
     let lines: Vec<String> = lines.iter().map(|line| output::plain(line).into_owned()).collect();
     Some(failure.with_text(lines.join("\n") + &page(Code::DeployFailed)))
+}
+
+/// Splits the server's advice into steps. It may begin by saying which release serves, which the heading says already.
+fn next_steps<'a>(way_back: &'a str, serving_text: Option<&str>) -> Vec<&'a str> {
+    if let Some(serving_text) = serving_text
+        && let Some(rest) = way_back.strip_prefix(serving_text)
+        && let Some(steps) = rest.strip_prefix("; ")
+    {
+        return super::explain::clauses(steps);
+    }
+    vec![way_back]
 }
 
 fn heading(deploy: &DeployRow, serves: Option<&str>) -> String {
@@ -95,12 +109,14 @@ async fn last_output(context: &Context, env: &EnvironmentName, release: u64) -> 
     let Some(row) = failed.max_by_key(|row| row.ended) else {
         return logs::silence(&list).into_iter().map(|why| format!("  note: {why}")).collect();
     };
+
     let process = &row.process;
     let printed = match logs::last_lines(context, env, row, OUTPUT_LINES).await {
         Ok(printed) if printed.is_empty() => return vec![format!("  {process} printed nothing.")],
         Ok(printed) => printed,
         Err(error) => return vec![format!("  The output of {process} cannot be read now: {error}")],
     };
+
     let mut lines = vec![format!("  The last output of {process}:")];
     lines.extend(without_repeats(&printed).iter().map(|line| format!("  │ {}", line.replace('\t', "    "))));
     let all = format!("  All output: holdfast logs --release {release}");
@@ -110,9 +126,13 @@ async fn last_output(context: &Context, env: &EnvironmentName, release: u64) -> 
 
 /// The end of some output, if all that comes before only repeats it: a program that is restarted says the same each time.
 fn without_repeats(lines: &[String]) -> &[String] {
-    let is_period = |period: &usize| lines.iter().zip(&lines[*period..]).all(|(line, later)| line == later);
-    let period = (1..=lines.len() / 2).find(is_period).unwrap_or(lines.len());
-    &lines[lines.len() - period..]
+    for period in 1..=lines.len() / 2 {
+        let last_repetition = lines.len() - period;
+        if lines[..last_repetition] == lines[period..] {
+            return &lines[last_repetition..];
+        }
+    }
+    lines
 }
 
 #[cfg(test)]

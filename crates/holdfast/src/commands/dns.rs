@@ -37,8 +37,9 @@ fn records(status: &DnsStatus) -> Vec<Record<'_>> {
     let ttl = DNS_TTL.as_ms() / 1000;
     let mut records = Vec::new();
     for name in &status.names {
-        let record = |address: IpAddr| Record { name: &name.name, ttl, kind: record_type(address), address };
-        records.extend(status.wanted(name).into_iter().map(record));
+        for address in status.wanted(name) {
+            records.push(Record { name: &name.name, ttl, kind: record_type(address), address });
+        }
     }
     records
 }
@@ -48,33 +49,37 @@ pub const fn record_type(address: IpAddr) -> &'static str {
     if address.is_ipv4() { "A" } else { "AAAA" }
 }
 
-/// What the records leave out, and what may be wrong with them.
+/// Explains which edges and hosts the records leave out, and which addresses may be wrong.
 fn notes(status: &DnsStatus) -> Vec<String> {
     if status.names.is_empty() {
         return vec!["no route has a host that needs a record".to_owned()];
     }
+
     let mut notes = Vec::new();
     for edge in &status.edges {
         let node = &edge.node;
-        let private = edge.addresses.iter().find(|address| holdfast_egress::is_inside(**address));
-        notes.extend(match private {
-            _ if !edge.online => Some(format!("edge {node} is offline, and is left out")),
-            Some(address) => Some(format!(
+        let private_address = edge.addresses.iter().find(|address| holdfast_egress::is_inside(**address));
+        if !edge.online {
+            notes.push(format!("edge {node} is offline, and is left out"));
+        } else if let Some(address) = private_address {
+            notes.push(format!(
                 "{address} of edge {node} is a private address; behind NAT, start the edge with --public-address"
-            )),
-            None if edge.addresses.is_empty() => Some(format!(
+            ));
+        } else if edge.addresses.is_empty() {
+            notes.push(format!(
                 "Holdfast does not know the public IP address of {node}. Set public-address in its settings, such as \
                  /etc/holdfast/up.toml, or start it with --public-address."
-            )),
-            None => None,
-        });
+            ));
+        }
     }
+
     for name in &status.names {
-        let what = match (status.wanted(name).is_empty(), name.ipv4) {
-            (true, true) => "gets no record, because Holdfast does not know a public IP address",
-            (true, false) => "gets no record: it has ipv4 = false, and no edge has an IPv6 address",
-            (false, false) => "has ipv4 = false: clients without IPv6 cannot connect",
-            (false, true) => continue,
+        let has_records = !status.wanted(name).is_empty();
+        let what = match (has_records, name.ipv4) {
+            (false, true) => "gets no record, because Holdfast does not know a public IP address",
+            (false, false) => "gets no record: it has ipv4 = false, and no edge has an IPv6 address",
+            (true, false) => "has ipv4 = false: clients without IPv6 cannot connect",
+            (true, true) => continue,
         };
         notes.push(format!("{} {what}", name.name));
     }

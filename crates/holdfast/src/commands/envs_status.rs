@@ -80,6 +80,7 @@ fn print_status(context: &Context, status: &EnvStatus) {
         print_table(&status.routes, print_routes);
         print_table(&status.volumes, |rows| print_volumes(rows, now));
     }
+
     for volume in status.volumes.iter().filter(|volume| volume.attachment.is_some()) {
         if let Some([state, restorable]) = volume.database_summary(now) {
             print_paragraph(
@@ -105,13 +106,14 @@ fn print_table<T>(rows: &[T], print: impl FnOnce(&[T])) {
     }
 }
 
-/// What is deployed, by whom, and for how long. A deploy that is under way or has failed is a reason of the verdict.
+/// Describes what is deployed, by whom, and since when. Running and failed deploys are left to [`verdict_lines`].
 fn release_lines(status: &EnvStatus, now: Timestamp) -> Vec<String> {
     let mut lines = Vec::new();
     if let Some(serving) = &status.serving {
         let since = ago(serving.at, now);
         lines.push(format!("Release {} was deployed {since} ago by {}.", serving.release, serving.by));
     }
+
     if let Some(release) = &status.release {
         if release.images.is_empty() {
             lines.push(format!("Release {} uses the image {}.", release.number, image_text(&release.image)));
@@ -123,20 +125,27 @@ fn release_lines(status: &EnvStatus, now: Timestamp) -> Vec<String> {
             lines.push(format!("  {:width$}  {}", name.as_str(), image_text(image)));
         }
     }
-    if let Some(deploy) = status.deploy.as_ref().filter(|deploy| deploy.state == DeployState::Succeeded) {
-        lines.extend(deploy.reason.iter().map(|reason| format!("The last deploy: {reason}")));
-        lines.extend(deploy.way_back.iter().map(|way_back| format!("To go back: {way_back}")));
+
+    if let Some(deploy) = &status.deploy
+        && deploy.state == DeployState::Succeeded
+    {
+        if let Some(reason) = &deploy.reason {
+            lines.push(format!("The last deploy: {reason}"));
+        }
+        if let Some(way_back) = &deploy.way_back {
+            lines.push(format!("To go back: {way_back}"));
+        }
     }
-    if let Some(at) = status.expires {
-        lines.push(format!("This preview expires in {}, at {}.", at.since(now).roughly(), output::time(at)));
+
+    if let Some(expiry) = status.expires {
+        let time_left = expiry.since(now).roughly();
+        lines.push(format!("This preview expires in {time_left}, at {}.", output::time(expiry)));
     }
+
     if output::is_verbose() {
-        lines.extend(
-            status
-                .deploy
-                .iter()
-                .map(|deploy| format!("The last deploy is {} ({}).", deploy.id, deploy.state)),
-        );
+        if let Some(deploy) = &status.deploy {
+            lines.push(format!("The last deploy is {} ({}).", deploy.id, deploy.state));
+        }
         lines.push(format!("This is the state in the org {} as of event {}.", status.org, status.event));
     }
     lines
@@ -152,11 +161,12 @@ fn image_text(image: &PinnedImage) -> String {
 }
 
 fn print_processes(processes: &[ProcessStatus]) {
-    let cells = |process: &ProcessStatus| {
+    let mut rows = Vec::new();
+    for process in processes {
         let ready = format!("{}/{}", process.ready, process.desired);
-        vec![process.process.to_string(), ready, process_state(process)]
-    };
-    output::table(&["PROCESS", "READY", "STATE"], &processes.iter().map(cells).collect::<Vec<_>>(), "");
+        rows.push(vec![process.process.to_string(), ready, process_state(process)]);
+    }
+    output::table(&["PROCESS", "READY", "STATE"], &rows, "");
 }
 
 /// What the instances of a process are doing. Those that drain are left out, because they are no longer in service.
@@ -173,6 +183,7 @@ fn process_state(process: &ProcessStatus) -> String {
         .map(|(count, word)| format!("{count} {word}"))
         .collect();
     let running = parts.join(", ");
+
     let state = match (process.stopped, running.as_str()) {
         (true, _) if process.placed > 0 => "stopping",
         (true, _) => "stopped",
@@ -187,48 +198,70 @@ fn process_state(process: &ProcessStatus) -> String {
 }
 
 fn print_routes(all: &[RouteRow]) {
-    let cells = |route: &RouteRow| vec![route.label(), route.target(), route.state_label().word.to_owned()];
-    output::table(&["ROUTE", "TO", "STATE"], &all.iter().map(cells).collect::<Vec<_>>(), "");
+    let mut rows = Vec::new();
+    for route in all {
+        rows.push(vec![route.label(), route.target(), route.state_label().word.to_owned()]);
+    }
+    output::table(&["ROUTE", "TO", "STATE"], &rows, "");
 }
 
 fn print_volumes(volumes: &[VolumeRow], now: Timestamp) {
-    let cells = |volume: &VolumeRow| {
+    let mut rows = Vec::new();
+    for volume in volumes {
         let proven = volume.last_proven().and_then(|backup| proven_copy(backup, now));
-        vec![
+        rows.push(vec![
             volume.name.clone(),
             volume.state.to_string(),
             volume.size.to_string(),
             output::or_dash(volume.usage()),
             proven.unwrap_or_else(|| "none".to_owned()),
-        ]
-    };
-    let headings = ["VOLUME", "STATE", "SIZE", "USED", "LAST PROVEN COPY"];
-    output::table(&headings, &volumes.iter().map(cells).collect::<Vec<_>>(), "");
+        ]);
+    }
+    output::table(&["VOLUME", "STATE", "SIZE", "USED", "LAST PROVEN COPY"], &rows, "");
 }
 
-/// The server's notes, and what is amiss with routes and volumes unless the verdict says it.
+/// Lists the server's notes, and the problems of routes and volumes that the verdict does not mention.
 fn note_lines(status: &EnvStatus) -> Vec<String> {
-    let is_new = |text: &&String| status.verdict.lines.iter().all(|line| !line.why.contains(text.as_str()));
     let mut notes = status.notes.clone();
     for route in &status.routes {
-        let texts = route.why.iter().chain(&route.warning).filter(is_new);
-        notes.extend(texts.map(|text| format!("route {}: {text}", route.label())));
-    }
-    for volume in &status.volumes {
-        let texts = volume.problems.iter().map(|problem| &problem.what).filter(is_new);
-        notes.extend(texts.map(|text| format!("volume {}: {text}", volume.name)));
-        if volume.state == VolumeState::Fenced {
-            let force = if volume.last_proven().is_none() { " --force" } else { "" };
-            notes.push(format!(
-                "The fenced volume {} is the old copy that a restore or an upgrade has replaced. To free its space, \
-                 run: holdfast volumes delete {}{force}",
-                volume.name,
-                output::handle(volume.id)
-            ));
+        for text in route.why.iter().chain(&route.warning) {
+            if !is_in_verdict(status, text) {
+                notes.push(format!("route {}: {text}", route.label()));
+            }
         }
     }
-    let heading = (!notes.is_empty()).then(|| "Notes:".to_owned());
-    heading.into_iter().chain(notes.iter().map(|note| format!("  {note}"))).collect()
+
+    for volume in &status.volumes {
+        for problem in &volume.problems {
+            if !is_in_verdict(status, &problem.what) {
+                notes.push(format!("volume {}: {}", volume.name, problem.what));
+            }
+        }
+        if volume.state == VolumeState::Fenced {
+            notes.push(fenced_note(volume));
+        }
+    }
+
+    if notes.is_empty() {
+        return Vec::new();
+    }
+    let mut lines = vec!["Notes:".to_owned()];
+    lines.extend(notes.iter().map(|note| format!("  {note}")));
+    lines
+}
+
+fn is_in_verdict(status: &EnvStatus, text: &str) -> bool {
+    status.verdict.lines.iter().any(|line| line.why.contains(text))
+}
+
+fn fenced_note(volume: &VolumeRow) -> String {
+    let force = if volume.last_proven().is_none() { " --force" } else { "" };
+    format!(
+        "The fenced volume {} is the old copy that a restore or an upgrade has replaced. To free its space, \
+         run: holdfast volumes delete {}{force}",
+        volume.name,
+        output::handle(volume.id)
+    )
 }
 
 /// The server's verdict, with its reasons and their next steps. `--verbose` adds the waits that pass by themselves.

@@ -44,15 +44,9 @@ pub async fn run(context: &Context, args: EventsArgs) -> Result<(), Failure> {
         None => before_last(context, args.limit).await?,
     };
     if args.follow {
-        let open = async |after: &EventId| context.client.event_stream(*after).await;
-        let take = |event: EventRow| {
-            if is_in(&context.typed, &event) {
-                print(context.form, &event);
-            }
-            event.id
-        };
-        return write_progress::stream(after, open, take).await;
+        return follow(context, after).await;
     }
+
     let mut left = args.limit;
     while left > 0 {
         let query = EventsQuery { after, limit: Some(left.min(limits::PAGE_ROWS)), wait: false };
@@ -67,32 +61,66 @@ pub async fn run(context: &Context, args: EventsArgs) -> Result<(), Failure> {
     Ok(())
 }
 
-/// The cursor before the last `count` events that are shown. Those of other scopes lie between them, so it looks further and
-/// further back.
+/// Prints the events after a cursor as they arrive.
+async fn follow(context: &Context, after: EventId) -> Result<(), Failure> {
+    write_progress::stream(
+        after,
+        async |after: &EventId| context.client.event_stream(*after).await,
+        |event: EventRow| {
+            if is_in(&context.typed, &event) {
+                print(context.form, &event);
+            }
+            event.id
+        },
+    )
+    .await
+}
+
+/// Finds the cursor before the last `count` events of the typed scope. Events of other scopes lie between them, so the
+/// search goes back through the log in windows that grow.
 async fn before_last(context: &Context, count: usize) -> Result<EventId, Failure> {
     let query = EventsQuery { limit: Some(1), ..EventsQuery::default() };
     let head = context.read_with(routes::EVENTS, &[], &query).await?.head.get();
+    let look_back = LOOK_BACK.max(count as u64);
+
     let mut start = head;
-    let mut left = count;
-    while left > 0 && start > 0 && head - start < LOOK_BACK.max(count as u64) {
+    let mut missing = count;
+    while missing > 0 && start > 0 && head - start < look_back {
         let end = start;
-        start = end.saturating_sub((4 * (head - end)).max(count as u64));
-        let mut after = EventId::new(start);
-        let mut shown = Vec::new();
-        while after.get() < end {
-            let query = EventsQuery { after, limit: Some(count.min(limits::PAGE_ROWS)), wait: false };
-            let events = context.read_with(routes::EVENTS, &[], &query).await?.events;
-            let Some(last) = events.last().filter(|last| last.id > after) else { break };
-            after = last.id;
-            let own = events.iter().filter(|event| is_in(&context.typed, event));
-            shown.extend(own.map(|event| event.id.get()).filter(|id| *id <= end));
-        }
-        if let Some(first) = shown.iter().nth_back(left - 1) {
+        let window = (4 * (head - end)).max(count as u64);
+        start = end.saturating_sub(window);
+
+        let ids = ids_in_scope(context, start, end, count.min(limits::PAGE_ROWS)).await?;
+        if let Some(first) = ids.iter().nth_back(missing - 1) {
             return Ok(EventId::new(first - 1));
         }
-        left -= shown.len();
+        missing -= ids.len();
     }
     Ok(EventId::new(start))
+}
+
+/// Reads the numbers of the events of the typed scope after `start`, up to and including `end`.
+async fn ids_in_scope(
+    context: &Context,
+    start: u64,
+    end: u64,
+    page_size: usize,
+) -> Result<Vec<u64>, Failure> {
+    let mut ids = Vec::new();
+    let mut after = EventId::new(start);
+    while after.get() < end {
+        let query = EventsQuery { after, limit: Some(page_size), wait: false };
+        let events = context.read_with(routes::EVENTS, &[], &query).await?.events;
+        let Some(last) = events.last().filter(|last| last.id > after) else { break };
+        after = last.id;
+
+        for event in &events {
+            if is_in(&context.typed, event) && event.id.get() <= end {
+                ids.push(event.id.get());
+            }
+        }
+    }
+    Ok(ids)
 }
 
 /// Whether an event is of the typed `--app` and `--env`.
@@ -124,12 +152,15 @@ pub fn print_in_full(form: Form, event: &EventRow) {
     });
 }
 
-/// When and where an event happened, its kind, what it was about, and who caused it.
+/// Formats an event for a reader: its time, its kind, its scope, what it was about, and who caused it.
 fn readable(event: &EventRow) -> String {
-    let scope = match (&event.app, &event.env) {
-        (Some(app), Some(env)) => Some(format!("{app}/{env}")),
-        (app, _) => app.as_ref().map(ToString::to_string),
-    };
+    let mut parts = Vec::new();
+    match (&event.app, &event.env) {
+        (Some(app), Some(env)) => parts.push(format!("{app}/{env}")),
+        (Some(app), None) => parts.push(app.to_string()),
+        (None, _) => {}
+    }
+
     // The scope names these subjects already, or their id is of no use to a reader.
     let has_plain_subject = matches!(
         event.subject.kind,
@@ -139,16 +170,28 @@ fn readable(event: &EventRow) -> String {
             | ResourceKind::Secrets
             | ResourceKind::Request
     );
-    let subject = (!has_plain_subject).then(|| short_id(&event.subject.id));
-    let named: Vec<String> = NAMED_FIELDS
-        .iter()
-        .filter_map(|name| Some(format!("{name} {}", field(&event.data, name)?)))
-        .collect();
-    let named = (!named.is_empty()).then(|| named.join(", "));
-    let actor = event.actor_name.clone().unwrap_or_else(|| short_id(&event.actor));
-    let actor = (event.actor != "system").then(|| format!("by {actor}"));
-    let parts: Vec<String> =
-        [scope, subject, named, explanation(&event.data), actor].into_iter().flatten().collect();
+    if !has_plain_subject {
+        parts.push(short_id(&event.subject.id));
+    }
+
+    let mut named_fields = Vec::new();
+    for name in NAMED_FIELDS {
+        if let Some(value) = field(&event.data, name) {
+            named_fields.push(format!("{name} {value}"));
+        }
+    }
+    if !named_fields.is_empty() {
+        parts.push(named_fields.join(", "));
+    }
+    if let Some(explanation) = explanation(&event.data) {
+        parts.push(explanation);
+    }
+
+    if event.actor != "system" {
+        let actor = event.actor_name.clone().unwrap_or_else(|| short_id(&event.actor));
+        parts.push(format!("by {actor}"));
+    }
+
     let line = format!("{}  {:<22}  {}", output::time(event.at), event.kind, parts.join("  "));
     line.trim_end().to_owned()
 }

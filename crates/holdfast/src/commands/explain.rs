@@ -6,8 +6,9 @@ use crate::{
     failure::Failure,
     output,
 };
-use holdfast_api::{Code, EnvStatus, ExplanationLine, InstanceRow, PlacementRow, Problem, RouteRow, routes};
+use holdfast_api::{Code, EnvStatus, ExplanationLine, InstanceRow, PlacementRow, RouteRow, routes};
 use holdfast_types::{
+    Name,
     env_fault::{DeployFault, EnvFault},
     manifest::RouteMode,
     short_id,
@@ -20,27 +21,24 @@ pub async fn run(context: &Context, what: Option<&str>) -> Result<(), Failure> {
     if let Some(what) = what {
         let deploy = explanation.lines.iter().find(|line| is_about_deploy(line)).cloned();
         explanation.lines.retain(|line| line.subject.contains(what));
-        let is_selected = |row: &&PlacementRow| {
-            row.process.as_str().contains(what)
-                || row.instances.iter().any(|id| id.to_string().contains(what) || id.short() == what)
-        };
-        // An exact name of a process is not looked for in ids.
-        let exact = explanation.placement.iter().find(|row| row.process.as_str() == what);
-        let selected =
-            exact.or_else(|| explanation.placement.iter().find(is_selected)).map(|row| row.process.clone());
-        explanation.placement.retain(|row| Some(&row.process) == selected.as_ref());
+        let process = selected_process(&explanation.placement, what);
+        explanation.placement.retain(|row| Some(&row.process) == process.as_ref());
+
         if explanation.lines.is_empty() {
             explanation.lines = states(context, &env, what).await?;
+
             // After a failed deploy the old instances look well, and only the deploy explains the verdict.
             if context.form.is_text() && !explanation.lines.iter().any(is_about_deploy) {
                 explanation.lines.extend(deploy);
             }
         }
     }
+
     if !context.form.is_text() {
         output::json(&explanation);
         return Ok(());
     }
+
     output::line(&explanation.summary);
     // What the user has asked for by name is shown, even if it is only a passing wait.
     if what.is_some() || output::is_verbose() {
@@ -50,6 +48,21 @@ pub async fn run(context: &Context, what: Option<&str>) -> Result<(), Failure> {
     }
     print_placement(&explanation.placement);
     Ok(())
+}
+
+/// Finds the process that `what` means. Its exact name counts first, then a part of its name or of the id of an instance.
+fn selected_process(placement: &[PlacementRow], what: &str) -> Option<Name> {
+    if let Some(row) = placement.iter().find(|row| row.process.as_str() == what) {
+        return Some(row.process.clone());
+    }
+
+    for row in placement {
+        let has_instance = row.instances.iter().any(|id| id.to_string().contains(what) || id.short() == what);
+        if row.process.as_str().contains(what) || has_instance {
+            return Some(row.process.clone());
+        }
+    }
+    None
 }
 
 const fn is_about_deploy(line: &ExplanationLine) -> bool {
@@ -67,8 +80,13 @@ pub(super) fn reason_lines(line: &ExplanationLine) -> Vec<String> {
         }
         _ => vec![text.as_str()],
     };
-    let indent = |index: usize| if index == 0 { "  " } else { "    " };
-    parts.iter().enumerate().map(|(index, part)| format!("{}{part}", indent(index))).collect()
+
+    let mut lines = Vec::new();
+    for part in parts {
+        let indent = if lines.is_empty() { "  " } else { "    " };
+        lines.push(format!("{indent}{part}"));
+    }
+    lines
 }
 
 /// Splits a text at the semicolons that are not in parentheses.
@@ -121,7 +139,7 @@ fn print_placement(rows: &[PlacementRow]) {
     }
 }
 
-/// The state of what the verdict does not mention.
+/// Describes the processes, routes and instances that match `what`. It is used if the verdict does not mention them.
 async fn states(
     context: &Context,
     env: &EnvironmentName,
@@ -130,55 +148,65 @@ async fn states(
     let status = context.read(routes::ENV, &env.names()).await?;
     let instances = context.rows(routes::INSTANCES, &env.names()).await?;
     let resources = resources(&status, &instances);
-    let mut lines: Vec<ExplanationLine> =
-        resources.iter().filter(|it| it.subject == what || short_id(&it.subject) == what).cloned().collect();
+
+    // An exact name or id takes precedence over a part of one.
+    let mut lines = resources.clone();
+    lines.retain(|line| line.subject == what || short_id(&line.subject) == what);
     if lines.is_empty() {
-        lines = resources.iter().filter(|it| it.subject.contains(what)).cloned().collect();
+        lines = resources.iter().filter(|line| line.subject.contains(what)).cloned().collect();
     }
+
     // After a failed first deploy no process is declared, and that deploy is the reason.
     if lines.is_empty() && status.processes.is_empty() {
-        let all = status.verdict.lines.iter();
-        lines = all.filter(|line| is_about_deploy(line)).cloned().collect();
+        lines = status.verdict.lines.iter().filter(|line| is_about_deploy(line)).cloned().collect();
     }
-    if lines.is_empty() {
-        let known: Vec<String> = resources.iter().map(|it| output::id(&it.subject)).collect();
-        let there = if known.is_empty() {
-            "the environment is empty".to_owned()
-        } else {
-            format!("available: {}", known.join(", "))
-        };
-        let problem = Problem::new(
-            Code::NotFound,
-            format!("{env} has no process, instance or route {what:?}; {there}"),
-        );
-        return Err(problem.with_hint("holdfast explain").into());
+    if !lines.is_empty() {
+        return Ok(lines);
     }
-    Ok(lines)
+
+    let subjects: Vec<String> = resources.iter().map(|line| output::id(&line.subject)).collect();
+    let available = if subjects.is_empty() {
+        "the environment is empty".to_owned()
+    } else {
+        format!("available: {}", subjects.join(", "))
+    };
+    let message = format!("{env} has no process, instance or route {what:?}; {available}");
+    Err(Failure::new(Code::NotFound, message, "holdfast explain"))
 }
 
-/// The processes, routes and instances of an environment with their state.
+/// Lists the processes, routes and instances of an environment, each with its desired and its actual state.
 fn resources(status: &EnvStatus, instances: &[InstanceRow]) -> Vec<ExplanationLine> {
-    let resource = |subject: String, desired: String, actual: String| ExplanationLine {
-        subject,
-        desired,
-        actual,
-        ..ExplanationLine::default()
-    };
-    let processes = status.processes.iter().map(|row| {
-        let actual = format!("{} of {} ready", row.ready, row.desired);
-        resource(row.process.to_string(), format!("{} wanted", row.desired), actual)
-    });
-    let routes = status.routes.iter().map(|row| {
-        let actual = format!("{} with {} backends", row.state, row.backends.len());
-        resource(route_label(row), format!("to {}", row.target()), actual)
-    });
-    let instances = instances.iter().filter(|row| ps_top::is_present(row)).map(|row| {
-        let actual = format!("{} on {}", row.state, row.node);
-        let detail = row.detail.as_deref().unwrap_or_default();
-        let why = row.reason.map_or_else(String::new, |reason| format!("it {}", reason.predicate(detail)));
-        ExplanationLine { why, ..resource(row.id.to_string(), format!("one of {}", row.process), actual) }
-    });
-    processes.chain(routes).chain(instances).collect()
+    let mut lines = Vec::new();
+    for process in &status.processes {
+        lines.push(ExplanationLine {
+            subject: process.process.to_string(),
+            desired: format!("{} wanted", process.desired),
+            actual: format!("{} of {} ready", process.ready, process.desired),
+            ..ExplanationLine::default()
+        });
+    }
+
+    for route in &status.routes {
+        lines.push(ExplanationLine {
+            subject: route_label(route),
+            desired: format!("to {}", route.target()),
+            actual: format!("{} with {} backends", route.state, route.backends.len()),
+            ..ExplanationLine::default()
+        });
+    }
+
+    for instance in instances.iter().filter(|instance| ps_top::is_present(instance)) {
+        let detail = instance.detail.as_deref().unwrap_or_default();
+        let why = instance.reason.map(|reason| format!("it {}", reason.predicate(detail)));
+        lines.push(ExplanationLine {
+            subject: instance.id.to_string(),
+            desired: format!("one of {}", instance.process),
+            actual: format!("{} on {}", instance.state, instance.node),
+            why: why.unwrap_or_default(),
+            ..ExplanationLine::default()
+        });
+    }
+    lines
 }
 
 /// The host or the port of a route.

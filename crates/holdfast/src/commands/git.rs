@@ -1,6 +1,6 @@
 //! `holdfast git`: ties an environment to a branch, and shows what became of each push.
 
-use super::{deploy_result, logs, urls, write_progress};
+use super::{deploy_result, logs, urls, write::Executed, write_progress};
 use crate::{
     args::declarations::Uses,
     context::{Context, EnvironmentName},
@@ -15,7 +15,7 @@ use holdfast_api::{
     git::{GitAction, GitConnectRequest, GitStatus, PushRow, PushToken},
     routes,
 };
-use holdfast_types::{DurationMs, EventId, git::PushState, limits};
+use holdfast_types::{DurationMs, EventId, Name, Timestamp, git::PushState, limits};
 use std::collections::BTreeSet;
 use tokio::time::Instant;
 
@@ -116,122 +116,187 @@ pub struct ConnectArgs {
     host_key: Option<String>,
 }
 
-/// Runs `git`.
+/// Runs a subcommand of `git` for the selected environment.
 pub async fn run(context: &Context, verb: Option<GitVerb>) -> Result<(), Failure> {
     let verb = verb.unwrap_or(GitVerb::Show);
     let env = match &verb {
         GitVerb::Connect(args) => to_connect(context, args).await?,
         _ => context.environment()?,
     };
+
     let git = Git { context, env: &env };
-    let act = async |action| context.write(routes::GIT_ACTION, &env.names(), &action).await;
-    let (done, pull) = match verb {
-        GitVerb::Show => return git.show().await,
+    match verb {
+        GitVerb::Show => git.show().await,
         GitVerb::Connect(args) => {
-            return git.connect(*args).await.map_err(|it| context.advised(Some(&env.app), it));
+            git.connect(*args).await.map_err(|failure| context.advised(Some(&env.app), failure))
         }
         GitVerb::Logs { commit, follow } => {
-            return git.logs(commit.as_deref(), logs::LogsArgs { follow, ..Default::default() }).await;
+            git.logs(commit.as_deref(), logs::LogsArgs { follow, ..Default::default() }).await
         }
-        GitVerb::Webhook => return git.webhook().await,
-        GitVerb::Pause => return write_progress::print_receipt(context, act(GitAction::Pause).await?).await,
-        GitVerb::Resume => {
-            return write_progress::print_receipt(context, act(GitAction::Resume).await?).await;
+        GitVerb::Webhook => git.webhook().await,
+        GitVerb::Pause => git.act(GitAction::Pause).await,
+        GitVerb::Resume => git.act(GitAction::Resume).await,
+        GitVerb::Revoke { grant } => git.act(GitAction::Revoke { grant }).await,
+        GitVerb::Disconnect => git.act(GitAction::Disconnect).await,
+        GitVerb::Deploy { pull_request } => {
+            git.act_and_follow(GitAction::Deploy { pull_request }, pull_request).await
         }
-        GitVerb::Revoke { grant } => {
-            return write_progress::print_receipt(context, act(GitAction::Revoke { grant }).await?).await;
-        }
-        GitVerb::Disconnect => {
-            return write_progress::print_receipt(context, act(GitAction::Disconnect).await?).await;
-        }
-        GitVerb::Deploy { pull_request } => (act(GitAction::Deploy { pull_request }).await?, pull_request),
-        GitVerb::Approve { commit } => {
-            let push = git
-                .find(Some(&commit), "waits for approval", |push| push.state == PushState::Waiting)
-                .await?;
-            // A stranger can make another commit that begins with the same digits.
-            if push.pull_request.is_some_and(|pull| pull.is_fork) && commit != push.commit.id {
-                return Err(Failure::usage(
-                    "a commit from a fork is approved by its full id",
-                    "copy the id of the commit that you have read",
-                ));
-            }
-            (act(GitAction::Approve { push: push.number }).await?, push.pull_request.map(|pull| pull.number))
-        }
-    };
-    if context.wait {
-        git.follow(pull, done.receipt.event).await
-    } else {
-        write_progress::print_receipt(context, done).await
+        GitVerb::Approve { commit } => git.approve(&commit).await,
     }
 }
 
-/// The environment to connect. Without `--app`, that is the app in a clone of the repository, or a new app that is named
-/// after its folder in the repository, or after the repository.
+/// Chooses the environment to connect. Without `--app`, it belongs to the app in this folder if the folder is a clone of
+/// the repository. Otherwise it belongs to a new app.
 async fn to_connect(context: &Context, args: &ConnectArgs) -> Result<EnvironmentName, Failure> {
-    let is_named = context.typed.app.is_some() || urls::has_variable("HOLDFAST_APP");
-    let Some(url) = args.url.as_ref().filter(|_| !is_named) else { return context.environment() };
+    let is_app_named = context.typed.app.is_some() || urls::has_variable("HOLDFAST_APP");
+    let url = match &args.url {
+        Some(url) if !is_app_named => url,
+        _ => return context.environment(),
+    };
+
     if let Ok(env) = context.environment()
         && args.dir.is_none()
         && project_id::is_clone(".".as_ref(), url)
     {
         return Ok(env);
     }
-    let path = args
-        .dir
-        .as_ref()
-        .filter(|dir| *dir != ".")
-        .unwrap_or(url)
-        .trim_end_matches('/')
-        .trim_end_matches(".git");
-    let app = path.rsplit(['/', ':']).next().and_then(holdfast_compose::process_of_service);
-    let app =
-        app.ok_or_else(|| Failure::usage("the app needs a name", "the same command with --app NAME"))?;
-    let env = EnvironmentName { org: context.org.clone(), app, env: context.env.clone() };
-    let is_taken = match context.read(routes::GIT, &env.names()).await {
-        Ok(known) => project_id::remote_name(&known.source.url) != project_id::remote_name(url),
-        Err(_) => match context.read(routes::ENV, &env.names()).await {
-            Err(failure) if failure.problem.code == Code::NotFound => false,
-            status => status?.release.is_some(),
-        },
+
+    let Some(app) = new_app_name(url, args.dir.as_deref()) else {
+        return Err(Failure::usage("the app needs a name", "the same command with --app NAME"));
     };
-    if is_taken {
+    let env = EnvironmentName { org: context.org.clone(), app, env: context.env.clone() };
+    if is_used_otherwise(context, &env, url).await? {
+        let what = format!("{env} exists, and does not follow this repository");
         let next = format!(
             "the same command with --app {} to replace it, or with another name for a new app",
             env.app
         );
-        return Err(Failure::new(
-            Code::Conflict,
-            format!("{env} exists, and does not follow this repository"),
-            next,
-        ));
+        return Err(Failure::new(Code::Conflict, what, next));
     }
     Ok(env)
 }
 
-/// What `status` says about a connection.
+/// Names a new app after its folder in the repository, or else after the repository.
+fn new_app_name(url: &str, dir: Option<&str>) -> Option<Name> {
+    let path = match dir {
+        Some(".") | None => url,
+        Some(dir) => dir,
+    };
+    let path = path.trim_end_matches('/').trim_end_matches(".git");
+    let last_part = path.rsplit(['/', ':']).next()?;
+    holdfast_compose::process_of_service(last_part)
+}
+
+/// Whether an environment follows another repository than `url`, or has a release and follows none.
+async fn is_used_otherwise(context: &Context, env: &EnvironmentName, url: &str) -> Result<bool, Failure> {
+    if let Ok(connection) = context.read(routes::GIT, &env.names()).await {
+        return Ok(project_id::remote_name(&connection.source.url) != project_id::remote_name(url));
+    }
+    match context.read(routes::ENV, &env.names()).await {
+        Ok(status) => Ok(status.release.is_some()),
+        Err(failure) if failure.problem.code == Code::NotFound => Ok(false),
+        Err(failure) => Err(failure),
+    }
+}
+
+/// Describes a connection for `status`: its branch, its problems, its newest push, and pull requests that need the user.
 pub fn summary(status: &GitStatus) -> Vec<String> {
     let source = &status.source;
     let dir = if source.dir.is_empty() { String::new() } else { format!(", in the folder {}", source.dir) };
     let mut lines = vec![format!("It follows the branch {} of {}{dir}.", source.branch, source.url)];
-    lines.extend(status.paused.iter().map(|why| format!("Deploys from Git are paused: {why}")));
+    if let Some(why) = &status.paused {
+        lines.push(format!("Deploys from Git are paused: {why}"));
+    }
     lines.extend(status.problems.iter().cloned());
+
+    // Pushes are listed newest first. Only the newest of the branch and of each pull request counts.
     let mut seen = BTreeSet::new();
-    let newest = status.pushes.iter().filter(|push| seen.insert(push.pull_request.map(|it| it.number)));
-    // The build of a closed pull request is gone with its preview.
-    let needs_help = |push: &PushRow| {
-        push.state == PushState::Waiting || (push.state == PushState::Failed && push.run.is_some())
-    };
-    for push in newest.filter(|push| push.pull_request.is_none() || needs_help(push)) {
-        lines.push(sentence(push));
-        lines.extend(push.notes.iter().map(|note| format!("  Note: {note}")));
-        lines.extend(next_step(push).map(|step| format!("  Next: {step}")));
+    for push in &status.pushes {
+        let is_newest = seen.insert(pull_number(push));
+        if is_newest && (push.pull_request.is_none() || needs_user(push)) {
+            lines.push(sentence(push));
+            lines.extend(push.notes.iter().map(|note| format!("  Note: {note}")));
+            lines.extend(next_step(push).map(|step| format!("  Next: {step}")));
+        }
     }
     lines
 }
 
+/// Whether a push waits for approval or has a failed build. The build of a closed pull request is gone with its preview.
+fn needs_user(push: &PushRow) -> bool {
+    push.state == PushState::Waiting || (push.state == PushState::Failed && push.run.is_some())
+}
+
+fn pull_number(push: &PushRow) -> Option<u64> {
+    push.pull_request.map(|pull| pull.number)
+}
+
+/// The newest push of a pull request, or of the branch.
+fn newest_push(status: &GitStatus, pull: Option<u64>) -> Option<&PushRow> {
+    status.pushes.iter().find(|push| pull_number(push) == pull)
+}
+
+/// Whether the build of a push has not started yet.
+fn is_build_delayed(push: &PushRow) -> bool {
+    push.state == PushState::Building && push.why.is_some()
+}
+
+/// The lines that `git show` adds to the [`summary`].
+fn details(status: &GitStatus, now: Timestamp) -> Vec<String> {
+    let source = &status.source;
+    let mut lines: Vec<String> = status.tokens.iter().map(PushToken::sentence).collect();
+    for url in &status.submodules {
+        lines.push(format!("The submodule {url} gets the credentials too."));
+    }
+    if !source.paths.is_empty() {
+        lines.push(format!("A push must change a file in: {}", source.paths.join(" ")));
+    }
+    if source.previews {
+        lines.push("Each pull request gets a preview.".to_owned());
+    }
+
+    if let Some(checked) = status.checked {
+        lines.push(format!("The repository was checked {} ago.", output::ago(checked, now)));
+    }
+    if let Some(notified) = status.notified {
+        lines.push(format!("The last webhook came {} ago.", output::ago(notified, now)));
+    }
+
+    if let Some(fingerprint) = &status.host_fingerprint {
+        lines.push(format!("The SSH server's key is pinned as {fingerprint}"));
+    }
+    if let Some(key) = &status.deploy_key {
+        lines.push(format!("The deploy key is: {key}"));
+    }
+    lines
+}
+
+impl ConnectArgs {
+    /// Makes the request of `git connect`. With `--with-token` it asks for the token.
+    fn into_request(self) -> Result<GitConnectRequest, Failure> {
+        let mut token = None;
+        if self.with_token {
+            token = Some(SecretText::new(password::ask_secret("Access token: ")?));
+        }
+
+        let is_preview_choice_given = self.previews || self.no_previews;
+        Ok(GitConnectRequest {
+            url: self.url,
+            branch: self.branch,
+            dir: self.dir,
+            paths: self.paths,
+            publish: self.publish.map(|ports| ports.into_iter().collect()),
+            previews: is_preview_choice_given.then_some(self.previews),
+            token,
+            web_url: self.web_url,
+            host_key: self.host_key,
+            submodules: self.submodules.map(|urls| urls.into_iter().collect()),
+        })
+    }
+}
+
 fn sentence(push: &PushRow) -> String {
-    let pull = push.pull_request.map(|it| format!(" of pull request {}", it.number)).unwrap_or_default();
+    let pull = pull_number(push).map(|number| format!(" of pull request {number}")).unwrap_or_default();
     let state = match push.state {
         PushState::Waiting => "waits for approval".to_owned(),
         PushState::Deployed => "was deployed".to_owned(),
@@ -243,7 +308,7 @@ fn sentence(push: &PushRow) -> String {
 }
 
 fn next_step(push: &PushRow) -> Option<String> {
-    let pull = push.pull_request.map(|it| format!(" --pull-request {}", it.number)).unwrap_or_default();
+    let pull = pull_number(push).map(|number| format!(" --pull-request {number}")).unwrap_or_default();
     match push.state {
         PushState::Waiting => Some(format!("holdfast git approve {}", push.commit.id)),
         PushState::Failed | PushState::Unknown => {
@@ -269,229 +334,275 @@ impl Git<'_> {
         EnvironmentName { env: push.env.clone().unwrap_or_else(|| self.env.env.clone()), ..self.env.clone() }
     }
 
+    async fn send(&self, action: GitAction) -> Result<Executed, Failure> {
+        self.context.write(routes::GIT_ACTION, &self.env.names(), &action).await
+    }
+
+    /// Sends an action, and prints its receipt.
+    async fn act(&self, action: GitAction) -> Result<(), Failure> {
+        let done = self.send(action).await?;
+        write_progress::print_receipt(self.context, done).await
+    }
+
+    /// Sends an action that starts a deploy of a pull request or of the branch, and follows that unless `--no-wait` is given.
+    async fn act_and_follow(&self, action: GitAction, pull: Option<u64>) -> Result<(), Failure> {
+        let done = self.send(action).await?;
+        if self.context.wait {
+            self.follow(pull, done.receipt.event).await
+        } else {
+            write_progress::print_receipt(self.context, done).await
+        }
+    }
+
+    async fn approve(&self, commit: &str) -> Result<(), Failure> {
+        let push =
+            self.find(Some(commit), "waits for approval", |push| push.state == PushState::Waiting).await?;
+
+        // A stranger can make another commit that begins with the same digits.
+        let is_from_fork = push.pull_request.is_some_and(|pull| pull.is_fork);
+        if is_from_fork && commit != push.commit.id {
+            return Err(Failure::usage(
+                "a commit from a fork is approved by its full id",
+                "copy the id of the commit that you have read",
+            ));
+        }
+        self.act_and_follow(GitAction::Approve { push: push.number }, pull_number(&push)).await
+    }
+
     async fn show(&self) -> Result<(), Failure> {
-        let Self { context, env } = *self;
-        let status = context.read(routes::GIT, &env.names()).await?;
-        context.form.print(&status, || {
-            let now = context.client.time();
-            let source = &status.source;
-            let mut lines = vec![format!("{env} is deployed from Git, and was connected by {}.", status.by)];
-            lines.extend(summary(&status));
-            lines.extend(status.tokens.iter().map(PushToken::sentence));
-            lines.extend(
-                status.submodules.iter().map(|url| format!("The submodule {url} gets the credentials too.")),
-            );
-            lines.extend(
-                (!source.paths.is_empty())
-                    .then(|| format!("A push must change a file in: {}", source.paths.join(" "))),
-            );
-            lines.extend(source.previews.then(|| "Each pull request gets a preview.".to_owned()));
-            lines.extend(
-                status.checked.map(|at| format!("The repository was checked {} ago.", output::ago(at, now))),
-            );
-            lines.extend(
-                status.notified.map(|at| format!("The last webhook came {} ago.", output::ago(at, now))),
-            );
-            lines.extend(
-                status.host_fingerprint.iter().map(|it| format!("The SSH server's key is pinned as {it}")),
-            );
-            lines.extend(status.deploy_key.iter().map(|key| format!("The deploy key is: {key}")));
-            lines.iter().for_each(|line| output::line(&context.advice(line)));
-            if !status.grants.is_empty() {
-                output::line("");
-                output::rows(context.form, &status.grants, now);
-            }
-            output::line("");
-            let count = if output::is_wide() { usize::MAX } else { PUSHES_LISTED };
-            output::rows(context.form, &status.pushes[..count.min(status.pushes.len())], now);
-        });
+        let status = self.context.read(routes::GIT, &self.env.names()).await?;
+        self.context.form.print(&status, || self.print_status(&status));
         Ok(())
     }
 
+    fn print_status(&self, status: &GitStatus) {
+        let Self { context, env } = *self;
+        let now = context.client.time();
+
+        let mut lines = vec![format!("{env} is deployed from Git, and was connected by {}.", status.by)];
+        lines.extend(summary(status));
+        lines.extend(details(status, now));
+        for line in &lines {
+            output::line(&context.advice(line));
+        }
+
+        if !status.grants.is_empty() {
+            output::line("");
+            output::rows(context.form, &status.grants, now);
+        }
+
+        output::line("");
+        let total = status.pushes.len();
+        let count = if output::is_wide() { total } else { total.min(PUSHES_LISTED) };
+        output::rows(context.form, &status.pushes[..count], now);
+    }
+
+    /// Prints the log of the build of a commit, by default of the newest one of the branch.
     async fn logs(&self, commit: Option<&str>, args: logs::LogsArgs) -> Result<(), Failure> {
-        let fits = |push: &PushRow| push.run.is_some() && (commit.is_some() || push.pull_request.is_none());
-        let push = self.find(commit, "has a build", fits).await?;
-        let waits =
-            |it: &PushRow| it.number == push.number && it.state == PushState::Building && it.why.is_some();
-        if waits(&push) && !args.follow {
+        let push = self
+            .find(commit, "has a build", |push| {
+                push.run.is_some() && (commit.is_some() || push.pull_request.is_none())
+            })
+            .await?;
+        if is_build_delayed(&push) && !args.follow {
             self.note(&sentence(&push));
             return Ok(());
         }
-        self.until(EventId::ZERO, |status| status.pushes.iter().find(|it| waits(it)).map(sentence)).await?;
+
+        self.poll_while(EventId::ZERO, |status| {
+            let delayed = status.pushes.iter().find(|row| row.number == push.number && is_build_delayed(row));
+            delayed.map(sentence)
+        })
+        .await?;
+
         let in_env = Some(self.target(&push));
-        logs::run(self.context, logs::LogsArgs { instance: push.run, tail: Some(u32::MAX), in_env, ..args })
-            .await
+        let args = logs::LogsArgs { instance: push.run, tail: Some(u32::MAX), in_env, ..args };
+        logs::run(self.context, args).await
     }
 
     async fn webhook(&self) -> Result<(), Failure> {
         let mut webhook = self.context.read(routes::GIT_WEBHOOK, &self.env.names()).await?;
-        let has_name = !webhook.url.starts_with('/');
-        if !has_name {
-            webhook.url.insert_str(
-                0,
-                self.context.client.server().split('#').next().unwrap_or_default().trim_end_matches('/'),
-            );
+        let is_only_path = webhook.url.starts_with('/');
+        if is_only_path {
+            let server = self.context.client.server();
+            let without_fingerprint = server.split('#').next().unwrap_or_default();
+            webhook.url.insert_str(0, without_fingerprint.trim_end_matches('/'));
         }
+
         self.context.form.print(&webhook, || {
             output::line("Add a webhook for pushes and pull requests in the settings of the repository:");
             output::line(&format!("  URL     {}", webhook.url));
             output::line(&format!("  Secret  {}", webhook.secret.reveal()));
         });
-        if !has_name {
-            self.note("note: the forge must reach this URL and trust its certificate; a server with --console-host has a public one");
+        if is_only_path {
+            self.note(
+                "note: the forge must reach this URL and trust its certificate; a server with --console-host has a \
+                 public one",
+            );
         }
         Ok(())
     }
 
-    /// The newest push that fits, of a commit that begins with these digits.
+    /// Finds the newest push that meets a condition, and whose commit begins with the digits in `commit`, if given.
+    /// `condition_text` describes the condition in the error.
     async fn find(
         &self,
         commit: Option<&str>,
-        that: &str,
-        fits: impl Fn(&PushRow) -> bool,
+        condition_text: &str,
+        condition: impl Fn(&PushRow) -> bool,
     ) -> Result<PushRow, Failure> {
         let status = self.context.read(routes::GIT, &self.env.names()).await?;
-        let is_named = |push: &PushRow| {
-            commit.is_none_or(|it| it.len() >= COMMIT_DIGITS_MIN && push.commit.id.starts_with(it))
-        };
-        status.pushes.into_iter().find(|push| is_named(push) && fits(push)).ok_or_else(|| {
-            let commit = commit.map(|it| format!(" {it}")).unwrap_or_default();
-            Failure::new(
-                Code::NotFound,
-                format!("{} has no commit{commit} that {that}", self.env),
-                "holdfast git",
-            )
-        })
+        for push in status.pushes {
+            let is_named = commit
+                .is_none_or(|digits| digits.len() >= COMMIT_DIGITS_MIN && push.commit.id.starts_with(digits));
+            if is_named && condition(&push) {
+                return Ok(push);
+            }
+        }
+
+        let digits = commit.map(|digits| format!(" {digits}")).unwrap_or_default();
+        let what = format!("{} has no commit{digits} that {condition_text}", self.env);
+        Err(Failure::new(Code::NotFound, what, "holdfast git"))
     }
 
+    /// Connects the environment to a branch, and follows the first deploy.
     async fn connect(&self, args: ConnectArgs) -> Result<(), Failure> {
-        let ConnectArgs {
-            url,
-            branch,
-            dir,
-            paths,
-            publish,
-            submodules,
-            previews,
-            no_previews,
-            with_token,
-            web_url,
-            host_key,
-        } = args;
-        let token =
-            with_token.then(|| password::ask_secret("Access token: ")).transpose()?.map(SecretText::new);
-        let publish = publish.map(|ports| ports.into_iter().collect());
-        let previews = (previews || no_previews).then_some(previews);
-        let submodules = submodules.map(|urls| urls.into_iter().collect());
-        let request = GitConnectRequest {
-            url,
-            branch,
-            dir,
-            paths,
-            publish,
-            previews,
-            token,
-            web_url,
-            host_key,
-            submodules,
-        };
-        let done = self.context.write(routes::GIT_CONNECT, &self.env.names(), &request).await?;
-        if !self.context.wait {
-            return write_progress::print_receipt(self.context, done).await;
+        let Self { context, env } = *self;
+        let request = args.into_request()?;
+        let done = context.write(routes::GIT_CONNECT, &env.names(), &request).await?;
+        if !context.wait {
+            return write_progress::print_receipt(context, done).await;
         }
-        done.receipt.result.warnings.iter().for_each(|warning| self.note(&format!("warning: {warning}")));
+        for warning in &done.receipt.result.warnings {
+            self.note(&format!("warning: {warning}"));
+        }
+
         let event = done.receipt.event;
-        let status = self
-            .until(event, |it| (it.checked.is_none() && it.problems.is_empty()).then(|| "Connecting".into()))
-            .await?;
+        let status = self.wait_for_first_attempt(event).await?;
         self.note(&format!(
-            "Connected {} to the branch {} of {}",
-            self.env, status.source.branch, status.source.url
+            "Connected {env} to the branch {} of {}",
+            status.source.branch, status.source.url
         ));
-        status
-            .host_fingerprint
-            .iter()
-            .for_each(|it| self.note(&format!("The SSH server's key is pinned as {it}")));
+        if let Some(fingerprint) = &status.host_fingerprint {
+            self.note(&format!("The SSH server's key is pinned as {fingerprint}"));
+        }
+
+        // The server could not read the repository. A user at a terminal can add the deploy key while this command waits.
         if status.checked.is_none() {
             match &status.deploy_key {
                 Some(key) => {
                     self.note(
                         "Add this deploy key in the settings of the repository. It needs no write access.",
                     );
-                    self.context.form.result(&status, || key.clone());
+                    context.form.result(&status, || key.clone());
                 }
-                None => self.context.form.result(&status, || status.problems.join("; ")),
+                None => context.form.result(&status, || status.problems.join("; ")),
             }
-            if status.deploy_key.is_none() || !self.context.form.is_text() || !prompt::has_terminal() {
+
+            let can_add_key_now =
+                status.deploy_key.is_some() && context.form.is_text() && prompt::has_terminal();
+            if !can_add_key_now {
                 self.note("The first deploy then starts by itself; follow it with: holdfast git");
                 return Ok(());
             }
-            self.until(event, |it| {
-                it.checked.is_none().then(|| format!("Waiting. {}", it.problems.join("; ")))
-            })
-            .await?;
+            self.wait_for_access(event).await?;
         }
+
         if status.notified.is_none() {
             self.note("Pushes are noticed within 30 seconds, or at once with: holdfast git webhook");
         }
         self.follow(None, event).await
     }
 
-    /// Reads the connection for as long as `wait` says what is waited for.
-    async fn until(
+    /// Waits until the server has read the repository or has failed to.
+    async fn wait_for_first_attempt(&self, at_least: EventId) -> Result<GitStatus, Failure> {
+        self.poll_while(at_least, |status| {
+            let has_tried = status.checked.is_some() || !status.problems.is_empty();
+            if has_tried { None } else { Some("Connecting".into()) }
+        })
+        .await
+    }
+
+    /// Waits until the server has read the repository.
+    async fn wait_for_access(&self, at_least: EventId) -> Result<GitStatus, Failure> {
+        self.poll_while(at_least, |status| match status.checked {
+            Some(_) => None,
+            None => Some(format!("Waiting. {}", status.problems.join("; "))),
+        })
+        .await
+    }
+
+    /// Waits while the newest push of a pull request, or of the branch, makes progress without the user.
+    async fn wait_for_build(&self, pull: Option<u64>, at_least: EventId) -> Result<GitStatus, Failure> {
+        self.poll_while(at_least, |status| {
+            let push = newest_push(status, pull)?;
+            let is_busy = push.state.is_pending() && push.state != PushState::Waiting;
+            if is_busy && status.paused.is_none() { Some(sentence(push)) } else { None }
+        })
+        .await
+    }
+
+    /// Reads the status again and again while `progress_line` returns a line, which is shown. Returns the last status.
+    async fn poll_while(
         &self,
         at_least: EventId,
-        wait: impl Fn(&GitStatus) -> Option<String>,
+        progress_line: impl Fn(&GitStatus) -> Option<String>,
     ) -> Result<GitStatus, Failure> {
         let deadline = self.context.deadline(FOLLOW_TIMEOUT);
         let client = self.context.client.clone().at_least(at_least);
-        let read = async || client.read(routes::GIT, &self.env.names()).await;
+        let read_status = async || client.read(routes::GIT, &self.env.names()).await;
+
         let mut progress = Progress::new(self.context.form);
-        while let Ok(status) = write_progress::retry_until(&read, deadline, &mut progress).await
+        while let Ok(status) = write_progress::retry_until(&read_status, deadline, &mut progress).await
             && Instant::now() < deadline
         {
-            let Some(line) = wait(&status) else { return Ok(status) };
+            let Some(line) = progress_line(&status) else { return Ok(status) };
             progress.show(&line);
             tokio::time::sleep(limits::WAIT_POLL.into()).await;
         }
         Err(executed(Code::StillGoing, "stopped waiting for the commit".to_owned(), None))
     }
 
-    /// Follows the newest push of a pull request, or of the branch, to its end.
+    /// Follows the newest push of a pull request, or of the branch, through its build and its deploy.
     async fn follow(&self, pull: Option<u64>, at_least: EventId) -> Result<(), Failure> {
         let context = self.context;
-        let newest = |it: &GitStatus| {
-            it.pushes.iter().find(|push| push.pull_request.map(|it| it.number) == pull).cloned()
+        let status = self.wait_for_build(pull, at_least).await?;
+        let Some(push) = newest_push(&status, pull) else {
+            return Err(executed(Code::StillGoing, "no commit was seen".to_owned(), None));
         };
-        let is_busy = |push: &PushRow| push.state.is_pending() && push.state != PushState::Waiting;
-        let wait = |it: &GitStatus| {
-            newest(it).filter(|push| it.paused.is_none() && is_busy(push)).map(|push| sentence(&push))
-        };
-        let status = self.until(at_least, wait).await?;
-        let push = newest(&status)
-            .ok_or_else(|| executed(Code::StillGoing, "no commit was seen".to_owned(), None))?;
-        let target = self.target(&push);
-        push.notes.iter().for_each(|note| self.note(&format!("note: {note}")));
+        let target = self.target(push);
+        for note in &push.notes {
+            self.note(&format!("note: {note}"));
+        }
+
         match (push.state, push.deploy) {
             (PushState::Deploying, Some(deploy)) => {
                 self.note(&format!("Built {}", push.commit));
-                let row = write_progress::deploy_to_end(context, &target, deploy, at_least).await;
-                let row = row.map_err(|ended| ended.of_read(&target.wait_deploy(deploy)))?;
+                let row = write_progress::deploy_to_end(context, &target, deploy, at_least)
+                    .await
+                    .map_err(|ended| ended.of_read(&target.wait_deploy(deploy)))?;
                 context
                     .form
                     .print(&row, || deploy_result::print_followed(&row, &deploy_result::live(&row, None)));
-                deploy_result::failure(context, &target, &row).await.map_or(Ok(()), Err)?;
+                if let Some(failure) = deploy_result::failure(context, &target, &row).await {
+                    return Err(failure);
+                }
             }
-            (PushState::Deployed | PushState::Skipped, _) => context.form.result(&push, || sentence(&push)),
+            (PushState::Deployed | PushState::Skipped, _) => context.form.result(push, || sentence(push)),
             (PushState::Failed | PushState::Unknown, _) => {
                 if context.form.is_text() && push.deploy.is_none() {
                     logs::show_last(context, &target, |log| Some(log.instance) == push.run).await;
                 }
-                return Err(executed(Code::BuildFailed, sentence(&push), next_step(&push)));
+                return Err(executed(Code::BuildFailed, sentence(push), next_step(push)));
             }
-            _ => return Err(executed(Code::StillGoing, sentence(&push), next_step(&push).or(status.paused))),
+            _ => {
+                let next = next_step(push).or_else(|| status.paused.clone());
+                return Err(executed(Code::StillGoing, sentence(push), next));
+            }
         }
-        urls::print(context, &urls::read(context, &target).await);
+
+        let serving = urls::read(context, &target).await;
+        urls::print(context, &serving);
         Ok(())
     }
 }

@@ -120,20 +120,25 @@ fn help_of(cli: Command, path: &[String]) -> clap::Error {
 
 /// `word` is no subcommand of `parent`, which is at `path`. Suggests the most similar topic, or else the parent's help.
 fn unknown(parent: &Command, path: &[String], word: &str) -> Failure {
-    let (what, codes) = if path.is_empty() {
-        (format!("unknown command or error code `{word}`"), Code::ALL)
+    let visible = parent.get_subcommands().filter(|command| !command.is_hide_set());
+    let mut topics: Vec<&str> = visible.map(Command::get_name).collect();
+    let what = if path.is_empty() {
+        topics.extend(Code::ALL.iter().map(|code| code.as_str()));
+        format!("unknown command or error code `{word}`")
     } else {
-        (format!("`holdfast {}` has no subcommand `{word}`", path.join(" ")), &[][..])
+        format!("`holdfast {}` has no subcommand `{word}`", path.join(" "))
     };
-    let commands = parent.get_subcommands().filter(|command| !command.is_hide_set()).map(Command::get_name);
-    let similar = commands
-        .chain(codes.iter().map(|code| code.as_str()))
-        .map(|name| (strsim::jaro(word, name), name))
-        .filter(|(similarity, _)| *similarity >= SIMILARITY_MIN)
-        .max_by(|one, other| one.0.total_cmp(&other.0));
+
     let mut next = vec!["holdfast help"];
-    next.extend(path.iter().map(String::as_str).chain(similar.map(|(_, name)| name)));
+    next.extend(path.iter().map(String::as_str));
+    next.extend(most_similar(word, &topics));
     Failure::usage(what, next.join(" "))
+}
+
+fn most_similar<'a>(word: &str, topics: &[&'a str]) -> Option<&'a str> {
+    let scored = topics.iter().map(|topic| (strsim::jaro(word, topic), *topic));
+    let (similarity, topic) = scored.max_by(|(left, _), (right, _)| left.total_cmp(right))?;
+    (similarity >= SIMILARITY_MIN).then_some(topic)
 }
 
 #[cfg(test)]

@@ -53,6 +53,7 @@ pub async fn run(context: &Context, node: Option<&str>) -> Result<(), Failure> {
         output::json(&nodes);
         return Ok(());
     }
+
     let rows: Vec<_> = nodes.iter().flat_map(NodeImages::rows).collect();
     output::table_of(&rows, context.client.time());
     for NodeImages { node, disk, unused, .. } in &nodes {

@@ -17,7 +17,7 @@ use crate::{
     prompt::{ask, has_terminal},
 };
 use clap::Args;
-use holdfast_api::{Code, SecretText, routes};
+use holdfast_api::{ClientError, Code, SecretText, operation::PathParams, routes};
 use holdfast_compose::{Deployed, Input, Message, Translation};
 use holdfast_manifest::{at_origins, deployed};
 use holdfast_types::{Name, SecretKey, manifest::Manifest, secret_file, secret_reference};
@@ -75,7 +75,8 @@ pub enum PortConsent {
 /// The values that go with an apply.
 pub type Secrets = BTreeMap<SecretKey, SecretText>;
 
-/// The translation for an apply; none if these files are a manifest.
+/// Translates a Compose file or a Dockerfile into the manifest for an apply, with its secrets and the notes on it.
+/// Returns `None` if the files are a manifest already.
 pub async fn translated(
     context: &Context,
     files: &[PathBuf],
@@ -95,35 +96,41 @@ pub async fn translated(
         }
         return Ok(None);
     }
+
+    // A first translation gives the name of the app, and reports errors of the files before the server is asked.
     let project = open(files, args, grants)?;
     let mut input = input_of(&project, args, global);
-    // The errors of the files come before those of the server.
-    let loaded = translate(&project, &input, target).map(|(_, loaded)| loaded);
-    let app = settle_loaded(context, &project.consent, loaded).await?.manifest.app;
-    let mut is_deployed = false;
-    input.deployed = match context.client.read(routes::ENV, &[&context.org, &app, &context.env]).await {
-        Ok(status) => {
-            is_deployed = status.release.is_some();
-            deployed(status)
-        }
-        // The plan creates it, or says which role is missing.
-        Err(error) if matches!(error.code(), Some(Code::NotFound | Code::Forbidden)) => Deployed::default(),
-        Err(error) => return Err(Failure::of_read(error)),
-    };
-    match context.client.read(routes::ENV_MANIFEST, &[&context.org, &app, &context.env]).await {
-        Ok(current) => input.deployed.secrets = secrets_of_variables(&current.manifest),
-        Err(error) if matches!(error.code(), Some(Code::NotFound | Code::Forbidden)) => {}
-        Err(error) => return Err(Failure::of_read(error)),
+    let first_attempt = translate(&project, &input, target).map(|(_, loaded)| loaded);
+    let app = settle_loaded(context, &project.consent, first_attempt).await?.manifest.app;
+
+    // The final translation takes into account what is deployed now.
+    let path: PathParams<'_> = &[&context.org, &app, &context.env];
+    let status = if_visible(context.client.read(routes::ENV, path).await)?;
+    let is_deployed = status.as_ref().is_some_and(|status| status.release.is_some());
+    input.deployed = status.map(deployed).unwrap_or_default();
+    if let Some(current) = if_visible(context.client.read(routes::ENV_MANIFEST, path).await)? {
+        input.deployed.secrets = secrets_of_variables(&current.manifest);
     }
     let (translation, loaded) = with_consent(&project, input, consent, target)?;
+
     let notes = Notes::new(&project.home, translation.notes);
     if is_deployed {
         notes.show_new(context.form);
     } else {
         notes.show_all(context.form);
     }
+
     let secrets = translation.secrets.into_iter().map(|(name, value)| (name, SecretText::new(value)));
     Ok(Some((loaded, secrets.collect(), notes)))
+}
+
+/// Treats an environment that is missing or forbidden as empty. The plan creates it, or says which role is missing.
+fn if_visible<T>(response: Result<T, ClientError>) -> Result<Option<T>, Failure> {
+    match response {
+        Ok(value) => Ok(Some(value)),
+        Err(error) if matches!(error.code(), Some(Code::NotFound | Code::Forbidden)) => Ok(None),
+        Err(error) => Err(Failure::of_read(error)),
+    }
 }
 
 /// The secrets that each variable of a manifest refers to, by its process and its name.
@@ -149,11 +156,13 @@ pub fn is_named_by_folder(
     }
     let project = open(files, args, grants)?;
     let mut input = input_of(&project, args, global);
-    let [one, other] = ["one", "other"].map(|folder| {
-        input.directory_name = folder.to_owned();
-        holdfast_compose::app_name(&input)
-    });
-    Ok(one != other)
+
+    // The folder names the app if two different folders give two different names.
+    input.directory_name = "one".to_owned();
+    let first_name = holdfast_compose::app_name(&input);
+    input.directory_name = "other".to_owned();
+    let second_name = holdfast_compose::app_name(&input);
+    Ok(first_name != second_name)
 }
 
 /// Says which file an apply without `-f` reads, if the user may expect another one.
@@ -180,8 +189,7 @@ fn ask_server<T>(global: &Global, question: impl AsyncFnOnce(&Context) -> Option
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().ok()?;
     let answer = holdfast_rt::block_on(&runtime, async {
         let context = Context::new(global).ok()?;
-        let asked = question(&context);
-        tokio::time::timeout(SERVER_TIMEOUT, asked).await.ok().flatten()
+        tokio::time::timeout(SERVER_TIMEOUT, question(&context)).await.ok().flatten()
     });
     runtime.shutdown_background();
     answer
@@ -206,7 +214,8 @@ fn live_secrets(global: &Global, app: &Name) -> Option<BTreeSet<SecretKey>> {
             let secrets = status.secrets.into_iter().map(|row| row.name);
             Some(secrets.chain(status.variables.into_iter().map(|row| row.name)).collect())
         }
-        Err(error) => (error.code() == Some(Code::NotFound)).then(BTreeSet::new),
+        Err(error) if error.code() == Some(Code::NotFound) => Some(BTreeSet::new()),
+        Err(_) => None,
     }
 }
 
@@ -226,8 +235,8 @@ enum SecretsStep<'a> {
 impl<'a> SecretsStep<'a> {
     fn of(names: &[&'a str], live: Option<&BTreeSet<SecretKey>>) -> Self {
         let Some(live) = live else { return Self::Unknown };
-        let is_missing = |name: &&str| live.iter().all(|known| known.as_str() != *name);
-        let missing: Vec<&'a str> = names.iter().copied().filter(is_missing).collect();
+        let mut missing = names.to_vec();
+        missing.retain(|name| !live.iter().any(|key| key.as_str() == *name));
         match missing.len() {
             0 => Self::Nothing,
             count if count == names.len() => Self::SetAll,
@@ -257,46 +266,58 @@ pub fn init(args: &InitArgs, global: &Global) -> Result<(), Failure> {
     if args.dockerfile {
         return write_dockerfile(&Consent::new(Path::new("."), &args.allow.grants()), global);
     }
+
     let project = open(&args.file, &args.compose, &args.allow.grants())?;
     let path = project.home.join(manifest::HERE);
-    if !args.print_secrets && path.symlink_metadata().is_ok() {
+    let writes_manifest = !args.print_secrets;
+    if writes_manifest && path.symlink_metadata().is_ok() {
         return Err(exists(&path));
     }
-    let consent = if args.print_secrets { PortConsent::FlagsOnly } else { PortConsent::Ask };
+
+    // Consent is settled before an error is reported, because the error may quote what the project must not read.
     let mut input = input_of(&project, &args.compose, global);
-    let translated = translate(&project, &input, "prod".into());
+    let first_attempt = translate(&project, &input, "prod".into());
     settle(&project.consent)?;
-    let (first, loaded) = translated?;
-    if !args.print_secrets && first.ports.iter().any(|port| !port.is_public) {
-        input.deployed = live_routes(global, &loaded.manifest.app).unwrap_or_default();
+    let (first_translation, loaded) = first_attempt?;
+    let app = &loaded.manifest.app;
+
+    let has_private_port = first_translation.ports.iter().any(|port| !port.is_public);
+    if writes_manifest && has_private_port {
+        input.deployed = live_routes(global, app).unwrap_or_default();
     }
-    let (translation, _) = with_consent(&project, input, consent, "prod".into())?;
+    let port_consent = if writes_manifest { PortConsent::Ask } else { PortConsent::FlagsOnly };
+    let (translation, _) = with_consent(&project, input, port_consent, "prod".into())?;
+
     if args.print_secrets {
-        output::value(&secret_file::render(
-            translation.secrets.iter().map(|(name, value)| (name, value.as_str())),
-        ));
+        let secrets = translation.secrets.iter().map(|(name, value)| (name, value.as_str()));
+        output::value(&secret_file::render(secrets));
         return Ok(());
     }
+
     write_new(&path, &translation.text)?;
     Notes::new(&project.home, translation.notes.clone()).show_all(global.form());
+    print_written(global, &path, app, &translation);
+    Ok(())
+}
+
+/// Reports a new manifest, and says how to give its secrets their values.
+fn print_written(global: &Global, path: &Path, app: &Name, translation: &Translation) {
     let names: Vec<&str> = translation.secrets.keys().map(SecretKey::as_str).collect();
     let notes: Vec<String> = translation.notes.iter().map(ToString::to_string).collect();
-    global.form().print(
-        &serde_json::json!({ "path": path.display().to_string(), "secrets": names, "notes": notes }),
-        || {
-            output::line(&format!("Wrote {}", path.display()));
-            if !names.is_empty() {
-                output::line(&format!(
-                    "The manifest refers to these secrets, and does not contain their values: {}",
-                    names.join(", ")
-                ));
-                let live = live_secrets(global, &loaded.manifest.app);
-                output::line(&SecretsStep::of(&names, live.as_ref()).advice());
-            }
-            output::line("Deploy it with: holdfast apply");
-        },
-    );
-    Ok(())
+    let json = serde_json::json!({ "path": path.display().to_string(), "secrets": names, "notes": notes });
+
+    global.form().print(&json, || {
+        output::line(&format!("Wrote {}", path.display()));
+        if !names.is_empty() {
+            output::line(&format!(
+                "The manifest refers to these secrets, and does not contain their values: {}",
+                names.join(", ")
+            ));
+            let live = live_secrets(global, app);
+            output::line(&SecretsStep::of(&names, live.as_ref()).advice());
+        }
+        output::line("Deploy it with: holdfast apply");
+    });
 }
 
 fn exists(path: &Path) -> Failure {
@@ -316,12 +337,14 @@ fn write_dockerfile(consent: &Consent, global: &Global) -> Result<(), Failure> {
     let generated = holdfast_compose::generate_dockerfile(consent, "");
     settle(consent)?;
     let generated = generated.map_err(|why| Failure::of_manifest(vec![why]))?;
+
     write_new(Path::new("Dockerfile"), &generated.dockerfile)?;
     let mut paths = vec!["Dockerfile"];
     if Path::new(".dockerignore").symlink_metadata().is_err() {
         write_new(Path::new(".dockerignore"), holdfast_compose::DEFAULT_IGNORE)?;
         paths.push(".dockerignore");
     }
+
     generated.notes.iter().for_each(|note| global.form().note(&format!("note: {note}")));
     global.form().result(&serde_json::json!({ "paths": paths, "notes": generated.notes }), || {
         format!("Wrote {} for {}", paths.join(" and "), generated.description)
@@ -330,10 +353,13 @@ fn write_dockerfile(consent: &Consent, global: &Global) -> Result<(), Failure> {
 }
 
 fn open(files: &[PathBuf], args: &ComposeArgs, grants: &Grants) -> Result<Project, Failure> {
-    let unusable =
-        |what: String| Failure::usage(what, "name a Compose file with -f, and check the paths of --env-file");
     let project =
-        Project::open_with(files, args.folder.as_deref(), &args.env_file, grants).map_err(unusable)?;
+        Project::open_with(files, args.folder.as_deref(), &args.env_file, grants).map_err(|error| {
+            Failure::usage(
+                error.to_string(),
+                "name a Compose file with -f, and check the paths of --env-file",
+            )
+        })?;
     if let Some(problem) = &project.problem {
         settle(&project.consent)?;
         return Err(Failure::usage(problem.clone(), "correct COMPOSE_FILE, or name the files with -f"));
@@ -355,14 +381,17 @@ fn translate(
     input: &Input<'_>,
     target: Target<'_>,
 ) -> Result<(Translation, Loaded), Failure> {
-    let refused = |all: Vec<Message>| Failure::of_manifest(all.iter().map(ToString::to_string).collect());
-    let translation = holdfast_compose::translate(input).map_err(refused)?;
-    let loaded = manifest::load(manifest::HERE, &translation.text, &project.home, target, &project.consent);
-    let loaded = loaded.map_err(|errors| refused(at_origins(&translation, &errors)))?;
+    let translation = holdfast_compose::translate(input).map_err(|messages| refused(&messages))?;
+    let loaded = manifest::load(manifest::HERE, &translation.text, &project.home, target, &project.consent)
+        .map_err(|errors| refused(&at_origins(&translation, &errors)))?;
     Ok((translation, loaded))
 }
 
-/// Translates, and asks about the ports that are not public yet.
+fn refused(messages: &[Message]) -> Failure {
+    Failure::of_manifest(messages.iter().map(ToString::to_string).collect())
+}
+
+/// Translates a project, and asks the user about each port that is not public yet.
 fn with_consent(
     project: &Project,
     mut input: Input<'_>,
@@ -372,25 +401,28 @@ fn with_consent(
     // Errors come before questions.
     let (translation, loaded) = translate(project, &input, target)?;
     let ports = &translation.ports;
-    if let Some(number) = input.publish.iter().find(|number| ports.iter().all(|port| port.number != **number))
-    {
-        let what = format!("--publish {number}: no service publishes this port beyond 127.0.0.1");
-        return Err(Failure::usage(
-            what,
-            "leave it out; the notes then name the ports that can become public",
-        ));
+    for number in &input.publish {
+        if !ports.iter().any(|port| port.number == *number) {
+            let what = format!("--publish {number}: no service publishes this port beyond 127.0.0.1");
+            let next = "leave it out; the notes then name the ports that can become public";
+            return Err(Failure::usage(what, next));
+        }
     }
+
     if consent == PortConsent::FlagsOnly || !input.publish.is_empty() || !has_terminal() {
         return Ok((translation, loaded));
     }
-    // Several services may have one number.
+
+    // Several services may publish the same port, and then share one question.
     let mut questions = BTreeMap::<u16, Vec<&str>>::new();
     for port in ports.iter().filter(|port| !port.is_public) {
         questions.entry(port.number).or_default().push(&port.description);
     }
     for (number, descriptions) in questions {
         let answer = ask(&format!("Make {} public? [y/N] ", descriptions.join(" and ")))?;
-        input.publish.extend(matches!(answer.to_ascii_lowercase().as_str(), "y" | "yes").then_some(number));
+        if matches!(answer.to_ascii_lowercase().as_str(), "y" | "yes") {
+            input.publish.insert(number);
+        }
     }
     translate(project, &input, target)
 }

@@ -40,51 +40,76 @@ pub struct JoinTokenArgs {
     advertise: Option<IpAddr>,
 }
 
-/// Creates a token, and prints its receipt; for people, with the command to run on the new machine.
+/// Creates a token, and prints its receipt. For people, the command to run on the new machine replaces the bare token.
 pub async fn run(context: &Context, args: JoinTokenArgs) -> Result<(), Failure> {
-    let JoinTokenArgs { expires_in, roles: given, labels, no_labels, advertise } = args;
-    let server = given.contains(&MachineRole::Server);
-    let roles = node_roles(&given);
-    let has_edge = given.is_empty() || roles.contains(&NodeRole::Edge);
-    let expires_in = expires_in.unwrap_or(if server { SERVER_TOKEN_TTL } else { NODE_TOKEN_TTL });
-    let labels = (no_labels || !labels.is_empty()).then(|| labels.into_iter().collect());
-    let mut done = if server || advertise.is_some() {
-        let request = MachineTokenRequest { expires_in, server, roles, labels, advertise };
+    let JoinTokenArgs { expires_in, roles: machine_roles, labels, no_labels, advertise } = args;
+    let is_server = machine_roles.contains(&MachineRole::Server);
+    let roles = node_roles(&machine_roles);
+    let has_edge = machine_roles.is_empty() || roles.contains(&NodeRole::Edge);
+    let expires_in = expires_in.unwrap_or(if is_server { SERVER_TOKEN_TTL } else { NODE_TOKEN_TTL });
+    let restricts_labels = no_labels || !labels.is_empty();
+    let labels = if restricts_labels { Some(labels.into_iter().collect()) } else { None };
+
+    let mut done = if is_server || advertise.is_some() {
+        let request = MachineTokenRequest { expires_in, server: is_server, roles, labels, advertise };
         context.write(routes::MACHINE_TOKENS, &[], &request).await?
     } else {
         context.write(routes::JOIN_TOKENS, &[], &JoinTokenRequest { expires_in, roles, labels }).await?
     };
-    let Some(secret) = done.receipt.result.secret.as_mut().filter(|_| context.form.is_text()) else {
-        return write_progress::print_receipt(context, done).await;
+    let secret = match &mut done.receipt.result.secret {
+        Some(secret) if context.form.is_text() => secret,
+        _ => return write_progress::print_receipt(context, done).await,
     };
-    let used = context.client.server();
-    let reached = url_for_others(&used, holdfast_rt::own_addresses().first().copied());
-    let is_remote = reached.as_ref().is_some_and(|url| used.starts_with(url.as_str()));
-    let url = if is_remote && advertise.is_none() { reached } else { leader_url(context).await.or(reached) };
-    let names: Vec<&str> = given.iter().map(|role| role.name()).collect();
-    let roles = if names.is_empty() { String::new() } else { format!(" --roles {}", names.join(",")) };
-    let shown = quoted(url.as_deref().unwrap_or("https://SERVER:7070"));
-    let proxies = if has_edge { trusted_proxies(context).await } else { None };
-    let proxies = proxies.map(|list| format!(" --trusted-proxies {list}")).unwrap_or_default();
-    *secret = format!("sudo holdfast join {shown}{roles}{proxies} --token {}", quoted(secret));
+
+    let url = join_url(context, advertise).await;
+    let mut command =
+        format!("sudo holdfast join {}", quoted(url.as_deref().unwrap_or("https://SERVER:7070")));
+    if !machine_roles.is_empty() {
+        let names: Vec<&str> = machine_roles.iter().map(|role| role.name()).collect();
+        command.push_str(&format!(" --roles {}", names.join(",")));
+    }
+    if has_edge && let Some(proxies) = trusted_proxies(context).await {
+        command.push_str(&format!(" --trusted-proxies {proxies}"));
+    }
+    *secret = format!("{command} --token {}", quoted(secret));
     write_progress::print_receipt(context, done).await?;
-    output::note(&match url {
-        None => LOOPBACK_ONLY.to_owned(),
-        Some(_) if server => format!(
+
+    if url.is_none() {
+        output::note(LOOPBACK_ONLY);
+    } else if is_server {
+        output::note(&format!(
             "Run this command on the new machine within {expires_in}. The token works only once, and gives the machine \
              the master key. Servers reach each other at the port of that URL and at the next one."
-        ),
-        Some(_) => "Run this command on the new machine. The token works only once.".to_owned(),
-    });
+        ));
+    } else {
+        output::note("Run this command on the new machine. The token works only once.");
+    }
     Ok(())
+}
+
+/// Chooses the URL at which the new machine reaches the cluster. Returns `None` if the server listens on loopback only.
+async fn join_url(context: &Context, advertise: Option<IpAddr>) -> Option<String> {
+    let server = context.client.server();
+    let server_url = url_for_others(&server, holdfast_rt::own_addresses().first().copied());
+
+    // A URL that works from this machine, and is not a loopback one, is the best guess for another machine too.
+    let is_remote = server_url.as_ref().is_some_and(|url| server.starts_with(url.as_str()));
+    if is_remote && advertise.is_none() {
+        return server_url;
+    }
+    leader_url(context).await.or(server_url)
 }
 
 /// The proxies that edges trust, separated by commas, if all trust the same: one edge alone cannot add any.
 pub async fn trusted_proxies(context: &Context) -> Option<String> {
     let status = context.read(routes::DNS, &[&context.org]).await.ok()?;
     let mut groups = status.edges_by_proxies();
-    let networks: Vec<String> = groups.pop_first()?.0.iter().map(ToString::to_string).collect();
-    (groups.is_empty() && !networks.is_empty()).then(|| networks.join(","))
+    let (networks, _edges) = groups.pop_first()?;
+    let has_other_groups = !groups.is_empty();
+    if has_other_groups || networks.is_empty() {
+        return None;
+    }
+    Some(networks.iter().map(ToString::to_string).collect::<Vec<_>>().join(","))
 }
 
 /// The URL that the leader has announced, if other machines can use it.
@@ -100,10 +125,15 @@ pub fn url_for_others(server: &str, own: Option<IpAddr>) -> Option<String> {
     let address = server.parse::<ServerAddress>().ok()?;
     let authority = address.url.strip_prefix("https://")?;
     let port = address.port()?;
-    let is_loopback = authority.parse::<SocketAddr>().is_ok_and(|authority| authority.ip().is_loopback());
-    Some(match (is_loopback || authority.split(':').next() == Some("localhost"), own) {
-        (false, _) => address.url.clone(),
-        (true, Some(own)) => format!("https://{}", SocketAddr::new(own, port)),
-        (true, None) => format!("https://{}:{port}", host_name()),
-    })
+
+    let has_loopback_ip = authority.parse::<SocketAddr>().is_ok_and(|authority| authority.ip().is_loopback());
+    let is_localhost = authority.split(':').next() == Some("localhost");
+    if !has_loopback_ip && !is_localhost {
+        return Some(address.url.clone());
+    }
+
+    match own {
+        Some(own) => Some(format!("https://{}", SocketAddr::new(own, port))),
+        None => Some(format!("https://{}:{port}", host_name())),
+    }
 }

@@ -13,6 +13,7 @@ use crate::{
 use clap::Args;
 use holdfast_api::{ClientError, Code, LoginRequest, Outcome, OwnTokenRequest, Problem, routes};
 use holdfast_types::{DurationMs, Name, RequestId};
+use std::path::Path;
 
 #[derive(Debug, Args)]
 pub struct LoginArgs {
@@ -35,8 +36,8 @@ pub struct LoginArgs {
     pub enrol: bool,
 }
 
-/// Asks for the password, makes a token of the member's own, and saves it for the commands that follow.
-/// The session it takes for that ends at once.
+/// Asks for the password, creates a token for the user, and saves it for the commands that follow.
+/// The login opens a session, which is closed as soon as the token is created.
 pub async fn login(context: &Context, global: &Global, args: LoginArgs) -> Result<(), Failure> {
     let Some(path) = saved_path() else {
         let hint = "name a file with HOLDFAST_CONFIG";
@@ -44,6 +45,8 @@ pub async fn login(context: &Context, global: &Global, args: LoginArgs) -> Resul
     };
     let mut saved = SavedContexts::load(Some(&path))?;
     saved.choose(global)?;
+
+    // A login to another server gets a context of its own, so that the saved token stays.
     if saved.token.is_some() && saved.servers().join(",") != context.servers() {
         saved.begin(saved.name_for(&context.servers()));
     }
@@ -55,48 +58,63 @@ pub async fn login(context: &Context, global: &Global, args: LoginArgs) -> Resul
         );
         return Err(Failure::usage(what, hint));
     }
+
     let password = password::ask(&format!("password of {}: ", args.name))?;
     let request = LoginRequest::new(args.name.as_str(), password);
-    // Identifies this client, so that failed logins of others do not lock it out.
-    let known = path.with_extension("device");
+
+    // The device file identifies this client, so that failed logins of others do not lock it out.
+    let device_file = path.with_extension("device");
     let servers = context.servers();
-    let device = std::fs::read_to_string(&known).unwrap_or_default();
-    let device = device.split_once('\n').filter(|(of, _)| *of == servers).map(|(_, device)| device);
+    let device = read_device(&device_file, &servers);
     let session = if args.enrol {
-        second_factor::enrol(context, request, device).await?
+        second_factor::enrol(context, request, device.as_deref()).await?
     } else {
-        second_factor::log_in(context, request, device).await?
+        second_factor::log_in(context, request, device.as_deref()).await?
     };
     if let Some(device) = &session.device
-        && let Err(error) = files::replace_private(&known, &format!("{servers}\n{device}"))
+        && let Err(error) = files::replace_private(&device_file, &format!("{servers}\n{device}"))
     {
-        output::note(&format!("{} cannot be written: {error}", known.display()));
+        output::note(&format!("{} cannot be written: {error}", device_file.display()));
     }
-    let token = OwnTokenRequest { name: args.token_name, role: args.role, expires_in: args.expires_in };
+
+    // The session is closed even if the token was not created.
+    let token_request =
+        OwnTokenRequest { name: args.token_name, role: args.role, expires_in: args.expires_in };
     let id = context.intent();
-    let made = session.create_token(id, &token).await;
-    let who = session.answer.clone();
-    let ended = session.logout().await;
-    if let Err(error) = ended {
+    let token_response = session.create_token(id, &token_request).await;
+    let user = session.answer.clone();
+    if let Err(error) = session.logout().await {
         output::note(&format!("the session is still open until it expires: {error}"));
     }
-    let receipt = made.map_err(|error| token_failure(&error, id, &args.name))?;
+
+    let receipt = token_response.map_err(|error| token_failure(&error, id, &args.name))?;
     let Some(secret) = receipt.result.secret else {
         let what = format!("request {id} already created a token; its secret was only in the first response");
-        let failed = Problem::new(Code::Conflict, what).with_outcome(Outcome::Executed).with_request(id);
-        return Err(failed.with_hint(format!("holdfast login {} (without --request-id)", args.name)).into());
+        let problem = Problem::new(Code::Conflict, what).with_outcome(Outcome::Executed).with_request(id);
+        return Err(problem.with_hint(format!("holdfast login {} (without --request-id)", args.name)).into());
     };
+
     saved.server = Some(context.servers());
     saved.token = Some(secret);
-    saved.org = saved.org.or(who.org.clone().filter(|org| *org != context.org));
+    if saved.org.is_none() {
+        saved.org = user.org.clone().filter(|org| *org != context.org);
+    }
     saved.save(&path).map_err(|error| {
         let what = format!("the token cannot be saved in {}: {error}", path.display());
         Failure::usage(what, "name another file with HOLDFAST_CONFIG and log in again")
     })?;
-    context.form.print(&who, || {
-        output::line(&format!("{} is logged in as {} until the token expires", who.name, who.role))
+
+    context.form.print(&user, || {
+        output::line(&format!("{} is logged in as {} until the token expires", user.name, user.role))
     });
     Ok(())
+}
+
+/// Reads the id of this device, if the file has one for these servers. Its first line names the servers.
+fn read_device(file: &Path, servers: &str) -> Option<String> {
+    let text = std::fs::read_to_string(file).ok()?;
+    let (file_servers, device) = text.split_once('\n')?;
+    if file_servers == servers { Some(device.to_owned()) } else { None }
 }
 
 /// There was no answer with a token. If one was created, its secret is lost, and it expires.

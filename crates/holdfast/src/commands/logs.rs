@@ -75,13 +75,15 @@ pub enum Selector {
 
 /// Parses the id of an instance or the name of a process. No name has the underscore of an id.
 fn selector_of(text: &str) -> Result<Selector, String> {
-    let selector = match text.parse::<IdArg<InstanceId>>() {
-        Ok(instance) => Some(Selector::Instance(instance)),
-        Err(_) => super::process_name::parse(text).ok().map(Selector::Process),
-    };
-    selector.ok_or_else(|| {
-        "must be the name of a process or the id of an instance; holdfast ps lists both".to_owned()
-    })
+    if let Ok(instance) = text.parse::<IdArg<InstanceId>>() {
+        return Ok(Selector::Instance(instance));
+    }
+    match super::process_name::parse(text) {
+        Ok(process) => Ok(Selector::Process(process)),
+        Err(_) => {
+            Err("must be the name of a process or the id of an instance; holdfast ps lists both".to_owned())
+        }
+    }
 }
 
 #[derive(Clone, Debug, Default, Args)]
@@ -138,81 +140,106 @@ pub async fn run(context: &Context, mut args: LogsArgs) -> Result<(), Failure> {
         Some(Selector::Process(process)) => args.process = Some(process),
         None => {}
     }
-    let mut sources = find(context, &args).await?;
+
+    let sources = find(context, &args).await?;
     if args.follow && args.instance.is_none() && !args.previous {
         return follow(context, &args, sources).await;
     }
-    let is_plain = sources.len() == 1 && context.form.is_text() && !args.timestamps;
-    sources.iter_mut().for_each(|source| source.query.lines = !is_plain);
+
+    match sources.as_slice() {
+        [source] if context.form.is_text() && !args.timestamps => print_bytes(context, source).await,
+        _ => print_merged(context, &args, &sources).await,
+    }
+}
+
+/// Prints one log as it is, without splitting it into lines.
+async fn print_bytes(context: &Context, source: &Source) -> Result<(), Failure> {
     let mut log = output::Log::new();
-    if is_plain {
-        let source = &sources[0];
-        let bytes = context.client.logs(&context.org, source.instance, source.query).await;
-        let mut bytes = std::pin::pin!(bytes.map_err(Failure::of_read)?);
-        while let Some(piece) = bytes.next().await {
-            log.write(&piece.map_err(Failure::of_read)?);
-        }
-        return Ok(());
+    let query = LogsQuery { lines: false, ..source.query };
+    let bytes = context.client.logs(&context.org, source.instance, query).await.map_err(Failure::of_read)?;
+
+    let mut bytes = std::pin::pin!(bytes);
+    while let Some(piece) = bytes.next().await {
+        log.write(&piece.map_err(Failure::of_read)?);
     }
-    let mut logs = Vec::new();
-    for source in &sources {
-        let bytes = context.client.logs(&context.org, source.instance, source.query).await;
-        logs.push(OpenLog {
-            instance: source.instance,
-            lines: log_lines(bytes.map_err(Failure::of_read)?.boxed()),
-        });
+    Ok(())
+}
+
+/// Prints the lines of several logs in the order of their times.
+async fn print_merged(context: &Context, args: &LogsArgs, sources: &[Source]) -> Result<(), Failure> {
+    let mut log = output::Log::new();
+    let mut open_logs = Vec::new();
+    for source in sources {
+        let query = LogsQuery { lines: true, ..source.query };
+        let bytes =
+            context.client.logs(&context.org, source.instance, query).await.map_err(Failure::of_read)?;
+        open_logs.push(OpenLog { instance: source.instance, lines: log_lines(bytes.boxed()) });
     }
-    let mut all = merge_logs(logs);
+
+    let mut lines = merge_logs(open_logs);
     let mark = if sources.len() == 1 { Mark::None } else { Mark::Instance };
-    while let Some(next) = all.next().await {
-        let (of, line) = next.map_err(Failure::of_read)?;
+    while let Some(next) = lines.next().await {
+        let (index, line) = next.map_err(Failure::of_read)?;
         match context.form {
-            Form::Json => print_json(&sources[of], &line),
-            Form::Text => log.write(&text(&sources[of], &line, mark, args.timestamps)),
+            Form::Json => print_json(&sources[index], &line),
+            Form::Text => log.write(&text(&sources[index], &line, mark, args.timestamps)),
         }
     }
     Ok(())
 }
 
 /// Prints new lines, also of new instances, until interrupted.
-async fn follow(context: &Context, args: &LogsArgs, begun: Vec<Source>) -> Result<(), Failure> {
+async fn follow(context: &Context, args: &LogsArgs, mut unopened: Vec<Source>) -> Result<(), Failure> {
     let mut log = output::Log::new();
-    let mut known = Vec::<Source>::new();
-    let mut new = begun;
-    let mut all = SelectAll::new();
+    let mut followed = Vec::<Source>::new();
+    let mut lines = SelectAll::new();
     let mut discovery = tokio::time::interval(DISCOVERY_INTERVAL);
+
     loop {
-        for mut source in std::mem::take(&mut new) {
-            source.query.lines = true;
-            let bytes = context.client.logs(&context.org, source.instance, source.query).await;
-            let of = known.len();
-            let bytes = bytes.map_err(Failure::of_read)?;
-            all.push(log_lines(bytes.boxed()).map(move |line| (of, line)).boxed());
-            known.push(source);
+        // Each line carries the index of its source in `followed`.
+        for source in std::mem::take(&mut unopened) {
+            let query = LogsQuery { lines: true, ..source.query };
+            let bytes =
+                context.client.logs(&context.org, source.instance, query).await.map_err(Failure::of_read)?;
+            let index = followed.len();
+            lines.push(log_lines(bytes.boxed()).map(move |line| (index, line)).boxed());
+            followed.push(source);
         }
+
         tokio::select! {
-            Some((of, line)) = all.next() => {
+            Some((index, line)) = lines.next() => {
                 let line = line.map_err(Failure::of_read)?;
-                let mark = if known.len() == 1 { Mark::None } else { Mark::Instance };
+                let mark = if followed.len() == 1 { Mark::None } else { Mark::Instance };
                 match context.form {
-                    Form::Json => print_json(&known[of], &line),
-                    Form::Text => log.write(&text(&known[of], &line, mark, args.timestamps)),
+                    Form::Json => print_json(&followed[index], &line),
+                    Form::Text => log.write(&text(&followed[index], &line, mark, args.timestamps)),
                 }
             }
-            // Retried at the next tick if the server does not answer.
-            _ = discovery.tick() => new = others(context, args, &known).await.unwrap_or_default(),
+            _ = discovery.tick() => {
+                // If the server does not answer, the next tick asks again.
+                unopened = new_sources(context, args, &followed).await.unwrap_or_default();
+            }
         }
     }
 }
 
-/// Logs of selected instances that are not followed yet, from their beginning.
-async fn others(context: &Context, args: &LogsArgs, known: &[Source]) -> Result<Vec<Source>, Failure> {
+/// Finds the logs of selected instances that are not followed yet. They are read from their beginning.
+async fn new_sources(
+    context: &Context,
+    args: &LogsArgs,
+    followed: &[Source],
+) -> Result<Vec<Source>, Failure> {
     let list = context.read(routes::ENV_LOGS, &context.environment()?.names()).await?;
-    let whole = LogsArgs { tail: Some(u32::MAX), ..args.clone() };
-    let chosen = choose(&list, args, None).into_iter().filter(|row| !row.gone);
-    let unknown = chosen.filter(|row| known.iter().all(|source| source.instance != row.instance));
-    let found = unknown.map(|row| source(&whole, None, row.instance, Some(row)));
-    Ok(found.collect())
+    let from_beginning = LogsArgs { tail: Some(u32::MAX), ..args.clone() };
+
+    let mut sources = Vec::new();
+    for row in choose(&list, args, None) {
+        let is_followed = followed.iter().any(|source| source.instance == row.instance);
+        if !row.gone && !is_followed {
+            sources.push(source(&from_beginning, None, row.instance, Some(row)));
+        }
+    }
+    Ok(sources)
 }
 
 /// The last lines of an instance, also of a removed one.
@@ -254,7 +281,10 @@ pub async fn show_last(context: &Context, env: &EnvironmentName, is_selected: im
 /// Why a list may lack logs that exist.
 pub(super) fn silence(list: &LogList) -> Option<String> {
     let names = list.silent.iter().map(Name::as_str).collect::<Vec<_>>().join(", ");
-    (!names.is_empty()).then(|| format!("no answer from node {names}: logs that it has are missing"))
+    if names.is_empty() {
+        return None;
+    }
+    Some(format!("no answer from node {names}: logs that it has are missing"))
 }
 
 /// Whether its last run ended without being stopped, and was neither a task that succeeded nor a one-off command.
@@ -273,45 +303,35 @@ fn ending(row: &LogRow, now: Timestamp) -> String {
     format!("{} {}{release}: {how}{when}", row.process, output::handle(row.instance))
 }
 
-/// Finds the selected logs.
+/// Finds the logs that the arguments select, and prints notes on those that are missing.
 async fn find(context: &Context, args: &LogsArgs) -> Result<Vec<Source>, Failure> {
-    let env = match (args.instance, args.in_env.clone().map_or_else(|| context.environment(), Ok)) {
-        // The id of an existing instance is enough.
-        (Some(instance), Err(_)) => return Ok(vec![source(args, None, instance, None)]),
-        (_, env) => env?,
+    let selected_env = match &args.in_env {
+        Some(env) => Ok(env.clone()),
+        None => context.environment(),
     };
+    let env = match (selected_env, args.instance) {
+        (Ok(env), _) => env,
+        // The id of an existing instance is enough to read its log.
+        (Err(_), Some(instance)) => return Ok(vec![source(args, None, instance, None)]),
+        (Err(failure), None) => return Err(failure),
+    };
+
     let list = context.client.read(routes::ENV_LOGS, &env.names()).await.map_err(Failure::of_read)?;
-    let silence = silence(&list);
     let now = context.client.time();
     let since = args.since.map(|since| match since {
         When::Span(span) => now.minus(span),
         When::At(time) => time,
     });
+
     let chosen = choose(&list, args, since);
     if chosen.is_empty() {
-        return match (args.instance, silence) {
-            (Some(instance), None) => Ok(vec![source(args, since, instance, None)]),
-            // The instance may be of another environment. If it was removed, only its node knows it.
-            (Some(instance), Some(_)) if is_readable(context, instance).await => {
-                Ok(vec![source(args, since, instance, None)])
-            }
-            (_, Some(why)) => {
-                let what = format!("it is not known whether {env} has such logs; {why}");
-                Err(Failure::new(Code::Unavailable, what, "the same command again, or holdfast nodes"))
-            }
-            (None, None) => match deploy_failure(context, &env, args).await {
-                Some(note) => {
-                    output::note(&note);
-                    Ok(Vec::new())
-                }
-                None => {
-                    Err(Failure::new(Code::NotFound, format!("{env} has no such logs"), "holdfast ps --all"))
-                }
-            },
-        };
+        return find_unlisted(context, &env, args, &list, since).await;
     }
+
     if context.form.is_text() {
-        silence.iter().for_each(|why| output::note(&format!("note: {why}")));
+        if let Some(why) = silence(&list) {
+            output::note(&format!("note: {why}"));
+        }
         if list.is_asleep {
             output::note(&format!("note: {env} was stopped because it was idle, and is asleep now"));
         }
@@ -320,10 +340,42 @@ async fn find(context: &Context, args: &LogsArgs) -> Result<Vec<Source>, Failure
     Ok(chosen.into_iter().map(|row| source(args, since, row.instance, Some(row))).collect())
 }
 
+/// Handles a selection that matches no listed log: a named instance is read anyway, and otherwise the user is told why.
+async fn find_unlisted(
+    context: &Context,
+    env: &EnvironmentName,
+    args: &LogsArgs,
+    list: &LogList,
+    since: Option<Timestamp>,
+) -> Result<Vec<Source>, Failure> {
+    let silence = silence(list);
+
+    // The instance may be of another environment. If it was removed, only its node knows it, and that may be a silent one.
+    if let Some(instance) = args.instance
+        && (silence.is_none() || is_readable(context, instance).await)
+    {
+        return Ok(vec![source(args, since, instance, None)]);
+    }
+
+    if let Some(why) = silence {
+        let what = format!("it is not known whether {env} has such logs; {why}");
+        return Err(Failure::new(Code::Unavailable, what, "the same command again, or holdfast nodes"));
+    }
+
+    let Some(note) = deploy_failure(context, env, args).await else {
+        return Err(Failure::new(Code::NotFound, format!("{env} has no such logs"), "holdfast ps --all"));
+    };
+    output::note(&note);
+    Ok(Vec::new())
+}
+
 /// Why the release of `--release` has no logs, if its deploy has failed. Messages advise `logs --release` for every failed
 /// deploy, also if no program was started.
 async fn deploy_failure(context: &Context, env: &EnvironmentName, args: &LogsArgs) -> Option<String> {
-    let number = args.release.filter(|_| args.process.is_none())?;
+    if args.process.is_some() {
+        return None;
+    }
+    let number = args.release?;
     let explanation = context.client.read(routes::EXPLAIN, &env.names()).await.ok()?;
     explanation.lines.into_iter().find_map(|line| match line.fault? {
         EnvFault::Deploy { state: DeployFault::Failed, release, detail, .. }
@@ -348,6 +400,7 @@ fn source(args: &LogsArgs, since: Option<Timestamp>, instance: InstanceId, row: 
         (false, true) => Some(LogStream::Stderr),
         _ => args.access.then_some(LogStream::Access),
     };
+
     let query = LogsQuery {
         tail: Some(tail),
         follow: args.follow,
@@ -363,33 +416,53 @@ fn source(args: &LogsArgs, since: Option<Timestamp>, instance: InstanceId, row: 
     Source { instance, process, release, query }
 }
 
-/// Selects logs: those of an instance, of the previous run or of a release; by default those of existing instances, and of
-/// instances that ended after `--since`. If there are none, the one that ended last, which shows why a deploy failed.
+/// Selects the logs of an instance, of the previous run or of a release. By default it selects those of existing instances,
+/// and of instances that ended after `since`. If there are none, it takes the log that ended last, which shows why a deploy
+/// failed.
 fn choose<'a>(list: &'a LogList, args: &LogsArgs, since: Option<Timestamp>) -> Vec<&'a LogRow> {
-    let is_selected = |row: &&LogRow| {
-        args.instance.is_none_or(|instance| instance == row.instance)
-            && args.process.as_ref().is_none_or(|process| *process == row.process)
-            && args.release.is_none_or(|release| row.release == Some(release))
-            && !(args.previous && args.instance.is_none() && row.is_one_off)
-    };
-    let rows: Vec<&LogRow> = list.rows.iter().filter(is_selected).collect();
-    // A task that succeeds every minute must not hide a crash.
-    let counts = |row: &LogRow| args.process.is_some() || row.how != Some(LogEnding::Succeeded);
-    let last =
-        || rows.iter().copied().filter(|row| row.ended.is_some()).max_by_key(|row| (counts(row), row.ended));
+    let rows: Vec<&LogRow> = list.rows.iter().filter(|row| is_selected(args, row)).collect();
     if args.previous {
-        // A process that was only stopped must not hide the crash of another process.
-        let is_latest =
-            |row: &LogRow| rows.iter().all(|other| other.process != row.process || other.ended <= row.ended);
-        let crashed = rows.iter().copied().filter(|row| has_failed(row) && is_latest(row));
-        return crashed.max_by_key(|row| row.ended).or_else(last).into_iter().collect();
+        let previous = last_crash(&rows).or_else(|| last_ended(args, &rows));
+        return Vec::from_iter(previous);
     }
     if args.instance.is_some() || args.release.is_some() {
         return rows;
     }
-    let ended_since = |row: &LogRow| since.is_some() && row.ended >= since;
-    let chosen: Vec<&LogRow> = rows.iter().copied().filter(|row| !row.gone || ended_since(row)).collect();
-    if chosen.is_empty() { last().into_iter().collect() } else { chosen }
+
+    let mut recent = rows.clone();
+    recent.retain(|row| !row.gone || (since.is_some() && row.ended >= since));
+    if recent.is_empty() { Vec::from_iter(last_ended(args, &rows)) } else { recent }
+}
+
+fn is_selected(args: &LogsArgs, row: &LogRow) -> bool {
+    let skips_one_offs = args.previous && args.instance.is_none();
+    if skips_one_offs && row.is_one_off {
+        return false;
+    }
+
+    args.instance.is_none_or(|instance| instance == row.instance)
+        && args.process.as_ref().is_none_or(|process| *process == row.process)
+        && args.release.is_none_or(|release| row.release == Some(release))
+}
+
+/// The last log that ended in a failure and was the last of its process to end. A process that was only stopped later must
+/// not hide the crash of another process.
+fn last_crash<'a>(rows: &[&'a LogRow]) -> Option<&'a LogRow> {
+    let crashes = rows.iter().copied().filter(|row| has_failed(row) && is_last_of_process(row, rows));
+    crashes.max_by_key(|row| row.ended)
+}
+
+fn is_last_of_process(row: &LogRow, rows: &[&LogRow]) -> bool {
+    rows.iter().filter(|other| other.process == row.process).all(|other| other.ended <= row.ended)
+}
+
+/// The log that ended last. Unless a process is named, successful runs count only if there are no others: a task that
+/// succeeds every minute must not hide a crash.
+fn last_ended<'a>(args: &LogsArgs, rows: &[&'a LogRow]) -> Option<&'a LogRow> {
+    rows.iter().copied().filter(|row| row.ended.is_some()).max_by_key(|row| {
+        let is_preferred = args.process.is_some() || row.how != Some(LogEnding::Succeeded);
+        (is_preferred, row.ended)
+    })
 }
 
 /// Notes how the shown instance ended, or that a newer one failed.
@@ -399,10 +472,14 @@ fn explain(list: &LogList, chosen: &[&LogRow], args: &LogsArgs, now: Timestamp) 
     {
         return output::note(&ending(row, now));
     }
-    let failed = |row: &&LogRow| row.gone && has_failed(row);
-    let newest = chosen.iter().map(|row| row.began).max();
-    let unseen = list.rows.iter().filter(failed).filter(|row| Some(row.began) > newest);
-    if let Some(row) = unseen.max_by_key(|row| row.ended).filter(|_| args.instance.is_none()) {
+    if args.instance.is_some() {
+        return;
+    }
+
+    let newest_start = chosen.iter().map(|row| row.began).max();
+    let newer_failures =
+        list.rows.iter().filter(|row| row.gone && has_failed(row) && Some(row.began) > newest_start);
+    if let Some(row) = newer_failures.max_by_key(|row| row.ended) {
         let command = format!("holdfast logs {}", output::handle(row.instance));
         output::note(&format!(
             "note: a newer instance failed ({}). Read its log with: {command}",
@@ -415,8 +492,9 @@ fn print_json(source: &Source, line: &LogLine) {
     let instance = source.instance;
     let process = &source.process;
     let release = source.release;
-    // An agent's refusal has neither.
-    let (time, stream) = (line.at > 0).then(|| (time(line.at), line.stream)).unzip();
+
+    // A line with which an agent refuses the request has neither a time nor a stream.
+    let (time, stream) = if line.at > 0 { (Some(time(line.at)), Some(line.stream)) } else { (None, None) };
     let text = line.text.trim_end_matches('\r');
     output::json(&Row { time, stream, instance, process, release, line: text, partial: line.partial });
 }

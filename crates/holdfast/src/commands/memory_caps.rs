@@ -46,12 +46,15 @@ pub struct CapArg(Option<ByteSize>);
 
 /// Parses a size or `default`.
 pub fn cap_of(text: &str) -> Result<CapArg, String> {
-    let size = (text != "default").then(|| text.parse::<ByteSize>());
-    let size = size.transpose().map_err(|error| error.to_string())?;
-    if size.is_some_and(|size| !(MEMORY_MIN..=MEMORY_MAX).contains(&size)) {
+    if text == "default" {
+        return Ok(CapArg(None));
+    }
+
+    let size = text.parse::<ByteSize>().map_err(|error| error.to_string())?;
+    if !(MEMORY_MIN..=MEMORY_MAX).contains(&size) {
         return Err(format!("expected {MEMORY_MIN} to {MEMORY_MAX}"));
     }
-    Ok(CapArg(size))
+    Ok(CapArg(Some(size)))
 }
 
 /// Runs `memory`. Only typed flags select an app: the room for the app in this folder has to come from the others.
@@ -65,6 +68,7 @@ pub async fn run(context: &Context, verb: Option<MemoryVerb>) -> Result<(), Fail
         // This fails with the usual advice if a name is misspelt.
         context.read(routes::ENV_MANIFEST, &context.environment()?.names()).await?;
     }
+
     if let Some(MemoryVerb::Fit(yes)) = verb {
         return fit(context, rows, yes).await;
     }
@@ -85,20 +89,27 @@ pub async fn set(context: &Context, mut names: Vec<Name>, CapArg(size): CapArg) 
             return Err(Failure::usage(what, format!("holdfast scale {first} --memory SIZE")));
         }
     }
+
     let request = SetCapsRequest { caps: names.iter().map(|name| (name.clone(), size)).collect() };
     let done = context.write(routes::MEMORY_SET, &env.names(), &request).await?;
     write_progress::print_receipt(context, done).await?;
-    let is_named = |row: &ProcessMemory| {
-        row.env.app == env.app && row.env.env == env.env && names.contains(&row.process)
-    };
+
     if context.form.is_text() {
-        let rows = processes(context).await?;
-        rows.iter()
-            .filter(|row| is_named(row))
-            .filter_map(low_cap_warning)
-            .for_each(|line| context.form.note(&line));
+        for row in processes(context).await? {
+            if is_named(&row, &env, &names)
+                && let Some(warning) = low_cap_warning(&row)
+            {
+                context.form.note(&warning);
+            }
+        }
     }
-    wait_for_caps(context, is_named).await.map(drop)
+
+    wait_for_caps(context, |row| is_named(row, &env, &names)).await?;
+    Ok(())
+}
+
+fn is_named(row: &ProcessMemory, env: &EnvironmentName, processes: &[Name]) -> bool {
+    row.env.app == env.app && row.env.env == env.env && processes.contains(&row.process)
 }
 
 fn low_cap_warning(row: &ProcessMemory) -> Option<String> {
@@ -127,41 +138,53 @@ fn advice_without_proposal(rows: &[ProcessMemory]) -> String {
     }
 }
 
+/// Shows the proposed caps, applies them after a confirmation, and reports how much memory that has freed.
 async fn fit(context: &Context, rows: Vec<ProcessMemory>, yes: YesArgs) -> Result<(), Failure> {
     let (proposed, others): (Vec<_>, Vec<_>) = rows.into_iter().partition(|row| row.proposal.is_some());
     if context.form.is_text() && !proposed.is_empty() {
         print_table(&proposed);
     }
-    others.iter().chain(&proposed).filter_map(remark).for_each(|line| context.form.note(&line));
+    for line in others.iter().chain(&proposed).filter_map(remark) {
+        context.form.note(&line);
+    }
+
     if proposed.is_empty() {
         context.form.result(&proposed, || "No default cap can be lowered now.".to_owned());
         context.form.note(&advice_without_proposal(&others));
         return Ok(());
     }
     confirm(yes, &format!("Lower these caps, and free {}?", freed(&proposed)))?;
-    for rows in proposed.chunk_by(|one, other| one.env == other.env) {
-        let label = rows[0].env.clone();
+
+    // One request sets the caps of one environment.
+    for env_rows in proposed.chunk_by(|left, right| left.env == right.env) {
+        let label = env_rows[0].env.clone();
         let env = EnvironmentName { org: context.org.clone(), app: label.app, env: label.env };
-        let caps = rows.iter().filter_map(|row| Some((row.process.clone(), row.proposal?))).collect();
+        let caps = env_rows.iter().filter_map(|row| Some((row.process.clone(), row.proposal?))).collect();
         context.write(routes::MEMORY_FIT, &env.names(), &FitCapsRequest { caps }).await?;
     }
-    let is_lowered =
-        |row: &ProcessMemory| proposed.iter().any(|it| it.env == row.env && it.process == row.process);
-    let after = wait_for_caps(context, is_lowered).await?;
-    if after.iter().any(|row| is_lowered(row) && row.is_changing) {
+
+    // With `--no-wait` the wait returns while the caps are still changing.
+    let current = wait_for_caps(context, |row| is_among(row, &proposed)).await?;
+    if current.iter().any(|row| is_among(row, &proposed) && row.is_changing) {
         context.form.result(&proposed, || {
             "The caps were accepted. See their progress with: holdfast memory".to_owned()
         });
         return Ok(());
     }
+
     context.form.result(&proposed, || format!("✓ Freed {}", freed(&proposed)));
-    let short: Vec<String> = after.iter().filter(|row| row.lacks_room).map(name_of).collect();
-    context.form.note(&if short.is_empty() {
-        "There is room for a rolling deploy of any of your apps.".to_owned()
+    let without_room: Vec<String> = current.iter().filter(|row| row.lacks_room).map(name_of).collect();
+    if without_room.is_empty() {
+        context.form.note("There is room for a rolling deploy of any of your apps.");
     } else {
-        format!("warning: there is still no room for a rolling deploy of {}", short.join(", "))
-    });
+        let names = without_room.join(", ");
+        context.form.note(&format!("warning: there is still no room for a rolling deploy of {names}"));
+    }
     Ok(())
+}
+
+fn is_among(process: &ProcessMemory, rows: &[ProcessMemory]) -> bool {
+    rows.iter().any(|row| row.env == process.env && row.process == process.process)
 }
 
 /// Waits until some processes run with their caps, unless `--no-wait` was given. Returns all processes.
@@ -177,6 +200,7 @@ async fn wait_for_caps(
         if changing.is_empty() || !context.wait {
             return Ok(rows);
         }
+
         if Instant::now() >= deadline {
             let what = format!(
                 "stopped waiting for the new cap of {}. The change goes on, and a lower cap applies once the process fits into it",
@@ -201,10 +225,14 @@ fn name_of(row: &ProcessMemory) -> String {
 
 /// What the proposals would free.
 fn freed(rows: &[ProcessMemory]) -> String {
-    let each = rows.iter().filter_map(|row| {
-        Some(row.cap.bytes().saturating_sub(row.proposal?.bytes()) * u64::from(row.instances))
-    });
-    let size = rounded_size(ByteSize::from_bytes(each.sum()));
+    let mut bytes = 0;
+    for row in rows {
+        if let Some(proposal) = row.proposal {
+            bytes += row.cap.bytes().saturating_sub(proposal.bytes()) * u64::from(row.instances);
+        }
+    }
+    let size = rounded_size(ByteSize::from_bytes(bytes));
+
     // An environment that is asleep has no memory to free.
     if rows.iter().any(|row| row.may_sleep && row.proposal.is_some()) {
         format!("up to {size}")
@@ -217,9 +245,12 @@ fn freed(rows: &[ProcessMemory]) -> String {
 fn remark(row: &ProcessMemory) -> Option<String> {
     let name = name_of(row);
     if row.proposal.is_some() {
-        return (row.resize == Resize::Replace)
-            .then(|| format!("{name} sizes itself by its cap, so it will be restarted."));
+        if row.resize == Resize::Replace {
+            return Some(format!("{name} sizes itself by its cap, so it will be restarted."));
+        }
+        return None;
     }
+
     if let Some(advice) = row.advice {
         return Some(format!("{name} keeps the {} that you chose, though {advice} would do.", row.cap));
     }
@@ -228,11 +259,14 @@ fn remark(row: &ProcessMemory) -> Option<String> {
             "{name} has outgrown a lowered cap, and gets no new proposal for a week after that."
         ));
     }
+
     let is_default = !row.is_declared && row.state != Some(CapState::Manual);
-    (is_default && row.instances > 0 && row.observed < OBSERVATION_MIN).then(|| {
+    if is_default && row.instances > 0 && row.observed < OBSERVATION_MIN {
         let state = if row.may_sleep { "awake" } else { "observed" };
-        format!("{name} has been {state} for {}, and a proposal needs {OBSERVATION_MIN}.", observed(row))
-    })
+        let time = observed(row);
+        return Some(format!("{name} has been {state} for {time}, and a proposal needs {OBSERVATION_MIN}."));
+    }
+    None
 }
 
 /// The time of observation in its largest whole unit.

@@ -434,7 +434,7 @@ pub enum Daily {
 
 /// Runs one command to its end. `cli` describes the whole command line, for help, completion and the manual.
 pub fn run(command: Daily, global: Global, cli: fn() -> clap::Command) -> Result<(), Failure> {
-    // Reads files of this machine only: it needs no server and no context.
+    // These commands need no server, and so neither a context nor an async runtime.
     let command = match command {
         Daily::Contexts(OptionalVerb { verb }) => return contexts::run(verb, &global),
         Daily::Consent(OptionalVerb { verb }) => return consent::run(verb, &global),
@@ -452,6 +452,7 @@ pub fn run(command: Daily, global: Global, cli: fn() -> clap::Command) -> Result
         }
         command => command,
     };
+
     let runtime = tokio::runtime::Builder::new_current_thread()
         .enable_all()
         .build()
@@ -459,23 +460,57 @@ pub fn run(command: Daily, global: Global, cli: fn() -> clap::Command) -> Result
     let is_attached =
         matches!(command, Daily::Exec(_) | Daily::Shell(_) | Daily::Run(exec::RunArgs { detach: false, .. }));
     let reads_input = is_attached || matches!(command, Daily::Db(_));
-    let done = holdfast_rt::block_on(&runtime, async {
+
+    let result = holdfast_rt::block_on(&runtime, async {
         #[cfg(feature = "roles")]
         let Some(command) = offline::run(command, global.form()).await? else { return Ok(()) };
         #[cfg(not(feature = "roles"))]
         without_roles::check(&command)?;
         with_context(command, &global).await
     });
-    // A read of standard input cannot be cancelled.
+
+    // A read of standard input cannot be cancelled, so dropping the runtime would wait for it.
     if reads_input {
         runtime.shutdown_background();
     }
-    done.map_err(|failure| if is_attached { failure.with_exit(exec::FAILED) } else { failure })
+
+    // A command in an instance has its own exit codes, so all failures of Holdfast get one that stands out.
+    result.map_err(|failure| if is_attached { failure.with_exit(exec::FAILED) } else { failure })
 }
 
+/// Runs a command that asks a server, and adds advice to its failure.
 async fn with_context(command: Daily, global: &Global) -> Result<(), Failure> {
     let mut context = Context::new(global)?;
-    let deploys = matches!(
+    context.is_live =
+        may_follow_deploy(&command) && context.form.is_text() && !global.verbose && output::is_interactive();
+    context.builds_remotely = matches!(&command, Daily::Apply(args) if args.remote);
+    if is_about_one_server(&command) {
+        context.client = context.client.without_failover();
+    }
+    let is_login = matches!(command, Daily::Login(_));
+    let list_command = next_step::lists(&command);
+
+    let result = dispatch(command, &context, global).await;
+    context.finish();
+
+    if let Some(age) = context.client.age() {
+        let staleness = match age.parse().map(DurationMs::from_ms) {
+            Ok(age) => format!("may be up to {age} old"),
+            Err(_) => "is of unknown age".to_owned(),
+        };
+        output::note(&format!("this server's data {staleness}; other servers may have newer data"));
+    }
+
+    let Err(failure) = result else { return Ok(()) };
+    let failure = context.advised(None, next_step::with_step(failure, &context, list_command));
+
+    // A refused login means a wrong password, so the explanation about tokens does not apply.
+    if is_login { Err(failure) } else { Err(context.explained(failure)) }
+}
+
+/// Whether a command may wait for a deploy, and so can show its progress live.
+fn may_follow_deploy(command: &Daily) -> bool {
+    matches!(
         command,
         Daily::Apply(_)
             | Daily::Deploy(_)
@@ -490,29 +525,10 @@ async fn with_context(command: Daily, global: &Global) -> Result<(), Failure> {
             | Daily::Undelete(_)
             | Daily::Vars(_)
             | Daily::Wait { .. }
-    );
-    context.is_live = deploys && context.form.is_text() && !global.verbose && output::is_interactive();
-    context.builds_remotely = matches!(&command, Daily::Apply(args) if args.remote);
-    // A refused login means a wrong password, not a missing token.
-    let has_password = matches!(command, Daily::Login(_));
-    let lists = next_step::lists(&command);
-    if is_about_one_server(&command) {
-        context.client = context.client.without_failover();
-    }
-    let done = dispatch(command, &context, global).await;
-    context.finish();
-    if let Some(age) = context.client.age() {
-        let old = match age.parse().map(DurationMs::from_ms) {
-            Ok(age) => format!("may be up to {age} old"),
-            Err(_) => "is of unknown age".to_owned(),
-        };
-        output::note(&format!("this server's data {old}; other servers may have newer data"));
-    }
-    let done = done.map_err(|failure| context.advised(None, next_step::with_step(failure, &context, lists)));
-    done.map_err(|failure| if has_password { failure } else { context.explained(failure) })
+    )
 }
 
-/// Whether another server would do something else.
+/// Whether a command is about the very server that it is sent to, and so must not fail over to another.
 fn is_about_one_server(command: &Daily) -> bool {
     match command {
         Daily::Wait { what } => what == "ready",
@@ -522,11 +538,13 @@ fn is_about_one_server(command: &Daily) -> bool {
     }
 }
 
+/// Calls the function that implements a command.
 async fn dispatch(command: Daily, context: &Context, global: &Global) -> Result<(), Failure> {
     match command {
         Daily::Apply(args) => apply_deploy_rollback::apply(context, global, *args).await,
         Daily::Deploy(args) => apply_deploy_rollback::deploy(context, args).await,
         Daily::Git(OptionalVerb { verb }) => git::run(context, verb).await,
+
         Daily::Status => envs_status::status(context).await,
         Daily::Open { process } => open_browser::open(context, process).await,
         Daily::Explain { what } => explain::run(context, what.as_deref()).await,
@@ -537,6 +555,7 @@ async fn dispatch(command: Daily, context: &Context, global: &Global) -> Result<
         Daily::Run(args) => exec::run(context, args).await,
         Daily::Shell(args) => exec::shell(context, args).await,
         Daily::PortForward(args) => exec::port_forward::run(context, args).await,
+
         Daily::Scale { to, memory, yes } => scale_restart::scale(context, to, memory, yes).await,
         Daily::Memory(OptionalVerb { verb }) => memory_caps::run(context, verb).await,
         Daily::Stop { processes } => stop_start::stop(context, processes).await,
@@ -545,6 +564,7 @@ async fn dispatch(command: Daily, context: &Context, global: &Global) -> Result<
         Daily::Rollback(args) => apply_deploy_rollback::rollback(context, args).await,
         Daily::Releases => context.list(routes::RELEASES, &context.environment()?.names()).await,
         Daily::Tasks(OptionalVerb { verb }) => tasks::run(context, verb).await,
+
         Daily::Events(args) => events::run(context, args).await,
         Daily::Audit(args) => audit::run(context, args).await,
         Daily::Wait { what } => wait::run(context, &what).await,
@@ -556,11 +576,13 @@ async fn dispatch(command: Daily, context: &Context, global: &Global) -> Result<
         Daily::Images { pushed: true, .. } => images::pushed(context).await,
         Daily::Images { node, .. } => images::run(context, node.as_deref()).await,
         Daily::Nodes(OptionalVerb { verb }) => nodes::run(context, verb).await,
+
         Daily::Vars(OptionalVerb { verb }) => vars::run(context, verb).await,
         Daily::Secrets(OptionalVerb { verb }) => secrets::run(context, verb).await,
         Daily::Db(OptionalVerb { verb }) => db::run(context, verb).await,
         Daily::Volumes(OptionalVerb { verb }) => volumes::run(context, verb).await,
         Daily::Backups(OptionalVerb { verb }) => backups::run(context, verb).await,
+
         Daily::Tokens(OptionalVerb { verb }) => tokens_whoami::run(context, global, verb).await,
         Daily::Users(OptionalVerb { verb }) => users::run(context, global, verb).await,
         Daily::Orgs(OptionalVerb { verb }) => orgs::run(context, verb).await,
@@ -572,6 +594,7 @@ async fn dispatch(command: Daily, context: &Context, global: &Global) -> Result<
         Daily::Channels(OptionalVerb { verb }) => channels::run(context, verb).await,
         Daily::Login(args) => login::login(context, global, args).await,
         Daily::Logout => login::logout(context, global).await,
+
         Daily::Requests(verb) => requests::run(context, verb).await,
         Daily::Cluster(verb) => cluster::run(context, verb).await,
         Daily::Config(verb) => config::run(context, *verb).await,
@@ -583,10 +606,11 @@ async fn dispatch(command: Daily, context: &Context, global: &Global) -> Result<
         Daily::Domain(OptionalVerb { verb }) => domain::run(context, verb).await,
         Daily::Dns => dns::run(context).await,
         Daily::Doctor { data_dir, resolver } => {
-            doctor::run(context, data_dir.as_deref().unwrap_or_else(|| doctor::default_data_dir()), resolver)
-                .await;
+            let data_dir = data_dir.unwrap_or_else(|| doctor::default_data_dir().to_owned());
+            doctor::run(context, &data_dir, resolver).await;
             Ok(())
         }
+
         #[cfg(feature = "roles")]
         Daily::Log(_) => unreachable!("it was run offline"),
         Daily::Init(_)

@@ -38,21 +38,24 @@ pub const fn lists(command: &Daily) -> &'static str {
 /// A failure with its next step.
 pub fn with_step(mut failure: Failure, context: &Context, lists: &str) -> Failure {
     let problem = &mut failure.problem;
-    // The server does not know the command line.
-    let typed = match problem.code {
+
+    // These steps replace the server's hint, because the server does not know the command line.
+    let step = match problem.code {
         Code::RequestIdReused | Code::RequestVoided | Code::RequestAhead if context.names_request() => {
             Some("the same command without --request-id")
         }
         Code::NotAWriter => Some("ask one of them to run the same command"),
-        _ => None,
+        _ if problem.hint.is_some() => None,
+        code => default_step(code, lists),
     };
-    let step = typed.or_else(|| if problem.hint.is_none() { of(problem.code, lists) } else { None });
-    problem.hint = step.map(str::to_owned).or(problem.hint.take());
+    if let Some(step) = step {
+        problem.hint = Some(step.to_owned());
+    }
     failure
 }
 
-/// None if the code alone does not determine the step.
-fn of(code: Code, lists: &str) -> Option<&str> {
+/// The step for a problem without a hint. Returns `None` if the code alone does not determine the step.
+fn default_step(code: Code, lists: &str) -> Option<&str> {
     Some(match code {
         Code::Conflict if lists == APPS => "holdfast explain",
         Code::NotFound | Code::NameTaken | Code::TooMany | Code::Conflict => lists,

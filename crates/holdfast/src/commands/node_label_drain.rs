@@ -37,6 +37,7 @@ pub fn settings(changes: Vec<LabelChange>) -> NodeSettings {
 pub async fn drain_and_wait(context: &Context, node: &str) -> Result<(), Failure> {
     let done = context.write(routes::NODE_DRAIN, &[&node], &()).await?;
     write_progress::print_receipt(context, done).await?;
+
     let deadline = context.deadline(WAIT_DEFAULT);
     let mut progress = Progress::new(context.form);
     loop {
@@ -58,6 +59,7 @@ pub async fn drain_and_wait(context: &Context, node: &str) -> Result<(), Failure
             // The drain goes on while the leader changes.
             Err(_) => "its progress cannot be read now".to_owned(),
         };
+
         progress.show(&format!("{node}: {status}"));
         if Instant::now() + limits::WAIT_POLL.into() > deadline {
             let what =

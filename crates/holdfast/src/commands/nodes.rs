@@ -133,9 +133,11 @@ async fn revoke(context: &Context, NodeArgs { node, why }: NodeArgs) -> Result<(
     let command = format!("nodes revoke {}", quoted(&node));
     let path = routes::NODE_REVOKE.filled(&[&node]);
     let action = Action::new(&command, path.clone(), Resolve::Request, None, &why.reason).named(&node);
-    if confirm::act(context, action, why.confirm).await?.is_none() || !context.form.is_text() {
+    let event = confirm::act(context, action, why.confirm).await?;
+    if event.is_none() || !context.form.is_text() {
         return Ok(());
     }
+
     match context.client.explain_act(&path, fresh_request_id(), &ActRequest::default()).await {
         Ok(explained) => {
             output::outcome(&format!("What the host knew:\n{}", confirm_text::table(&explained.facts)));
@@ -164,15 +166,22 @@ async fn list(context: &Context) -> Result<(), Failure> {
     let rows = context.rows(routes::NODES, &[]).await?;
     output::rows(context.form, &rows, context.client.time());
     super::node_links::print_errors(context, &rows);
-    let held = rows.iter().find_map(|row| row.held.as_ref());
-    for why in rows.iter().find_map(|row| row.unknown.as_ref()).into_iter().chain(held) {
+
+    // The first two notes are printed once, however many nodes have them.
+    if let Some(why) = rows.iter().find_map(|row| row.unknown.as_ref()) {
+        context.form.note(&format!("note: {why}"));
+    }
+    if let Some(why) = rows.iter().find_map(|row| row.held.as_ref()) {
         context.form.note(&format!("note: {why}"));
     }
     for unknown in rows.iter().filter_map(|row| row.unknown_volumes.as_ref()) {
         context.form.note(&format!("note: {unknown}"));
     }
-    for (node, drain) in rows.iter().filter_map(|row| Some((&row.name, row.drain.as_ref()?))) {
-        context.form.note(&format!("note: {node}: {drain}"));
+
+    for row in &rows {
+        if let Some(drain) = &row.drain {
+            context.form.note(&format!("note: {}: {drain}", row.name));
+        }
     }
     for row in &rows {
         let fault = row.fault().map(|fault| fault.to_string());

@@ -7,8 +7,10 @@ use holdfast_types::{Name, ParseError};
 /// # Errors
 /// Neither a process nor a service can have this name.
 pub fn parse(text: &str) -> Result<Name, ParseError> {
-    text.parse::<Name>().or_else(|error| {
+    match text.parse::<Name>() {
+        Ok(name) => Ok(name),
         // The id of an instance is a mistake in this place.
-        holdfast_compose::process_of_service(text).filter(|_| !text.starts_with("ins_")).ok_or(error)
-    })
+        Err(error) if text.starts_with("ins_") => Err(error),
+        Err(error) => holdfast_compose::process_of_service(text).ok_or(error),
+    }
 }

@@ -19,26 +19,32 @@ pub async fn top(context: &Context) -> Result<(), Failure> {
     let if_empty = if is_asleep { "the app is asleep, and uses no memory" } else { "no running instances" };
     rows.retain(|row| row.usage.is_some() || row.state == InstanceState::Ready);
     rows.sort_by_key(|row| std::cmp::Reverse(row.usage.map(|usage| usage.memory_bytes)));
-    let size = |bytes| rounded_size(ByteSize::from_bytes(bytes));
-    let cells = |row: &InstanceRow| {
-        let figures = row.usage.map(|usage| {
-            [
-                percent(usage.cpu_millicores, 1000),
-                size(usage.memory_bytes),
-                percent(usage.memory_bytes, usage.memory_limit_bytes),
-                size(usage.received_bytes),
-                size(usage.sent_bytes),
-                size(usage.scratch_bytes),
-            ]
-        });
-        let names = [output::handle(row.id), row.process.to_string(), row.node.to_string()];
-        names.into_iter().chain(figures.unwrap_or_else(|| ["-"; 6].map(String::from))).collect()
-    };
+
     let headings =
         ["INSTANCE", "PROCESS", "NODE", "CPU", "MEMORY", "OF LIMIT", "RECEIVED", "SENT", "SCRATCH"];
-    let table: Vec<Vec<String>> = rows.iter().map(cells).collect();
+    let table: Vec<Vec<String>> = rows.iter().map(usage_cells).collect();
     context.form.print(&rows, || output::table(&headings, &table, if_empty));
     Ok(())
+}
+
+fn usage_cells(row: &InstanceRow) -> Vec<String> {
+    let mut cells = vec![output::handle(row.id), row.process.to_string(), row.node.to_string()];
+    match row.usage {
+        Some(usage) => cells.extend([
+            percent(usage.cpu_millicores, 1000),
+            size(usage.memory_bytes),
+            percent(usage.memory_bytes, usage.memory_limit_bytes),
+            size(usage.received_bytes),
+            size(usage.sent_bytes),
+            size(usage.scratch_bytes),
+        ]),
+        None => cells.extend(["-"; 6].map(String::from)),
+    }
+    cells
+}
+
+fn size(bytes: u64) -> String {
+    rounded_size(ByteSize::from_bytes(bytes))
 }
 
 /// Whether an instance has not ended, or has failed.

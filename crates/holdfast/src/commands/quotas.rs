@@ -66,6 +66,37 @@ pub struct UnsetArgs {
     pids_limit: bool,
 }
 
+impl SetArgs {
+    /// The new limits of the resources that are named.
+    fn limits(self) -> BTreeMap<Resource, Option<u64>> {
+        let mut limits = BTreeMap::from([
+            (Resource::Memory, self.memory.map(ByteSize::bytes)),
+            (Resource::VolumeSpace, self.volume_space.map(ByteSize::bytes)),
+            (Resource::ImageSpace, self.image_space.map(ByteSize::bytes)),
+            (Resource::Instances, self.instances.map(u64::from)),
+            (Resource::Cpu, self.cpu.map(|cpu| u64::from(cpu.get()))),
+            (Resource::PidsLimit, self.pids_limit.map(u64::from)),
+        ]);
+        limits.retain(|_, limit| limit.is_some());
+        limits
+    }
+}
+
+impl UnsetArgs {
+    /// The resources that are named, each without a limit.
+    fn limits(self) -> BTreeMap<Resource, Option<u64>> {
+        let flags = [
+            (Resource::Memory, self.memory),
+            (Resource::VolumeSpace, self.volume_space),
+            (Resource::ImageSpace, self.image_space),
+            (Resource::Instances, self.instances),
+            (Resource::Cpu, self.cpu),
+            (Resource::PidsLimit, self.pids_limit),
+        ];
+        flags.into_iter().filter(|(_, is_named)| *is_named).map(|(resource, _)| (resource, None)).collect()
+    }
+}
+
 fn cores(text: &str) -> Result<MilliCpu, &'static str> {
     text.parse().ok().and_then(MilliCpu::from_cores).ok_or("expected a number of cores, as in 0.5")
 }
@@ -74,40 +105,17 @@ fn cores(text: &str) -> Result<MilliCpu, &'static str> {
 /// those of an app.
 pub async fn run(context: &Context, app: Option<&Name>, verb: Option<QuotasVerb>) -> Result<(), Failure> {
     let org = &context.org;
-    let limits: BTreeMap<Resource, Option<u64>> = match verb.unwrap_or(QuotasVerb::List) {
+    let limits = match verb.unwrap_or(QuotasVerb::List) {
         QuotasVerb::List => {
             let Some(app) = app else { return context.list(routes::QUOTAS, &[org]).await };
             let row = context.read(routes::APP_QUOTA, &[org, app]).await?;
             output::rows(context.form, &[row], context.client.time());
             return Ok(());
         }
-        QuotasVerb::Set(SetArgs { memory, volume_space, image_space, instances, cpu, pids_limit }) => {
-            let given = [
-                (Resource::Memory, memory.map(ByteSize::bytes)),
-                (Resource::VolumeSpace, volume_space.map(ByteSize::bytes)),
-                (Resource::ImageSpace, image_space.map(ByteSize::bytes)),
-                (Resource::Instances, instances.map(u64::from)),
-                (Resource::Cpu, cpu.map(|cpu| u64::from(cpu.get()))),
-                (Resource::PidsLimit, pids_limit.map(u64::from)),
-            ];
-            given.into_iter().filter(|(_, limit)| limit.is_some()).collect()
-        }
-        QuotasVerb::Unset(UnsetArgs { memory, volume_space, image_space, instances, cpu, pids_limit }) => {
-            let given = [
-                (Resource::Memory, memory),
-                (Resource::VolumeSpace, volume_space),
-                (Resource::ImageSpace, image_space),
-                (Resource::Instances, instances),
-                (Resource::Cpu, cpu),
-                (Resource::PidsLimit, pids_limit),
-            ];
-            given
-                .into_iter()
-                .filter(|(_, is_given)| *is_given)
-                .map(|(resource, _)| (resource, None))
-                .collect()
-        }
+        QuotasVerb::Set(args) => args.limits(),
+        QuotasVerb::Unset(args) => args.limits(),
     };
+
     let request = QuotaRequest { name: app.unwrap_or(org).clone(), limits };
     let done = match app {
         Some(_) => context.write(routes::APP_QUOTA_SET, &[org], &request).await?,

@@ -47,7 +47,7 @@ pub enum RegistriesVerb {
     },
 }
 
-/// Lists, logs in and out, takes over.
+/// Runs a subcommand of `registries`.
 pub async fn run(context: &Context, verb: Option<RegistriesVerb>) -> Result<(), Failure> {
     match verb.unwrap_or(RegistriesVerb::List) {
         RegistriesVerb::List => context.list(routes::REGISTRIES, &[&context.org]).await,
@@ -87,38 +87,43 @@ async fn log_in(context: &Context, registry: String, user: Credential) -> Result
 }
 
 async fn import(context: &Context, wanted: Vec<String>, file: DockerConfig) -> Result<(), Failure> {
-    let unusable = |error: holdfast_oci::DockerConfigError| {
-        Failure::usage(error.to_string(), "holdfast registries login REGISTRY --username NAME")
-    };
     if wanted.is_empty() {
-        let there = file.registries().map_err(unusable)?;
-        let (what, hint) = if there.is_empty() {
-            ("no logins".to_owned(), "holdfast registries login REGISTRY --username NAME".to_owned())
-        } else {
-            (format!("logins for {}", there.join(", ")), format!("holdfast registries import {}", there[0]))
+        let available = file.registries().map_err(unusable)?;
+        let (logins, hint) = match available.first() {
+            None => ("no logins".to_owned(), "holdfast registries login REGISTRY --username NAME".to_owned()),
+            Some(first) => (
+                format!("logins for {}", available.join(", ")),
+                format!("holdfast registries import {first}"),
+            ),
         };
-        let what = format!("{} has {what}; name the ones to import", file.path().display());
+        let what = format!("{} has {logins}; name the ones to import", file.path().display());
         return Err(Failure::usage(what, hint));
     }
+
     for registry in wanted {
         let name = registry_name(&registry);
-        let found = file.login(&name, "").await.map_err(unusable)?;
-        let Some(user) = found else {
+        let Some(credential) = file.login(&name, "").await.map_err(unusable)? else {
             let what = format!("{} has no login for {name}", file.path().display());
             return Err(Failure::usage(what, format!("holdfast registries login {name} --username NAME")));
         };
-        log_in(context, name, user).await?;
+        log_in(context, name, credential).await?;
     }
     Ok(())
 }
 
-/// A refusal of a registry at which the user of this machine is logged in, with the command that passes that on.
+fn unusable(error: holdfast_oci::DockerConfigError) -> Failure {
+    Failure::usage(error.to_string(), "holdfast registries login REGISTRY --username NAME")
+}
+
+/// If a registry has refused access to an image, says how to log in to it, or how to import Docker's login for it.
 pub fn with_import(mut failure: Failure, image: &str) -> Failure {
-    let Some(name) = login_name(image).filter(|_| failure.problem.code == Code::RegistryUnauthorized) else {
+    if failure.problem.code != Code::RegistryUnauthorized {
         return failure;
-    };
-    let known = DockerConfig::of_user().registries().is_ok_and(|there| there.contains(&name));
-    failure.problem.hint = Some(if known {
+    }
+    let Some(name) = login_name(image) else { return failure };
+
+    let has_docker_login = DockerConfig::of_user().registries().is_ok_and(|names| names.contains(&name));
+    failure.problem.hint = Some(if has_docker_login {
         format!("holdfast registries import {name} (Docker's login on this machine), then the same command")
     } else {
         format!("holdfast registries login {name} --username NAME, then the same command")

@@ -26,50 +26,49 @@ pub enum RequestsVerb {
     },
 }
 
-/// Shows or voids.
+/// Runs a subcommand of `requests`.
 pub async fn run(context: &Context, verb: RequestsVerb) -> Result<(), Failure> {
     match verb {
-        RequestsVerb::Show { id } => {
-            let state = context.read(routes::REQUEST, &[&id]).await?;
-            print(context.form, &state);
-            if state.is_final {
-                return Ok(());
-            }
-            let what = format!("request {id} was not seen so far; it may still arrive");
-            Err(Problem::new(Code::UnknownOutcome, what)
-                .with_request(id)
-                .with_hint(format!("holdfast requests void {id} (then it can never run)"))
-                .into())
-        }
-        RequestsVerb::Void { id } => {
-            let state = match context.client.start(routes::REQUEST_VOID, &[&id]).await {
-                Ok(state) => state,
-                // Voiding is idempotent.
-                Err(error @ (ClientError::Unknown { .. } | ClientError::BadAnswer { .. })) => {
-                    let what = format!("{error}; the request may or may not be voided");
-                    return Err(Problem::new(Code::UnknownOutcome, what)
-                        .with_request(id)
-                        .with_hint(format!("holdfast requests void {id}"))
-                        .into());
-                }
-                Err(error) => return Err(not_voided(&error, id)),
-            };
-            print(context.form, &state);
-            if matches!(state.state, RequestVerdict::Voided | RequestVerdict::Expired) {
-                return Ok(());
-            }
-            let outcome = match state.state {
-                RequestVerdict::Executed => Outcome::Executed,
-                _ => Outcome::NotExecuted,
-            };
-            let what = format!("request {id} already has an outcome and cannot be voided");
-            Err(Problem::new(Code::Conflict, what)
-                .with_request(id)
-                .with_outcome(outcome)
-                .with_hint(format!("holdfast requests show {id}"))
-                .into())
-        }
+        RequestsVerb::Show { id } => show(context, id).await,
+        RequestsVerb::Void { id } => void(context, id).await,
     }
+}
+
+/// Prints the state of a request. Fails if its outcome is still open.
+async fn show(context: &Context, id: RequestId) -> Result<(), Failure> {
+    let state = context.read(routes::REQUEST, &[&id]).await?;
+    print(context.form, &state);
+    if state.is_final {
+        return Ok(());
+    }
+
+    let what = format!("request {id} was not seen so far; it may still arrive");
+    let hint = format!("holdfast requests void {id} (then it can never run)");
+    Err(Problem::new(Code::UnknownOutcome, what).with_request(id).with_hint(hint).into())
+}
+
+/// Makes sure that a request never runs. Fails if it has an outcome already.
+async fn void(context: &Context, id: RequestId) -> Result<(), Failure> {
+    let state = match context.client.start(routes::REQUEST_VOID, &[&id]).await {
+        Ok(state) => state,
+        // Voiding is idempotent, so the user can simply repeat it.
+        Err(error @ (ClientError::Unknown { .. } | ClientError::BadAnswer { .. })) => {
+            let what = format!("{error}; the request may or may not be voided");
+            let hint = format!("holdfast requests void {id}");
+            return Err(Problem::new(Code::UnknownOutcome, what).with_request(id).with_hint(hint).into());
+        }
+        Err(error) => return Err(not_voided(&error, id)),
+    };
+    print(context.form, &state);
+
+    let outcome = match state.state {
+        RequestVerdict::Voided | RequestVerdict::Expired => return Ok(()),
+        RequestVerdict::Executed => Outcome::Executed,
+        RequestVerdict::Refused | RequestVerdict::NotSeen => Outcome::NotExecuted,
+    };
+    let what = format!("request {id} already has an outcome and cannot be voided");
+    let hint = format!("holdfast requests show {id}");
+    Err(Problem::new(Code::Conflict, what).with_request(id).with_outcome(outcome).with_hint(hint).into())
 }
 
 /// The void failed. That does not say whether the request was executed.
@@ -88,10 +87,11 @@ fn print(form: Form, state: &RequestState) {
         output::outcome_json(state);
         return;
     }
+
     let id = state.request_id;
-    let at = state.at.map_or(String::new(), |at| format!(", {}", output::time(at)));
-    let event = state.event.map_or(String::new(), |event| format!(" at event {event}"));
-    let reason = state.reason.as_deref().map_or(String::new(), |reason| format!(": {reason}"));
+    let at = state.at.map(|at| format!(", {}", output::time(at))).unwrap_or_default();
+    let event = state.event.map(|event| format!(" at event {event}")).unwrap_or_default();
+    let reason = state.reason.as_ref().map(|reason| format!(": {reason}")).unwrap_or_default();
     let verdict = match state.state {
         RequestVerdict::Executed => "executed",
         RequestVerdict::Refused => "refused",
@@ -99,6 +99,7 @@ fn print(form: Form, state: &RequestState) {
         RequestVerdict::Expired => "expired: it can no longer run, and its outcome is no longer stored",
         RequestVerdict::NotSeen => "not seen so far",
     };
+
     let first = format!("{id}  {verdict}{event}{at}{reason}");
     let mut lines = vec![output::plain(&first).into_owned()];
     if !state.attempts.is_empty() {
@@ -107,6 +108,7 @@ fn print(form: Form, state: &RequestState) {
         lines.extend(state.attempts.iter().map(|row| format!("  {}", super::audit::line(row))));
     }
     output::outcome(&(lines.join("\n") + "\n"));
+
     if !state.unread.is_empty() {
         let names = state.unread.join(", ");
         output::note(&format!("note: the journals of these members could not be read: {names}"));

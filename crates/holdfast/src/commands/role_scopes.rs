@@ -1,6 +1,10 @@
 //! The scope of a role, for `tokens` and `users`.
 
-use crate::{args::Global, context::Context, failure::Failure};
+use crate::{
+    args::{Global, TypedScope},
+    context::Context,
+    failure::Failure,
+};
 use clap::Args;
 use holdfast_api::routes;
 use holdfast_types::{Name, NamespacePath, RoleScope};
@@ -20,50 +24,64 @@ pub struct ScopeArgs {
 }
 
 impl ScopeArgs {
-    /// The scopes that were typed. Variables, the saved context and the manifest add none.
+    /// Returns the scopes that the command line names. Variables, the saved context and the manifest add none.
     pub async fn typed(self, context: &Context, global: &Global) -> Result<Vec<RoleScope>, Failure> {
-        let typed = global.typed.clone();
-        let mut scopes = Vec::from_iter(self.cluster.then_some(RoleScope::Cluster));
-        if typed.app.is_none() && typed.env.is_some() {
+        let TypedScope { org, app, env } = global.typed.clone();
+        if app.is_none() && env.is_some() {
             return Err(Failure::usage("a role on an environment needs its app", "add --app NAME"));
         }
-        if self.previews && (typed.app.is_none() || typed.env.is_some()) {
+        if self.previews && (app.is_none() || env.is_some()) {
             return Err(Failure::usage(
                 "a role on previews is on all previews of one app",
                 "use --app NAME --previews, without --env",
             ));
         }
-        if typed.app.is_none() && self.namespace.is_empty() {
-            // HOLDFAST_ORG must not look as if it had limited the role.
-            if typed.org.is_none() && global.org.is_some() && !self.cluster {
-                own_org(context).await?;
+
+        let mut scopes = Vec::new();
+        if self.cluster {
+            scopes.push(RoleScope::Cluster);
+        }
+
+        let is_below_org = app.is_some() || !self.namespace.is_empty();
+        if !is_below_org {
+            if let Some(org) = org {
+                scopes.push(RoleScope::Org(org));
+            } else if global.org.is_some() && !self.cluster {
+                // HOLDFAST_ORG must not look as if it had limited the role, so another org than the user's is refused.
+                require_own_org(context).await?;
             }
-            scopes.extend(typed.org.map(RoleScope::Org));
             return Ok(scopes);
         }
-        let org = match typed.org {
+
+        let org = match org {
             Some(org) => org,
-            None => own_org(context).await?,
+            None => require_own_org(context).await?,
         };
-        scopes.extend(typed.app.map(|app| match typed.env {
-            Some(env) => RoleScope::Env(org.clone(), app, env),
-            None if self.previews => RoleScope::Previews(org.clone(), app),
-            None => RoleScope::App(org.clone(), app),
-        }));
-        scopes.extend(self.namespace.into_iter().map(|path| RoleScope::Namespace(org.clone(), path)));
+        match (app, env) {
+            (Some(app), Some(env)) => scopes.push(RoleScope::Env(org.clone(), app, env)),
+            (Some(app), None) if self.previews => scopes.push(RoleScope::Previews(org.clone(), app)),
+            (Some(app), None) => scopes.push(RoleScope::App(org.clone(), app)),
+            (None, _) => {}
+        }
+        for path in self.namespace {
+            scopes.push(RoleScope::Namespace(org.clone(), path));
+        }
         Ok(scopes)
     }
 
-    /// The same, if there must be one.
+    /// Returns the scopes that the command line names, and fails if it names none.
     pub async fn required(self, context: &Context, global: &Global) -> Result<Vec<RoleScope>, Failure> {
-        let scopes = Some(self.typed(context, global).await?).filter(|scopes| !scopes.is_empty());
-        let hint = "add --org, --app, --app with --env or --previews, --namespace or --cluster";
-        scopes.ok_or_else(|| Failure::usage("name the scope of the role", hint))
+        let scopes = self.typed(context, global).await?;
+        if scopes.is_empty() {
+            let hint = "add --org, --app, --app with --env or --previews, --namespace or --cluster";
+            return Err(Failure::usage("name the scope of the role", hint));
+        }
+        Ok(scopes)
     }
 }
 
-/// The org of the context, if the caller belongs to it.
-async fn own_org(context: &Context) -> Result<Name, Failure> {
+/// Returns the org of the context. Fails if the user does not belong to it.
+async fn require_own_org(context: &Context) -> Result<Name, Failure> {
     let own = context.read(routes::WHOAMI, &[]).await?.org.filter(|own| *own == context.org);
     own.ok_or_else(|| {
         let what = format!("you do not belong to the org {}, so the role's org must be typed", context.org);

@@ -17,9 +17,13 @@ use std::collections::BTreeMap;
 
 /// Parses `PROCESS=N` or `PROCESS`.
 pub fn scale_of(text: &str) -> Result<(Name, Option<u32>), String> {
-    let (process, replicas) = text.split_once('=').map_or((text, None), |(name, count)| (name, Some(count)));
+    let (process, replicas) = match text.split_once('=') {
+        Some((process, replicas)) => (process, Some(replicas)),
+        None => (text, None),
+    };
     let process = super::process_name::parse(process).map_err(|error| error.to_string())?;
     let Some(replicas) = replicas else { return Ok((process, None)) };
+
     let replicas = replicas.parse().map_err(|_| format!("{replicas:?} is not a number of instances"))?;
     if replicas > holdfast_types::limits::REPLICAS {
         return Err(format!(
@@ -39,6 +43,7 @@ pub async fn scale(
 ) -> Result<(), Failure> {
     let counts: Vec<(Name, u32)> =
         to.iter().filter_map(|(process, count)| Some((process.clone(), (*count)?))).collect();
+
     if let Some(cap) = memory {
         if !counts.is_empty() && (context.names_request() || !context.form.is_text()) {
             let what = "a cap and a number are two requests, and --request-id and --json are for one; nothing was done";
@@ -49,35 +54,43 @@ pub async fn scale(
         let what = format!("{process} needs a number of instances, or --memory; nothing was done");
         return Err(Failure::usage(what, format!("holdfast scale {process}=3")));
     }
+
     if counts.is_empty() { Ok(()) } else { set_counts(context, counts, yes).await }
 }
 
 /// Sets how many instances of some processes there are, and waits until there are as many.
 async fn set_counts(context: &Context, counts: Vec<(Name, u32)>, yes: YesArgs) -> Result<(), Failure> {
     let env = context.environment()?;
-    let mut others = BTreeMap::new();
+    let mut by_process = BTreeMap::new();
     for (process, replicas) in counts {
-        if others.insert(process.clone(), replicas).is_some() {
+        if by_process.contains_key(&process) {
             let what = format!("{process} is named twice; nothing was done");
             return Err(Failure::usage(what, "the same command with one number for each process"));
         }
+        by_process.insert(process, replicas);
     }
-    // Scripts get the warning of the receipt.
+
+    // Scripts are not asked: they get the warning in the receipt.
     if !yes.yes && has_terminal() {
-        confirm_split_data(context, &env, &others).await?;
+        confirm_split_data(context, &env, &by_process).await?;
     }
+
     let numbers: Vec<String> =
-        others.iter().map(|(process, count)| format!("{process} to {count}")).collect();
+        by_process.iter().map(|(process, count)| format!("{process} to {count}")).collect();
     let summary = format!("✓ Scaled {}", numbers.join(", "));
-    let (process, replicas) = others.pop_first().expect("the command line requires a process");
-    let request = ScaleRequest { process, replicas, others };
+    let (process, replicas) = by_process.pop_first().expect("the command line requires a process");
+    let request = ScaleRequest { process, replicas, others: by_process };
     let done = context.write(routes::SCALE, &env.names(), &request).await?;
-    let is_named = |process: &Name| *process == request.process || request.others.contains_key(process);
-    let is_scaled = |status: &EnvStatus| {
-        let mut own = status.processes.iter().filter(|row| is_named(&row.process));
-        own.all(|row| row.ready == row.desired && row.placed == row.desired)
-    };
-    stop_start::finish(context, &env, done, "scaled", &summary, is_scaled).await
+    stop_start::finish(context, &env, done, "scaled", &summary, |status| is_scaled(status, &request)).await
+}
+
+/// Whether each process of a request has exactly its desired instances, and all of them are ready.
+fn is_scaled(status: &EnvStatus, request: &ScaleRequest) -> bool {
+    status
+        .processes
+        .iter()
+        .filter(|row| row.process == request.process || request.others.contains_key(&row.process))
+        .all(|row| row.ready == row.desired && row.placed == row.desired)
 }
 
 /// Asks before a process with a volume of its own gets a second instance, which would answer from other data.
@@ -107,18 +120,24 @@ async fn confirm_split_data(
 /// Replaces instances by new ones of the same release.
 pub async fn restart(context: &Context, process: Option<Name>) -> Result<(), Failure> {
     let env = context.environment()?;
-    // Without the list there are no warnings.
+
+    // The list is only needed for warnings, so a failed read is ignored.
     let rows = context.client.rows(routes::INSTANCES, &env.names()).await.unwrap_or_default();
-    let restarted = rows.iter().filter(|row| process.as_ref().is_none_or(|process| *process == row.process));
-    let lost = restarted.filter_map(|row| Some((row, row.lost_at_restart.as_ref()?)));
-    let lost: Vec<String> =
-        lost.map(|(row, note)| format!("warning: {} {}: {note}", row.process, output::id(row.id))).collect();
-    if context.form.is_text() && !lost.is_empty() {
-        lost.iter().for_each(|line| output::note(line));
-        // Scripts get the warning, people can change their mind.
+    let mut warnings = Vec::new();
+    for row in &rows {
+        let is_restarted = process.as_ref().is_none_or(|process| *process == row.process);
+        if is_restarted && let Some(loss) = &row.lost_at_restart {
+            warnings.push(format!("warning: {} {}: {loss}", row.process, output::id(row.id)));
+        }
+    }
+
+    if context.form.is_text() && !warnings.is_empty() {
+        warnings.iter().for_each(|line| output::note(line));
+        // A script only gets the warnings, but a user at a terminal is asked.
         let yes = !has_terminal();
         confirm(YesArgs { yes }, &format!("Restart {env} anyway?"))?;
     }
+
     let request = RestartRequest { process };
     let done = context.write(routes::RESTART, &env.names(), &request).await?;
     write_progress::finish(context, Some(&env), done).await

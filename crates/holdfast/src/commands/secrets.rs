@@ -129,42 +129,42 @@ pub enum SecretsVerb {
     RotateKey,
 }
 
-/// Lists, sets, unsets, goes back, shows.
+/// Runs a subcommand of `secrets`.
 pub async fn run(context: &Context, verb: Option<SecretsVerb>) -> Result<(), Failure> {
+    // The master key belongs to the cluster, so its rotation needs no environment.
     if let Some(SecretsVerb::RotateKey) = verb {
         return rotate(context).await;
     }
+
     let env = context.environment()?;
-    let done = match verb.unwrap_or(SecretsVerb::List) {
-        SecretsVerb::List => return list(context, &env).await,
-        SecretsVerb::History => return history(context, &env).await,
+    match verb.unwrap_or(SecretsVerb::List) {
+        SecretsVerb::List => list(context, &env).await,
+        SecretsVerb::History => history(context, &env).await,
         SecretsVerb::Set { names, file, from, processes, build_only } => {
-            let secrets = given(names, file, from)?;
-            let options = VariableOptions {
-                plain: false,
-                processes: processes.process.into_iter().collect(),
-                build_only,
+            let secrets = match from {
+                Some(path) => read_dotenv(&path)?,
+                None => read_values(names, file)?,
             };
-            return set(context, &env, secrets, options).await;
+            let processes = processes.process.into_iter().collect();
+            set(context, &env, secrets, VariableOptions { plain: false, processes, build_only }).await
         }
         SecretsVerb::Unset { names } => {
             let unset = names.into_iter().collect();
-            return change(context, &env, SecretsRequest { unset, ..SecretsRequest::default() }).await;
+            change(context, &env, SecretsRequest { unset, ..SecretsRequest::default() }).await
         }
         SecretsVerb::Rollback { version, .. } => {
             let request = SecretsRollbackRequest { version };
             let done = context.write(routes::SECRETS_ROLLBACK, &env.names(), &request).await?;
             note_new_version(context, &env, &done).await;
-            done
+            write_progress::finish(context, Some(&env), done).await
         }
         SecretsVerb::Show { name } => {
             let request = RevealRequest { name };
             let done = context.write(routes::SECRETS_REVEAL, &env.names(), &request).await?;
-            return shown(context, done).await;
+            shown(context, done).await
         }
         SecretsVerb::RotateKey => unreachable!("answered above"),
-    };
-    write_progress::finish(context, Some(&env), done).await
+    }
 }
 
 /// Says which values a write has changed. Best effort.
@@ -198,10 +198,9 @@ pub(super) async fn set(
     secrets: BTreeMap<SecretKey, SecretText>,
     mut options: VariableOptions,
 ) -> Result<(), Failure> {
-    // If the read fails, the write says why.
-    if options.processes.is_empty()
-        && !options.build_only
-        && prompt::has_terminal()
+    // A failed read is ignored, because the write then says what is wrong.
+    let can_ask = options.processes.is_empty() && !options.build_only && prompt::has_terminal();
+    if can_ask
         && let Ok(status) = context.client.read(routes::SECRETS, &env.names()).await
         && !status.process_choices.is_empty()
     {
@@ -233,12 +232,18 @@ fn ask_processes(choices: &[Name]) -> Result<BTreeSet<Name>, Failure> {
     let all = choices.iter().map(Name::as_str).collect::<Vec<_>>().join(", ");
     let answer =
         prompt::ask(&format!("This app has several images. Which processes get the value ({all})? "))?;
-    let find = |word: &str| {
-        choices.iter().find(|name| name.as_str() == word).cloned().ok_or_else(|| {
-            Failure::usage(format!("expected some of {all}; nothing was sent"), "the same command again")
-        })
-    };
-    answer.split([' ', ',']).filter(|word| !word.is_empty()).map(find).collect()
+
+    let mut processes = BTreeSet::new();
+    for word in answer.split([' ', ',']).filter(|word| !word.is_empty()) {
+        let Some(name) = choices.iter().find(|name| name.as_str() == word) else {
+            return Err(Failure::usage(
+                format!("expected some of {all}; nothing was sent"),
+                "the same command again",
+            ));
+        };
+        processes.insert(name.clone());
+    }
+    Ok(processes)
 }
 
 /// Sends a change of secrets or variables, and follows its rollout.
@@ -249,31 +254,42 @@ pub(super) async fn change(
 ) -> Result<(), Failure> {
     let done = context.write(routes::SECRETS_SET, &env.names(), &request).await?;
     let event = done.receipt.event;
-    // A misspelled name must not go unnoticed.
+
+    // The write creates a missing environment. That is reported, so that a misspelled name does not go unnoticed.
     if done.receipt.events.iter().any(|event| event.kind == "environment.created") {
         context.form.note(&format!(
             "Created {env}, which has no release yet. Its first deploy will use these values."
         ));
     }
+
     let verb = if request.secrets.is_empty() { "Removed" } else { "Saved" };
     let names: Vec<&str> = request.secrets.keys().chain(&request.unset).map(SecretKey::as_str).collect();
     write_progress::finish_with(context, Some(env), done, &format!("✓ {verb} {}", names.join(", "))).await?;
-    // Best effort: which secrets are still missing, and which values reach no process.
+
+    // The change has succeeded, so a failed read only costs the notes.
     if context.form.is_text()
         && let Ok(status) = context.client.clone().at_least(event).read(routes::SECRETS, &env.names()).await
     {
-        if !status.missing.is_empty() {
-            output::note(&context.advice(&still_missing(&status)));
-        }
-        let unused = request.secrets.keys().filter(|name| !has_place(&status, name));
-        for name in unused.filter(|_| !status.process_choices.is_empty()) {
+        note_gaps(context, &status, &request);
+    }
+    Ok(())
+}
+
+/// Says which secrets are still missing, and which of the new values reach no process.
+fn note_gaps(context: &Context, status: &SecretsStatus, request: &SecretsRequest) {
+    if !status.missing.is_empty() {
+        output::note(&context.advice(&still_missing(status)));
+    }
+
+    let has_several_images = !status.process_choices.is_empty();
+    for name in request.secrets.keys() {
+        if has_several_images && !has_place(status, name) {
             output::note(&format!(
                 "warning: no process gets {name} as a variable yet, because this app has several images. Run the same \
                  command with --process NAME, or refer to ${{secrets.{name}}} in the manifest."
             ));
         }
     }
-    Ok(())
 }
 
 fn still_missing(status: &SecretsStatus) -> String {
@@ -281,64 +297,56 @@ fn still_missing(status: &SecretsStatus) -> String {
     format!("a deploy is waiting for more secrets: holdfast secrets set {}", names.join(" "))
 }
 
-/// Reads the values to set from the command line, a file, standard input or a prompt.
-pub(super) fn given(
-    names: Vec<SecretArgument>,
-    file: Option<PathBuf>,
-    from: Option<PathBuf>,
-) -> Result<BTreeMap<SecretKey, SecretText>, Failure> {
-    let usage = |what: &str| Failure::usage(what.to_owned(), "holdfast secrets set DATABASE_URL");
-    if let Some(from) = from {
-        let text = text_of(&from)?;
-        let invalid = |why: String| Failure::usage(format!("{}: {why}", from.display()), "NAME='value'");
-        let secret = |found: Variable| {
-            let name = found.name.parse().map_err(|_| {
-                invalid(format!(
-                    "line {}: names may only contain letters, digits and underscores",
-                    found.line
-                ))
-            });
-            Ok((name?, SecretText::new(found.text)))
+/// Reads the values to set from a dotenv file, or from standard input for `-`.
+pub(super) fn read_dotenv(path: &Path) -> Result<BTreeMap<SecretKey, SecretText>, Failure> {
+    let text = text_of(path)?;
+    let variables = dotenv::read(&text).map_err(|fault| invalid_dotenv(path, &fault.to_string()))?;
+
+    let mut values = BTreeMap::new();
+    for Variable { name, text, line, .. } in variables {
+        let Ok(name) = name.parse() else {
+            let why = format!("line {line}: names may only contain letters, digits and underscores");
+            return Err(invalid_dotenv(path, &why));
         };
-        return dotenv::read(&text)
-            .map_err(|fault| invalid(fault.to_string()))?
-            .into_iter()
-            .map(secret)
-            .collect();
+        values.insert(name, SecretText::new(text));
     }
-    if names.is_empty() {
-        return Err(usage("no secrets given"));
-    }
-    // The word may be a value in the wrong place: do not print it.
-    let names = names.into_iter().map(|given| Some((given.name?, given.value))).collect::<Option<Vec<_>>>();
-    let names = names.ok_or_else(|| usage("names may only contain letters, digits and underscores"))?;
-    // In `secrets set TOKEN abc123` the second word would be stored as a name, which everyone can read.
-    let mut after_bare_name = names.iter().skip_while(|(_, value)| value.is_some()).skip(1);
-    if after_bare_name.any(|(name, _)| name.as_str().contains(char::is_lowercase)) {
-        return Err(usage(
-            "a word after the first name looks like a value; give one name, and type its value when asked",
-        ));
-    }
-    let single = names.len() == 1 && names.iter().all(|(_, value)| value.is_none());
-    if file.is_some() && !single {
+    Ok(values)
+}
+
+fn invalid_dotenv(path: &Path, why: &str) -> Failure {
+    Failure::usage(format!("{}: {why}", path.display()), "NAME='value'")
+}
+
+/// Reads the value of each named secret from the command line, a file, standard input or a prompt.
+fn read_values(
+    arguments: Vec<SecretArgument>,
+    file: Option<PathBuf>,
+) -> Result<BTreeMap<SecretKey, SecretText>, Failure> {
+    let secrets = checked_names(arguments)?;
+    let is_one_bare_name = matches!(secrets.as_slice(), [(_, None)]);
+    if file.is_some() && !is_one_bare_name {
         return Err(usage("--file is for one name without a value; for several, use --from FILE"));
     }
-    let piped = file.or_else(|| (!std::io::stdin().is_terminal()).then(|| PathBuf::from("-")));
-    if names.iter().any(|(_, value)| value.is_some()) {
+
+    let input_path = match file {
+        Some(file) => Some(file),
+        None if std::io::stdin().is_terminal() => None,
+        None => Some(PathBuf::from("-")),
+    };
+    if secrets.iter().any(|(_, value)| value.is_some()) {
         output::note(COMMAND_LINE_WARNING);
     }
+
     let mut values = BTreeMap::new();
-    for (name, value) in names {
-        let value = match (value, &piped) {
+    for (name, typed_value) in secrets {
+        let value = match (typed_value, &input_path) {
             (Some(value), _) => value,
-            (None, Some(path)) if single => {
-                let text = text_of(path)?;
-                let line = without_line_end(text.as_bytes()).len();
-                text[..line].to_owned()
+            (None, Some(path)) if is_one_bare_name => {
+                let mut text = text_of(path)?;
+                text.truncate(without_line_end(text.as_bytes()).len());
+                text
             }
-            (None, Some(_)) => {
-                return Err(usage("only one value can be read; for several, use --from FILE"));
-            }
+            (None, Some(_)) => return Err(usage("only one value can be read; for several, use --from FILE")),
             (None, None) => password::ask_secret(&format!("{name}: "))?,
         };
         values.insert(name, SecretText::new(value));
@@ -346,24 +354,57 @@ pub(super) fn given(
     Ok(values)
 }
 
+/// Checks the names on the command line, and returns each with its value if that was typed too.
+fn checked_names(arguments: Vec<SecretArgument>) -> Result<Vec<(SecretKey, Option<String>)>, Failure> {
+    if arguments.is_empty() {
+        return Err(usage("no secrets given"));
+    }
+
+    let mut secrets = Vec::new();
+    for SecretArgument { name, value } in arguments {
+        // The error does not quote the word, which may be a value in the wrong place.
+        let name = name.ok_or_else(|| usage("names may only contain letters, digits and underscores"))?;
+        secrets.push((name, value));
+    }
+
+    // In `secrets set TOKEN abc123` the second word would be stored as a name, which everyone can read.
+    if let Some(first_bare_name) = secrets.iter().position(|(_, value)| value.is_none()) {
+        let later_words = &secrets[first_bare_name + 1..];
+        if later_words.iter().any(|(name, _)| name.as_str().contains(char::is_lowercase)) {
+            return Err(usage(
+                "a word after the first name looks like a value; give one name, and type its value when asked",
+            ));
+        }
+    }
+    Ok(secrets)
+}
+
+fn usage(what: &str) -> Failure {
+    Failure::usage(what, "holdfast secrets set DATABASE_URL")
+}
+
 /// Reads a text file or standard input.
 fn text_of(path: &Path) -> Result<String, Failure> {
-    let failed = |why: String| {
-        Failure::usage(format!("{}: {why}", path.display()), "base64 FILE | holdfast secrets set NAME")
-    };
-    let mut bytes = Vec::new();
-    // A quoted quote takes four bytes. Longer input is refused.
+    // A quoted quote takes four bytes, so valid input is shorter than this.
     let bound = 5 * limits::SECRETS_BYTES as u64;
+
+    let mut bytes = Vec::new();
     let read = if path == Path::new("-") {
         std::io::stdin().lock().take(bound).read_to_end(&mut bytes)
     } else {
         crate::files::directory::open_named(path).and_then(|file| file.take(bound).read_to_end(&mut bytes))
     };
-    if read.map_err(|error| failed(error.to_string()))? as u64 == bound {
-        return Err(failed("it is too long; all secrets together have at most 1 MiB".to_owned()));
+    let length = read.map_err(|error| unreadable(path, &error.to_string()))?;
+    if length as u64 == bound {
+        return Err(unreadable(path, "it is too long; all secrets together have at most 1 MiB"));
     }
+
     String::from_utf8(bytes)
-        .map_err(|_| failed("it is not text; encode it, for example with base64".to_owned()))
+        .map_err(|_| unreadable(path, "it is not text; encode it, for example with base64"))
+}
+
+fn unreadable(path: &Path, why: &str) -> Failure {
+    Failure::usage(format!("{}: {why}", path.display()), "base64 FILE | holdfast secrets set NAME")
 }
 
 async fn list(context: &Context, env: &EnvironmentName) -> Result<(), Failure> {
@@ -372,6 +413,7 @@ async fn list(context: &Context, env: &EnvironmentName) -> Result<(), Failure> {
         output::json(&status);
         return Ok(());
     }
+
     let now = context.client.time();
     output::table_of(&status.secrets, now);
     let for_builds: Vec<&str> =
@@ -382,6 +424,7 @@ async fn list(context: &Context, env: &EnvironmentName) -> Result<(), Failure> {
     if !status.missing.is_empty() {
         output::note(&context.advice(&still_missing(&status)));
     }
+
     if !status.instances.is_empty() && status.version > 0 {
         output::line("");
         output::table_of(&status.instances, now);
@@ -399,9 +442,15 @@ async fn list(context: &Context, env: &EnvironmentName) -> Result<(), Failure> {
 
 /// The number of instances without the newest version, except those that are ending.
 fn behind(status: &SecretsStatus) -> usize {
-    let ends =
-        |found: &SecretsInstance| matches!(found.state, InstanceState::Draining | InstanceState::Failed);
-    status.instances.iter().filter(|found| !ends(found) && found.version != Some(status.version)).count()
+    status
+        .instances
+        .iter()
+        .filter(|instance| !is_ending(instance) && instance.version != Some(status.version))
+        .count()
+}
+
+fn is_ending(instance: &SecretsInstance) -> bool {
+    matches!(instance.state, InstanceState::Draining | InstanceState::Failed)
 }
 
 async fn history(context: &Context, env: &EnvironmentName) -> Result<(), Failure> {
@@ -440,7 +489,7 @@ mod tests {
     fn misplaced_secret_value_is_not_echoed() {
         for line in ["db-url=hunter2", "hunter2!", "TOKEN hunter2", "TOKEN hunter2=="] {
             let words = line.split(' ').map(|word| word.parse().expect("every word is taken")).collect();
-            let failure = given(words, None, None).expect_err("it is no name");
+            let failure = read_values(words, None).expect_err("it is no name");
             assert!(!format!("{failure:?}").contains("hunter2"), "{failure:?}");
         }
     }
@@ -448,7 +497,7 @@ mod tests {
     #[test]
     fn names_keep_their_case() {
         let words = vec!["GITEA__server__ROOT_URL=x".parse().expect("every word is taken")];
-        let values = given(words, None, None).expect("a name");
+        let values = read_values(words, None).expect("a name");
         assert_eq!(SecretKey::list(values.keys()), "GITEA__server__ROOT_URL");
     }
 
@@ -458,12 +507,12 @@ mod tests {
         let path = dir.path().join("production.env");
         let comment = "#".repeat(limits::SECRETS_BYTES);
         std::fs::write(&path, format!("{comment}\nLAST='whole'\n")).expect("written");
-        let read = given(Vec::new(), None, Some(path.clone())).expect("it has one small secret");
+        let read = read_dotenv(&path).expect("it has one small secret");
         assert_eq!(read.values().map(SecretText::reveal).collect::<Vec<_>>(), ["whole"]);
         std::fs::write(&path, comment.repeat(6)).expect("written");
-        given(Vec::new(), None, Some(path.clone())).expect_err("it is too long");
+        read_dotenv(&path).expect_err("it is too long");
         let words = vec!["A=x".parse().expect("every word is taken")];
-        given(words, Some(path), None).expect_err("that would be two values for one name");
+        read_values(words, Some(path)).expect_err("that would be two values for one name");
     }
 
     #[test]

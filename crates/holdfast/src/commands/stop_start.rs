@@ -5,7 +5,7 @@ use crate::{
     context::{Context, EnvironmentName},
     failure::Failure,
 };
-use holdfast_api::{EnvStatus, ExplanationLine, ProcessSelection, ProcessStatus, routes};
+use holdfast_api::{EnvStatus, ProcessSelection, ProcessStatus, routes};
 use holdfast_types::Name;
 
 /// Stops these processes, or the environment if there are none, and waits until their instances have ended.
@@ -13,8 +13,12 @@ pub async fn stop(context: &Context, processes: Vec<Name>) -> Result<(), Failure
     let env = context.environment()?;
     let summary = format!("✓ Stopped {}", names(&processes));
     let done = context.write(routes::STOP, &env.names(), &ProcessSelection { processes }).await?;
-    let has_ended = |status: &EnvStatus| status.processes.iter().all(|row| !row.stopped || row.placed == 0);
-    finish(context, &env, done, "stopped", &summary, has_ended).await
+    finish(context, &env, done, "stopped", &summary, have_stopped).await
+}
+
+/// Whether no stopped process has an instance left.
+fn have_stopped(status: &EnvStatus) -> bool {
+    status.processes.iter().filter(|row| row.stopped).all(|row| row.placed == 0)
 }
 
 /// Starts these processes, or the environment if there are none, and waits until their instances serve.
@@ -23,11 +27,14 @@ pub async fn start(context: &Context, processes: Vec<Name>) -> Result<(), Failur
     let summary = format!("✓ Started {}", names(&processes));
     let request = ProcessSelection { processes };
     let done = context.write(routes::START, &env.names(), &request).await?;
-    let is_meant =
-        |row: &ProcessStatus| request.processes.is_empty() || request.processes.contains(&row.process);
-    let all_serve =
-        |status: &EnvStatus| status.processes.iter().all(|row| !is_meant(row) || serves(status, row));
-    finish(context, &env, done, "started", &summary, all_serve).await
+    finish(context, &env, done, "started", &summary, |status| all_serve(status, &request.processes)).await
+}
+
+/// Whether these processes serve, or all processes if there are none.
+fn all_serve(status: &EnvStatus, names: &[Name]) -> bool {
+    let mut processes =
+        status.processes.iter().filter(|row| names.is_empty() || names.contains(&row.process));
+    processes.all(|row| serves(status, row))
 }
 
 fn names(processes: &[Name]) -> String {
@@ -39,10 +46,11 @@ fn names(processes: &[Name]) -> String {
 
 /// Whether a process has all its instances ready, and the edges know of them.
 fn serves(status: &EnvStatus, row: &ProcessStatus) -> bool {
-    let is_awaited = |line: &ExplanationLine| {
+    let is_awaited = status.verdict.lines.iter().any(|line| {
         line.awaited && line.fault.as_ref().is_some_and(|fault| fault.is_of_process(&row.process))
-    };
-    row.ready >= row.desired && (row.routed >= row.desired || !status.verdict.lines.iter().any(is_awaited))
+    });
+    let is_routed = row.routed >= row.desired || !is_awaited;
+    row.ready >= row.desired && is_routed
 }
 
 /// Waits until the environment has reached `goal`, unless `--no-wait` was given, and then prints `summary`.
@@ -59,9 +67,14 @@ pub(super) async fn finish(
     if !context.wait || receipt.result.deploy.is_some() || done.unread.is_some() {
         return write_progress::finish_with(context, Some(env), done, ACCEPTED).await;
     }
-    let reached = write_progress::until(context, env, receipt.event, goal, is_reached).await;
-    let reached = reached.map(drop).map_err(|ended| ended.of_write(receipt, &env.wait_converged()));
-    let summary = if reached.is_ok() { summary } else { ACCEPTED };
-    write_progress::finish_with(context, Some(env), done, summary).await?;
-    reached
+
+    // The receipt is printed even if the wait fails, because the change was made.
+    match write_progress::until(context, env, receipt.event, goal, is_reached).await {
+        Ok(_) => write_progress::finish_with(context, Some(env), done, summary).await,
+        Err(ended) => {
+            let failure = ended.of_write(receipt, &env.wait_converged());
+            write_progress::finish_with(context, Some(env), done, ACCEPTED).await?;
+            Err(failure)
+        }
+    }
 }

@@ -69,95 +69,114 @@ pub enum TasksVerb {
         /// The run
         run: IdArg<InstanceId>,
         /// How it ended
-        outcome: Verdict,
+        outcome: RunOutcome,
     },
 }
 
 #[derive(Clone, Copy, Debug, ValueEnum)]
-pub enum Verdict {
+pub enum RunOutcome {
     /// The next apply runs the task of a deploy again
     Failed,
     /// Its release does not run it again
     Succeeded,
 }
 
-/// Runs `tasks`.
+/// Runs a subcommand of `tasks` for the selected environment.
 pub async fn run(context: &Context, verb: Option<TasksVerb>) -> Result<(), Failure> {
     let env = context.environment()?;
-    let done = match verb.unwrap_or(TasksVerb::List) {
-        TasksVerb::List => return context.list(routes::TASKS, &env.names()).await,
+    match verb.unwrap_or(TasksVerb::List) {
+        TasksVerb::List => context.list(routes::TASKS, &env.names()).await,
         TasksVerb::Runs { task } => {
             let mut rows = context.rows(routes::RUNS, &env.names()).await?;
             rows.retain(|row| task.as_ref().is_none_or(|task| *task == row.name));
             output::rows(context.form, &rows, context.client.time());
-            return Ok(());
+            Ok(())
         }
         TasksVerb::Logs { run, follow } => {
             let id = find(context, &env, &run, "has started", |row| row.started.is_some()).await?;
             let args =
                 logs::LogsArgs { instance: Some(id), tail: Some(u32::MAX), follow, ..Default::default() };
-            return logs::run(context, args).await;
+            logs::run(context, args).await
         }
-        TasksVerb::Start { task } => {
-            let request = RunRequest {
-                name: Some(task),
-                command: Vec::new(),
-                timeout: None,
-                attached: false,
-                terminal: false,
-                volumes: None,
-            };
-            return finish(context, &env, context.write(routes::RUN_START, &env.names(), &request).await?)
-                .await;
-        }
+
+        TasksVerb::Start { task } => start(context, &env, task).await,
         TasksVerb::Stop { run } => {
-            let is_open = |row: &RunRow| !row.state.has_ended() || row.state == RunState::Unknown;
-            let id = find(context, &env, &run, "has not ended", is_open).await?;
-            context.write(routes::RUN_STOP, &[&env.org, &env.app, &env.env, &id], &()).await?
+            let id = find(context, &env, &run, "has not ended", may_still_run).await?;
+            let done = context.write(routes::RUN_STOP, &[&env.org, &env.app, &env.env, &id], &()).await?;
+            write_progress::print_receipt(context, done).await
         }
+        TasksVerb::Confirm { run, outcome } => confirm(context, &env, run, outcome).await,
+
         TasksVerb::Pause { task } => {
-            let sentence = format!(
-                "The schedule of {task} is paused until you run: holdfast tasks resume {task}{}",
-                env.flags()
+            let flags = env.flags();
+            let summary = format!(
+                "The schedule of {task} is paused until you run: holdfast tasks resume {task}{flags}"
             );
             let done = context.write(routes::SCHEDULE_PAUSE, &env.names(), &TaskSelection { task }).await?;
-            return write_progress::finish_with(context, None, done, &sentence).await;
+            write_progress::finish_with(context, None, done, &summary).await
         }
         TasksVerb::Resume { task } => {
-            let sentence = format!("The schedule of {task} is no longer paused.");
+            let summary = format!("The schedule of {task} is no longer paused.");
             let done = context.write(routes::SCHEDULE_RESUME, &env.names(), &TaskSelection { task }).await?;
-            return write_progress::finish_with(context, None, done, &sentence).await;
+            write_progress::finish_with(context, None, done, &summary).await
         }
-        TasksVerb::Confirm { run, outcome } => {
-            let outcome = match outcome {
-                Verdict::Failed => RunState::Failed,
-                Verdict::Succeeded => RunState::Succeeded,
-            };
-            let request = RunConfirmRequest { outcome };
-            let run = whole_id(context, &env, run).await?;
-            context.write(routes::RUN_CONFIRM, &[&env.org, &env.app, &env.env, &run], &request).await?
-        }
+    }
+}
+
+async fn start(context: &Context, env: &EnvironmentName, task: Name) -> Result<(), Failure> {
+    let request = RunRequest {
+        name: Some(task),
+        command: Vec::new(),
+        timeout: None,
+        attached: false,
+        terminal: false,
+        volumes: None,
     };
+    let done = context.write(routes::RUN_START, &env.names(), &request).await?;
+    finish(context, env, done).await
+}
+
+/// Records how a run has ended whose outcome is unknown.
+async fn confirm(
+    context: &Context,
+    env: &EnvironmentName,
+    run: IdArg<InstanceId>,
+    outcome: RunOutcome,
+) -> Result<(), Failure> {
+    let outcome = match outcome {
+        RunOutcome::Failed => RunState::Failed,
+        RunOutcome::Succeeded => RunState::Succeeded,
+    };
+    let id = whole_id(context, env, run).await?;
+    let request = RunConfirmRequest { outcome };
+    let done = context.write(routes::RUN_CONFIRM, &[&env.org, &env.app, &env.env, &id], &request).await?;
     write_progress::print_receipt(context, done).await
 }
 
-/// The run with this id, or the newest run of this task that fits.
+fn may_still_run(row: &RunRow) -> bool {
+    !row.state.has_ended() || row.state == RunState::Unknown
+}
+
+/// Finds the run whose id is `text`, or the newest run of the task `text` that meets a condition.
+/// `condition_text` describes the condition in the error.
 async fn find(
     context: &Context,
     env: &EnvironmentName,
     text: &str,
-    that: &str,
-    fits: impl Fn(&RunRow) -> bool,
+    condition_text: &str,
+    condition: impl Fn(&RunRow) -> bool,
 ) -> Result<InstanceId, Failure> {
     if let Ok(id) = text.parse() {
         return whole_id(context, env, id).await;
     }
+
     let rows = context.rows(routes::RUNS, &env.names()).await?;
-    let task = process_name::parse(text).ok();
-    let found = rows.iter().find(|row| task.as_ref() == Some(&row.name) && fits(row)).map(|row| row.id);
-    found.ok_or_else(|| {
-        Failure::new(Code::NotFound, format!("{env} has no run of {text} that {that}"), runs(env))
-    })
+    if let Ok(task) = process_name::parse(text)
+        && let Some(row) = rows.iter().find(|row| row.name == task && condition(row))
+    {
+        return Ok(row.id);
+    }
+    Err(Failure::new(Code::NotFound, format!("{env} has no run of {text} that {condition_text}"), runs(env)))
 }
 
 async fn whole_id(
@@ -176,23 +195,27 @@ fn runs(env: &EnvironmentName) -> String {
 
 /// Waits for the run that a write started, unless `--no-wait` was given, and fails unless it succeeds.
 async fn finish(context: &Context, env: &EnvironmentName, done: Executed) -> Result<(), Failure> {
-    let Some(id) = done.receipt.result.run.filter(|_| context.wait) else {
+    if !context.wait {
+        return write_progress::print_receipt(context, done).await;
+    }
+    let Some(id) = done.receipt.result.run else {
         write_progress::print_receipt(context, done).await?;
-        let what = "its run could not be read".to_owned();
-        return if context.wait { Err(executed(Code::StillGoing, what, runs(env))) } else { Ok(()) };
+        return Err(executed(Code::StillGoing, "its run could not be read".to_owned(), runs(env)));
     };
+
     let row = until(context, env, id, done.receipt.event, |row| row.state.has_ended()).await?;
     let short = output::handle(id);
     context.form.result(&row, || format!("Run {short} of {}: {}", row.name, row.state));
     if row.state == RunState::Succeeded {
         return Ok(());
     }
+
     if context.form.is_text() {
         logs::show_last(context, env, |log| log.instance == id).await;
     }
     let what = format!("run {short} of {}: {}: {}", row.name, row.state, row.detail.unwrap_or_default());
     let next =
-        row.started.map_or_else(|| runs(env), |_| format!("holdfast tasks logs {short}{}", env.flags()));
+        if row.started.is_some() { format!("holdfast tasks logs {short}{}", env.flags()) } else { runs(env) };
     Err(executed(Code::RunFailed, what, next))
 }
 
@@ -209,7 +232,7 @@ pub async fn report_if_pending<T>(context: &Context, env: &EnvironmentName, id: 
     std::future::pending().await
 }
 
-/// Reads a run until it is as wanted.
+/// Reads a run again and again until `is_reached` accepts it, and shows its state meanwhile.
 pub async fn until(
     context: &Context,
     env: &EnvironmentName,
@@ -220,20 +243,31 @@ pub async fn until(
     let deadline = context.deadline(WAIT_DEFAULT);
     let client = context.client.clone().at_least(at_least);
     let mut progress = Progress::new(context.form);
-    let poll = async || client.read(routes::RUN, &[&env.org, &env.app, &env.env, &id]).await;
-    let mut note_due = (context.form.is_text() && !output::is_interactive())
-        .then(|| Instant::now() + PENDING_NOTE_DELAY.into());
+    let read_run = async || client.read(routes::RUN, &[&env.org, &env.app, &env.env, &id]).await;
+
+    // Without live progress, one note says why the run is still pending.
+    let mut note_time = None;
+    if context.form.is_text() && !output::is_interactive() {
+        note_time = Some(Instant::now() + PENDING_NOTE_DELAY.into());
+    }
+
     let why = loop {
-        let row = match write_progress::retry_until(&poll, deadline, &mut progress).await {
+        let row = match write_progress::retry_until(&read_run, deadline, &mut progress).await {
             Ok(row) if is_reached(&row) => return Ok(row),
             Ok(row) => row,
-            Err(error) => break error.map_or("no answer".to_owned(), |error| error.to_string()),
+            Err(Some(error)) => break error.to_string(),
+            Err(None) => break "no answer".to_owned(),
         };
-        let state = row.detail.map_or(row.state.to_string(), |detail| format!("{}: {detail}", row.state));
+        let state = match row.detail {
+            Some(detail) => format!("{}: {detail}", row.state),
+            None => row.state.to_string(),
+        };
         if Instant::now() + limits::WAIT_POLL.into() > deadline {
             break state;
         }
-        if row.state == RunState::Pending && note_due.take_if(|at| *at <= Instant::now()).is_some() {
+
+        if row.state == RunState::Pending && note_time.is_some_and(|time| time <= Instant::now()) {
+            note_time = None;
             progress.note(&format!("The run is still {state}"));
         }
         progress.show(&state);

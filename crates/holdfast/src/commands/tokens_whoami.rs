@@ -63,7 +63,7 @@ pub enum TokensVerb {
     },
 }
 
-/// Lists, makes, revokes.
+/// Runs a subcommand of `tokens`.
 pub async fn run(context: &Context, global: &Global, verb: Option<TokensVerb>) -> Result<(), Failure> {
     let done = match verb.unwrap_or(TokensVerb::List) {
         TokensVerb::List => return context.list(routes::TOKENS, &[]).await,
@@ -91,7 +91,7 @@ async fn whole_id(context: &Context, token: IdArg<TokenId>) -> Result<TokenId, F
     token.resolve("holdfast tokens", known).await
 }
 
-/// Who the token is.
+/// Prints whom the token belongs to, and what its roles allow.
 pub async fn whoami(context: &Context) -> Result<(), Failure> {
     let answer = context.read(routes::WHOAMI, &[]).await?;
     context.form.print(&answer, || {

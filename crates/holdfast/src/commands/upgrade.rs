@@ -86,25 +86,26 @@ pub async fn run(context: &Context, args: UpgradeArgs) -> Result<(), Failure> {
 }
 
 fn previous_version(status: &UpgradeStatus) -> Result<ProgramVersion, Failure> {
-    let last = status.upgrade.as_ref();
-    last.and_then(|last| last.from.filter(|from| *from < last.to)).ok_or_else(|| {
-        let what = "there is no upgrade to undo";
-        match status.oldest {
-            Some(oldest) if Some(oldest) < running_version(status) => {
-                let next = match status.release_url {
-                    Some(_) => format!("name a version, as in: holdfast upgrade --to {oldest}"),
-                    None => format!("install {oldest} on each host yourself, and restart Holdfast there"),
-                };
-                Failure::new(Code::Conflict, what, next)
-            }
-            Some(oldest) => Failure::new(
-                Code::Conflict,
-                format!("{what}, and no way back from {oldest}, which is final"),
-                STATUS,
-            ),
-            None => Failure::new(Code::Conflict, what, STATUS),
-        }
-    })
+    if let Some(last) = &status.upgrade
+        && let Some(previous) = last.from
+        && previous < last.to
+    {
+        return Ok(previous);
+    }
+
+    let what = "there is no upgrade to undo";
+    let Some(oldest) = status.oldest else { return Err(Failure::new(Code::Conflict, what, STATUS)) };
+    let is_above_oldest = running_version(status).is_some_and(|running| oldest < running);
+    if !is_above_oldest {
+        let what = format!("{what}, and no way back from {oldest}, which is final");
+        return Err(Failure::new(Code::Conflict, what, STATUS));
+    }
+
+    let next = match status.release_url {
+        Some(_) => format!("name a version, as in: holdfast upgrade --to {oldest}"),
+        None => format!("install {oldest} on each host yourself, and restart Holdfast there"),
+    };
+    Err(Failure::new(Code::Conflict, what, next))
 }
 
 /// The newest version that a host runs.
@@ -119,16 +120,23 @@ async fn start(
     why: OptionalReasonArgs,
 ) -> Result<(), Failure> {
     let mut command = "upgrade".to_owned();
-    command.extend(to.map(|to| format!(" --to {to}")));
-    command.extend(release_url.as_deref().map(|url| format!(" --release-url {}", quoted(url))));
+    if let Some(to) = to {
+        command.push_str(&format!(" --to {to}"));
+    }
+    if let Some(url) = &release_url {
+        command.push_str(&format!(" --release-url {}", quoted(url)));
+    }
     let mut action =
         Action::new(&command, routes::UPGRADE_START.path().to_owned(), Resolve::Request, None, &why.reason);
     action.body["to"] = json!(to);
     action.body["release_url"] = json!(release_url);
+
     let before = context.read(routes::UPGRADE, &[]).await?.upgrade;
-    if confirm::act(context, action, why.confirm).await?.is_none() || !context.wait {
+    let event = confirm::act(context, action, why.confirm).await?;
+    if event.is_none() || !context.wait {
         return Ok(());
     }
+
     // If the hosts had that version already, the last upgrade is an earlier one.
     let after = context.client.read(routes::UPGRADE, &[]).await;
     if after.is_ok_and(|after| after.upgrade == before) { Ok(()) } else { watch(context).await }
@@ -138,31 +146,36 @@ async fn start(
 async fn watch(context: &Context) -> Result<(), Failure> {
     interrupt::set_failure(left_running("Stopped waiting. The upgrade goes on"), context.form);
     let mut progress = Progress::new(context.form);
-    let mut printed = BTreeSet::new();
+    let mut printed_steps = BTreeSet::new();
     let started = Instant::now();
-    let mut answered = started;
+    let mut last_answer = started;
+
     loop {
         match context.client.read(routes::UPGRADE, &[]).await {
             Ok(status) => {
-                answered = Instant::now();
-                let new = status.upgrade.iter().flat_map(steps).filter(|step| printed.insert(step.clone()));
-                new.filter(|_| context.form.is_text()).for_each(|step| progress.note(&step));
-                let Some(UpgradeProgress { state: UpgradeState::Running { waits_for }, .. }) =
-                    &status.upgrade
-                else {
+                last_answer = Instant::now();
+                for step in status.upgrade.iter().flat_map(steps) {
+                    let is_new = printed_steps.insert(step.clone());
+                    if is_new && context.form.is_text() {
+                        progress.note(&step);
+                    }
+                }
+
+                let state = status.upgrade.as_ref().map(|upgrade| &upgrade.state);
+                let Some(UpgradeState::Running { waits_for }) = state else {
                     progress.clear();
                     return ended(context, &status);
                 };
                 progress.show(&format!("Waiting for {waits_for}"));
             }
             Err(error) if is_denied(&error) => return Err(Failure::of_read(error)),
-            Err(error) if answered.elapsed() > SILENCE_MAX => {
-                return Err(left_running(&format!(
-                    "The cluster does not answer ({error}). The upgrade may still go on"
-                )));
+            Err(error) if last_answer.elapsed() > SILENCE_MAX => {
+                let what = format!("The cluster does not answer ({error}). The upgrade may still go on");
+                return Err(left_running(&what));
             }
             Err(_) => progress.show("Waiting for the server to answer again"),
         }
+
         if context.timeout.is_some_and(|timeout| started.elapsed() > Duration::from(timeout)) {
             return Err(left_running("Timed out. The upgrade goes on"));
         }
@@ -197,21 +210,24 @@ fn ended(context: &Context, status: &UpgradeStatus) -> Result<(), Failure> {
 }
 
 fn print_status(context: &Context, status: &UpgradeStatus) {
-    let cells = |host: &HostVersion| {
-        let version = host.version.map_or("no answer".to_owned(), |version| version.to_string());
-        let notes: Vec<&str> = host
-            .leads
-            .then_some("leader")
-            .into_iter()
-            .chain(host.is_installing.then_some("installing"))
-            .collect();
-        vec![host.name.clone(), version, notes.join(", ")]
-    };
-    output::table(&["HOST", "VERSION", ""], &status.hosts.iter().map(cells).collect::<Vec<_>>(), "");
+    let rows: Vec<Vec<String>> = status.hosts.iter().map(host_cells).collect();
+    output::table(&["HOST", "VERSION", ""], &rows, "");
     context.advice(&summary(status)).lines().for_each(output::line);
     if let Some(location) = status.upgrade.as_ref().and_then(|last| last.backup.as_ref()) {
         output::line(&format!("The backup from before the upgrade is in {location}"));
     }
+}
+
+fn host_cells(host: &HostVersion) -> Vec<String> {
+    let version = host.version.map_or("no answer".to_owned(), |version| version.to_string());
+    let mut notes = Vec::new();
+    if host.leads {
+        notes.push("leader");
+    }
+    if host.is_installing {
+        notes.push("installing");
+    }
+    vec![host.name.clone(), version, notes.join(", ")]
 }
 
 /// Whether a host is behind, and the cluster knows no release for it, or may refuse it because a newer version is final.
@@ -225,61 +241,89 @@ fn summary(status: &UpgradeStatus) -> String {
     let Some(running) = running_version(status) else {
         return "No host has reported its version yet.".to_owned();
     };
-    let is_uniform = status.hosts.iter().all(|host| host.version == Some(running));
-    let other_url = status
-        .upgrade
-        .as_ref()
-        .map(|last| &last.release_url)
-        .filter(|url| Some(*url) != status.release_url.as_ref());
-    let url = other_url.map(|url| format!(" --release-url {}", quoted(url))).unwrap_or_default();
-    let mut lines = Vec::new();
-    match status.upgrade.as_ref().map(|last| (last.to, &last.state)) {
-        Some((to, UpgradeState::Running { waits_for })) => {
-            return format!("The upgrade to {to} is waiting for {waits_for}.");
-        }
-        _ if let Some(host) = status.hosts.iter().find(|host| host.is_installing) => {
-            return format!(
-                "The upgrade has stopped, but {} is still finishing its installation.",
-                host.name
-            );
-        }
-        Some((to, UpgradeState::Stopped { why })) if !is_uniform || running != to => {
-            lines.push(format!("✗ The upgrade to {to} has stopped."));
-            lines.push(format!("  {}", output::plain(why)));
-            lines.push(format!("  To try again: holdfast upgrade --to {to}{url}"));
-            if running == to {
-                lines.push("  To take the upgraded hosts back: holdfast upgrade rollback".to_owned());
-            } else if is_uniform {
-                lines.push(format!("  To stay with {running}: holdfast upgrade finalise"));
-            }
-            if let Some(newest) = status.newest.filter(|newest| *newest > to.max(running)) {
-                lines.push(format!("  To try the newer version {newest}: holdfast upgrade"));
-            }
-            return lines.join("\n");
-        }
-        _ if is_uniform => lines.push(format!("✓ All hosts run Holdfast {running}.")),
-        _ if needs_manual_upgrade(status) => lines.push(format!(
-            "Only some hosts run {running}. Install it on the others yourself, and restart Holdfast there."
-        )),
-        _ if status.hosts.iter().all(|host| host.version.is_some()) => lines.push(format!(
-            "Only some hosts run {running}. To upgrade the others: holdfast upgrade --to {running}{url}"
-        )),
-        _ => lines.push(format!(
-            "Not every host reports {running}. Once all answer, run: holdfast upgrade --to {running}{url}"
-        )),
+    let last_upgrade = status.upgrade.as_ref();
+    if let Some(UpgradeProgress { to, state: UpgradeState::Running { waits_for }, .. }) = last_upgrade {
+        return format!("The upgrade to {to} is waiting for {waits_for}.");
     }
-    if let Some(oldest) = status.oldest.filter(|oldest| is_uniform && *oldest < running) {
+    if let Some(host) = status.hosts.iter().find(|host| host.is_installing) {
+        return format!("The upgrade has stopped, but {} is still finishing its installation.", host.name);
+    }
+
+    // A stopped upgrade no longer matters once all hosts have reached its version.
+    if let Some(UpgradeProgress { to, state: UpgradeState::Stopped { why }, .. }) = last_upgrade
+        && !all_run(status, *to)
+    {
+        return stopped_summary(status, running, *to, why);
+    }
+
+    let is_uniform = all_run(status, running);
+    let url_flag = release_url_flag(status);
+    let first_line = if is_uniform {
+        format!("✓ All hosts run Holdfast {running}.")
+    } else if needs_manual_upgrade(status) {
+        format!(
+            "Only some hosts run {running}. Install it on the others yourself, and restart Holdfast there."
+        )
+    } else if status.hosts.iter().all(|host| host.version.is_some()) {
+        format!(
+            "Only some hosts run {running}. To upgrade the others: holdfast upgrade --to {running}{url_flag}"
+        )
+    } else {
+        format!(
+            "Not every host reports {running}. Once all answer, run: holdfast upgrade --to {running}{url_flag}"
+        )
+    };
+    let mut lines = vec![first_line];
+
+    // Until an upgrade is finalised, the cluster can go back as far as `oldest`.
+    if let Some(oldest) = status.oldest
+        && is_uniform
+        && oldest < running
+    {
         lines.push("  When you are sure that all is well: holdfast upgrade finalise".to_owned());
         lines.push(match previous_version(status) {
             Ok(previous) => format!("  Until then you can go back to {previous}: holdfast upgrade rollback"),
             Err(_) if status.release_url.is_none() => {
                 format!("  Until then you can go back by installing {oldest} on each host.")
             }
-            Err(_) => format!("  Until then you can go back: holdfast upgrade --to {oldest}{url}"),
+            Err(_) => format!("  Until then you can go back: holdfast upgrade --to {oldest}{url_flag}"),
         });
     }
+
     if let Some(newest) = status.newest.filter(|newest| *newest > running) {
         lines.push(format!("  Version {newest} is available: holdfast upgrade"));
     }
     lines.join("\n")
+}
+
+/// Says why the upgrade to the version `to` has stopped, and what can be done now.
+fn stopped_summary(status: &UpgradeStatus, running: ProgramVersion, to: ProgramVersion, why: &str) -> String {
+    let mut lines = vec![
+        format!("✗ The upgrade to {to} has stopped."),
+        format!("  {}", output::plain(why)),
+        format!("  To try again: holdfast upgrade --to {to}{}", release_url_flag(status)),
+    ];
+    if running == to {
+        lines.push("  To take the upgraded hosts back: holdfast upgrade rollback".to_owned());
+    } else if all_run(status, running) {
+        lines.push(format!("  To stay with {running}: holdfast upgrade finalise"));
+    }
+    if let Some(newest) = status.newest.filter(|newest| *newest > to.max(running)) {
+        lines.push(format!("  To try the newer version {newest}: holdfast upgrade"));
+    }
+    lines.join("\n")
+}
+
+fn all_run(status: &UpgradeStatus, version: ProgramVersion) -> bool {
+    status.hosts.iter().all(|host| host.version == Some(version))
+}
+
+/// The flag that repeats the release URL of the last upgrade, if that is not the cluster's own.
+fn release_url_flag(status: &UpgradeStatus) -> String {
+    match &status.upgrade {
+        Some(last) if status.release_url.as_ref() != Some(&last.release_url) => {
+            format!(" --release-url {}", quoted(&last.release_url))
+        }
+        _ => String::new(),
+    }
 }

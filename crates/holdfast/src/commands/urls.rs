@@ -34,11 +34,12 @@ pub struct Serving {
 impl Serving {
     /// Whether the environment is known to serve nothing.
     pub fn is_idle(&self) -> bool {
-        self.verdict.as_ref().is_some_and(|it| matches!(it.health, EnvHealth::Stopped | EnvHealth::Down))
+        let health = self.verdict.as_ref().map(|verdict| &verdict.health);
+        matches!(health, Some(EnvHealth::Stopped | EnvHealth::Down))
     }
 }
 
-/// The JSON output of a command, with those.
+/// The JSON output of a command, together with the state and the addresses of its environment.
 #[derive(Debug, Serialize)]
 pub struct WithUrls<'a, T> {
     #[serde(flatten)]
@@ -47,14 +48,15 @@ pub struct WithUrls<'a, T> {
     pub serving: &'a Serving,
 }
 
-/// Empty if it cannot be read. Neither that nor a bad verdict changes the outcome of a deploy.
+/// Reads the verdict and the addresses of an environment. The result is empty if the read fails. Neither that nor a bad
+/// verdict changes the outcome of a deploy.
 pub async fn read(context: &Context, env: &EnvironmentName) -> Serving {
     let Ok(status) = context.client.read(routes::ENV, &env.names()).await else { return Serving::default() };
     let mut lines = concerns(context, &status);
     if status.expires.is_some() {
         lines.extend(status.routes.iter().filter_map(password_note));
     }
-    let mut urls = of(&status.routes);
+    let mut urls = http_urls(&status.routes);
     urls.extend(ports(&status.routes));
     Serving { urls, lines, verdict: Some(status.verdict) }
 }
@@ -82,35 +84,49 @@ fn password_note(route: &RouteRow) -> Option<String> {
 }
 
 /// The addresses of HTTP routes. Those of `web` come first, and of each process the shortest. Redirects are left out.
-pub(super) fn of(routes: &[RouteRow]) -> Vec<Url> {
-    let url = |route: &RouteRow| {
-        // Other schemes would let a server start any program through `open`.
-        let url =
-            route.url.clone().filter(|url| url.starts_with("http://") || url.starts_with("https://"))?;
-        Some(Url { process: route.process.clone()?, url, is_local: route.host.as_ref()?.is_local() })
-    };
-    let mut urls: Vec<Url> = routes.iter().filter_map(url).collect();
-    urls.sort_by_key(|it| (it.process.as_str() != "web", it.process.clone(), it.url.len(), it.url.clone()));
+pub(super) fn http_urls(routes: &[RouteRow]) -> Vec<Url> {
+    let mut urls: Vec<Url> = routes.iter().filter_map(http_url).collect();
+    sort_by_process(&mut urls);
+    urls.sort_by_key(|url| url.process.as_str() != "web");
     urls
+}
+
+fn http_url(route: &RouteRow) -> Option<Url> {
+    // Other schemes would let a server start any program through `open`.
+    let url = route.url.clone().filter(|url| url.starts_with("http://") || url.starts_with("https://"))?;
+    let process = route.process.clone()?;
+    let is_local = route.host.as_ref()?.is_local();
+    Some(Url { process, url, is_local })
+}
+
+/// Sorts addresses by their process, and those of one process from the shortest to the longest.
+fn sort_by_process(urls: &mut [Url]) {
+    urls.sort_by_key(|Url { process, url, .. }| (process.clone(), url.len(), url.clone()));
 }
 
 /// The addresses of TCP and UDP routes. Every edge listens on these ports, so any public host name of the app leads to
 /// them. Without such a name the host is `*`.
 fn ports(routes: &[RouteRow]) -> Vec<Url> {
     let hosts = routes.iter().filter_map(|route| route.host.as_ref()?.exact());
-    let host = hosts.filter(|host| !host.is_local()).min_by_key(|host| host.as_str().len());
-    let host = host.as_ref().map_or("*", |host| host.as_str());
-    let url = |route: &RouteRow| {
+    let public_host = hosts.filter(|host| !host.is_local()).min_by_key(|host| host.as_str().len());
+    let host = public_host.as_ref().map_or("*", |host| host.as_str());
+
+    let mut urls = Vec::new();
+    for route in routes {
         let scheme = match route.mode {
             RouteMode::Tcp => "tcp",
             RouteMode::Udp => "udp",
-            RouteMode::Http | RouteMode::Tls => return None,
+            RouteMode::Http | RouteMode::Tls => continue,
         };
-        let url = format!("{scheme}://{host}:{}", route.listen?);
-        Some(Url { process: route.process.clone()?, url, is_local: false })
-    };
-    let mut urls: Vec<Url> = routes.iter().filter_map(url).collect();
-    urls.sort_by_key(|it| (it.process.clone(), it.url.len(), it.url.clone()));
+        if let (Some(port), Some(process)) = (route.listen, &route.process) {
+            urls.push(Url {
+                process: process.clone(),
+                url: format!("{scheme}://{host}:{port}"),
+                is_local: false,
+            });
+        }
+    }
+    sort_by_process(&mut urls);
     urls
 }
 
@@ -118,8 +134,12 @@ fn ports(routes: &[RouteRow]) -> Vec<Url> {
 pub fn print(context: &Context, Serving { urls, lines, .. }: &Serving) {
     lines.iter().for_each(|line| context.form.note(line));
     note_local(context, urls);
-    let width = urls.iter().map(|it| it.process.as_str().len()).max().unwrap_or_default();
-    for Url { process, url, .. } in urls.iter().filter(|_| context.form.is_text()) {
+    if !context.form.is_text() {
+        return;
+    }
+
+    let width = urls.iter().map(|url| url.process.as_str().len()).max().unwrap_or_default();
+    for Url { process, url, .. } in urls {
         let name = if urls.len() > 1 { format!("{:width$}  ", process.as_str()) } else { String::new() };
         output::outcome(&format!("  {name}{url}\n"));
     }

@@ -102,26 +102,29 @@ pub enum UsersVerb {
     },
 }
 
-/// Lists, adds, changes, removes.
+/// Runs a subcommand of `users`.
 pub async fn run(context: &Context, global: &Global, verb: Option<UsersVerb>) -> Result<(), Failure> {
     let done = match verb.unwrap_or(UsersVerb::List) {
         UsersVerb::List => return context.list(routes::MEMBERS, &[]).await,
         UsersVerb::Create { name, role, on, no_password } => {
             let on = on.typed(context, global).await?;
-            let prompted = (!no_password).then(|| password::ask_new(&format!("password of {name}: ")));
-            let password = prompted.transpose()?;
+            let password =
+                if no_password { None } else { Some(password::ask_new(&format!("password of {name}: "))?) };
             let request = PersonRequest { name, role, on, password };
             context.write(routes::MEMBER_ADD, &[], &request).await?
         }
-        UsersVerb::Set { name, role, password } => {
-            if role.is_none() && !password {
+        UsersVerb::Set { name, role, password: sets_password } => {
+            if role.is_none() && !sets_password {
                 let what = "nothing to change: pass --role or --password";
                 return Err(Failure::usage(what, format!("holdfast users set {name} --password")));
             }
-            let prompted = password.then(|| password::ask_new(&format!("new password of {name}: ")));
-            let change = PersonChange { role, password: prompted.transpose()? };
+            let mut change = PersonChange { role, password: None };
+            if sets_password {
+                change.password = Some(password::ask_new(&format!("new password of {name}: "))?);
+            }
             context.write(routes::MEMBER_SET, &[&name], &change).await?
         }
+
         UsersVerb::Grant { name, role, on } => {
             let request = GrantRequest { role: Some(role), on: on.required(context, global).await? };
             let done = context.write(routes::MEMBER_GRANT, &[&name], &request).await?;
@@ -135,6 +138,7 @@ pub async fn run(context: &Context, global: &Global, verb: Option<UsersVerb>) ->
             context.write(routes::MEMBER_GRANT, &[&name], &request).await?
         }
         UsersVerb::Delete { name } => context.write(routes::MEMBER_REMOVE, &[&name], &()).await?,
+
         UsersVerb::Link { name, issuer, subject } => {
             let identity = PersonIdentity { issuer, subject };
             context.write(routes::MEMBER_LINK, &[&name], &identity).await?

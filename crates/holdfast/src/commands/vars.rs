@@ -45,8 +45,10 @@ pub async fn run(context: &Context, verb: Option<VarsVerb>) -> Result<(), Failur
             Ok(())
         }
         VarsVerb::Set { pairs, from, processes } => {
-            let values =
-                if from.is_some() { secrets::given(Vec::new(), None, from)? } else { values_of(pairs)? };
+            let values = match from {
+                Some(path) => secrets::read_dotenv(&path)?,
+                None => values_of(pairs)?,
+            };
             let options = VariableOptions {
                 plain: true,
                 processes: processes.process.into_iter().collect(),

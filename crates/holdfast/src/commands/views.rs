@@ -7,7 +7,7 @@ use crate::{
     output::{self, Form},
 };
 use clap::Subcommand;
-use holdfast_api::{Code, Outcome, Problem, RebuildAnswer, VIEW_VERIFY_TIMEOUT, ViewVerdict, routes};
+use holdfast_api::{Code, RebuildAnswer, VIEW_VERIFY_TIMEOUT, ViewVerdict, routes};
 use holdfast_types::limits;
 use std::time::Duration;
 
@@ -27,7 +27,7 @@ pub enum ViewsVerb {
     Verify,
 }
 
-/// Lists, rebuilds or verifies.
+/// Runs a subcommand of `views`.
 pub async fn run(context: &Context, verb: Option<ViewsVerb>) -> Result<(), Failure> {
     match verb.unwrap_or(ViewsVerb::List) {
         ViewsVerb::List => context.list(routes::VIEWS, &[]).await,
@@ -46,6 +46,7 @@ async fn verify(context: &Context) -> Result<(), Failure> {
     let client = context.client.clone().with_timeout(context.timeout.map_or(default, Duration::from));
     let rows = client.rows(routes::VIEWS_VERIFY, &[]).await.map_err(Failure::of_read)?;
     output::rows(context.form, &rows, client.time());
+
     let failed: Vec<_> = rows.iter().filter(|row| row.verdict != ViewVerdict::Equal).collect();
     if failed.is_empty() {
         return Ok(());
@@ -58,43 +59,36 @@ async fn verify(context: &Context) -> Result<(), Failure> {
     Err(Failure::local(what).with_hint("keep this output, then on that server: holdfast views rebuild"))
 }
 
+/// Rebuilds views from the log. Fails if one of them differs from what the server had before.
 async fn rebuild(context: &Context, names: Vec<String>) -> Result<(), Failure> {
-    let mut answers: Vec<RebuildAnswer> = Vec::new();
+    let mut results: Vec<RebuildAnswer> = Vec::new();
     for name in names {
-        answers.push(context.client.start(routes::VIEW_REBUILD, &[&name]).await.map_err(Failure::of_read)?);
+        let result = context.client.start(routes::VIEW_REBUILD, &[&name]).await.map_err(Failure::of_read)?;
+        results.push(result);
     }
+
     match context.form {
-        Form::Json => output::outcome_json(&answers),
+        Form::Json => output::outcome_json(&results),
         Form::Text => {
-            let rows: Vec<Vec<String>> = answers
-                .iter()
-                .map(|row| {
-                    let verdict = match &row.quarantined {
-                        Some(why) => format!("QUARANTINED: {why}"),
-                        None if row.equal => "equal".to_owned(),
-                        None => "DIFFERENT".to_owned(),
-                    };
-                    vec![
-                        row.name.clone(),
-                        row.events.to_string(),
-                        verdict,
-                        row.before.clone(),
-                        row.after.clone(),
-                    ]
-                })
-                .collect();
+            let rows: Vec<Vec<String>> = results.iter().map(rebuild_cells).collect();
             output::outcome(&output::columns(&["VIEW", "EVENTS", "", "BEFORE", "AFTER"], &rows));
         }
     }
-    let different: Vec<&str> = answers.iter().filter(|row| !row.equal).map(|row| row.name.as_str()).collect();
+
+    let different: Vec<&str> = results.iter().filter(|row| !row.equal).map(|row| row.name.as_str()).collect();
     if different.is_empty() {
         return Ok(());
     }
-    Err(Problem::new(
-        Code::Internal,
-        format!("rebuilt from the log, these views differ or are quarantined: {}", different.join(", ")),
-    )
-    .with_outcome(Outcome::NotExecuted)
-    .with_hint("keep the data directory, and report it with: holdfast log verify")
-    .into())
+    let what =
+        format!("rebuilt from the log, these views differ or are quarantined: {}", different.join(", "));
+    Err(Failure::local(what).with_hint("keep the data directory, and report it with: holdfast log verify"))
+}
+
+fn rebuild_cells(row: &RebuildAnswer) -> Vec<String> {
+    let verdict = match &row.quarantined {
+        Some(why) => format!("QUARANTINED: {why}"),
+        None if row.equal => "equal".to_owned(),
+        None => "DIFFERENT".to_owned(),
+    };
+    vec![row.name.clone(), row.events.to_string(), verdict, row.before.clone(), row.after.clone()]
 }

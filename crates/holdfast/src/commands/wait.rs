@@ -6,7 +6,7 @@ use crate::{
     failure::Failure,
     output::{self, Form, Progress},
 };
-use holdfast_api::{ClientError, Code, DeployState, EnvStatus, EventsQuery, Problem, routes};
+use holdfast_api::{ClientError, Code, DeployRow, DeployState, EnvStatus, EventsQuery, Problem, routes};
 use holdfast_types::{DeployId, EventId, env_fault::EnvFault, limits};
 
 /// Waits for what is named.
@@ -35,27 +35,32 @@ async fn wait_for_env(
     is_reached: fn(&EnvStatus) -> bool,
 ) -> Result<(), Failure> {
     let env = context.environment()?;
-    let has_failed = |status: &EnvStatus| {
-        let is_awaited = status
-            .verdict
-            .lines
-            .iter()
-            .any(|line| line.awaited && matches!(line.fault, Some(EnvFault::Deploy { .. })));
-        let is_in_the_way = !is_reached(status) && (is_awaited || status.converged);
-        is_in_the_way && status.deploy.as_ref().is_some_and(|deploy| deploy.state == DeployState::Failed)
-    };
-    let is_over = |status: &EnvStatus| is_reached(status) || has_failed(status);
-    let status = write_progress::until(context, &env, EventId::ZERO, goal, is_over).await;
-    let status = status.map_err(|ended| ended.of_read("holdfast explain"))?;
-    if let Some(deploy) = status.deploy.as_ref().filter(|_| has_failed(&status))
+    let status = write_progress::until(context, &env, EventId::ZERO, goal, |status| {
+        is_reached(status) || blocking_deploy(status).is_some()
+    })
+    .await
+    .map_err(|ended| ended.of_read("holdfast explain"))?;
+
+    if !is_reached(&status)
+        && let Some(deploy) = blocking_deploy(&status)
         && let Some(failure) = deploy_result::failure(context, &env, deploy).await
     {
         return Err(failure);
     }
+
     context
         .form
         .print(&status, || verdict_lines(context, &status).iter().for_each(|line| output::line(line)));
     Ok(())
+}
+
+/// The last deploy, if it has failed, and the environment either waits for it or has stopped changing.
+fn blocking_deploy(status: &EnvStatus) -> Option<&DeployRow> {
+    let deploy = status.deploy.as_ref().filter(|deploy| deploy.state == DeployState::Failed)?;
+    let lines = &status.verdict.lines;
+    let is_awaited =
+        lines.iter().any(|line| line.awaited && matches!(line.fault, Some(EnvFault::Deploy { .. })));
+    if is_awaited || status.converged { Some(deploy) } else { None }
 }
 
 async fn wait_for_deploy(context: &Context, deploy: DeployId) -> Result<(), Failure> {
@@ -72,22 +77,25 @@ async fn wait_for_deploy(context: &Context, deploy: DeployId) -> Result<(), Fail
 async fn server_ready(context: &Context) -> Result<(), Failure> {
     let deadline = context.deadline(WAIT_DEFAULT);
     let mut progress = Progress::new(context.form);
-    let poll = async || context.client.read(routes::HEALTH_READY, &[]).await;
-    // A missing leader is one of the things to wait for.
+    let read_health = async || context.client.read(routes::HEALTH_READY, &[]).await;
+
     let ready = loop {
-        match write_progress::retry_until(&poll, deadline, &mut progress).await {
-            Err(Some(error))
-                if error.code() == Some(Code::NoQuorum)
-                    && tokio::time::Instant::now() + limits::WAIT_POLL.into() < deadline =>
-            {
-                progress.show(&error.to_string());
-                tokio::time::sleep(limits::WAIT_POLL.into()).await;
-            }
-            ready => break ready,
+        let error = match write_progress::retry_until(&read_health, deadline, &mut progress).await {
+            Ok(ready) => break ready,
+            Err(Some(error)) => error,
+            Err(None) => return Err(too_long("the server is not ready")),
+        };
+
+        // A missing leader is one of the things to wait for.
+        let can_retry = error.code() == Some(Code::NoQuorum)
+            && tokio::time::Instant::now() + limits::WAIT_POLL.into() < deadline;
+        if !can_retry {
+            return Err(Failure::of_read(error));
         }
+        progress.show(&error.to_string());
+        tokio::time::sleep(limits::WAIT_POLL.into()).await;
     };
-    let ready =
-        ready.map_err(|error| error.map_or_else(|| too_long("the server is not ready"), Failure::of_read))?;
+
     context.form.print(&ready, || {
         let position = format!(" in epoch {}, at event {}", ready.epoch, ready.head);
         let position = if output::is_verbose() { position.as_str() } else { "" };
@@ -101,13 +109,14 @@ async fn wait_for_event(context: &Context, event: EventId) -> Result<(), Failure
     let mut progress = Progress::new(context.form);
     let before = EventId::new(event.get().saturating_sub(1));
     let query = EventsQuery { after: before, limit: Some(1), wait: false };
+    let read_event = async || context.client.read_with(routes::EVENTS, &[], &query).await;
+
     loop {
-        let poll = async || context.client.read_with(routes::EVENTS, &[], &query).await;
-        let ends_at = match write_progress::retry_until(poll, deadline, &mut progress).await {
+        let log_state = match write_progress::retry_until(&read_event, deadline, &mut progress).await {
             Ok(page) if page.head >= event => {
                 // The token may not be allowed to read this event.
-                if let Some(found) = page.events.iter().find(|found| found.id == event) {
-                    super::events::print(context.form, found);
+                if let Some(row) = page.events.iter().find(|row| row.id == event) {
+                    super::events::print(context.form, row);
                 }
                 return Ok(());
             }
@@ -116,9 +125,10 @@ async fn wait_for_event(context: &Context, event: EventId) -> Result<(), Failure
             Err(Some(error)) => return Err(Failure::of_read(error)),
             Err(None) => return Err(too_long("the event was not reached")),
         };
-        progress.show(&ends_at);
+
+        progress.show(&log_state);
         if tokio::time::Instant::now() + limits::WAIT_POLL.into() > deadline {
-            return Err(too_long(&format!("event {event} was not reached ({ends_at})")));
+            return Err(too_long(&format!("event {event} was not reached ({log_state})")));
         }
         tokio::time::sleep(limits::WAIT_POLL.into()).await;
     }

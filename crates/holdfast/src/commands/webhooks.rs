@@ -58,7 +58,7 @@ pub enum WebhooksVerb {
     },
 }
 
-/// Lists, creates, deletes, tries.
+/// Runs a subcommand of `webhooks`.
 pub async fn run(context: &Context, verb: Option<WebhooksVerb>) -> Result<(), Failure> {
     let org = &context.org;
     let done = match verb.unwrap_or(WebhooksVerb::List) {

@@ -8,7 +8,7 @@ use crate::{
     output::{self, Form},
 };
 use holdfast_api::{
-    Client, ClientError, Code, EventSummary, EventsQuery, Outcome, Problem, Receipt, RequestState,
+    Client, ClientError, Code, EventRow, EventSummary, EventsQuery, Outcome, Problem, Receipt, RequestState,
     ResultBody, WriteAttempt, WriteResult,
     operation::{Operation, PathParams},
     routes,
@@ -44,8 +44,11 @@ impl Context {
     ) -> Result<Executed, Failure> {
         let id = self.intent();
         let since = Instant::now();
-        let call = async |client: &Client| client.write(operation, path, id, body).await;
-        let executed = match once(self, id, &self.resolves(id), call).await? {
+        let result = once(self, id, &self.resolves(id), async |client: &Client| {
+            client.write(operation, path, id, body).await
+        })
+        .await?;
+        let executed = match result {
             WriteResult::Answered(receipt) => Executed { receipt, unread: None, is_recovered: false, since },
             WriteResult::Recovered { state, by } => recovered(&by, *state, since).await,
         };
@@ -86,65 +89,75 @@ pub async fn once<T>(
     );
     let interrupted = Problem::new(Code::UnknownOutcome, what).with_request(id).with_hint(next);
     interrupt::set_failure(interrupted.into(), context.form);
-    // To find the request if this process is killed. Scripts pass the id themselves.
+
+    // The id lets a user find the request if this process is killed. Scripts pass the id themselves.
     if context.form.is_text() && !context.names_request() && output::is_verbose() {
         output::note(&format!("request {id}"));
     }
+
     let lookup_timeout = OUTCOME_POLL_TIMEOUT.into();
     let attempt = WriteAttempt { id, to: &context.client, others: &context.others, lookup_timeout, next };
-    let on_lost_response = |error: &ClientError| {
-        // With JSON standard error has only the problem.
-        if context.form.is_text() {
-            output::note(&format!("{error}"));
-            output::note(&format!("checking the log for the outcome of request {id}"));
-        }
-    };
     Failpoint::CallBegun.reached();
-    let result = attempt
-        .once(call, on_lost_response)
-        .await
-        .map_err(|problem| Failure::of_write(earlier(context, problem)));
+    let response =
+        attempt.once(call, |error: &ClientError| note_lost_response(context.form, id, error)).await;
     Failpoint::CallAnswered.reached();
-    let result = result?;
+
+    let result = response.map_err(|problem| Failure::of_write(with_earlier_attempt(context, problem)))?;
     if matches!(result, WriteResult::Recovered { .. }) {
         context.form.note("The answer was lost, but the log shows that the request was executed.");
     }
     Ok(result)
 }
 
-/// A named request may have been executed by an earlier command.
-fn earlier(context: &Context, mut problem: Box<Problem>) -> Box<Problem> {
+fn note_lost_response(form: Form, id: RequestId, error: &ClientError) {
+    form.note(&error.to_string());
+    form.note(&format!("checking the log for the outcome of request {id}"));
+}
+
+/// Adds to an inconclusive problem that an earlier command may have executed the request, if the user has named its id.
+fn with_earlier_attempt(context: &Context, mut problem: Box<Problem>) -> Box<Problem> {
     let is_expired = problem.code == Code::RequestExpired;
     let is_inconclusive = is_expired || problem.exit_code() == 6;
-    if let (true, true, Some(id)) = (context.names_request(), is_inconclusive, problem.request_id) {
+    if context.names_request()
+        && is_inconclusive
+        && let Some(id) = problem.request_id
+    {
         problem.detail.push_str("; the outcome of an earlier attempt of this request is unknown here");
-        problem.hint = Some(if is_expired {
-            "holdfast status (was it done before? if not: the same command without --request-id)".to_owned()
+        if is_expired {
+            let hint = "holdfast status (was it done before? if not: the same command without --request-id)";
+            problem.hint = Some(hint.to_owned());
+            problem.outcome = Outcome::Unknown;
         } else {
-            format!("holdfast requests show {id}")
-        });
-        problem.outcome = if is_expired { Outcome::Unknown } else { problem.outcome };
+            problem.hint = Some(format!("holdfast requests show {id}"));
+        }
     }
     problem
 }
 
+/// Reads the events that one command can have caused if its last one is `last`. The error is `None` after a timeout.
+async fn events_up_to(server: &Client, last: EventId) -> Result<Vec<EventRow>, Option<ClientError>> {
+    let client = server.clone().with_timeout(OUTCOME_POLL_TIMEOUT.into());
+    let deadline = Instant::now() + OUTCOME_POLL_TIMEOUT.into();
+    let after = EventId::new(last.get().saturating_sub(limits::COMMAND_EVENTS as u64));
+    let query = EventsQuery { after, limit: Some(limits::COMMAND_EVENTS), wait: false };
+
+    // The form JSON keeps the progress off the screen.
+    let mut progress = output::Progress::new(Form::Json);
+    let read_events = async || client.read_with(routes::EVENTS, &[], &query).await;
+    let page = write_progress::retry_until(read_events, deadline, &mut progress).await?;
+    Ok(page.events)
+}
+
 /// Rebuilds the receipt of a request from its events, after its answer was lost.
-async fn recovered(by: &Client, state: RequestState, since: Instant) -> Executed {
+async fn recovered(server: &Client, state: RequestState, since: Instant) -> Executed {
     let id = state.request_id;
     let last = state.event.unwrap_or(EventId::ZERO);
-    let client = by.clone().with_timeout(OUTCOME_POLL_TIMEOUT.into());
-    let deadline = Instant::now() + OUTCOME_POLL_TIMEOUT.into();
-    let first = EventId::new(last.get().saturating_sub(limits::COMMAND_EVENTS as u64));
-    let query = EventsQuery { after: first, limit: Some(limits::COMMAND_EVENTS), wait: false };
-    let mut progress = output::Progress::new(Form::Json);
-    let poll = async || client.read_with(routes::EVENTS, &[], &query).await;
-    let (page, unread) = match write_progress::retry_until(poll, deadline, &mut progress).await {
-        Ok(page) => (page.events, None),
-        Err(error) => (
-            Vec::new(),
-            Some(error.map_or_else(|| "no answer in time".to_owned(), |error| error.to_string())),
-        ),
+    let (page, unread) = match events_up_to(server, last).await {
+        Ok(page) => (page, None),
+        Err(Some(error)) => (Vec::new(), Some(error.to_string())),
+        Err(None) => (Vec::new(), Some("no answer in time".to_owned())),
     };
+
     let mut result = ResultBody::default();
     let mut events = Vec::new();
     for event in page.into_iter().filter(|event| event.request_id == Some(id)) {
@@ -162,6 +175,7 @@ async fn recovered(by: &Client, state: RequestState, since: Instant) -> Executed
             ResourceKind::Token => result.token = subject.parse().ok(),
             _ => {}
         }
+
         if event.kind == "token.created" {
             result.unchanged = Some(
                 "executed; the response with its secret was lost, and the secret cannot be recovered"
@@ -170,6 +184,7 @@ async fn recovered(by: &Client, state: RequestState, since: Instant) -> Executed
         }
         events.push(EventSummary { id: event.id, kind: event.kind, subject: event.subject.id });
     }
+
     let receipt = Receipt { request_id: id, outcome: Outcome::Executed, event: last, events, result };
     Executed { receipt, unread, is_recovered: true, since }
 }

@@ -14,7 +14,9 @@ use crate::{
     output::{self, Progress},
 };
 use futures_util::{Stream, StreamExt as _, future::OptionFuture};
-use holdfast_api::{ClientError, Code, DeployRow, DeployState, EnvStatus, Outcome, Problem, Receipt, routes};
+use holdfast_api::{
+    ClientError, Code, DeployRow, DeployState, DeployStep, EnvStatus, Outcome, Problem, Receipt, routes,
+};
 use holdfast_types::{DeployId, DurationMs, EventId, limits};
 use serde::Serialize;
 use tokio::time::Instant;
@@ -60,7 +62,10 @@ impl<'a> Done<'a> {
 
     /// What is still under way. A deploy has a line of its own.
     fn under_way(&self) -> Option<String> {
-        let (what, command) = self.receipt.started().filter(|_| self.receipt.result.deploy.is_none())?;
+        if self.receipt.result.deploy.is_some() {
+            return None;
+        }
+        let (what, command) = self.receipt.started()?;
         Some(format!("{} is not finished yet. Follow it with: {command}", output::capitalised(what)))
     }
 }
@@ -135,46 +140,39 @@ pub async fn finish(context: &Context, env: Option<&EnvironmentName>, done: Exec
     finish_with(context, env, done, &summary).await
 }
 
-/// The same with the sentence that says what the write has done, if it starts no deploy.
+/// Waits for the deploy that a write started, unless `--no-wait` was given, and prints the result. `summary` says what the
+/// write has done, and is printed if it has started no deploy.
 pub async fn finish_with(
     context: &Context,
     env: Option<&EnvironmentName>,
-    done: Executed,
+    executed: Executed,
     summary: &str,
 ) -> Result<(), Failure> {
-    let Executed { receipt, unread, since, is_recovered } = done;
-    let mut deploy = None;
-    let mut failure = None;
-    if let Some(env) = env.filter(|_| context.wait) {
-        match (&unread, receipt.result.deploy) {
-            (Some(why), _) => {
-                let what = format!("its progress could not be read: {why}");
-                failure = Some(begun(&receipt, &what, &env.wait_converged()));
-            }
-            (None, Some(id)) => match deploy_to_end(context, env, id, receipt.event).await {
-                Ok(row) => {
-                    failure = deploy_result::failure(context, env, &row).await;
-                    failure.iter_mut().for_each(|it| it.problem.request_id = Some(receipt.request_id));
-                    deploy = Some(row);
-                }
-                Err(ended) => failure = Some(ended.of_write(&receipt, &env.wait_deploy(id))),
-            },
-            (None, None) => {}
-        }
-    }
+    let DeployEnd { deploy, failure } = match env {
+        Some(env) if context.wait => wait_for_deploy(context, env, &executed).await,
+        _ => DeployEnd::default(),
+    };
+    let Executed { receipt, unread, since, is_recovered } = executed;
     let took_ms = u64::try_from(since.elapsed().as_millis()).unwrap_or(u64::MAX);
     let done = Done::new(&receipt, unread.as_deref(), deploy.as_ref(), took_ms);
+
+    // Only a write that has made a release prints the addresses.
     let has_release = receipt.result.release.is_some();
-    let mut serving = match env.filter(|_| failure.is_none() && (context.wait || has_release)) {
-        Some(env) => urls::read(context, env).await,
-        None => Serving::default(),
+    let shows_state = failure.is_none() && (context.wait || has_release);
+    let mut serving = match env {
+        Some(env) if shows_state => urls::read(context, env).await,
+        _ => Serving::default(),
     };
-    serving.urls.retain(|_| has_release);
-    let app = env.map(|env| &env.app);
-    // The receipt says what is not known, such as a secret that was lost with the answer.
-    let is_incomplete = unread.is_some() || is_recovered && receipt.result.unchanged.is_some();
-    // A script that names its request gets the receipt of that request.
+    if !has_release {
+        serving.urls.clear();
+    }
+
+    // The full receipt says what is unknown, such as a secret that was lost with the answer. A script that names its
+    // request gets the receipt of that request too.
+    let is_incomplete = unread.is_some() || (is_recovered && receipt.result.unchanged.is_some());
     let wants_receipt = is_incomplete || output::is_verbose() || context.names_request();
+
+    let app = env.map(|env| &env.app);
     if context.form.is_text() {
         let text = if wants_receipt { outcome_text(&done) } else { result_text(&done, &serving, summary) };
         output::outcome(&context.advice_about(app, &text));
@@ -182,7 +180,46 @@ pub async fn finish_with(
         output::outcome_json(&WithUrls { result: &done, serving: &serving });
     }
     urls::print(context, &serving);
-    failure.map_or(Ok(()), |failure| Err(context.advised(app, failure)))
+
+    match failure {
+        Some(failure) => Err(context.advised(app, failure)),
+        None => Ok(()),
+    }
+}
+
+/// How the wait for the deploy of a write has ended.
+#[derive(Default)]
+struct DeployEnd {
+    /// The finished deploy, if the write has started one and its end was seen.
+    deploy: Option<DeployRow>,
+    /// Why the deploy or the wait has failed.
+    failure: Option<Failure>,
+}
+
+async fn wait_for_deploy(context: &Context, env: &EnvironmentName, executed: &Executed) -> DeployEnd {
+    let receipt = &executed.receipt;
+    if let Some(why) = &executed.unread {
+        let what = format!("its progress could not be read: {why}");
+        return DeployEnd { deploy: None, failure: Some(begun(receipt, &what, &env.wait_converged())) };
+    }
+    let Some(id) = receipt.result.deploy else { return DeployEnd::default() };
+
+    match deploy_to_end(context, env, id, receipt.event).await {
+        Ok(deploy) => {
+            let mut failure = deploy_result::failure(context, env, &deploy).await;
+            if let Some(failure) = &mut failure {
+                failure.problem.request_id = Some(receipt.request_id);
+            }
+            DeployEnd { deploy: Some(deploy), failure }
+        }
+        Err(ended) => {
+            DeployEnd { deploy: None, failure: Some(ended.of_write(receipt, &env.wait_deploy(id))) }
+        }
+    }
+}
+
+fn has_started_rollout(receipt: &Receipt) -> bool {
+    receipt.events.iter().any(|event| event.kind == "rollout.started")
 }
 
 /// What a write has done. A failed deploy is reported when the command ends.
@@ -199,10 +236,11 @@ fn result_text(done: &Done<'_>, serving: &Serving, summary: &str) -> String {
             None => summary.to_owned(),
         }),
     };
+
     let mut lines: Vec<String> =
         result.warnings.iter().map(|warning| format!("warning: {warning}")).collect();
     lines.extend(last);
-    if done.receipt.events.iter().any(|event| event.kind == "rollout.started") {
+    if has_started_rollout(done.receipt) {
         lines.push("The release goes out in stages.".to_owned());
     }
     lines.extend(done.under_way());
@@ -210,37 +248,43 @@ fn result_text(done: &Done<'_>, serving: &Serving, summary: &str) -> String {
     lines.into_iter().map(|line| line + "\n").collect()
 }
 
-/// The receipt as people read it.
+/// Formats the full receipt of a write for people: its events, what it has made, and the state of its deploy.
 fn outcome_text(done: &Done<'_>) -> String {
     let receipt = done.receipt;
     let events = match (done.unread, receipt.events.as_slice()) {
         (Some(_), _) => format!("as of event {}; its own events could not be read", receipt.event),
         (None, []) => format!("nothing changed; as of event {}", receipt.event),
-        (None, [one]) => format!("event {} ({})", one.id, one.kind),
+        (None, [only]) => format!("event {} ({})", only.id, only.kind),
         (None, [first, .., last]) => {
             format!("events {}–{} ({}, …, {})", first.id, last.id, first.kind, last.kind)
         }
     };
     let mut lines = vec![format!("{}  request {}  {events}", done.word(), receipt.request_id)];
+
     let result = &receipt.result;
-    lines.extend(result.unchanged.as_ref().map(|why| format!("unchanged  {why}")));
+    if let Some(why) = &result.unchanged {
+        lines.push(format!("unchanged  {why}"));
+    }
     if let Some(release) = result.release_number {
-        let image = result.image.as_ref().filter(|_| result.images.is_empty());
-        let image = image.map_or(String::new(), |image| format!("  {}", image.digest));
-        lines.push(format!("release {release}{image}"));
+        match &result.image {
+            Some(image) if result.images.is_empty() => {
+                lines.push(format!("release {release}  {}", image.digest))
+            }
+            _ => lines.push(format!("release {release}")),
+        }
         lines.extend(result.images.iter().map(|(name, image)| format!("  {name}  {}", image.digest)));
     }
-    let in_stages = if receipt.events.iter().any(|event| event.kind == "rollout.started") {
-        ", which goes out in stages"
-    } else {
-        ""
-    };
-    lines.extend(result.config_release.map(|release| format!("config release {release}{in_stages}")));
+    if let Some(release) = result.config_release {
+        let in_stages = if has_started_rollout(receipt) { ", which goes out in stages" } else { "" };
+        lines.push(format!("config release {release}{in_stages}"));
+    }
+
     lines.extend(result.warnings.iter().map(|warning| format!("warning: {warning}")));
     lines.extend(result.change.map(|change| format!("change {change}")));
     lines.extend(result.run.map(|run| format!("run {run}")));
     lines.extend(result.secret.clone());
     lines.extend(done.under_way());
+
     match (done.deploy, result.deploy) {
         (Some(deploy), _) => {
             let took = output::span(DurationMs::from_ms(done.took_ms));
@@ -255,7 +299,7 @@ fn outcome_text(done: &Done<'_>) -> String {
 /// The longest pause between two questions about a deploy.
 const DEPLOY_POLL_MAX: DurationMs = DurationMs::from_secs(1);
 
-/// Follows a deploy until it succeeds or fails.
+/// Polls a deploy until it succeeds or fails, and shows its progress meanwhile.
 pub async fn deploy_to_end(
     context: &Context,
     env: &EnvironmentName,
@@ -265,50 +309,75 @@ pub async fn deploy_to_end(
     let deadline = context.deadline(WAIT_DEFAULT);
     let client = context.client.clone().at_least(at_least);
     let mut progress = Progress::new(context.form);
-    let mut printed = Vec::new();
-    let mut table = context.is_live.then(Table::default);
+    let mut printed_steps = Vec::new();
+    let mut live_table = if context.is_live { Some(Table::default()) } else { None };
     let started = Instant::now();
-    let mut reminder = started + REMINDER_INTERVAL.into();
-    let ended = |why| Ended { whether: format!("deploy {deploy} has succeeded"), why };
+    let mut next_reminder = started + REMINDER_INTERVAL.into();
+    let whether = format!("deploy {deploy} has succeeded");
+    let read_deploy =
+        async || client.read(routes::DEPLOY_ONE, &[&env.org, &env.app, &env.env, &deploy]).await;
+
     loop {
-        let poll = async || client.read(routes::DEPLOY_ONE, &[&env.org, &env.app, &env.env, &deploy]).await;
-        let refresh = OptionFuture::from(table.as_mut().map(|table| table.refresh(&client, env, deadline)));
-        let (row, _) = tokio::join!(retry_until(poll, deadline, &mut progress), refresh);
-        let row = row.map_err(|error| ended(error.into()))?;
-        for step in row.steps.iter().filter(|_| context.form.is_text()) {
-            let text =
-                if output::is_verbose() { Some(step.to_string()) } else { deploy_progress::milestone(step) };
-            if let Some(text) = text.filter(|_| !printed.contains(step)) {
+        let refresh =
+            OptionFuture::from(live_table.as_mut().map(|table| table.refresh(&client, env, deadline)));
+        let (response, _) = tokio::join!(retry_until(&read_deploy, deadline, &mut progress), refresh);
+        let row = match response {
+            Ok(row) => row,
+            Err(error) => return Err(Ended { whether, why: error.into() }),
+        };
+
+        if context.form.is_text() {
+            for text in new_step_lines(&row, &mut printed_steps) {
                 progress.note(&context.advice_about(Some(&env.app), &format!("  {text}")));
-                printed.push(step.clone());
             }
         }
         if row.state.is_final() {
             return Ok(row);
         }
+
         let waited = output::span(DurationMs::from_ms(started.elapsed().as_millis() as u64));
-        let waits_for = row.reason.as_deref().map_or(String::new(), |reason| format!(": {reason}"));
-        if table.is_none() && context.form.is_text() && Instant::now() >= reminder {
-            progress.note(&format!("  still deploying after {waited}{waits_for}"));
-            reminder = Instant::now() + REMINDER_INTERVAL.into();
+        let waits_for = row.reason.as_ref().map(|reason| format!(": {reason}")).unwrap_or_default();
+        if let Some(table) = &live_table {
+            progress.show_lines(&table.lines(&row, &waited));
+        } else {
+            if context.form.is_text() && Instant::now() >= next_reminder {
+                progress.note(&format!("  still deploying after {waited}{waits_for}"));
+                next_reminder = Instant::now() + REMINDER_INTERVAL.into();
+            }
+            progress.show(&format!("{}{waits_for}", deploy_progress::heading(&row, &waited)));
         }
-        match &table {
-            Some(table) => progress.show_lines(&table.lines(&row, &waited)),
-            None => progress.show(&format!("{}{waits_for}", deploy_progress::heading(&row, &waited))),
-        }
+
         if Instant::now() + limits::WAIT_POLL.into() > deadline {
             let why = format!("timed out waiting for the deploy, which goes on{waits_for}");
-            return Err(ended(Cause::NotYet(why)));
+            return Err(Ended { whether, why: Cause::NotYet(why) });
         }
-        // A long deploy is asked about less often, unless its progress is on the screen.
-        let longest = if table.is_some() { limits::WAIT_POLL } else { DEPLOY_POLL_MAX };
-        let left = deadline.saturating_duration_since(Instant::now());
-        let pause = (started.elapsed() / 20).min(left / 2);
-        tokio::time::sleep(pause.clamp(limits::WAIT_POLL.into(), longest.into())).await;
+
+        // A long deploy is polled less often, unless its progress is on the screen.
+        let longest_pause = if live_table.is_some() { limits::WAIT_POLL } else { DEPLOY_POLL_MAX };
+        let time_left = deadline.saturating_duration_since(Instant::now());
+        let pause = (started.elapsed() / 20).min(time_left / 2);
+        tokio::time::sleep(pause.clamp(limits::WAIT_POLL.into(), longest_pause.into())).await;
     }
 }
 
-/// Waits until the environment is as `goal` says.
+/// Returns the lines of those steps of a deploy that are not in `printed` yet, and adds the steps to it.
+fn new_step_lines(deploy: &DeployRow, printed: &mut Vec<DeployStep>) -> Vec<String> {
+    let mut lines = Vec::new();
+    for step in &deploy.steps {
+        if printed.contains(step) {
+            continue;
+        }
+        let line =
+            if output::is_verbose() { Some(step.to_string()) } else { deploy_progress::milestone(step) };
+        if let Some(line) = line {
+            lines.push(line);
+            printed.push(step.clone());
+        }
+    }
+    lines
+}
+
+/// Polls the status of an environment until `is_reached` accepts it. `goal` names that state in messages.
 pub async fn until(
     context: &Context,
     env: &EnvironmentName,
@@ -319,51 +388,57 @@ pub async fn until(
     let deadline = context.deadline(WAIT_DEFAULT);
     let client = context.client.clone().at_least(at_least);
     let mut progress = Progress::new(context.form);
-    let ended = |why| Ended { whether: format!("{env} is {goal}"), why };
+    let whether = format!("{env} is {goal}");
+    let read_status = async || client.read(routes::ENV, &env.names()).await;
+
     loop {
-        let poll = async || client.read(routes::ENV, &env.names()).await;
-        let status = retry_until(poll, deadline, &mut progress).await.map_err(|error| ended(error.into()))?;
-        if is_reached(&status) {
-            return Ok(status);
-        }
-        progress.show(&format!("waiting: {}", status.why.first().unwrap_or(&status.verdict.summary)));
+        let status = match retry_until(&read_status, deadline, &mut progress).await {
+            Ok(status) if is_reached(&status) => return Ok(status),
+            Ok(status) => status,
+            Err(error) => return Err(Ended { whether, why: error.into() }),
+        };
+
+        let summary = &status.verdict.summary;
+        progress.show(&format!("waiting: {}", status.why.first().unwrap_or(summary)));
         if Instant::now() + limits::WAIT_POLL.into() > deadline {
-            let summary = &status.verdict.summary;
-            let why = status.why.join("; ");
-            let why = format!("timed out waiting for {env} to be {goal}; {summary}: {why}");
-            return Err(ended(Cause::NotYet(why)));
+            let reasons = status.why.join("; ");
+            let why = format!("timed out waiting for {env} to be {goal}; {summary}: {reasons}");
+            return Err(Ended { whether, why: Cause::NotYet(why) });
         }
         tokio::time::sleep(limits::WAIT_POLL.into()).await;
     }
 }
 
-/// Reads, and reads again while the server is away, until the deadline. A problem that the server
-/// states is final, unless it is that it cannot answer now.
+/// Repeats a read until the deadline while the server is away or cannot answer yet. Any other problem ends it at once.
+/// The error is `None` if no attempt has ended before the deadline.
 pub async fn retry_until<T>(
     poll: impl AsyncFn() -> Result<T, ClientError>,
     deadline: Instant,
     progress: &mut Progress,
 ) -> Result<T, Option<ClientError>> {
-    let mut last = None;
+    let mut last_error = None;
     loop {
-        match tokio::time::timeout_at(deadline, poll()).await {
-            Ok(Ok(answer)) => return Ok(answer),
-            Err(_) => return Err(last),
-            Ok(Err(ClientError::Problem(problem)))
-                if !matches!(problem.code, Code::Unavailable | Code::NotVisibleYet | Code::EventAhead) =>
-            {
-                return Err(Some(ClientError::Problem(problem)));
-            }
-            Ok(Err(error)) => {
+        let Ok(response) = tokio::time::timeout_at(deadline, poll()).await else { return Err(last_error) };
+        match response {
+            Ok(value) => return Ok(value),
+            Err(error) if is_final(&error) => return Err(Some(error)),
+            Err(error) => {
                 progress.show(&format!("{error}; retrying"));
-                last = Some(error);
+                last_error = Some(error);
             }
         }
+
         if Instant::now() + limits::WAIT_POLL.into() > deadline {
-            return Err(last);
+            return Err(last_error);
         }
         tokio::time::sleep(limits::WAIT_POLL.into()).await;
     }
+}
+
+/// Whether the server has stated a problem that waiting does not solve.
+fn is_final(error: &ClientError) -> bool {
+    let ClientError::Problem(problem) = error else { return false };
+    !matches!(problem.code, Code::Unavailable | Code::NotVisibleYet | Code::EventAhead)
 }
 
 /// Takes the items of a stream as they arrive. A lost stream is reopened at the position that `take` returned last; only
@@ -383,6 +458,7 @@ pub async fn stream<T, P, S: Stream<Item = Result<T, ClientError>>>(
             Some(Err(error @ ClientError::Problem(_))) => return Err(Failure::of_read(error)),
             Some(Err(_)) | None => output::note("the stream was lost; reopening it"),
         }
+
         stream = loop {
             tokio::time::sleep(STREAM_RECONNECT_DELAY.into()).await;
             match open(&position).await {

@@ -74,64 +74,89 @@ pub struct ServerArgs {
 
 /// Runs the commands that need a server.
 pub async fn run(context: &Context, verb: ClusterVerb) -> Result<(), Failure> {
-    let (name, operation, resolve, node, mut why) = match verb {
+    let (action, node, why) = match verb {
         ClusterVerb::Backup(args) => return server_backups::request(context, &args.key).await,
         ClusterVerb::Status => return status::run(context).await,
         ClusterVerb::JoinToken { expires_in } => return join_token(context, expires_in).await,
         ClusterVerb::Snapshot => return snapshot(context).await,
-        ClusterVerb::Promote(ServerArgs { node, why }) => {
-            ("promote", routes::CLUSTER_PROMOTE.path(), Resolve::Status, Some(node), why)
-        }
-        ClusterVerb::Handover(ServerArgs { node, why }) => {
-            ("handover", routes::CLUSTER_HANDOVER.path(), Resolve::Status, Some(node), why)
-        }
+        ClusterVerb::Promote(ServerArgs { node, why }) => (GuardedVerb::Promote, Some(node), why),
+        ClusterVerb::Handover(ServerArgs { node, why }) => (GuardedVerb::Handover, Some(node), why),
         ClusterVerb::Fence(args::FenceArgs { node, why, .. }) => {
-            let why = ReasonArgs { reason: why.reason, confirm: why.confirm };
-            ("fence", routes::CLUSTER_FENCE.path(), Resolve::Status, node, why)
+            (GuardedVerb::Fence, node, ReasonArgs { reason: why.reason, confirm: why.confirm })
         }
-        ClusterVerb::Remove(ServerArgs { node, why }) => {
-            ("remove", routes::CLUSTER_REMOVE.path(), Resolve::Request, Some(node), why)
-        }
-        ClusterVerb::RestoreTail(ServerArgs { node, why }) => {
-            ("restore-tail", routes::CLUSTER_RESTORE_TAIL.path(), Resolve::Status, Some(node), why)
-        }
-        ClusterVerb::Adopt(why) => ("adopt", routes::CLUSTER_ADOPT.path(), Resolve::Request, None, why),
+        ClusterVerb::Remove(ServerArgs { node, why }) => (GuardedVerb::Remove, Some(node), why),
+        ClusterVerb::RestoreTail(ServerArgs { node, why }) => (GuardedVerb::RestoreTail, Some(node), why),
+        ClusterVerb::Adopt(why) => (GuardedVerb::Adopt, None, why),
         #[cfg(feature = "roles")]
         ClusterVerb::Offline(verb) => unreachable!("{verb:?} needs no server"),
     };
-    why.complete(context.form)?;
-    let command = format!("cluster {name}");
-    let action = Action::new(&command, operation.to_owned(), resolve, node.as_deref(), &why.reason);
-    confirm::run(context, action, why.confirm).await
+    action.run(context, node.as_deref(), why).await
+}
+
+/// A subcommand that needs a reason and a confirmation.
+#[derive(Clone, Copy)]
+enum GuardedVerb {
+    Promote,
+    Handover,
+    Fence,
+    Remove,
+    RestoreTail,
+    Adopt,
+}
+
+impl GuardedVerb {
+    async fn run(self, context: &Context, node: Option<&str>, mut why: ReasonArgs) -> Result<(), Failure> {
+        let (name, path) = match self {
+            Self::Promote => ("promote", routes::CLUSTER_PROMOTE.path()),
+            Self::Handover => ("handover", routes::CLUSTER_HANDOVER.path()),
+            Self::Fence => ("fence", routes::CLUSTER_FENCE.path()),
+            Self::Remove => ("remove", routes::CLUSTER_REMOVE.path()),
+            Self::RestoreTail => ("restore-tail", routes::CLUSTER_RESTORE_TAIL.path()),
+            Self::Adopt => ("adopt", routes::CLUSTER_ADOPT.path()),
+        };
+        let resolve = match self {
+            Self::Promote | Self::Handover | Self::Fence | Self::RestoreTail => Resolve::Status,
+            Self::Remove | Self::Adopt => Resolve::Request,
+        };
+
+        why.complete(context.form)?;
+        let command = format!("cluster {name}");
+        let action = Action::new(&command, path.to_owned(), resolve, node, &why.reason);
+        confirm::run(context, action, why.confirm).await
+    }
 }
 
 async fn join_token(context: &Context, expires_in: DurationMs) -> Result<(), Failure> {
     let id = context.intent();
     let request = MemberJoinRequest { expires_in };
-    let call = async |client: &Client| client.write(routes::CLUSTER_JOIN_TOKENS, &[], id, &request).await;
-    let made = match write::once(context, id, &context.resolves(id), call).await? {
-        WriteResult::Answered(made) => made,
+    let result = write::once(context, id, &context.resolves(id), async |client: &Client| {
+        client.write(routes::CLUSTER_JOIN_TOKENS, &[], id, &request).await
+    })
+    .await?;
+
+    let token = match result {
+        WriteResult::Answered(token) => token,
         // The token is valid until it expires, although it was never shown.
         WriteResult::Recovered { state, .. } => {
             match context.form {
                 Form::Text => output::note(
                     "The token was created, but the answer with its secret was lost. Create another token.",
                 ),
-                Form::Json => {
-                    let request_id = id;
-                    let event = state.event.unwrap_or(EventId::ZERO);
-                    let outcome = Outcome::Executed;
-                    let events = Vec::new();
-                    let result = ResultBody::default();
-                    output::outcome_json(&Receipt { request_id, outcome, event, events, result });
-                }
+                Form::Json => output::outcome_json(&Receipt {
+                    request_id: id,
+                    outcome: Outcome::Executed,
+                    event: state.event.unwrap_or(EventId::ZERO),
+                    events: Vec::new(),
+                    result: ResultBody::default(),
+                }),
             }
             return Ok(());
         }
     };
-    context.form.result(&made, || made.secret.clone());
+
+    context.form.result(&token, || token.secret.clone());
     if context.form.is_text() {
-        let end = output::time(made.expires);
+        let end = output::time(token.expires);
         output::note(&format!("This token lets one server join until {end}. It is shown only now."));
     }
     Ok(())
@@ -139,8 +164,8 @@ async fn join_token(context: &Context, expires_in: DurationMs) -> Result<(), Fai
 
 async fn snapshot(context: &Context) -> Result<(), Failure> {
     let id = context.intent();
-    let made = context.client.order(routes::CLUSTER_SNAPSHOT, &[], id).await;
-    let made = made.map_err(|error| failed(error, id, &context.shows_cluster()))?;
-    context.form.result(&made, || format!("snapshot of event {}", made.event));
+    let response = context.client.order(routes::CLUSTER_SNAPSHOT, &[], id).await;
+    let snapshot = response.map_err(|error| failed(error, id, &context.shows_cluster()))?;
+    context.form.result(&snapshot, || format!("snapshot of event {}", snapshot.event));
     Ok(())
 }

@@ -3,11 +3,12 @@
 use super::failed;
 use crate::{
     args::KeyArgs,
+    commands::write_progress::retry_until,
     context::Context,
     failure::Failure,
     output::{self, Progress},
 };
-use holdfast_api::{BackupAsked, BackupFailure, BackupStatus, Code, routes};
+use holdfast_api::{BackupAsked, BackupFailure, BackupRow, BackupStatus, Code, routes};
 use holdfast_types::{BackupStep, DurationMs, limits};
 
 /// The default time to wait for a requested backup.
@@ -15,46 +16,60 @@ const WAIT: DurationMs = DurationMs::from_secs(600);
 
 /// Backups in `holdfast cluster status`.
 pub fn lines(status: &BackupStatus) -> String {
-    let ago = |ms: u64| format!("{} ago", output::span(DurationMs::from_ms(ms)));
-    let row = |row: &holdfast_api::BackupRow| format!("up to event {}, {}", row.event, ago(row.age_ms));
-    let or_none = |text: Option<String>| text.unwrap_or_else(|| "none yet".to_owned());
-    let location = status.place.as_ref().map_or(String::new(), |location| format!(", in {location}"));
-    let archive = status.archive.as_ref().map(|archive| match archive.behind_events {
-        0 => format!("up to event {}, nothing is missing", archive.event),
-        behind => format!(
-            "up to event {}, {} behind; last complete {}",
-            archive.event,
-            holdfast_types::wait::counted(behind, "event"),
-            ago(archive.age_ms)
-        ),
-    });
-    let mut text = format!("backup   {}{location}\n", or_none(status.last.as_ref().map(row)));
-    if let Some(archive) = archive {
-        text.push_str(&format!("archive  {archive}\n"));
+    let location = status.place.as_ref().map(|location| format!(", in {location}")).unwrap_or_default();
+    let mut text = format!("backup   {}{location}\n", backup_text(status.last.as_ref()));
+
+    if let Some(archive) = &status.archive {
+        let state = match archive.behind_events {
+            0 => format!("up to event {}, nothing is missing", archive.event),
+            behind => format!(
+                "up to event {}, {} behind; last complete {}",
+                archive.event,
+                holdfast_types::wait::counted(behind, "event"),
+                ago(archive.age_ms)
+            ),
+        };
+        text.push_str(&format!("archive  {state}\n"));
     }
-    text.push_str(&format!("drill    {}\n", or_none(status.drill.as_ref().map(row))));
+
+    text.push_str(&format!("drill    {}\n", backup_text(status.drill.as_ref())));
     if let Some(busy) = &status.busy {
         text.push_str(&format!("now      {busy}\n"));
     }
     text
 }
 
+fn backup_text(backup: Option<&BackupRow>) -> String {
+    match backup {
+        Some(backup) => format!("up to event {}, {}", backup.event, ago(backup.age_ms)),
+        None => "none yet".to_owned(),
+    }
+}
+
+/// An age, as in `5m ago`.
+pub(super) fn ago(age_ms: u64) -> String {
+    format!("{} ago", output::span(DurationMs::from_ms(age_ms)))
+}
+
 /// Warnings about backups.
 pub fn notes(status: &BackupStatus) -> Vec<String> {
-    let none = "note: no backups are made now: the leader is not configured for them, or is unreachable; run holdfast \
-                backups enable URL, or give every server --backup-to";
-    let none = status.place.is_none().then(|| none.to_owned());
-    let failures = status.failures.iter().map(|failure| {
-        let step = &failure.step;
-        let why = &failure.why;
-        let at = output::time(failure.at);
+    const NO_BACKUPS: &str = "note: no backups are made now: the leader is not configured for them, or is unreachable; \
+                              run holdfast backups enable URL, or give every server --backup-to";
+    let mut notes = Vec::new();
+    if status.place.is_none() {
+        notes.push(NO_BACKUPS.to_owned());
+    }
+
+    for failure in &status.failures {
+        let BackupFailure { step, why, .. } = failure;
+        let time = output::time(failure.at);
         if failure.goes_on {
-            format!("note: {step} failed at {at} and is retried: {why}")
+            notes.push(format!("note: {step} failed at {time} and is retried: {why}"));
         } else {
-            format!("note: {step} failed at {at}, and has worked since: {why}")
+            notes.push(format!("note: {step} failed at {time}, and has worked since: {why}"));
         }
-    });
-    none.into_iter().chain(failures).collect()
+    }
+    notes
 }
 
 /// `holdfast cluster backup` without `--to`: the server makes a backup now, with its own settings.
@@ -63,13 +78,15 @@ pub async fn request(context: &Context, key: &KeyArgs) -> Result<(), Failure> {
         let what = "the server makes this backup with its own key";
         return Err(Failure::usage(what, "--to PLACE with the key, or neither"));
     }
+
     let id = context.intent();
-    let requested = context.client.order(routes::CLUSTER_BACKUP, &[], id).await;
-    let requested = requested.map_err(|error| failed(error, id, &context.shows_cluster()))?;
+    let response = context.client.order(routes::CLUSTER_BACKUP, &[], id).await;
+    let requested = response.map_err(|error| failed(error, id, &context.shows_cluster()))?;
     if !context.wait {
         context.form.result(&requested, || format!("requested a backup up to event {}", requested.event));
         return Ok(());
     }
+
     let status = wait(context, &requested).await?;
     let last = status.last.as_ref().expect("it was waited for");
     let location = status.place.as_deref().unwrap_or("the store");
@@ -83,23 +100,30 @@ async fn wait(context: &Context, requested: &BackupAsked) -> Result<BackupStatus
     let mut progress = Progress::new(context.form);
     loop {
         // During a failover servers may not answer.
-        let read = async || context.client.read(routes::CLUSTER, &[]).await;
-        let found = crate::commands::write_progress::retry_until(read, deadline, &mut progress).await;
-        let status = match found {
+        let response =
+            retry_until(async || context.client.read(routes::CLUSTER, &[]).await, deadline, &mut progress)
+                .await;
+        let status = match response {
             Ok(status) => status.backup.unwrap_or_default(),
             Err(Some(error)) => return Err(Failure::of_read(error)),
             Err(None) => return Err(timed_out()),
         };
-        if status.last.as_ref().is_some_and(|last| last.event >= requested.event && last.at >= requested.at) {
+
+        if let Some(last) = &status.last
+            && last.event >= requested.event
+            && last.at >= requested.at
+        {
             return Ok(status);
         }
-        let since = |failure: &&BackupFailure| failure.goes_on && failure.at >= requested.at;
-        if let Some(failed) =
-            status.failures.iter().filter(since).find(|failure| failure.step == BackupStep::Backup)
-        {
-            let what = format!("the backup has failed and is retried: {}", failed.why);
+
+        let new_failure = status.failures.iter().find(|failure| {
+            failure.goes_on && failure.at >= requested.at && failure.step == BackupStep::Backup
+        });
+        if let Some(failure) = new_failure {
+            let what = format!("the backup has failed and is retried: {}", failure.why);
             return Err(Failure::local(what).with_hint("holdfast cluster status"));
         }
+
         progress.show(status.busy.map_or("waiting", BackupStep::as_str));
         if tokio::time::Instant::now() + limits::WAIT_POLL.into() > deadline {
             return Err(timed_out());

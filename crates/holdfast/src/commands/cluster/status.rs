@@ -1,13 +1,13 @@
 //! `holdfast cluster status`: all servers, as one of them sees them.
 
-use super::server_backups;
+use super::server_backups::{self, ago};
 use crate::{
     context::Context,
     failure::Failure,
     output::{self, or_dash},
 };
 use holdfast_api::{ApartRow, ClusterStatus, Failover, MemberRow, routes};
-use holdfast_types::{DurationMs, plan::NodeRole};
+use holdfast_types::{InstanceId, plan::NodeRole};
 
 /// Prints the status of the cluster.
 pub async fn run(context: &Context) -> Result<(), Failure> {
@@ -20,8 +20,10 @@ pub async fn run(context: &Context) -> Result<(), Failure> {
 }
 
 fn name_of(status: &ClusterStatus, node: holdfast_types::NodeId) -> String {
-    let found = status.members.iter().find(|row| row.node == node);
-    found.map_or_else(|| node.to_string(), |row| row.name.to_string())
+    match status.members.iter().find(|row| row.node == node) {
+        Some(member) => member.name.to_string(),
+        None => node.to_string(),
+    }
 }
 
 fn text(status: &ClusterStatus) -> String {
@@ -29,8 +31,12 @@ fn text(status: &ClusterStatus) -> String {
         Failover::Automatic => "automatic",
         Failover::Operator => "operator",
     };
-    let leader = status.leader.map_or_else(|| "no server".to_owned(), |node| name_of(status, node));
-    let majority = match (status.database.is_some(), status.quorum) {
+    let leader = match status.leader {
+        Some(node) => name_of(status, node),
+        None => "no server".to_owned(),
+    };
+    let has_database = status.database.is_some();
+    let majority = match (has_database, status.quorum) {
         (false, true) => "quorum",
         (false, false) => "no quorum",
         (true, true) => "log on PostgreSQL",
@@ -44,23 +50,26 @@ fn text(status: &ClusterStatus) -> String {
         status.term,
         status.head
     );
+
     let rows: Vec<Vec<String>> = status.members.iter().map(|row| cells(status, row)).collect();
     let headings =
         ["MEMBER", "ROLE", "EPOCH", "EVENT", "BEHIND", "HEARD", "FREE", "SNAPSHOT", "PEER", "STATE"];
     text.push_str(&output::columns(&headings, &rows));
+
     if let Some(database) = &status.database {
         text.push_str(&format!("database: {}; {}\n", database.url, database.durability.describe()));
     }
     if let Some(fingerprint) = &status.fingerprint {
         text.push_str(&format!("TLS fingerprint: {fingerprint}\n"));
     }
-    text.push_str(&status.backup.as_ref().map(server_backups::lines).unwrap_or_default());
+    if let Some(backup) = &status.backup {
+        text.push_str(&server_backups::lines(backup));
+    }
+
     if !status.apart.is_empty() {
         let rows: Vec<Vec<String>> = status.apart.iter().map(apart).collect();
-        text.push_str(&output::columns(
-            &["APART", "ROLE", "HOLDS", "HERE", "STOPS", "STARTS", "KEEPS"],
-            &rows,
-        ));
+        let headings = ["APART", "ROLE", "HOLDS", "HERE", "STOPS", "STARTS", "KEEPS"];
+        text.push_str(&output::columns(&headings, &rows));
     }
     text
 }
@@ -71,19 +80,22 @@ fn apart(row: &ApartRow) -> Vec<String> {
         NodeRole::Agent => "agent",
         NodeRole::Edge => "edge",
     };
-    let count = |ids: &[holdfast_types::InstanceId]| match row.role {
-        NodeRole::Agent => ids.len().to_string(),
-        NodeRole::Edge => "-".to_owned(),
-    };
     vec![
         row.name.to_string(),
         role.to_owned(),
         row.holds.to_string(),
         row.here.to_string(),
-        count(&row.stops),
-        count(&row.starts),
-        count(&row.keeps),
+        instance_count(row.role, &row.stops),
+        instance_count(row.role, &row.starts),
+        instance_count(row.role, &row.keeps),
     ]
+}
+
+fn instance_count(role: NodeRole, instances: &[InstanceId]) -> String {
+    match role {
+        NodeRole::Agent => instances.len().to_string(),
+        NodeRole::Edge => "-".to_owned(),
+    }
 }
 
 fn cells(status: &ClusterStatus, row: &MemberRow) -> Vec<String> {
@@ -92,23 +104,16 @@ fn cells(status: &ClusterStatus, row: &MemberRow) -> Vec<String> {
         (false, true) => "voter",
         (false, false) => "learner",
     };
-    let ago = |ms: u64| format!("{} ago", output::span(DurationMs::from_ms(ms)));
-    let last_contact = if row.node == status.own {
-        "here".to_owned()
-    } else {
-        row.heard_ms.map_or_else(|| "never".to_owned(), ago)
+    let last_contact = match row.heard_ms {
+        _ if row.node == status.own => "here".to_owned(),
+        Some(age_ms) => ago(age_ms),
+        None => "never".to_owned(),
     };
     let snapshot = match (row.snapshot_event, row.snapshot_age_ms) {
         (Some(event), Some(age)) => format!("{event}, {}", ago(age)),
         (event, _) => or_dash(event),
     };
-    let mut state: Vec<String> = Vec::new();
-    state.extend(row.fenced.then(|| "fenced".to_owned()));
-    state.extend(row.short_of_space.then(|| "short of space".to_owned()));
-    state.extend((!row.aside.is_empty()).then(|| format!("{} aside", row.aside.len())));
-    state.extend(row.trouble.clone());
-    state.extend(row.standby.then(|| MemberRow::STANDBY.to_owned()));
-    let state = if state.is_empty() { "-".to_owned() } else { state.join("; ") };
+
     vec![
         row.name.to_string(),
         role.to_owned(),
@@ -119,8 +124,29 @@ fn cells(status: &ClusterStatus, row: &MemberRow) -> Vec<String> {
         or_dash(row.disk_free),
         snapshot,
         row.peer.clone(),
-        state,
+        member_state(row),
     ]
+}
+
+/// What is unusual about a member, or a dash.
+fn member_state(row: &MemberRow) -> String {
+    let mut remarks = Vec::new();
+    if row.fenced {
+        remarks.push("fenced".to_owned());
+    }
+    if row.short_of_space {
+        remarks.push("short of space".to_owned());
+    }
+    if !row.aside.is_empty() {
+        remarks.push(format!("{} aside", row.aside.len()));
+    }
+    if let Some(trouble) = &row.trouble {
+        remarks.push(trouble.clone());
+    }
+    if row.standby {
+        remarks.push(MemberRow::STANDBY.to_owned());
+    }
+    if remarks.is_empty() { "-".to_owned() } else { remarks.join("; ") }
 }
 
 /// Warnings.
@@ -130,23 +156,29 @@ fn notes(status: &ClusterStatus) -> Vec<String> {
         let code = if status.quorum { "unavailable" } else { "no_quorum" };
         notes.push(format!("note: writes are refused here; see `holdfast help {code}`"));
     }
+
     if !status.apart.is_empty() {
         let command = "holdfast cluster adopt --reason \"…\" --explain";
         notes.push(format!(
             "note: nodes with plans of another log get no new plans; to see what adopting them would change: {command}"
         ));
     }
+
     for row in status.members.iter().filter(|row| !row.aside.is_empty()) {
         let files = row.aside.join(", ");
         notes.push(format!("note: {} has kept entries that were never committed: {files}", row.name));
     }
+
     if let Some(refused) = &status.refused {
         let from = &refused.from;
         let why = &refused.why;
-        let at = output::time(refused.at);
-        notes.push(format!("note: a connection of {from} was refused at {at}: {why}"));
+        let time = output::time(refused.at);
+        notes.push(format!("note: a connection of {from} was refused at {time}: {why}"));
     }
-    notes.extend(status.backup.iter().flat_map(server_backups::notes));
+
+    if let Some(backup) = &status.backup {
+        notes.extend(server_backups::notes(backup));
+    }
     notes
 }
 

@@ -43,13 +43,14 @@ impl Purpose {
 /// The id of a change.
 pub async fn find(context: &Context, named: Option<&str>, purpose: Purpose) -> Result<ChangeId, Failure> {
     if let Some(id) = named.and_then(|text| text.parse::<IdArg<ChangeId>>().ok()) {
-        let known = async {
+        let all_ids = async {
             let query = ChangesQuery { open: false, ..ChangesQuery::default() };
             let rows = context.rows_with(routes::CHANGES, &[&context.org], &query).await?;
             Ok(rows.iter().map(|row| row.id).collect())
         };
-        return id.resolve("holdfast config changes --all", known).await;
+        return id.resolve("holdfast config changes --all", all_ids).await;
     }
+
     let mine = named.is_none() && purpose == Purpose::Review;
     let query = ChangesQuery { open: true, mine, ..ChangesQuery::default() };
     let open = context.rows_with(routes::CHANGES, &[&context.org], &query).await?;
@@ -67,14 +68,15 @@ pub async fn view(context: &Context, named: Option<&str>, purpose: Purpose) -> R
 }
 
 fn pick<'a>(open: &'a [ChangeRow], named: Option<&str>, purpose: Purpose) -> Result<&'a ChangeRow, Failure> {
-    let found: Vec<&ChangeRow> = match named {
+    let candidates: Vec<&ChangeRow> = match named {
         Some(end) => {
             let end = end.to_ascii_uppercase();
             open.iter().filter(|row| !end.is_empty() && row.id.to_string().ends_with(&end)).collect()
         }
         None => open.iter().filter(|row| purpose.allows(row)).collect(),
     };
-    match (found.as_slice(), named) {
+
+    match (candidates.as_slice(), named) {
         ([only], _) => Ok(*only),
         ([], Some(end)) => {
             let what = format!("no open change has an id that ends with {end:?}");
@@ -82,9 +84,9 @@ fn pick<'a>(open: &'a [ChangeRow], named: Option<&str>, purpose: Purpose) -> Res
         }
         ([], None) => Err(Failure::new(Code::NotFound, purpose.none(), "holdfast config changes")),
         (many, _) => {
-            let each: Vec<String> =
+            let examples: Vec<String> =
                 many.iter().take(5).map(|row| format!("{} ({})", row.id, row.title)).collect();
-            let what = format!("{} changes are possible: {}", many.len(), each.join(", "));
+            let what = format!("{} changes are possible: {}", many.len(), examples.join(", "));
             Err(Failure::usage(what, "name one by its id, or by more characters"))
         }
     }

@@ -132,6 +132,7 @@ pub async fn draft(context: &Context, args: DraftArgs) -> Result<(), Failure> {
         return Err(Failure::usage(what, format!("holdfast config draft {namespace} db/pool=20")));
     }
     require_one_write(context, submit)?;
+
     let request = DraftRequest { title: title.unwrap_or_else(|| title_of(&edits)), edits };
     let done = context.write(routes::DRAFT, &[&context.org, &namespace], &request).await?;
     match done.receipt.result.change {
@@ -185,6 +186,7 @@ async fn print_draft(
 pub async fn edit(context: &Context, args: EditArgs) -> Result<(), Failure> {
     let EditArgs { mut change, edits: mut given, drop, title, rebase, submit, yes } = args;
     require_one_write(context, submit)?;
+
     // Without an id the first argument is a value.
     if let Some(value) = change.take_if(|word| !change_id::may_end_an_id(word)) {
         given.values.insert(0, value);
@@ -192,6 +194,7 @@ pub async fn edit(context: &Context, args: EditArgs) -> Result<(), Failure> {
     let view = change_id::view(context, change.as_deref(), Purpose::Show).await?;
     let id = view.change.id;
     let edits = edits::read(context, &view.change.namespace, &given).await?;
+
     if edits.is_empty() && drop.is_empty() && title.is_none() && !rebase {
         let what = "there is nothing to change: name a value, --drop, --title or --rebase";
         let hint = if submit {
@@ -204,6 +207,7 @@ pub async fn edit(context: &Context, args: EditArgs) -> Result<(), Failure> {
     if change.is_none() {
         confirm_unnamed(context, &view, yes, "edit")?;
     }
+
     let edit = ChangeEdit { title, edits, drop, rebase };
     let done = context.write(routes::CHANGE_EDIT, &[&context.org, &id], &edit).await?;
     print_draft(context, id, done, submit).await
@@ -214,6 +218,7 @@ pub async fn list(context: &Context, args: ChangesArgs) -> Result<(), Failure> {
     let ChangesArgs { namespace, mine, all } = args;
     let query = ChangesQuery { namespace, mine, open: !all, ..ChangesQuery::default() };
     let rows = context.rows_with(routes::CHANGES, &[&context.org], &query).await?;
+
     let none = match (mine, all) {
         (true, _) => "no change waits for your approval",
         (false, true) => "no changes",
@@ -239,11 +244,18 @@ fn stage(row: &ChangeRow) -> String {
     if let Some(release) = row.release {
         return format!("release {release}");
     }
-    let mut text = vec![row.stage.as_str().to_owned()];
-    text.extend(row.awaits_approvals().then(|| format!("{} of {}", row.approvals, row.needed)));
-    text.extend(row.scheduled.map(|at| format!("due {}", output::time(at))));
-    text.extend(row.suspended.as_ref().map(|_| "suspended".to_owned()));
-    text.join(", ")
+
+    let mut parts = vec![row.stage.as_str().to_owned()];
+    if row.awaits_approvals() {
+        parts.push(format!("{} of {}", row.approvals, row.needed));
+    }
+    if let Some(due) = row.scheduled {
+        parts.push(format!("due {}", output::time(due)));
+    }
+    if row.suspended.is_some() {
+        parts.push("suspended".to_owned());
+    }
+    parts.join(", ")
 }
 
 /// `holdfast config change show`
@@ -293,16 +305,22 @@ fn describe(view: &ChangeView) -> Vec<String> {
         format!("{}  {}", change.id, change.title),
         format!("{namespace}  {}  revision {revision}  by {author}", stage(change)),
     ];
-    lines.extend(change.suspended.as_ref().map(|why| format!("suspended: {why}")));
-    lines.extend(change.waiting.as_ref().map(|until| format!("waits {until}")));
+    if let Some(why) = &change.suspended {
+        lines.push(format!("suspended: {why}"));
+    }
+    if let Some(until) = &change.waiting {
+        lines.push(format!("waits {until}"));
+    }
+
     lines.push(String::new());
     lines.extend(config_display::difference(view));
+
     lines.push(String::new());
-    lines.extend(view.steps.iter().map(|step| {
-        let by = step.by.as_ref().map_or("automatic", |by| by.name.as_str());
+    for step in &view.steps {
+        let actor = step.by.as_ref().map_or("automatic", |by| by.name.as_str());
         let text = if step.text.is_empty() { String::new() } else { format!(": {}", step.text) };
-        format!("{}  {by}  {}{text}", output::time(step.at), step.label())
-    }));
+        lines.push(format!("{}  {actor}  {}{text}", output::time(step.at), step.label()));
+    }
     lines
 }
 
@@ -315,11 +333,13 @@ async fn write<I: Serialize>(
 ) -> Result<(), Failure> {
     let sent = context.write(operation, &[&context.org, &change], body).await;
     let done = sent.map_err(|failure| with_hint(failure, change))?;
+
     let after = done.receipt.event;
     let in_stages = rollout::has_started(&done);
     let mut events = done.receipt.events.iter().map(|event| event.kind.as_str());
     let in_review = events.any(|kind| ["change.submitted", "change.approved"].contains(&kind));
     write_progress::print_receipt(context, done).await?;
+
     if in_review && context.form.is_text() {
         suggest_review_step(context, change, after).await;
     }
@@ -334,15 +354,11 @@ async fn write<I: Serialize>(
 async fn suggest_review_step(context: &Context, change: ChangeId, after: EventId) {
     let query = ChangesQuery { open: true, at_least: Some(after), ..ChangesQuery::default() };
     let open = context.rows_with(routes::CHANGES, &[&context.org], &query).await.unwrap_or_default();
-    if let Some(row) = open.iter().find(|row| row.id == change) {
-        next(
-            context,
-            &if row.approvals < row.needed {
-                format!("ask a reviewer to run: holdfast config approve {change}")
-            } else {
-                format!("holdfast config publish {change}")
-            },
-        );
+    let Some(row) = open.iter().find(|row| row.id == change) else { return };
+    if row.approvals < row.needed {
+        next(context, &format!("ask a reviewer to run: holdfast config approve {change}"));
+    } else {
+        next(context, &format!("holdfast config publish {change}"));
     }
 }
 
@@ -447,6 +463,7 @@ pub async fn break_glass(
         );
         return Err(Failure::usage(what, "use a shorter one"));
     }
+
     let change = change_id::find(context, Some(change), Purpose::Show).await?;
     let org = &context.org;
     let command = format!("config break-glass {change} --org {org}");

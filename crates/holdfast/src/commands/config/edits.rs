@@ -83,54 +83,72 @@ pub async fn read(
     namespace: &NamespacePath,
     args: &EditsArgs,
 ) -> Result<Vec<EditBody>, Failure> {
-    let given = given(args)?;
-    let kinds = match args.kind {
+    let given = given_values(args)?;
+    let stored_kinds = match args.kind {
         Some(_) => BTreeMap::new(),
-        None => kinds(context, namespace, &given).await?,
+        None => read_kinds(context, namespace, &given).await?,
     };
+
     let mut edits = Vec::new();
     for (key, bytes) in given {
-        let known = args.kind.or_else(|| kinds.get(&key).copied());
-        let bytes = if known == Some(ValueKind::Binary) { &bytes } else { without_line_end(&bytes) };
-        let kind = known.unwrap_or_else(|| parse_value::detect_kind(bytes));
-        let mut body = parse_value::body(kind, bytes).map_err(|error| {
-            let mut problem =
-                Problem::new(Code::InvalidValue, format!("{key}: {error}")).with_path(key.as_str());
-            if args.kind.is_none() && kinds.contains_key(&key) {
-                problem =
-                    problem.with_hint(format!("the same command with --type string (its type is {kind})"));
-            } else if args.kind.is_some() {
-                problem = problem.with_hint("the same command without --type");
-            }
-            Failure::from(problem)
-        })?;
-        // 1.9 may be a number, but 1.10 is another version, not 1.1.
-        let is_kept = args.kind.is_none() && kinds.get(&key) == Some(&ValueKind::Number);
-        if is_kept && parse_value::detect_kind(bytes.trim_ascii()) != ValueKind::Number {
-            let what = format!("{key}: its type is number, and it would become {}", body.value);
-            let hint =
-                "the same command with --type string (keeps the spelling; --type number writes the number)";
-            return Err(Problem::new(Code::InvalidValue, what)
-                .with_path(key.as_str())
-                .with_hint(hint)
-                .into());
-        }
-        // A type that the server detects too is not sent: the server refuses that if the key was a secret, and a repeated
-        // request stays the same after its key has a value.
-        let is_clear = kind != ValueKind::Binary && kind == parse_value::detect_kind(bytes);
-        body.kind = args.kind.or((!is_clear).then_some(kind));
-        let tags = (!args.tag.is_empty()).then(|| args.tag.clone());
-        let body = ValueBody { description: args.description.clone(), tags, ..body };
+        let stored_kind = stored_kinds.get(&key).copied();
+        let body = value_body(args, &key, &bytes, stored_kind)?;
         edits.push(EditBody { key, put: PutBody::Set(body), expect: None });
     }
     if values(args).iter().any(|word| secret(word, &edits).is_some()) {
         output::note(COMMAND_LINE_WARNING);
     }
+
     edits.extend(args.unset.iter().map(|key| edit(key, PutBody::Inherit)));
     edits.extend(args.hide.iter().map(|key| edit(key, PutBody::Delete)));
     require_unique(&edits)?;
     expect(args, &mut edits)?;
     Ok(edits)
+}
+
+/// Parses the value of one key. `stored_kind` is its present type, which is only read if `--type` is not given.
+fn value_body(
+    args: &EditsArgs,
+    key: &ConfigKey,
+    raw_bytes: &[u8],
+    stored_kind: Option<ValueKind>,
+) -> Result<ValueBody, Failure> {
+    let required_kind = args.kind.or(stored_kind);
+    let bytes =
+        if required_kind == Some(ValueKind::Binary) { raw_bytes } else { without_line_end(raw_bytes) };
+    let detected_kind = parse_value::detect_kind(bytes);
+    let kind = required_kind.unwrap_or(detected_kind);
+
+    let body = parse_value::body(kind, bytes).map_err(|error| {
+        let failure = invalid_value(key, format!("{key}: {error}"));
+        if stored_kind.is_some() {
+            failure.with_hint(format!("the same command with --type string (its type is {kind})"))
+        } else if args.kind.is_some() {
+            failure.with_hint("the same command without --type")
+        } else {
+            failure
+        }
+    })?;
+
+    // 1.9 may be a number, but 1.10 is another version, not 1.1.
+    let stays_number = stored_kind == Some(ValueKind::Number);
+    if stays_number && parse_value::detect_kind(bytes.trim_ascii()) != ValueKind::Number {
+        let what = format!("{key}: its type is number, and it would become {}", body.value);
+        let hint =
+            "the same command with --type string (keeps the spelling; --type number writes the number)";
+        return Err(invalid_value(key, what).with_hint(hint));
+    }
+
+    // A type that the server detects too is not sent: the server refuses that if the key was a secret, and a repeated
+    // request stays the same after its key has a value.
+    let is_detectable = kind != ValueKind::Binary && kind == detected_kind;
+    let sent_kind = if is_detectable { args.kind } else { Some(kind) };
+    let tags = if args.tag.is_empty() { None } else { Some(args.tag.clone()) };
+    Ok(ValueBody { kind: sent_kind, description: args.description.clone(), tags, ..body })
+}
+
+fn invalid_value(key: &ConfigKey, what: String) -> Failure {
+    Problem::new(Code::InvalidValue, what).with_path(key.as_str()).into()
 }
 
 /// An edit without a condition.
@@ -148,34 +166,48 @@ fn values(args: &EditsArgs) -> Vec<String> {
 
 /// The key of KEY=VALUE, if the value is a secret.
 fn secret<'w>(word: &'w str, edits: &[EditBody]) -> Option<&'w str> {
-    let key = word.split_once('=')?.0;
-    let is_secret = |put: &PutBody| matches!(put, PutBody::Set(body) if body.kind == Some(ValueKind::Secret));
-    edits.iter().any(|edit| edit.key.as_str() == key && is_secret(&edit.put)).then_some(key)
+    let (key, _) = word.split_once('=')?;
+    let is_secret = edits.iter().any(|edit| edit.key.as_str() == key && sets_secret(edit));
+    is_secret.then_some(key)
+}
+
+fn sets_secret(edit: &EditBody) -> bool {
+    matches!(&edit.put, PutBody::Set(body) if body.kind == Some(ValueKind::Secret))
 }
 
 /// The arguments for another command with the same edits, without secrets.
 pub fn words(args: &EditsArgs, edits: &[EditBody]) -> String {
-    let word = |word: &String| match secret(word, edits) {
-        Some(key) => format!("--from-file {key}=FILE"),
-        None => quoted(word),
-    };
-    let mut words: Vec<String> = values(args).iter().map(word).collect();
-    let mut flag = |name: &str, value: &str| words.push(format!("--{name} {}", quoted(value)));
-    args.from_file.iter().for_each(|word| flag("from-file", word));
-    args.kind.iter().for_each(|kind| flag("type", kind.as_str()));
-    args.unset.iter().for_each(|key| flag("unset", key.as_str()));
-    args.hide.iter().for_each(|key| flag("hide", key.as_str()));
-    args.description.iter().for_each(|text| flag("description", text));
-    args.tag.iter().for_each(|tag| flag("tag", tag.as_str()));
-    for expected in &args.if_version {
-        let key = expected.key.as_ref().map_or(String::new(), |key| format!("{key}="));
-        flag("if-version", &format!("{key}{}", expected.version));
+    let mut words = Vec::new();
+    for word in values(args) {
+        match secret(&word, edits) {
+            Some(key) => words.push(format!("--from-file {key}=FILE")),
+            None => words.push(quoted(&word)),
+        }
+    }
+
+    words.extend(args.from_file.iter().map(|word| flag("from-file", word)));
+    words.extend(args.kind.map(|kind| flag("type", kind.as_str())));
+    words.extend(args.unset.iter().map(|key| flag("unset", key.as_str())));
+    words.extend(args.hide.iter().map(|key| flag("hide", key.as_str())));
+    words.extend(args.description.iter().map(|text| flag("description", text)));
+    words.extend(args.tag.iter().map(|tag| flag("tag", tag.as_str())));
+
+    for Expected { key, version } in &args.if_version {
+        let condition = match key {
+            Some(key) => format!("{key}={version}"),
+            None => version.to_string(),
+        };
+        words.push(flag("if-version", &condition));
     }
     words.join(" ")
 }
 
+fn flag(name: &str, value: &str) -> String {
+    format!("--{name} {}", quoted(value))
+}
+
 /// The keys with their values, from arguments and files.
-fn given(args: &EditsArgs) -> Result<Vec<(ConfigKey, Vec<u8>)>, Failure> {
+fn given_values(args: &EditsArgs) -> Result<Vec<(ConfigKey, Vec<u8>)>, Failure> {
     if let [key, value] = args.values.as_slice()
         && !key.contains('=')
         && value.split_once('=').is_some_and(|(front, _)| front.parse::<ConfigKey>().is_ok())
@@ -183,6 +215,7 @@ fn given(args: &EditsArgs) -> Result<Vec<(ConfigKey, Vec<u8>)>, Failure> {
         let what = format!("{key:?} has no value, because {value:?} is another key with one");
         return Err(Failure::usage(what, format!("KEY=VALUE for each, as in {key}=20 {value}")));
     }
+
     let mut given = Vec::new();
     for word in values(args) {
         let (key, value) = word.split_once('=').ok_or_else(|| {
@@ -225,23 +258,28 @@ pub fn unreadable(path: &Path, error: &io::Error) -> Failure {
 }
 
 /// The present types of the keys that have a value.
-async fn kinds(
+async fn read_kinds(
     context: &Context,
     namespace: &NamespacePath,
     given: &[(ConfigKey, Vec<u8>)],
 ) -> Result<BTreeMap<ConfigKey, ValueKind>, Failure> {
-    let kind_of = async |key| {
-        let path: PathParams<'_> = &[&context.org, namespace, key];
-        let query = ValueQuery::default();
-        match context.read_with(routes::VALUE, path, &query).await {
-            Ok(row) => Ok(Some((row.key, row.kind))),
-            Err(failure) if failure.problem.code == Code::NotFound => Ok(None),
-            Err(failure) => Err(failure),
-        }
-    };
-    let found = stream::iter(given.iter().map(|(key, _)| kind_of(key))).buffered(PARALLEL_READS);
-    let found: Vec<Option<_>> = found.try_collect().await?;
-    Ok(found.into_iter().flatten().collect())
+    let reads = given.iter().map(|(key, _)| read_kind(context, namespace, key));
+    let kinds: Vec<Option<_>> = stream::iter(reads).buffered(PARALLEL_READS).try_collect().await?;
+    Ok(kinds.into_iter().flatten().collect())
+}
+
+/// A key with its present type, if it has a value.
+async fn read_kind(
+    context: &Context,
+    namespace: &NamespacePath,
+    key: &ConfigKey,
+) -> Result<Option<(ConfigKey, ValueKind)>, Failure> {
+    let path: PathParams<'_> = &[&context.org, namespace, key];
+    match context.read_with(routes::VALUE, path, &ValueQuery::default()).await {
+        Ok(row) => Ok(Some((row.key, row.kind))),
+        Err(failure) if failure.problem.code == Code::NotFound => Ok(None),
+        Err(failure) => Err(failure),
+    }
 }
 
 fn require_unique(edits: &[EditBody]) -> Result<(), Failure> {
@@ -284,7 +322,7 @@ mod tests {
     }
 
     fn pairs(values: &[&str]) -> Result<Vec<(String, String)>, String> {
-        let read = given(&args(values)).map_err(|failure| failure.problem.detail.clone())?;
+        let read = given_values(&args(values)).map_err(|failure| failure.problem.detail.clone())?;
         let pair =
             |(key, bytes): (ConfigKey, Vec<u8>)| (key.to_string(), String::from_utf8(bytes).expect("text"));
         Ok(read.into_iter().map(pair).collect())

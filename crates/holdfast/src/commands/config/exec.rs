@@ -28,7 +28,7 @@ use rustix::process::{
 };
 use std::{
     collections::BTreeMap, ffi::OsString, io::IsTerminal as _, os::unix::process::ExitStatusExt as _,
-    path::PathBuf, str::FromStr, sync::Arc, time::Duration,
+    path::PathBuf, process::ExitStatus, str::FromStr, sync::Arc, time::Duration,
 };
 use tokio::{
     process::{Child, Command},
@@ -135,63 +135,97 @@ pub async fn run(context: &Context, args: ExecArgs) -> Result<(), Failure> {
     let subscription = Subscription::open(context, &args.follow, Kind::Service)?;
     let deadline = context.deadline(limits::CLIENT_RESPONSE_TIMEOUT);
     let mut document = subscription.first(Some(deadline)).await?.document;
-    let refuse = |why: String| {
-        Failure::usage(format!("{why}; the program was not started"), "fix the error and try again")
-    };
-    let mut input = Arc::new(input(&args, text.as_ref(), &document).map_err(refuse)?);
-    write(&args, &input).map_err(refuse)?;
+
+    let mut input = Arc::new(render_input(&args, text.as_ref(), &document).map_err(not_started)?);
+    write(&args, &input).map_err(not_started)?;
+
     // Until here a signal ends this command as usual.
     let mut signals = signals()?;
-    let mut program = start(&args, &input).map_err(refuse)?;
-    // Whether the program has accepted the latest input, whether that is from the latest values, and the last error.
-    let mut accepted = Ok(());
-    let mut is_latest = true;
-    let mut failed = None;
+    let mut program = start(&args, &input).map_err(not_started)?;
+
+    let mut program_result = Ok(());
+    let mut is_input_current = true;
+    let mut failed_update = None;
     loop {
         // An input that the program has refused is not retried: that would restart it each time.
-        let retried = failed.as_ref().filter(|_| !is_latest);
+        let retry = if is_input_current { None } else { failed_update.as_ref() };
         tokio::select! {
             ended = program.child.wait() => {
                 let status = ended.map_err(|error| Failure::local(format!("lost the program: {error}")))?;
+
                 // On a terminal the user sees how it ends, and may have stopped it there.
                 if !status.success() && !program.is_terminated && program.group.is_some() {
-                    subscription.config.report_error(Some(format!("the program ended with {status}").as_str()));
+                    let error = format!("the program ended with {status}");
+                    subscription.config.report_error(Some(error.as_str()));
                 }
+
                 program.stop_group(Instant::now() + Duration::from(args.grace)).await;
                 subscription.end().await;
-                std::process::exit(status.code().unwrap_or_else(|| 128 + status.signal().unwrap_or_default()));
+                std::process::exit(exit_code(status));
             }
             Some(signal) = signals.recv() => program.forward(signal),
-            next = subscription.next(&document, retried, args.spread), if !program.is_stopped => {
+            next = subscription.next(&document, retry, args.spread), if !program.is_stopped => {
                 document = next?;
-                let new = self::input(&args, text.as_ref(), &document).map(Arc::new);
-                // A program that keeps its input also keeps its file.
-                let new = new.and_then(|new| if new == input {Ok(new)} else {write(&args, &new).map(|()| new)});
-                if let Some(new) = new.as_ref().ok().filter(|new| **new != input) {
-                    input = new.clone();
-                    accepted = update(&args, &input, &mut program, &mut signals).await?;
-                }
-                is_latest = new.is_ok();
-                let result = new.and_then(|_| accepted.clone());
-                failed = subscription.report(&result, failed, "the program keeps the previous values");
+                let prepared = prepare_input(&args, text.as_ref(), &document, &input);
+                is_input_current = prepared.is_ok();
+
+                let result = match prepared {
+                    Ok(Some(new_input)) => {
+                        input = Arc::new(new_input);
+                        program_result = update(&args, &input, &mut program, &mut signals).await?;
+                        program_result.clone()
+                    }
+                    Ok(None) => program_result.clone(),
+                    Err(why) => Err(why),
+                };
+                failed_update = subscription.report(&result, failed_update, "the program keeps the previous values");
             }
         }
     }
 }
 
-fn input(args: &ExecArgs, text: Option<&Text>, document: &Document) -> Result<Input, String> {
+fn not_started(why: String) -> Failure {
+    Failure::usage(format!("{why}; the program was not started"), "fix the error and try again")
+}
+
+/// The exit code of the program, or the one that a shell gives a program that a signal has ended.
+fn exit_code(status: ExitStatus) -> i32 {
+    status.code().unwrap_or_else(|| 128 + status.signal().unwrap_or_default())
+}
+
+/// Renders new values, and writes their file. Returns `None` if the program keeps its input, and so also its file.
+fn prepare_input(
+    args: &ExecArgs,
+    text: Option<&Text>,
+    document: &Document,
+    current: &Input,
+) -> Result<Option<Input>, String> {
+    let input = render_input(args, text, document)?;
+    if input == *current {
+        return Ok(None);
+    }
+    write(args, &input)?;
+    Ok(Some(input))
+}
+
+fn render_input(args: &ExecArgs, text: Option<&Text>, document: &Document) -> Result<Input, String> {
     let mut variables = if args.no_env {
         BTreeMap::new()
     } else {
         render::variables(document).map_err(|error| error.to_string())?
     };
     variables.retain(|name, value| {
-        let excluded = exclusion(args, name, value);
-        excluded.iter().for_each(|why| output::note(&format!("note: {name} {why}")));
-        excluded.is_none()
+        let Some(why) = exclusion(args, name, value) else { return true };
+        output::note(&format!("note: {name} {why}"));
+        false
     });
     check_size(&args.program, &variables)?;
-    Ok(Input { variables, file: text.map(|text| text.render(document)).transpose()? })
+
+    let file = match text {
+        Some(text) => Some(text.render(document)?),
+        None => None,
+    };
+    Ok(Input { variables, file })
 }
 
 /// Why a value is not passed as a variable, if it is excluded.
@@ -201,25 +235,29 @@ fn exclusion(args: &ExecArgs, name: &str, value: &str) -> Option<String> {
             "is unchanged, because it decides which code runs; --allow {name} lets values set it"
         ));
     }
+
     let bytes = name.len() + value.len() + 2;
-    (bytes > VARIABLE).then(|| {
-        format!("is left out: it has {bytes} bytes, and the limit is {VARIABLE}; use a file: --to FILE --format json")
-    })
+    if bytes > VARIABLE {
+        return Some(format!(
+            "is left out: it has {bytes} bytes, and the limit is {VARIABLE}; use a file: --to FILE --format json"
+        ));
+    }
+    None
 }
 
 /// Checks the system's limit for arguments and variables: a quarter of the stack, including a zero byte and a pointer for
 /// each.
 fn check_size(program: &[OsString], variables: &BTreeMap<String, String>) -> Result<(), String> {
-    let size = |bytes: usize| bytes + 1 + size_of::<usize>();
-    let variable_size = |name: usize, value: usize| size(name + 1 + value);
-    let inherited = std::env::vars_os()
+    let inherited: usize = std::env::vars_os()
         .filter(|(name, _)| !name.to_str().is_some_and(|name| variables.contains_key(name)))
-        .map(|(name, value)| variable_size(name.len(), value.len()));
-    let arguments = program.iter().map(|word| size(word.len()));
+        .map(|(name, value)| variable_size(name.len(), value.len()))
+        .sum();
+    let arguments: usize = program.iter().map(|word| word_size(word.len())).sum();
     let values: usize = variables.iter().map(|(name, value)| variable_size(name.len(), value.len())).sum();
+
     let stack = getrlimit(Resource::Stack).current.unwrap_or(u64::MAX);
-    let limit = (stack / 4).clamp(VARIABLE as u64, VARIABLES as u64) as usize;
-    let limit = limit.saturating_sub(inherited.chain(arguments).sum::<usize>() + INTERPRETER);
+    let system_limit = (stack / 4).clamp(VARIABLE as u64, VARIABLES as u64) as usize;
+    let limit = system_limit.saturating_sub(inherited + arguments + INTERPRETER);
     if values <= limit {
         return Ok(());
     }
@@ -227,16 +265,26 @@ fn check_size(program: &[OsString], variables: &BTreeMap<String, String>) -> Res
     Err(format!("as variables the values have {values} bytes, and the limit is {limit}; {next}"))
 }
 
+/// The space that an argument takes with its zero byte and its pointer.
+fn word_size(bytes: usize) -> usize {
+    bytes + 1 + size_of::<usize>()
+}
+
+/// The space that `NAME=VALUE` takes.
+fn variable_size(name_bytes: usize, value_bytes: usize) -> usize {
+    word_size(name_bytes + 1 + value_bytes)
+}
+
 /// Whether a variable decides which code runs: then a value of that name is a mistake or an attack.
 fn is_protected(name: &str) -> bool {
-    PROTECTED.split_whitespace().any(|known| match known.strip_suffix('*') {
+    PROTECTED.split_whitespace().any(|pattern| match pattern.strip_suffix('*') {
         Some(prefix) => name.starts_with(prefix),
-        None => name == known,
+        None => name == pattern,
     })
 }
 
 fn write(args: &ExecArgs, input: &Input) -> Result<(), String> {
-    let Some((path, text)) = args.to.as_deref().zip(input.file.as_deref()) else { return Ok(()) };
+    let (Some(path), Some(text)) = (&args.to, &input.file) else { return Ok(()) };
     let written = replace(path, text.as_bytes());
     written.map(drop).map_err(|error| format!("{} cannot be written: {error}", path.display()))
 }
@@ -251,8 +299,9 @@ fn start(args: &ExecArgs, input: &Arc<Input>) -> Result<Program, String> {
         command.process_group(0);
     }
     stop_with_parent(&mut command);
+
     let child = command.spawn().map_err(|error| format!("{} cannot be run: {error}", program.display()))?;
-    let group = pid(&child).filter(|_| !on_terminal);
+    let group = if on_terminal { None } else { pid(&child) };
     Ok(Program { child, group, is_terminated: false, is_stopped: false, input: input.clone() })
 }
 
@@ -276,6 +325,7 @@ async fn update(
         }
         OnChange::Restart => {}
     }
+
     output::note("the values have changed; restarting the program");
     program.signal(Signal::TERM);
     let deadline = Instant::now() + Duration::from(args.grace);
@@ -296,11 +346,19 @@ async fn update(
         }
     }
     program.stop_group(deadline).await;
-    let Err(why) = start(args, input).map(|new| *program = new) else { return Ok(Ok(())) };
+
+    let why = match start(args, input) {
+        Ok(restarted) => {
+            *program = restarted;
+            return Ok(Ok(()));
+        }
+        Err(why) => why,
+    };
+
+    // If the program does not start with its previous input either, the values are not the reason.
     let previous = program.input.clone();
     match write(args, &previous).and_then(|()| start(args, &previous)) {
-        Ok(old) => *program = old,
-        // The values are not the reason.
+        Ok(restored) => *program = restored,
         Err(_) => return Err(Failure::local(why)),
     }
     Ok(Err(why))
@@ -317,9 +375,9 @@ impl Program {
     /// might end processes that do not handle them.
     fn signal(&mut self, signal: Signal) {
         let Some(program) = pid(&self.child) else { return };
-        let _sent = match self.group.filter(|_| terminates(signal)) {
-            Some(group) => kill_process_group(group, signal),
-            None => kill_process(program, signal),
+        let _sent = match self.group {
+            Some(group) if terminates(signal) => kill_process_group(group, signal),
+            _ => kill_process(program, signal),
         };
         self.is_terminated |= terminates(signal);
     }

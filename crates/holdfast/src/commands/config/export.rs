@@ -44,26 +44,35 @@ pub async fn run(context: &Context, args: ExportArgs) -> Result<(), Failure> {
         (None, true) => Format::Json,
         (None, false) => format_of(&to)?,
     };
+
     let query = ValuesQuery { release, ..ValuesQuery::default() };
     let rows = context.client.values(&[&context.org, &namespace], &query).await.map_err(Failure::of_read)?;
-    let rows = rows.into_iter().filter(|row| !own || row.from == namespace);
-    let (secrets, rows): (Vec<ValueRow>, Vec<ValueRow>) = rows.partition(|row| row.kind == ValueKind::Secret);
-    for ValueRow { key, .. } in secrets {
-        output::note(&format!("note: {key} is left out, because it is a secret"));
+    let mut values = Values::new();
+    for row in rows {
+        if own && row.from != namespace {
+            continue;
+        }
+        if row.kind == ValueKind::Secret {
+            output::note(&format!("note: {} is left out, because it is a secret", row.key));
+            continue;
+        }
+        values.insert(row.key.clone(), body(row));
     }
-    let values: Values = rows.into_iter().map(|row| (row.key.clone(), body(row))).collect();
+
     if format == Format::Dir {
         write_folder(&to, &values, replace)?;
     } else {
         let written = file_formats::write(&values, format)?;
-        written.lost.iter().for_each(|lost| output::note(&format!("note: {lost}")));
+        for lost in &written.lost {
+            output::note(&format!("note: {lost}"));
+        }
         if is_stdout {
             output::raw(&written.bytes);
             return Ok(());
-        } else {
-            write_file(&to, &written.bytes, replace)?
         }
+        write_file(&to, &written.bytes, replace)?;
     }
+
     let to = to.display().to_string();
     let bytes = values.values().map(|body| Side::from(body).bytes().len()).sum::<usize>();
     context.form.result(&json!({ "to": to, "values": values.len(), "bytes": bytes }), || {

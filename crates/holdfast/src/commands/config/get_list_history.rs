@@ -88,16 +88,20 @@ pub async fn get(context: &Context, args: GetArgs) -> Result<(), Failure> {
         let done = context.write(routes::VALUE_REVEAL, &[&context.org, &namespace, &key], &()).await?;
         return secrets::shown(context, done).await;
     }
+
     let query = ValueQuery { version, event, client, ..ValueQuery::default() };
     let row = match context.read_with(routes::VALUE, &[&context.org, &namespace, &key], &query).await {
         Ok(row) => row,
         Err(failure) => {
             let is_missing = failure.problem.code == Code::NotFound;
             let mut failure = explain_missing(context, failure, &namespace, "list").await;
-            // Without a hint the namespace is missing.
-            if !is_missing || failure.problem.hint.is_none() {
+
+            // A failure without a hint means that the namespace is missing, and not only the key.
+            let is_key_missing = is_missing && failure.problem.hint.is_some();
+            if !is_key_missing {
                 return Err(failure);
             }
+
             if let Some(text) = default {
                 output::line(&text);
                 return Ok(());
@@ -110,6 +114,7 @@ pub async fn get(context: &Context, args: GetArgs) -> Result<(), Failure> {
             return Err(failure);
         }
     };
+
     if !context.form.is_text() {
         output::json(&row);
         return Ok(());
@@ -117,12 +122,10 @@ pub async fn get(context: &Context, args: GetArgs) -> Result<(), Failure> {
     if row.kind == ValueKind::Secret {
         let what =
             format!("{key} of {namespace} is a secret, and showing it needs a token with a scope for it");
-        return Err(Failure::new(
-            Code::Forbidden,
-            what,
-            format!("holdfast config get {namespace} {key} --reveal"),
-        ));
+        let hint = format!("holdfast config get {namespace} {key} --reveal");
+        return Err(Failure::new(Code::Forbidden, what, hint));
     }
+
     let bytes = Side::from(&row).bytes();
     if !std::io::stdout().is_terminal() {
         output::raw(&bytes);
@@ -162,10 +165,12 @@ pub async fn list(context: &Context, args: ListArgs) -> Result<(), Failure> {
             namespaces::run(context, None).await
         };
     };
+
     let query = ValuesQuery { prefix, tag, search, release, event, client, ..ValuesQuery::default() };
     let rows = context.client.values(&[&context.org, &namespace], &query).await;
     let mut rows = rows.map_err(Failure::of_read)?;
     rows.retain(|row| !own || row.from == namespace);
+
     let none = format!("no values; write one with: holdfast config set {namespace} KEY=VALUE");
     let headings = ["KEY", "VALUE", "TYPE", "VERSION", "FROM", "DESCRIPTION"];
     output::list(context.form, &rows, &headings, &none, |row| {
@@ -215,14 +220,11 @@ pub async fn explain(
     };
     let headings = ["NAMESPACE", "STATE", "VALUE", "SINCE"];
     output::list(context.form, &layers, &headings, "no namespace has this key", |layer| {
-        let value = layer.value.as_ref();
-        let since = |row: &ValueRow| format!("version {}, release {}", row.version, row.release);
-        vec![
-            layer.namespace.to_string(),
-            layer.effect.as_str().to_owned(),
-            value.map_or_else(String::new, value_cell),
-            value.map_or_else(String::new, since),
-        ]
+        let (value, since) = match &layer.value {
+            Some(row) => (value_cell(row), format!("version {}, release {}", row.version, row.release)),
+            None => (String::new(), String::new()),
+        };
+        vec![layer.namespace.to_string(), layer.effect.as_str().to_owned(), value, since]
     });
     Ok(())
 }
@@ -255,18 +257,18 @@ pub async fn releases(context: &Context, namespace: &NamespacePath) -> Result<()
     let rows = context.rows(routes::PUBLICATIONS, &[&context.org, namespace]).await?;
     let none = format!("{namespace} has no release yet");
     let headings = ["RELEASE", "TIME", "BY", "KEYS", "CHANGE", "NOTE"];
-    let note = |row: &PublicationRow| match &row.break_glass {
-        Some(why) => format!("not approved: {why}"),
-        None => row.note.clone(),
-    };
-    output::list(context.form, &rows, &headings, &none, |row| {
+    output::list(context.form, &rows, &headings, &none, |row: &PublicationRow| {
+        let note = match &row.break_glass {
+            Some(why) => format!("not approved: {why}"),
+            None => row.note.clone(),
+        };
         vec![
             row.release.to_string(),
             output::time(row.at),
             row.by.name.clone(),
             row.keys.to_string(),
             or_dash(row.change.map(output::handle)),
-            note(row),
+            note,
         ]
     });
     Ok(())
@@ -292,6 +294,7 @@ pub async fn diff(context: &Context, args: DiffArgs) -> Result<(), Failure> {
             config_display::difference(&view)
         }
     };
+
     if lines.is_empty() {
         output::note("There is no difference.");
     }
@@ -315,10 +318,11 @@ pub async fn compare(
 
 /// The difference between two releases, for people.
 pub fn difference(rows: &[ComparedRow]) -> Vec<String> {
-    let lines = |row: &ComparedRow| {
+    let mut lines = Vec::new();
+    for row in rows {
         let before = row.before.as_ref().map(Side::from);
         let after = row.after.as_ref().map(Side::from);
-        config_display::lines(&row.key, before, after)
-    };
-    rows.iter().flat_map(lines).collect()
+        lines.extend(config_display::lines(&row.key, before, after));
+    }
+    lines
 }

@@ -197,6 +197,7 @@ pub async fn run(context: &Context, verb: ConfigVerb) -> Result<(), Failure> {
         }
         ConfigVerb::History { namespace, key: None } => get_list_history::releases(context, &namespace).await,
         ConfigVerb::Diff(args) => get_list_history::diff(context, args).await,
+
         ConfigVerb::Set(args) => set_unset_rollback::set(context, args).await,
         ConfigVerb::Unset(args) => set_unset_rollback::unset(context, args).await,
         ConfigVerb::Rollback { namespace, release, note, in_steps, stages, yes } => {
@@ -204,6 +205,7 @@ pub async fn run(context: &Context, verb: ConfigVerb) -> Result<(), Failure> {
             let request = ConfigRollbackRequest { release, note, in_steps, stages };
             set_unset_rollback::rollback(context, &namespace, request, yes).await
         }
+
         ConfigVerb::Draft(args) => changes::draft(context, args).await,
         ConfigVerb::Changes(args) => changes::list(context, args).await,
         ConfigVerb::Change(changes::ChangeVerb::Show { change }) => changes::show(context, change).await,
@@ -220,6 +222,7 @@ pub async fn run(context: &Context, verb: ConfigVerb) -> Result<(), Failure> {
         ConfigVerb::BreakGlass { change, reason, confirm } => {
             changes::break_glass(context, &change, reason, confirm).await
         }
+
         ConfigVerb::Schema(args) => schema::run(context, args).await,
         ConfigVerb::Watch(args) => watch::run(context, args).await,
         ConfigVerb::Render(args) => render::run(context, args).await,

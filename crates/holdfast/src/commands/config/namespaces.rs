@@ -137,27 +137,41 @@ async fn list(context: &Context) -> Result<(), Failure> {
 
 fn print(row: &NamespaceRow) {
     output::line(format!("{}  {}", row.path, row.description).trim_end());
-    let inherits = row.inherits.as_ref().map_or_else(|| "nothing".to_owned(), ToString::to_string);
-    let schema = row.schema_of.as_ref().map_or_else(|| "none".to_owned(), |of| format!("that of {of}"));
-    output::line(&format!("inherits from {inherits}; schema: {schema}; release {}", row.release));
-    let cells = |settings: &NamespaceSettings| {
-        let yes = |value: Option<bool>| value.map(|yes| if yes { "yes" } else { "no" }.to_owned());
-        [
-            ("direct", yes(settings.direct)),
-            ("approvals", settings.approvals.map(|count| count.to_string())),
-            ("four-eyes", yes(settings.four_eyes)),
-            ("reviewers", settings.reviewers.as_ref().map(names)),
-            ("writers", settings.writers.as_ref().map(names)),
-            ("entries", settings.entries.map(|max| format!("{max} ({} used)", row.values))),
-            ("bytes", settings.bytes.map(|max| format!("{max} ({} B used)", row.bytes))),
-        ]
+    let inherits = match &row.inherits {
+        Some(parent) => parent.to_string(),
+        None => "nothing".to_owned(),
     };
-    let rows = cells(&row.settings).into_iter().zip(cells(&row.effective));
-    let rows = rows.map(|((name, own), (_, effective))| {
+    let schema = match &row.schema_of {
+        Some(owner) => format!("that of {owner}"),
+        None => "none".to_owned(),
+    };
+    output::line(&format!("inherits from {inherits}; schema: {schema}; release {}", row.release));
+
+    let own_settings = setting_texts(row, &row.settings);
+    let effective_settings = setting_texts(row, &row.effective);
+    let mut rows = Vec::new();
+    for ((name, own), (_, effective)) in own_settings.into_iter().zip(effective_settings) {
         let source = if own.is_some() { "its own" } else { "" };
-        vec![name.to_owned(), output::or_dash(effective), source.to_owned()]
-    });
-    output::table(&["SETTING", "VALUE", ""], &rows.collect::<Vec<_>>(), "");
+        rows.push(vec![name.to_owned(), output::or_dash(effective), source.to_owned()]);
+    }
+    output::table(&["SETTING", "VALUE", ""], &rows, "");
+}
+
+/// The name of each setting, and its value if it is set.
+fn setting_texts(row: &NamespaceRow, settings: &NamespaceSettings) -> [(&'static str, Option<String>); 7] {
+    [
+        ("direct", settings.direct.map(yes_or_no)),
+        ("approvals", settings.approvals.map(|count| count.to_string())),
+        ("four-eyes", settings.four_eyes.map(yes_or_no)),
+        ("reviewers", settings.reviewers.as_ref().map(names)),
+        ("writers", settings.writers.as_ref().map(names)),
+        ("entries", settings.entries.map(|max| format!("{max} ({} used)", row.values))),
+        ("bytes", settings.bytes.map(|max| format!("{max} ({} B used)", row.bytes))),
+    ]
+}
+
+fn yes_or_no(value: bool) -> String {
+    String::from(if value { "yes" } else { "no" })
 }
 
 fn names(reviewers: &ReviewersBody) -> String {
@@ -166,10 +180,6 @@ fn names(reviewers: &ReviewersBody) -> String {
 }
 
 fn settings(args: &SettingsArgs) -> NamespaceSettings {
-    let reviewers = |roles: &[TokenRole], people: &[Name]| {
-        let is_given = !roles.is_empty() || !people.is_empty();
-        is_given.then(|| ReviewersBody { roles: roles.to_vec(), people: people.to_vec() })
-    };
     NamespaceSettings {
         direct: args.direct,
         approvals: args.approvals,
@@ -181,16 +191,26 @@ fn settings(args: &SettingsArgs) -> NamespaceSettings {
     }
 }
 
+fn reviewers(roles: &[TokenRole], people: &[Name]) -> Option<ReviewersBody> {
+    if roles.is_empty() && people.is_empty() {
+        return None;
+    }
+    Some(ReviewersBody { roles: roles.to_vec(), people: people.to_vec() })
+}
+
 async fn create(context: &Context, path: NamespacePath, args: SettingsArgs) -> Result<(), Failure> {
     let settings = settings(&args);
     let description = args.description.unwrap_or_default();
     let request = NamespaceRequest { path, inherits: args.inherits, description, settings };
-    let done = context.write(routes::NAMESPACE_CREATE, &[&context.org], &request).await;
-    let done = done.map_err(|failure| {
+
+    let result = context.write(routes::NAMESPACE_CREATE, &[&context.org], &request).await;
+    let done = result.map_err(|failure| {
         let parent = request.inherits.clone().or_else(|| request.path.front());
-        match parent.filter(|_| failure.problem.code == Code::NotFound) {
-            Some(parent) => failure.or_hint(format!("holdfast config namespaces create {parent}")),
-            None => failure,
+        match parent {
+            Some(parent) if failure.problem.code == Code::NotFound => {
+                failure.or_hint(format!("holdfast config namespaces create {parent}"))
+            }
+            _ => failure,
         }
     })?;
     write_progress::print_receipt(context, done).await
@@ -206,20 +226,20 @@ async fn set(
         let what = "there is nothing to change: name a setting";
         return Err(Failure::usage(what, format!("holdfast config namespaces set {namespace} --direct yes")));
     }
+
     let settings = settings(&args);
     let change =
         NamespaceChange { inherits: args.inherits, description: args.description, settings, inherit };
-    let done = context.write(routes::NAMESPACE_SET, &[&context.org, namespace], &change).await;
-    let done = done.map_err(|failure| {
+    let result = context.write(routes::NAMESPACE_SET, &[&context.org, namespace], &change).await;
+    let done = result.map_err(|failure| {
         // After a reset, a child of this namespace would still inherit from it.
-        let below = format!("{namespace}/");
-        let parent = change.inherits.as_ref().filter(|parent| !parent.as_str().starts_with(&below));
-        match parent.filter(|_| failure.problem.code == Code::InheritanceCycle) {
-            Some(parent) => {
-                failure.with_hint(format!("holdfast config namespaces set {parent} --reset inherits"))
-            }
-            None => failure,
+        if failure.problem.code == Code::InheritanceCycle
+            && let Some(parent) = &change.inherits
+            && !parent.as_str().starts_with(&format!("{namespace}/"))
+        {
+            return failure.with_hint(format!("holdfast config namespaces set {parent} --reset inherits"));
         }
+        failure
     })?;
     write_progress::print_receipt(context, done).await
 }

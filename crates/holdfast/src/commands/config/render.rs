@@ -75,6 +75,7 @@ pub async fn run(context: &Context, args: RenderArgs) -> Result<(), Failure> {
     let deadline = context.deadline(limits::CLIENT_RESPONSE_TIMEOUT);
     let mut document = subscription.first(Some(deadline)).await?.document;
     let unchanged = format!("{} is unchanged", args.to.display());
+
     // At the start only the marker file knows whether the reader was notified.
     let mut is_pending = true;
     write(&text, &args, &document, &mut is_pending)
@@ -84,6 +85,7 @@ pub async fn run(context: &Context, args: RenderArgs) -> Result<(), Failure> {
         subscription.end().await;
         return notified.map_err(Failure::local);
     }
+
     let mut failed = subscription.report(&notified, None, RETRIED);
     loop {
         document = subscription.next(&document, failed.as_ref(), args.spread).await?;
@@ -100,14 +102,16 @@ fn write(text: &Text, args: &RenderArgs, document: &Document, is_pending: &mut b
     let to = &args.to;
     let has_reader = args.signal.is_some() || args.command.is_some();
     let new = text.render(document)?;
-    let is_new = Cell::new(false);
-    let before_change = || {
-        is_new.set(!fs::read_to_string(to).is_ok_and(|old| text.is_equivalent(&old, &new)));
-        if has_reader && is_new.get() { create_marker(&marker(to)) } else { Ok(()) }
-    };
-    let is_changed = replace_after(to, new.as_bytes(), before_change)
-        .map_err(|error| format!("{} cannot be written: {error}", to.display()))?;
-    *is_pending |= is_new.get();
+
+    let has_new_values = Cell::new(false);
+    let is_changed = replace_after(to, new.as_bytes(), || {
+        let has_same_values = fs::read_to_string(to).is_ok_and(|old| text.is_equivalent(&old, &new));
+        has_new_values.set(!has_same_values);
+        if has_reader && !has_same_values { create_marker(&marker(to)) } else { Ok(()) }
+    })
+    .map_err(|error| format!("{} cannot be written: {error}", to.display()))?;
+
+    *is_pending |= has_new_values.get();
     if is_changed {
         output::note(&format!("{} is up to date with event {}", to.display(), document.event));
     }
@@ -140,14 +144,20 @@ fn create_marker(marker: &Path) -> io::Result<()> {
 /// Notifies the reader of the file, if that is pending: the marker file says so, or memory where there can be none.
 async fn notify(args: &RenderArgs, is_pending: &mut bool) -> Result<(), String> {
     let marker = marker(&args.to);
-    if !marker.exists() && (can_create(&marker) || !*is_pending) {
+    let is_due = marker.exists() || (!can_create(&marker) && *is_pending);
+    if !is_due {
         return Ok(());
     }
-    match (args.signal.zip(args.pid_file.as_deref()), &args.command) {
-        (Some((signal, file)), _) => send_signal(file, signal)?,
-        (None, Some(command)) => run_shell(command).await?,
-        (None, None) => return Ok(()),
+
+    if let (Some(signal), Some(pid_file)) = (args.signal, &args.pid_file) {
+        send_signal(pid_file, signal)
+            .map_err(|why| format!("no signal was sent: {}: {why}", pid_file.display()))?;
+    } else if let Some(command) = &args.command {
+        run_shell(command).await?;
+    } else {
+        return Ok(());
     }
+
     // If it stays, the reader is notified once more.
     let _removed = fs::remove_file(&marker);
     *is_pending = false;
@@ -166,12 +176,15 @@ async fn run_shell(command: &str) -> Result<(), String> {
 }
 
 fn send_signal(file: &Path, signal: SignalName) -> Result<(), String> {
-    let failed = |why: String| format!("no signal was sent: {}: {why}", file.display());
-    let text = fs::read_to_string(file).map_err(|error| failed(error.to_string()))?;
+    let text = fs::read_to_string(file).map_err(|error| error.to_string())?;
+
     // A damaged file must not signal a process group or the init process.
-    let pid = text.trim().parse::<i32>().ok().filter(|pid| *pid > 1).and_then(Pid::from_raw);
-    let pid = pid.ok_or_else(|| failed("it has no process id".to_owned()))?;
-    kill_process(pid, signal.into()).map_err(|error| failed(error.to_string()))
+    let pid = match text.trim().parse::<i32>() {
+        Ok(number) if number > 1 => Pid::from_raw(number),
+        _ => None,
+    };
+    let pid = pid.ok_or("it has no process id")?;
+    kill_process(pid, signal.into()).map_err(|error| error.to_string())
 }
 
 impl From<SignalName> for Signal {

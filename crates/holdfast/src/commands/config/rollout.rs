@@ -12,6 +12,7 @@ use holdfast_api::{
     ClientRow, Code, RolloutAct, RolloutAnswer, RolloutRequest, RolloutRow, StageRow, StagesRequest, routes,
 };
 use holdfast_types::{DurationMs, NamespacePath, Stages};
+use std::cmp::Ordering;
 
 #[derive(Debug, Subcommand)]
 pub enum RolloutVerb {
@@ -95,10 +96,12 @@ pub async fn run(context: &Context, verb: RolloutVerb) -> Result<(), Failure> {
         RolloutVerb::Resume { namespace } => (namespace, RolloutAct::Resume, String::new()),
         RolloutVerb::Abort { namespace, reason } => (namespace, RolloutAct::Abort, reason),
     };
+
     let Some(rollout) = read(context, &namespace).await?.rollout else {
         let what = format!("there is no rollout of {namespace}");
         return Err(Failure::new(Code::NotFound, what, format!("holdfast config history {namespace}")));
     };
+
     // The server refuses if the rollout has changed meanwhile.
     let request = RolloutRequest { act, release: rollout.release, stage: Some(rollout.stage), why };
     let done = context.write(routes::CONFIG_ROLLOUT_STEP, &[&context.org, &namespace], &request).await?;
@@ -123,22 +126,25 @@ async fn show(context: &Context, namespace: &NamespacePath) -> Result<(), Failur
         output::json(&answer);
         return Ok(());
     }
+
     output::line(&describe_stages(namespace, &answer.stages));
     let Some(rollout) = answer.rollout else {
         output::line("There is no rollout now. All clients have the latest release.");
         return Ok(());
     };
     output::line(&describe(namespace, &rollout));
-    let cells = rollout.stages.iter().zip(1..).map(|(stage, number)| {
-        let state = match number {
-            number if number < rollout.stage => "done",
-            number if number == rollout.stage => "current",
-            _ => "",
+
+    let mut rows = Vec::new();
+    for (stage, number) in rollout.stages.iter().zip(1..) {
+        let state = match rollout.stage.cmp(&number) {
+            Ordering::Greater => "done",
+            Ordering::Equal => "current",
+            Ordering::Less => "",
         };
         let duration = stage.bake.map_or("until promoted".to_owned(), |bake| bake.to_string());
-        vec![number.to_string(), clients_of(stage), duration, state.to_owned()]
-    });
-    output::table(&["STAGE", "CLIENTS", "DURATION", ""], &cells.collect::<Vec<_>>(), "");
+        rows.push(vec![number.to_string(), clients_of(stage), duration, state.to_owned()]);
+    }
+    output::table(&["STAGE", "CLIENTS", "DURATION", ""], &rows, "");
     Ok(())
 }
 
@@ -154,30 +160,34 @@ fn describe(namespace: &NamespacePath, rollout: &RolloutRow) -> String {
 }
 
 fn clients_of(stage: &StageRow) -> String {
-    let named = stage.clients.iter().map(ToString::to_string);
-    let share = (stage.percent > 0).then(|| format!("{}% of all", stage.percent));
-    named.chain(share).collect::<Vec<_>>().join(", ")
+    let mut clients: Vec<String> = stage.clients.iter().map(ToString::to_string).collect();
+    if stage.percent > 0 {
+        clients.push(format!("{}% of all", stage.percent));
+    }
+    clients.join(", ")
 }
 
 /// `holdfast config clients`, with the number of clients of each release
 pub async fn clients(context: &Context, namespace: &NamespacePath) -> Result<(), Failure> {
     let rows = context.rows(routes::CONFIG_CLIENTS, &[&context.org, namespace]).await?;
-    let release = |row: &ClientRow| {
-        if row.release == row.wanted {
-            row.release.to_string()
-        } else {
-            format!("{} (should be {})", row.release, row.wanted)
-        }
-    };
     let headings = ["CLIENT", "NAMESPACE", "RELEASE", "HEALTH", "REPORTED"];
-    output::list(context.form, &rows, &headings, "no client has reported recently", |row| {
-        let health =
-            row.trouble.as_ref().map_or("healthy".to_owned(), |trouble| format!("unhealthy: {trouble}"));
-        let age = format!("{} ago", output::span(DurationMs::from_ms(row.age_ms)));
-        vec![row.client.to_string(), row.namespace.to_string(), release(row), health, age]
-    });
+    output::list(context.form, &rows, &headings, "no client has reported recently", client_cells);
     if context.form.is_text() {
         ClientRow::totals(&rows).iter().for_each(|line| output::line(line));
     }
     Ok(())
+}
+
+fn client_cells(row: &ClientRow) -> Vec<String> {
+    let release = if row.release == row.wanted {
+        row.release.to_string()
+    } else {
+        format!("{} (should be {})", row.release, row.wanted)
+    };
+    let health = match &row.trouble {
+        Some(trouble) => format!("unhealthy: {trouble}"),
+        None => "healthy".to_owned(),
+    };
+    let age = format!("{} ago", output::span(DurationMs::from_ms(row.age_ms)));
+    vec![row.client.to_string(), row.namespace.to_string(), release, health, age]
 }

@@ -38,20 +38,9 @@ pub async fn run(context: &Context, args: SchemaArgs) -> Result<(), Failure> {
     let (schema, flag) = match (set, inherit) {
         (Some(file), _) => (read(&file)?, format!("--set {}", quoted(&file.to_string_lossy()))),
         (None, true) => (Json::Null, "--inherit".to_owned()),
-        (None, false) => {
-            let answer = context.read(routes::NAMESPACE_SCHEMA, &[&context.org, &namespace]).await?;
-            match (context.form, &answer.of) {
-                (Form::Json, _) => output::json(&answer),
-                (Form::Text, None) => output::note(&format!("{namespace} has no schema")),
-                (Form::Text, Some(of)) => {
-                    output::note(&format!("the schema of {of}:"));
-                    let text = serde_json::to_string_pretty(&answer.schema).expect("JSON can be written");
-                    text.lines().for_each(output::line);
-                }
-            }
-            return Ok(());
-        }
+        (None, false) => return show(context, &namespace).await,
     };
+
     let path = routes::NAMESPACE_SCHEMA.filled(&[context.org.as_str(), namespace.as_str()]);
     let command = format!("config schema {namespace} {flag} --org {}", context.org);
     let mut action = Action::new(&command, path, Resolve::Request, None, &why.reason);
@@ -59,13 +48,35 @@ pub async fn run(context: &Context, args: SchemaArgs) -> Result<(), Failure> {
     confirm::run(context, action, why.confirm).await
 }
 
+async fn show(context: &Context, namespace: &NamespacePath) -> Result<(), Failure> {
+    let response = context.read(routes::NAMESPACE_SCHEMA, &[&context.org, namespace]).await?;
+    match (context.form, &response.of) {
+        (Form::Json, _) => output::json(&response),
+        (Form::Text, None) => output::note(&format!("{namespace} has no schema")),
+        (Form::Text, Some(owner)) => {
+            output::note(&format!("the schema of {owner}:"));
+            let text = serde_json::to_string_pretty(&response.schema).expect("JSON can be written");
+            text.lines().for_each(output::line);
+        }
+    }
+    Ok(())
+}
+
 fn read(file: &Path) -> Result<Json, Failure> {
-    let invalid =
-        |what: String| Failure::from(Problem::new(Code::InvalidSchema, format!("{}{what}", file.display())));
-    let schema = exact_json::read(&edits::file(file)?).map_err(|error| {
+    let name = file.display();
+    let bytes = edits::file(file)?;
+    let schema = exact_json::read(&bytes).map_err(|error| {
         let text = error.to_string();
         let why = text.split(" at line ").next().unwrap_or_default();
-        invalid(format!(":{}:{}: invalid JSON: {why}", error.line(), error.column()))
+        invalid_schema(format!("{name}:{}:{}: invalid JSON: {why}", error.line(), error.column()))
     })?;
-    if exact_json::is_lost(&schema) { Err(invalid(format!(": {}", exact_json::LOST))) } else { Ok(schema) }
+
+    if exact_json::is_lost(&schema) {
+        return Err(invalid_schema(format!("{name}: {}", exact_json::LOST)));
+    }
+    Ok(schema)
+}
+
+fn invalid_schema(what: String) -> Failure {
+    Problem::new(Code::InvalidSchema, what).into()
 }

@@ -106,6 +106,7 @@ async fn send(
             context.write(routes::CONFIG_ROLLOUT_WRITE, &[&context.org, namespace], &request).await
         }
     };
+
     let done = sent.map_err(|failure| {
         let hint = match (failure.problem.code, keys.as_slice()) {
             (Code::ReviewRequired, _) => draft,
@@ -147,28 +148,35 @@ pub async fn rollback(
         let next = "omit --request-id: the same command continues where it stopped";
         return Err(Failure::usage(what, next));
     }
-    let since = get_list_history::compare(context, namespace, Some(release), None).await?;
+
+    let changes_since = get_list_history::compare(context, namespace, Some(release), None).await?;
     if context.form.is_text() {
         output::note(&format!("{namespace}, as it was at release {release}:"));
-        // The difference since then, in the other direction.
-        let back = |row: ComparedRow| ComparedRow { before: row.after, after: row.before, ..row };
-        let back: Vec<ComparedRow> = since.into_iter().map(back).collect();
-        get_list_history::difference(&back).iter().for_each(|line| output::note(line));
+        let rollback_changes: Vec<ComparedRow> = changes_since.into_iter().map(reversed).collect();
+        for line in get_list_history::difference(&rollback_changes) {
+            output::note(&line);
+        }
     }
     confirm(yes, &format!("roll {namespace} back to release {release}?"))?;
+
+    // A rollback in steps is repeated until a step finds no difference, and so makes no release.
     let done = loop {
         let done = context.write(routes::CONFIG_ROLLBACK, &[&context.org, namespace], &request).await?;
-        // The last step finds no difference.
-        match done.receipt.result.config_release.filter(|_| request.in_steps) {
-            Some(step) if context.form.is_text() => output::note(&format!("release {step}")),
-            Some(_) => {}
-            None => break done,
+        match done.receipt.result.config_release {
+            Some(step) if request.in_steps => context.form.note(&format!("release {step}")),
+            _ => break done,
         }
     };
+
     let draft = done.receipt.result.change;
     print_release(context, namespace, done).await?;
     if let Some(id) = draft {
         next(context, &format!("changes are reviewed here: holdfast config submit {id}"));
     }
     Ok(())
+}
+
+/// The same difference in the other direction.
+fn reversed(row: ComparedRow) -> ComparedRow {
+    ComparedRow { before: row.after, after: row.before, ..row }
 }

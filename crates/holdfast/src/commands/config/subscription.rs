@@ -83,9 +83,32 @@ pub enum Kind {
 
 /// The default directory of local copies.
 fn cache_dir(server: &str) -> Option<PathBuf> {
-    let var = |name: &str| std::env::var_os(name).filter(|value| !value.is_empty()).map(PathBuf::from);
-    let base = var("XDG_CACHE_HOME").or_else(|| Some(var("HOME")?.join(".cache")))?;
+    let base = match path_variable("XDG_CACHE_HOME") {
+        Some(base) => base,
+        None => path_variable("HOME")?.join(".cache"),
+    };
     Some(base.join("holdfast").join("config").join(cluster_of(server)))
+}
+
+fn path_variable(name: &str) -> Option<PathBuf> {
+    std::env::var_os(name).filter(|value| !value.is_empty()).map(PathBuf::from)
+}
+
+/// Creates the directory of the local copy. Without one the client keeps no copy.
+fn create_cache_dir(context: &Context, args: &FollowArgs) -> Option<PathBuf> {
+    let dir = args.cache_dir.clone().or_else(|| cache_dir(&context.client.server()))?;
+    if let Err(error) = std::fs::create_dir_all(&dir) {
+        output::note(&format!("note: no local copy is kept: {}: {error}", dir.display()));
+        return None;
+    }
+    Some(dir)
+}
+
+/// The name of this machine, if it is a valid id of a client.
+fn host_name() -> Option<ClientId> {
+    let system = rustix::system::uname();
+    let name = system.nodename().to_str().ok()?;
+    name.parse().ok()
 }
 
 /// A directory name for the cluster of a server, because two clusters can have namespaces of the same name. All servers of
@@ -101,24 +124,20 @@ impl Subscription {
     /// Opens the local copy and starts to ask the servers.
     pub fn open(context: &Context, args: &FollowArgs, kind: Kind) -> Result<Self, Failure> {
         output::init_logging(context.form, LOG_FILTER);
-        let cache = args.cache_dir.clone().or_else(|| cache_dir(&context.client.server())).filter(|dir| {
-            let created = std::fs::create_dir_all(dir);
-            if let Err(error) = &created {
-                output::note(&format!("note: no local copy is kept: {}: {error}", dir.display()));
-            }
-            created.is_ok()
-        });
-        let host_name = || rustix::system::uname().nodename().to_str().ok()?.parse().ok();
+
+        let cache = create_cache_dir(context, args);
+        let is_service = kind == Kind::Service;
         let settings = Settings {
             prefix: args.prefix.clone(),
             client: args.client_id.clone().or_else(host_name),
-            stays: kind == Kind::Service,
-            quiet: if kind == Kind::Service { CONFIG_EXEC_MIN_HEALTHY_TIME } else { DurationMs::from_ms(0) },
+            stays: is_service,
+            quiet: if is_service { CONFIG_EXEC_MIN_HEALTHY_TIME } else { DurationMs::from_ms(0) },
             cache,
             bootstrap: args.bootstrap.clone(),
             stale_after: args.stale_after,
             ..Settings::new(context.org.clone(), args.namespace.clone())
         };
+
         // Among several named servers the subscription chooses by itself.
         let first = if context.others.is_empty() {
             context.client.clone()
@@ -128,21 +147,14 @@ impl Subscription {
         let clients = std::iter::once(first).chain(context.others.iter().cloned());
         let servers = Remote::each(clients, &context.org, &args.namespace);
         let names: BTreeSet<String> = servers.iter().map(|server| server.name()).collect();
+
         let (client, config) = Client::open(settings, servers, Platform::default()).map_err(|error| {
             Failure::usage(error.to_string(), "holdfast config render --help describes the bootstrap file")
         })?;
         let namespace = args.namespace.clone();
         let reader = config.clone();
-        let client = client.on_freshness(move |now| match now {
-            Freshness::Fresh => output::note(&format!("note: {namespace} is up to date again")),
-            Freshness::Stale { since } => {
-                let since = output::time(since);
-                let why = reason(&reader.snapshot());
-                output::note(&format!(
-                    "note: no server has confirmed {namespace} since {since}{why}; {CONTINUING}"
-                ));
-            }
-        });
+        let client = client.on_freshness(move |freshness| report_freshness(freshness, &namespace, &reader));
+
         let stop = CancellationToken::new();
         let task = holdfast_rt::spawn(client.run(stop.clone()));
         drop(holdfast_rt::spawn(report_refusals(config.clone(), args.namespace.clone())));
@@ -154,24 +166,22 @@ impl Subscription {
     /// server that has just started may not know the namespace yet.
     pub async fn first(&self, deadline: Option<Instant>) -> Result<Snapshot, Failure> {
         let mut refusals = Refusals::default();
-        let soon = self.config.wait_until(|snapshot| {
+        let first_answer = self.config.wait_until(|snapshot| {
             refusals.record(snapshot.trouble.as_ref());
             snapshot.source == Source::Live || refusals.by_all(self.servers)
         });
-        let _late = timeout(limits::CONFIG_STARTUP_TIMEOUT.into(), soon).await;
-        let mut is_settled = |snapshot: &Snapshot| {
-            refusals.record(snapshot.trouble.as_ref());
-            snapshot.source != Source::Nothing || (refusal(snapshot).is_some() && refusals.by_all_reachable())
-        };
-        if !is_settled(&self.config.snapshot()) {
+        let _late = timeout(limits::CONFIG_STARTUP_TIMEOUT.into(), first_answer).await;
+
+        if !is_settled(&self.config.snapshot(), &mut refusals) {
             output::note("note: no server answers, and there is no local copy yet; waiting for a server");
         }
-        let settled = self.config.wait_until(is_settled);
+        let settled = self.config.wait_until(|snapshot| is_settled(snapshot, &mut refusals));
         let snapshot = match deadline {
             None => settled.await,
             Some(deadline) => timeout_at(deadline, settled).await.ok().flatten(),
         };
         let snapshot = snapshot.unwrap_or_else(|| self.config.snapshot());
+
         match snapshot.source {
             Source::Nothing => return Err(no_values(&snapshot)),
             Source::Live => {}
@@ -234,6 +244,26 @@ impl FailedUpdate {
     }
 }
 
+/// Counts the refusal of a snapshot, and returns whether the wait for the first values is over.
+fn is_settled(snapshot: &Snapshot, refusals: &mut Refusals) -> bool {
+    refusals.record(snapshot.trouble.as_ref());
+    let has_values = snapshot.source != Source::Nothing;
+    has_values || (refusal(snapshot).is_some() && refusals.by_all_reachable())
+}
+
+fn report_freshness(freshness: Freshness, namespace: &NamespacePath, config: &Config) {
+    match freshness {
+        Freshness::Fresh => output::note(&format!("note: {namespace} is up to date again")),
+        Freshness::Stale { since } => {
+            let since = output::time(since);
+            let why = reason(&config.snapshot());
+            output::note(&format!(
+                "note: no server has confirmed {namespace} since {since}{why}; {CONTINUING}"
+            ));
+        }
+    }
+}
+
 /// Reports when all reachable servers refuse a namespace that they have served: it was deleted, or the token has expired.
 async fn report_refusals(config: Config, namespace: NamespacePath) {
     while config.wait_until(|snapshot| snapshot.source == Source::Live).await.is_some() {
@@ -268,12 +298,14 @@ struct Refusals {
 impl Refusals {
     /// Counts the result of the last request, once.
     fn record(&mut self, trouble: Option<&Arc<Trouble>>) {
-        let is_new = trouble.map(Arc::as_ptr) != self.last.as_ref().map(Arc::as_ptr);
-        if let Some(trouble) = trouble.filter(|_| is_new) {
-            self.last = Some(trouble.clone());
-            let count = self.counts.entry(trouble.server.clone()).or_default();
-            *count = if trouble.refusal.is_some() { *count + 1 } else { 0 };
+        let Some(trouble) = trouble else { return };
+        if self.last.as_ref().is_some_and(|last| Arc::ptr_eq(last, trouble)) {
+            return;
         }
+
+        self.last = Some(trouble.clone());
+        let count = self.counts.entry(trouble.server.clone()).or_default();
+        *count = if trouble.refusal.is_some() { *count + 1 } else { 0 };
     }
 
     /// Whether all servers, of which there are `servers`, have refused often enough.

@@ -53,12 +53,14 @@ impl Text {
             let what = "--to must be used together with --template or --format";
             return Err(Failure::usage(what, "--format json --to FILE"));
         }
+
         let keys = if args.nested { Keys::Levels } else { Keys::Whole };
         let Some(path) = &args.template else { return Ok(args.format.map(|form| Self::Form(form, keys))) };
         let name = path.display().to_string();
         let source = directory::open_named(path)
             .and_then(io::read_to_string)
             .map_err(|error| Failure::usage(format!("the template {name}: {error}"), "--template FILE"))?;
+
         let mut parsed = Environment::new();
         parsed.set_undefined_behavior(UndefinedBehavior::Strict);
         parsed.set_auto_escape_callback(|_| AutoEscape::None);
@@ -75,8 +77,9 @@ impl Text {
     /// Whether two texts have the same values, however they are laid out.
     pub fn is_equivalent(&self, old: &str, new: &str) -> bool {
         let Self::Form(format, _) = self else { return false };
-        let values = |text| holdfast_formats::read(*format, text).ok().map(|read| read.fields);
-        values(old).is_some_and(|old| Some(old) == values(new))
+        let Ok(old) = holdfast_formats::read(*format, old) else { return false };
+        let Ok(new) = holdfast_formats::read(*format, new) else { return false };
+        old.fields == new.fields
     }
 
     /// Generates the text.
@@ -98,14 +101,19 @@ impl Text {
                 let template = parsed.get_template(name).expect("it was added under this name");
                 let event = document.event;
                 let release = document.release;
+
                 // Secrets are not `none` but undefined: a file must not have `none` as a password.
                 let mut values = render::json(document);
-                let secrets = document.values.iter().filter(|(_, row)| row.kind == ValueKind::Secret);
-                let secrets = secrets.filter_map(|(key, _)| values.remove(key.as_str())).count();
-                let known = json!({"values": values, "event": event, "release": release});
-                let made = template.render(Serde(known));
-                made.map_err(|error| match error.kind() {
-                    ErrorKind::UndefinedError if secrets > 0 => {
+                let mut has_secrets = false;
+                for (key, row) in &document.values {
+                    if row.kind == ValueKind::Secret {
+                        has_secrets |= values.remove(key.as_str()).is_some();
+                    }
+                }
+
+                let variables = json!({"values": values, "event": event, "release": release});
+                template.render(Serde(variables)).map_err(|error| match error.kind() {
+                    ErrorKind::UndefinedError if has_secrets => {
                         format!("{}; clients do not get secrets", describe(name, &error))
                     }
                     _ => describe(name, &error),

@@ -10,7 +10,6 @@ use holdfast_api::ValueRow;
 use holdfast_client::{Change, Document, KeyChange, Source};
 use holdfast_types::ValueKind;
 use serde_json::{Map, Value, json};
-use std::sync::Arc;
 
 /// Prints changes until it is stopped.
 pub async fn run(context: &Context, args: FollowArgs) -> Result<(), Failure> {
@@ -28,26 +27,29 @@ pub async fn run(context: &Context, args: FollowArgs) -> Result<(), Failure> {
 /// Prints one change; with a source, all values.
 fn print(form: Form, change: &Change, whole: Option<Source>) {
     if !form.is_text() {
-        let set = change.keys.iter().filter_map(|each| Some((each.key.to_string(), each.after.as_ref()?)));
-        let set: Map<String, Value> = set.map(|(key, row)| (key, row.value.clone())).collect();
-        let gone: Vec<&str> =
-            change.keys.iter().filter(|each| each.after.is_none()).map(|each| each.key.as_str()).collect();
+        let mut set: Map<String, Value> = Map::new();
+        let mut gone = Vec::new();
+        for KeyChange { key, after, .. } in &change.keys {
+            if let Some(row) = after {
+                set.insert(key.to_string(), row.value.clone());
+            } else {
+                gone.push(key.as_str());
+            }
+        }
+
         let mut line = json!({"event": change.event, "release": change.release, "set": set, "gone": gone});
         if let Some(source) = whole {
             line["source"] = json!(source.to_string());
         }
         return output::json(&line);
     }
+
     let source = whole.map_or_else(String::new, |source| format!("  {source}"));
     output::line(&format!("event {}  release {}{source}", change.event, change.release));
     change.keys.iter().for_each(|each| output::line(&describe(each, whole.is_some())));
 }
 
 fn describe(KeyChange { key, before, after }: &KeyChange, is_first: bool) -> String {
-    let shown = |row: &Arc<ValueRow>| match row.kind {
-        ValueKind::Secret => "(secret)".to_owned(),
-        _ => row.value.to_string(),
-    };
     match (before, after) {
         (_, None) => format!("  {key}  gone"),
         (Some(before), Some(after)) if before.value != after.value && !is_first => {
@@ -57,9 +59,17 @@ fn describe(KeyChange { key, before, after }: &KeyChange, is_first: bool) -> Str
     }
 }
 
+fn shown(row: &ValueRow) -> String {
+    match row.kind {
+        ValueKind::Secret => "(secret)".to_owned(),
+        _ => row.value.to_string(),
+    }
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
+    use std::sync::Arc;
 
     #[test]
     fn secret_value_is_shown_as_placeholder() {

@@ -5,10 +5,12 @@ use crate::{commands::exec, context::Context, failure::Failure, files};
 use clap::Args;
 use holdfast_types::Name;
 use std::{
+    ffi::OsStr,
     io,
     path::{Path, PathBuf},
 };
-use tokio::fs::File;
+use tempfile::NamedTempFile;
+use tokio::{fs::File, io::AsyncWrite};
 
 #[derive(Debug, Args)]
 pub struct ExportArgs {
@@ -23,13 +25,14 @@ pub struct ExportArgs {
     arguments: Vec<String>,
 }
 
-fn about(path: &Path) -> impl Fn(io::Error) -> Failure {
-    move |error| Failure::local(format!("{}: {error}", path.display()))
-}
-
+/// Writes a dump of a database to standard output or to a file, in the format that the name of the file suggests.
 pub(super) async fn run(context: &Context, args: ExportArgs) -> Result<(), Failure> {
     let (name, _) = args.database.find(context).await?;
-    let format = match args.output.as_ref().map_or(Some("sql"), |path| path.extension()?.to_str()) {
+    let extension = match &args.output {
+        Some(path) => path.extension().and_then(OsStr::to_str),
+        None => Some("sql"),
+    };
+    let format = match extension {
         Some("sql") => "--format=plain",
         Some("gz") => "--compress=gzip",
         _ => "--format=custom",
@@ -38,26 +41,41 @@ pub(super) async fn run(context: &Context, args: ExportArgs) -> Result<(), Failu
         warn_of_settings(context, &name).await?;
     }
 
-    let command = ["pg_dump", "--no-owner", "--no-acl", "--no-subscriptions", format].map(String::from);
-    let command = command.into_iter().chain(args.arguments).collect();
-    let check = |code| if code == 0 { Ok(()) } else { Err(failed("the export is incomplete")) };
-    let Some(path) = &args.output else {
-        return check(exec::piped(context, &name, command, tokio::io::empty(), tokio::io::stdout()).await?);
-    };
-    if path.metadata().is_ok_and(|found| !found.is_file()) {
-        return Err(Failure::usage(
-            format!("{} is not a regular file", path.display()),
-            "name a file, or leave out --output",
-        ));
+    let mut command =
+        ["pg_dump", "--no-owner", "--no-acl", "--no-subscriptions", format].map(String::from).to_vec();
+    command.extend(args.arguments);
+
+    let Some(path) = &args.output else { return dump(context, &name, command, tokio::io::stdout()).await };
+    if path.metadata().is_ok_and(|metadata| !metadata.is_file()) {
+        let what = format!("{} is not a regular file", path.display());
+        return Err(Failure::usage(what, "name a file, or leave out --output"));
     }
+
     // An earlier dump of this name stays until the new one is whole.
-    let new = tempfile::NamedTempFile::new_in(files::parent(path)).map_err(about(path))?;
-    let file = File::from(new.reopen().map_err(about(path))?);
-    check(exec::piped(context, &name, command, tokio::io::empty(), file).await?)?;
-    new.as_file().sync_all().map_err(about(path))?;
-    new.persist(path).map_err(|failed| about(path)(failed.error))?;
+    let temporary = NamedTempFile::new_in(files::parent(path)).map_err(|error| unwritable(path, &error))?;
+    let file = temporary.reopen().map_err(|error| unwritable(path, &error))?;
+    dump(context, &name, command, File::from(file)).await?;
+    temporary.as_file().sync_all().map_err(|error| unwritable(path, &error))?;
+    temporary.persist(path).map_err(|failed| unwritable(path, &failed.error))?;
+
     context.form.note(&format!("✓ Exported {name} to {}", path.display()));
     Ok(())
+}
+
+async fn dump(
+    context: &Context,
+    database: &Name,
+    command: Vec<String>,
+    output: impl AsyncWrite + Unpin,
+) -> Result<(), Failure> {
+    match exec::piped(context, database, command, tokio::io::empty(), output).await? {
+        0 => Ok(()),
+        _ => Err(failed("the export is incomplete")),
+    }
+}
+
+fn unwritable(path: &Path, error: &io::Error) -> Failure {
+    Failure::local(format!("{}: {error}", path.display()))
 }
 
 /// `pg_dump` writes the settings of a database into SQL only together with `CREATE DATABASE`.

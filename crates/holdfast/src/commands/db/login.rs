@@ -13,6 +13,7 @@ use holdfast_types::{
     database::{self, LOGIN_ROLES, login_secrets, script},
     secret_reference,
 };
+use std::collections::BTreeMap;
 
 /// The ways to write the URL of a database.
 #[derive(Clone, Copy)]
@@ -26,9 +27,10 @@ async fn reveal(context: &Context, name: &SecretKey) -> Result<String, Failure> 
     let request = RevealRequest { name: name.clone() };
     let done = context.write(routes::SECRETS_REVEAL, &context.environment()?.names(), &request).await?;
     crate::interrupt::clear_failure();
-    let lost =
-        || Failure::new(Code::Unavailable, "the answer with the login was lost", "the same command again");
-    done.receipt.result.secret.ok_or_else(lost)
+    let secret = done.receipt.result.secret;
+    secret.ok_or_else(|| {
+        Failure::new(Code::Unavailable, "the answer with the login was lost", "the same command again")
+    })
 }
 
 pub(super) async fn url(context: &Context, name: &Name, form: UrlForm) -> Result<(), Failure> {
@@ -36,6 +38,7 @@ pub(super) async fn url(context: &Context, name: &Name, form: UrlForm) -> Result
     for secret in login_secrets(name) {
         values.insert(secret.clone(), reveal(context, &secret).await?);
     }
+
     let [user, password] = login_secrets(name).map(|secret| format!("${{secrets.{secret}|url}}"));
     let template = match form {
         UrlForm::Libpq => database::url(name.as_str(), &user, &password),
@@ -43,6 +46,7 @@ pub(super) async fn url(context: &Context, name: &Name, form: UrlForm) -> Result
             format!("jdbc:postgresql://{name}:{}/app?user={user}&password={password}", database::PORT)
         }
     };
+
     let mut room = usize::MAX;
     let url = secret_reference::expand(&template, &values, &mut room);
     let url = url.map_err(|error| Failure::local(error.to_string()))?;
@@ -54,49 +58,55 @@ pub(super) async fn url(context: &Context, name: &Name, form: UrlForm) -> Result
 /// wherever this is interrupted.
 pub(super) async fn rotate(context: &Context, name: &Name) -> Result<(), Failure> {
     let env = context.environment()?;
-    let [user, password] = login_secrets(name);
+    let [user_key, password_key] = login_secrets(name);
+
+    // An instance that predates the last rotation uses the role whose password is about to be replaced.
     let status = context.client.read(routes::SECRETS, &env.names()).await.map_err(Failure::of_read)?;
-    let since = status.secrets.iter().find(|row| row.name == user).map(|row| row.version);
-    if let Some(behind) = status.instances.iter().find(|it| it.version.is_some() && it.version < since) {
-        let what = format!(
-            "an instance of {} may still use the login from before the last rotation",
-            behind.process
-        );
-        return Err(Failure::new(
-            Code::Conflict,
-            what,
-            "wait for its deploy, or replace it with: holdfast restart",
-        ));
+    let last_rotation = status.secrets.iter().find(|row| row.name == user_key).map(|row| row.version);
+    let outdated = status
+        .instances
+        .iter()
+        .find(|instance| instance.version.is_some() && instance.version < last_rotation);
+    if let Some(instance) = outdated {
+        let process = &instance.process;
+        let what = format!("an instance of {process} may still use the login from before the last rotation");
+        let hint = "wait for its deploy, or replace it with: holdfast restart";
+        return Err(Failure::new(Code::Conflict, what, hint));
     }
-    let old = reveal(context, &user).await?;
-    let new = LOGIN_ROLES[usize::from(old == LOGIN_ROLES[0])];
-    let secret = format!("{:032x}", OsRandom.u128());
-    set_password(context, name, new, &secret).await?;
-    let secrets = [(user, SecretText::new(new.to_owned())), (password, SecretText::new(secret))].into();
-    let request = SecretsRequest { secrets, unset: <_>::default(), variables: None };
+
+    let old_role = reveal(context, &user_key).await?;
+    let new_role = if old_role == LOGIN_ROLES[0] { LOGIN_ROLES[1] } else { LOGIN_ROLES[0] };
+    let new_password = format!("{:032x}", OsRandom.u128());
+    set_password(context, name, new_role, &new_password).await?;
+
+    let secrets = BTreeMap::from([
+        (user_key.clone(), SecretText::new(new_role.to_owned())),
+        (password_key, SecretText::new(new_password)),
+    ]);
+    let request = SecretsRequest { secrets, unset: Default::default(), variables: None };
     context.form.note(&format!(
-        "Moving the app from the role {old} to {new}. The old password works until this command has finished, \
+        "Moving the app from the role {old_role} to {new_role}. The old password works until this command has finished, \
          so run it again if it is interrupted."
     ));
     let done = context.write(routes::SECRETS_SET, &env.names(), &request).await?;
     write_progress::finish(context, Some(&env), done).await?;
-    if reveal(context, &login_secrets(name)[0]).await? != new {
-        return Err(Failure::new(
-            Code::Conflict,
-            "the login was changed again meanwhile",
-            "the same command again",
-        ));
+
+    // Another rotation may have moved the app back to the old role, which must then stay open.
+    let current_role = reveal(context, &user_key).await?;
+    if current_role != new_role {
+        let what = "the login was changed again meanwhile";
+        return Err(Failure::new(Code::Conflict, what, "the same command again"));
     }
-    set_password(context, name, &old, "").await?;
+
+    set_password(context, name, &old_role, "").await?;
     context.form.note("✓ The old password no longer works. Open sessions last until the database restarts.");
     Ok(())
 }
 
 async fn set_password(context: &Context, name: &Name, role: &str, password: &str) -> Result<(), Failure> {
     let line = format!("{password}\n");
-    match exec::piped(context, name, script(&["set-password", role]), line.as_bytes(), tokio::io::sink())
-        .await?
-    {
+    let command = script(&["set-password", role]);
+    match exec::piped(context, name, command, line.as_bytes(), tokio::io::sink()).await? {
         0 => Ok(()),
         _ => Err(failed(format!("the password of {role} was not changed"))),
     }

@@ -92,11 +92,15 @@ pub async fn run(context: &Context, verb: Option<DbVerb>) -> Result<(), Failure>
         }
         DbVerb::Url { database, jdbc } => {
             let form = if jdbc { login::UrlForm::Jdbc } else { login::UrlForm::Libpq };
-            login::url(context, &database.find(context).await?.0, form).await
+            let (name, _) = database.find(context).await?;
+            login::url(context, &name, form).await
         }
         DbVerb::Export(args) => export::run(context, args).await,
         DbVerb::Import(args) => import::run(context, args).await,
-        DbVerb::RotatePassword(database) => login::rotate(context, &database.find(context).await?.0).await,
+        DbVerb::RotatePassword(database) => {
+            let (name, _) = database.find(context).await?;
+            login::rotate(context, &name).await
+        }
         DbVerb::Restore(args) => restore::run(context, args).await,
         DbVerb::Upgrade(args) => upgrade::run(context, args).await,
     }
@@ -117,6 +121,7 @@ async fn databases(context: &Context, app: Name) -> Result<Vec<VolumeRow>, Failu
 const HOW_TO_ADD: &str = "add [databases.db] with engine = \"postgres\" and version = 18 to holdfast.toml";
 
 impl DatabaseArg {
+    /// Finds the name and the volume of the database that is named, or else of the only one that is in use.
     async fn find(&self, context: &Context) -> Result<(Name, VolumeRow), Failure> {
         let env = context.environment()?;
         let all = databases(context, env.app.clone()).await?;
@@ -125,24 +130,26 @@ impl DatabaseArg {
             context.read(routes::ENV, &env.names()).await?;
         }
 
-        let is_meant = |row: &&VolumeRow| match &self.name {
-            Some(name) => row.name == name.as_str(),
-            None => all.len() == 1 || row.state != VolumeState::Detached,
+        let candidates: Vec<&VolumeRow> = match &self.name {
+            Some(name) => all.iter().filter(|row| row.name == name.as_str()).collect(),
+            None if all.len() == 1 => all.iter().collect(),
+            None => all.iter().filter(|row| row.state != VolumeState::Detached).collect(),
         };
-        if let [row] = all.iter().filter(is_meant).collect::<Vec<_>>()[..]
+        if let [row] = candidates[..]
             && let Ok(name) = row.name.parse()
         {
             return Ok((name, row.clone()));
         }
-        let choice = format!(
-            "name one of: {}",
-            all.iter().map(|row| row.name.as_str()).collect::<Vec<_>>().join(", ")
-        );
-        Err(match &self.name {
-            _ if all.is_empty() => Failure::new(Code::NotFound, format!("{env} has no database"), HOW_TO_ADD),
-            Some(name) => Failure::new(Code::NotFound, format!("{env} has no database {name}"), choice),
-            None => Failure::usage(format!("{env} has several databases"), choice),
-        })
+
+        if all.is_empty() {
+            return Err(Failure::new(Code::NotFound, format!("{env} has no database"), HOW_TO_ADD));
+        }
+        let names: Vec<&str> = all.iter().map(|row| row.name.as_str()).collect();
+        let hint = format!("name one of: {}", names.join(", "));
+        match &self.name {
+            Some(name) => Err(Failure::new(Code::NotFound, format!("{env} has no database {name}"), hint)),
+            None => Err(Failure::usage(format!("{env} has several databases"), hint)),
+        }
     }
 }
 

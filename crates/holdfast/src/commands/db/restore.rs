@@ -43,21 +43,26 @@ pub struct RestoreArgs {
     why: OptionalReasonArgs,
 }
 
+/// Restores a database to an earlier time: as a copy in another environment or, after a confirmation, in place.
 pub(super) async fn run(context: &Context, args: RestoreArgs) -> Result<(), Failure> {
     let RestoreArgs { database, at, before_release, backup, into, in_place, to, why } = args;
     let (name, row) = database.find(context).await?;
     let at = match (at, before_release) {
-        (Some(When::At(at)), _) => Some(at),
+        (Some(When::At(time)), _) => Some(time),
         (Some(When::Span(ago)), _) => Some(context.client.time().minus(ago)),
-        (None, release) => release.map(|release| restore_point(&row, release)).transpose()?,
+        (None, Some(release)) => Some(restore_point(&row, release)?),
+        (None, None) => None,
     };
     let env = context.environment()?;
     let target = Target::in_env(context, env.clone(), name.to_string());
+
     if !in_place {
-        let into = into.map_or_else(|| format!("{}-restored", env.env).parse(), Ok);
-        let into = into
-            .map_err(|_| Failure::usage("the name of the copy would be too long", "name one with --into"))?;
-        return beside(context, &target, &name, DatabaseRestoreRequest { into, at, backup, to }).await;
+        let into = match into {
+            Some(into) => into,
+            None => default_copy_name(&env)?,
+        };
+        let request = DatabaseRestoreRequest { into, at, backup, to };
+        return restore_as_copy(context, &target, &name, request).await;
     }
 
     let mut command = format!("db restore {name} --in-place");
@@ -77,15 +82,23 @@ pub(super) async fn run(context: &Context, args: RestoreArgs) -> Result<(), Fail
     let replay_wal = backup.is_some();
     let request = VolumeRestoreRequest { at, backup, replay_wal, to, reason: why.reason, ..<_>::default() };
     action.body = serde_json::json!(request);
-    let Some(event) = confirm::act(context, action, why.confirm).await?.filter(|_| context.wait) else {
+
+    let Some(event) = confirm::act(context, action, why.confirm).await? else { return Ok(()) };
+    if !context.wait {
         return Ok(());
-    };
+    }
 
     target.wait_replaced(event).await?;
     target.wait_answering(event).await?;
-    let time = time_text(target.restored_to(event).await?.or(at));
+    let restored_to = target.restored_to(event).await?;
+    let time = time_text(restored_to.or(at));
     context.form.note(&format!("✓ The database {name} is restored to {time}"));
     Ok(())
+}
+
+fn default_copy_name(env: &EnvironmentName) -> Result<Name, Failure> {
+    let name = format!("{}-restored", env.env);
+    name.parse().map_err(|_| Failure::usage("the name of the copy would be too long", "name one with --into"))
 }
 
 fn time_text(at: Option<Timestamp>) -> String {
@@ -93,12 +106,17 @@ fn time_text(at: Option<Timestamp>) -> String {
 }
 
 fn restore_point(row: &VolumeRow, release: u32) -> Result<Timestamp, Failure> {
-    let point = row.database.as_ref().and_then(|it| it.restore_points.get(&release.to_string()));
+    if let Some(database) = &row.database
+        && let Some(point) = database.restore_points.get(&release.to_string())
+    {
+        return Ok(*point);
+    }
     let what = format!("release {release} ran no migration, or it is too old to be remembered");
-    point.copied().ok_or_else(|| Failure::new(Code::NotFound, what, "name a time with --at"))
+    Err(Failure::new(Code::NotFound, what, "name a time with --at"))
 }
 
-async fn beside(
+/// Restores a database into a new environment, and waits until the copy answers.
+async fn restore_as_copy(
     context: &Context,
     source: &Target<'_>,
     name: &Name,
@@ -122,7 +140,9 @@ async fn beside(
         _ => failure,
     })?;
     copy.wait_answering(done.receipt.event).await?;
-    let time = time_text(copy.restored_to(done.receipt.event).await?.or(request.at));
+
+    let restored_to = copy.restored_to(done.receipt.event).await?;
+    let time = time_text(restored_to.or(request.at));
     context.form.result(&done.receipt, || {
         format!("✓ {env} has a copy of {name} as of {time}. Your app's database is unchanged.")
     });

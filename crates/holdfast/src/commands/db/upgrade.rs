@@ -76,9 +76,12 @@ async fn upgrade(
     let path = routes::DATABASE_UPGRADE.filled(&target.path());
     let mut action = Action::new(&command, path, Resolve::Request, None, &request.reason).named(name);
     action.body = serde_json::json!(request);
-    let Some(event) = confirm::act(context, action, args).await?.filter(|_| context.wait) else {
+
+    let Some(event) = confirm::act(context, action, args).await? else { return Ok(false) };
+    if !context.wait {
         return Ok(false);
-    };
+    }
+
     target.wait_replaced(event).await?;
     target.wait_answering(event).await?;
     context.form.note(&format!("✓ The database {name} runs PostgreSQL {}", request.version));

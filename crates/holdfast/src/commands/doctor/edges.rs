@@ -18,15 +18,18 @@ pub(super) async fn check(context: &Context, resolver: Option<SocketAddr>) -> Ve
         Ok(status) => status,
         Err(error) => return vec![Finding::skipped("edges", error.to_string())],
     };
-    let at_server = async { context.client.read(routes::DNS_CHECK, &[&context.org]).await };
-    let (at_server, ()) = tokio::join!(at_server, check_from_here(&mut here, resolver));
+
+    let server_check = async { context.client.read(routes::DNS_CHECK, &[&context.org]).await };
+    let (at_server, ()) = tokio::join!(server_check, check_from_here(&mut here, resolver));
+
     let mut findings = judge(&here, at_server.as_ref().ok());
-    findings.extend(at_server.err().map(|error| match error.code() {
-        Some(Code::Forbidden) => {
-            Finding::skipped("edges", "this token has no permission to check from the server")
-        }
-        _ => Finding::skipped("edges", format!("not checked from the server: {error}")),
-    }));
+    if let Err(error) = at_server {
+        let why = match error.code() {
+            Some(Code::Forbidden) => "this token has no permission to check from the server".to_owned(),
+            _ => format!("not checked from the server: {error}"),
+        };
+        findings.push(Finding::skipped("edges", why));
+    }
     findings
 }
 
@@ -35,37 +38,43 @@ async fn check_from_here(status: &mut DnsStatus, resolver: Option<SocketAddr>) {
         join_all(edges.iter_mut().map(async |edge| edge.connections = edge.connect().await)).await;
     }
     for names in status.names.chunks_mut(limits::DNS_CHECKS) {
-        let look_up = async |name: &mut DnsName| {
-            if let Some(host) = name.sample() {
-                name.resolved = holdfast_acme::resolve(&host, resolver).await;
-            }
-        };
-        join_all(names.iter_mut().map(look_up)).await;
+        join_all(names.iter_mut().map(|name| look_up(name, resolver))).await;
     }
 }
 
+async fn look_up(name: &mut DnsName, resolver: Option<SocketAddr>) {
+    if let Some(host) = name.sample() {
+        name.resolved = holdfast_acme::resolve(&host, resolver).await;
+    }
+}
+
+/// Turns the checks of edges and hosts, from this machine and from the server, into findings.
 fn judge(here: &DnsStatus, at_server: Option<&DnsStatus>) -> Vec<Finding> {
+    let server_edges = at_server.map(|status| status.edges.as_slice()).unwrap_or_default();
+    let server_names = at_server.map(|status| status.names.as_slice()).unwrap_or_default();
     let mut findings = Vec::from_iter(different_proxies(here));
+
     for edge in here.edges.iter().filter(|edge| edge.online) {
-        let other = at_server.and_then(|status| status.edges.iter().find(|other| other.node == edge.node));
-        for outside in &edge.connections {
-            let inside =
-                other.and_then(|other| other.connections.iter().find(|inside| inside.to == outside.to));
-            findings.push(connection(edge, outside, inside));
+        let server_edge = server_edges.iter().find(|server_edge| server_edge.node == edge.node);
+        let server_connections = server_edge.map(|edge| edge.connections.as_slice()).unwrap_or_default();
+        for from_here in &edge.connections {
+            let from_server = server_connections.iter().find(|from_server| from_server.to == from_here.to);
+            findings.push(connection(edge, from_here, from_server));
         }
+
         if edge.addresses.is_empty() && !here.names.is_empty() {
             let what = format!("edge {} has no known address, so DNS cannot be checked for it", edge.node);
             findings.push(Finding::attention("edges", what, SET_ADDRESS));
         }
     }
+
     for name in &here.names {
-        let other = at_server.and_then(|status| status.names.iter().find(|other| other.name == name.name));
-        match other.filter(|other| other.resolved != name.resolved) {
-            None => findings.extend(records(here, name, "")),
-            Some(other) => {
+        match server_names.iter().find(|server_name| server_name.name == name.name) {
+            Some(server_name) if server_name.resolved != name.resolved => {
                 findings.extend(records(here, name, " (seen from here)"));
-                findings.extend(records(here, other, " (seen from the server)"));
+                findings.extend(records(here, server_name, " (seen from the server)"));
             }
+            _ => findings.extend(records(here, name, "")),
         }
         findings.extend(families(here, name));
     }
@@ -75,130 +84,185 @@ fn judge(here: &DnsStatus, at_server: Option<&DnsStatus>) -> Vec<Finding> {
 /// An edge that does not trust the proxy of the others takes it for the visitor.
 fn different_proxies(status: &DnsStatus) -> Option<Finding> {
     let groups = status.edges_by_proxies();
-    let mut each = Vec::new();
+    if groups.len() <= 1 {
+        return None;
+    }
+
+    let mut descriptions = Vec::new();
     for (networks, edges) in &groups {
         let networks: Vec<String> = networks.iter().map(ToString::to_string).collect();
-        let networks = if networks.is_empty() { "none".to_owned() } else { networks.join(",") };
-        each.push(format!("{networks} at {}", edges.join(", ")));
+        let list = if networks.is_empty() { "none".to_owned() } else { networks.join(",") };
+        descriptions.push(format!("{list} at {}", edges.join(", ")));
     }
-    let what = format!("edges trust different proxies: {}", each.join("; "));
-    let next = "start all edges with the same --trusted-proxies";
-    (groups.len() > 1).then(|| Finding::attention("edges", what, next))
+    let what = format!("edges trust different proxies: {}", descriptions.join("; "));
+    Some(Finding::attention("edges", what, "start all edges with the same --trusted-proxies"))
 }
 
 const fn family(address: IpAddr) -> &'static str {
     if address.is_ipv4() { "IPv4" } else { "IPv6" }
 }
 
-/// One address of an edge, as tried from this machine and from the server.
-fn connection(edge: &DnsEdge, outside: &TestConnection, inside: Option<&TestConnection>) -> Finding {
-    let family = family(outside.to.ip());
-    let at = format!("edge {} at {}", edge.node, outside.to);
-    let blocked = |why: String, next: &str| {
-        Finding::attention("edges", format!("{family} clients cannot connect through {at}: {why}"), next)
-    };
-    let listens = match edge.listen {
-        Some(listen) if listen.is_ipv4() && outside.to.is_ipv6() => LISTEN_ON_BOTH,
-        _ => "check --public-address and --tls-listen of that edge, and the firewall of its machine",
-    };
-    // Without a route the server says nothing about the edge.
-    let inside = inside.filter(|inside| !inside.no_route).map(|inside| inside.error.as_deref());
-    match (outside.error.as_deref(), inside) {
-        (None, Some(None)) => {
-            Finding::ok("edges", format!("{at} is reachable from here and from the server"))
+/// What the server's test connection says about an address of an edge.
+enum ServerTest<'a> {
+    Connected,
+    Failed(&'a str),
+    /// The server has not tried, or has no route to the address.
+    Inconclusive,
+}
+
+impl<'a> ServerTest<'a> {
+    fn new(connection: Option<&'a TestConnection>) -> Self {
+        match connection {
+            Some(connection) if !connection.no_route => match &connection.error {
+                Some(why) => Self::Failed(why),
+                None => Self::Connected,
+            },
+            _ => Self::Inconclusive,
         }
-        (None, Some(Some(why))) => {
-            Finding::ok("edges", format!("{at} is reachable from here, but not from the server ({why})"))
-        }
-        (None, None) => Finding::ok("edges", format!("{at} is reachable from here")),
-        (Some(_), Some(Some(why))) if outside.no_route => blocked(format!("{why}, from the server"), listens),
-        (Some(_), inside) if outside.no_route => {
-            let server = if inside.is_some() { "; the server reaches it" } else { "" };
-            Finding::skipped("edges", format!("this machine has no {family} route to {at}{server}"))
-        }
-        (Some(why), Some(None)) => blocked(
-            format!("{why}, from here; the server reaches it, so a firewall or NAT in between blocks it"),
-            &format!("allow TCP port {} in firewalls and security groups", outside.to.port()),
-        ),
-        (Some(why), Some(Some(other))) => {
-            blocked(format!("{why}, from here; {other}, from the server"), listens)
-        }
-        (Some(why), None) => blocked(format!("{why}, from here"), listens),
     }
 }
 
-/// Compares what DNS says about a name with what it should say.
-fn records(status: &DnsStatus, name: &DnsName, seen: &str) -> Vec<Finding> {
-    let host = format!("{}{seen}", name.name);
-    let wanted = status.wanted(name);
-    let wrong = |what: String| Finding::attention("dns", format!("{host} {what}"), RECORDS);
-    let found = match name.resolved.as_deref() {
-        None => {
-            let what =
-                format!("{host} gets no answer from DNS: clients cannot connect once their caches expire");
-            return vec![Finding::attention("dns", what, "check the zone's name servers, and the resolver")];
-        }
-        Some([]) => return vec![wrong("has no A or AAAA record: no client can connect".to_owned())],
-        Some(found) => found,
+/// Judges one address of an edge by the test connections from this machine and from the server.
+fn connection(edge: &DnsEdge, from_here: &TestConnection, from_server: Option<&TestConnection>) -> Finding {
+    let address = from_here.to;
+    let family = family(address.ip());
+    let target = format!("edge {} at {address}", edge.node);
+    let server_test = ServerTest::new(from_server);
+
+    let Some(local_error) = &from_here.error else {
+        let what = match server_test {
+            ServerTest::Connected => format!("{target} is reachable from here and from the server"),
+            ServerTest::Failed(why) => {
+                format!("{target} is reachable from here, but not from the server ({why})")
+            }
+            ServerTest::Inconclusive => format!("{target} is reachable from here"),
+        };
+        return Finding::ok("edges", what);
     };
-    let proxies = || status.edges.iter().flat_map(|edge| &edge.trusted_proxies);
-    let is_edge = |address: &IpAddr| status.edges.iter().any(|edge| edge.addresses.contains(address));
-    if found.iter().all(|address| !is_edge(address) && proxies().any(|network| network.contains(*address))) {
+
+    let mut next = match edge.listen {
+        Some(listen) if listen.is_ipv4() && address.is_ipv6() => LISTEN_ON_BOTH.to_owned(),
+        _ => {
+            "check --public-address and --tls-listen of that edge, and the firewall of its machine".to_owned()
+        }
+    };
+
+    // If this machine has no route to the address, its failure says nothing about the edge.
+    let why = match server_test {
+        ServerTest::Connected if from_here.no_route => {
+            let what = format!("this machine has no {family} route to {target}; the server reaches it");
+            return Finding::skipped("edges", what);
+        }
+        ServerTest::Inconclusive if from_here.no_route => {
+            return Finding::skipped("edges", format!("this machine has no {family} route to {target}"));
+        }
+        ServerTest::Failed(server_error) if from_here.no_route => format!("{server_error}, from the server"),
+        ServerTest::Failed(server_error) => {
+            format!("{local_error}, from here; {server_error}, from the server")
+        }
+        ServerTest::Inconclusive => format!("{local_error}, from here"),
+        ServerTest::Connected => {
+            next = format!("allow TCP port {} in firewalls and security groups", address.port());
+            format!(
+                "{local_error}, from here; the server reaches it, so a firewall or NAT in between blocks it"
+            )
+        }
+    };
+    Finding::attention("edges", format!("{family} clients cannot connect through {target}: {why}"), next)
+}
+
+/// Compares the addresses that DNS gives for a name with those that it should give. `viewpoint` says who has asked DNS.
+fn records(status: &DnsStatus, name: &DnsName, viewpoint: &str) -> Vec<Finding> {
+    let host = format!("{}{viewpoint}", name.name);
+    let wanted = status.wanted(name);
+
+    let Some(resolved) = name.resolved.as_deref() else {
+        let what = format!("{host} gets no answer from DNS: clients cannot connect once their caches expire");
+        return vec![Finding::attention("dns", what, "check the zone's name servers, and the resolver")];
+    };
+    if resolved.is_empty() {
+        return vec![wrong_records(&host, "has no A or AAAA record: no client can connect")];
+    }
+    if resolved.iter().all(|address| is_trusted_proxy(status, *address)) {
         return vec![Finding::ok("dns", format!("{host} resolves to a trusted proxy"))];
     }
+
     let mut findings = Vec::new();
-    for address in found.iter().filter(|address| !wanted.contains(address)) {
-        let lost = format!("{} clients that try it cannot connect", family(*address));
-        findings.push(wrong(match status.edges.iter().find(|edge| edge.addresses.contains(address)) {
-            None => format!("resolves to {address}, which is not an edge of this cluster: {lost}"),
+    for address in resolved.iter().filter(|address| !wanted.contains(address)) {
+        let effect = format!("{} clients that try it cannot connect", family(*address));
+        let what = match edge_at(status, *address) {
+            None => format!("resolves to {address}, which is not an edge of this cluster: {effect}"),
             Some(edge) if !edge.online => {
-                format!("resolves to {address} of edge {}, which is offline: {lost}", edge.node)
+                format!("resolves to {address} of edge {}, which is offline: {effect}", edge.node)
             }
             Some(_) => format!("has an A record for {address}, although its environment sets ipv4 = false"),
-        }));
+        };
+        findings.push(wrong_records(&host, &what));
     }
-    for address in wanted.iter().filter(|address| !found.contains(address)) {
-        let effect = if found.iter().any(|other| other.is_ipv4() == address.is_ipv4()) {
+
+    for address in wanted.iter().filter(|address| !resolved.contains(address)) {
+        let has_record_of_family = resolved.iter().any(|other| other.is_ipv4() == address.is_ipv4());
+        let effect = if has_record_of_family {
             "that edge gets none of its clients".to_owned()
         } else {
             format!("{}-only clients cannot connect", family(*address))
         };
-        findings.push(wrong(format!("has no {} record for {address}: {effect}", record_type(*address))));
+        let what = format!("has no {} record for {address}: {effect}", record_type(*address));
+        findings.push(wrong_records(&host, &what));
     }
+
     if findings.is_empty() {
-        let found: Vec<String> = found.iter().map(IpAddr::to_string).collect();
-        findings.push(Finding::ok("dns", format!("{host} resolves to {}", found.join(", "))));
+        let addresses: Vec<String> = resolved.iter().map(IpAddr::to_string).collect();
+        findings.push(Finding::ok("dns", format!("{host} resolves to {}", addresses.join(", "))));
     }
     findings
 }
 
-/// The clients that even correct records leave out.
+fn wrong_records(host: &str, what: &str) -> Finding {
+    Finding::attention("dns", format!("{host} {what}"), RECORDS)
+}
+
+fn edge_at(status: &DnsStatus, address: IpAddr) -> Option<&DnsEdge> {
+    status.edges.iter().find(|edge| edge.addresses.contains(&address))
+}
+
+/// Whether an address belongs to a proxy that an edge trusts, and not to an edge itself.
+fn is_trusted_proxy(status: &DnsStatus, address: IpAddr) -> bool {
+    let mut networks = status.edges.iter().flat_map(|edge| &edge.trusted_proxies);
+    edge_at(status, address).is_none() && networks.any(|network| network.contains(address))
+}
+
+/// Reports the clients that cannot connect even with correct records, because no edge serves their IP version.
 fn families(status: &DnsStatus, name: &DnsName) -> Option<Finding> {
-    let host = &name.name;
     let wanted = status.wanted(name);
-    let has_four = wanted.iter().any(IpAddr::is_ipv4);
-    let has_six = wanted.iter().any(IpAddr::is_ipv6);
-    let attention = |what: &str, next| Finding::attention("clients", format!("{host} {what}"), next);
-    let ok = |what: &str| Finding::ok("clients", format!("{host} {what}"));
-    Some(match (name.ipv4, has_four, has_six) {
+    let has_ipv4 = wanted.iter().any(IpAddr::is_ipv4);
+    let has_ipv6 = wanted.iter().any(IpAddr::is_ipv6);
+
+    let (what, remedy) = match (name.ipv4, has_ipv4, has_ipv6) {
         (true, true, true) => return None,
         (true, true, false) => {
-            ok("is IPv4 only, since no edge serves an IPv6 address: IPv6-only clients cannot connect")
+            ("is IPv4 only, since no edge serves an IPv6 address: IPv6-only clients cannot connect", None)
         }
         (true, false, true) => {
-            attention("needs IPv4, which no edge has: IPv4-only clients cannot connect", SET_ADDRESS)
+            ("needs IPv4, which no edge has: IPv4-only clients cannot connect", Some(SET_ADDRESS))
         }
         (true, false, false) => {
-            attention("has no edge with an address: no client can connect", "holdfast nodes list")
+            ("has no edge with an address: no client can connect", Some("holdfast nodes list"))
         }
         (false, _, true) => {
-            ok("is IPv6 only, because its manifest sets ipv4 = false: IPv4-only clients cannot connect")
+            ("is IPv6 only, because its manifest sets ipv4 = false: IPv4-only clients cannot connect", None)
         }
-        (false, _, false) => attention(
+        (false, _, false) => (
             "has ipv4 = false, and no edge serves an IPv6 address: no client can connect",
-            LISTEN_ON_BOTH,
+            Some(LISTEN_ON_BOTH),
         ),
-    })
+    };
+
+    let text = format!("{} {what}", name.name);
+    match remedy {
+        Some(next) => Some(Finding::attention("clients", text, next)),
+        None => Some(Finding::ok("clients", text)),
+    }
 }
 
 #[cfg(test)]

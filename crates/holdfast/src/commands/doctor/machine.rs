@@ -89,24 +89,35 @@ fn user_namespaces(data_dir: &Path) -> Finding {
 /// Whether instances have the same connectivity as this machine.
 fn network(data_dir: &Path) -> Vec<Finding> {
     let agents = agents(data_dir);
-    let overlap = agents.iter().find_map(|dir| holdfast_agent::address_overlap(dir));
-    let overlap = overlap.map(|what| Finding::attention("network", what, "holdfast nodes list"));
-    let way = agents.iter().find_map(|dir| holdfast_agent::check_outbound(dir)).map(|way| match way {
+    let mut findings = Vec::new();
+    if let Some(overlap) = agents.iter().find_map(|dir| holdfast_agent::address_overlap(dir)) {
+        findings.push(Finding::attention("network", overlap, "holdfast nodes list"));
+    }
+    if let Some(status) = agents.iter().find_map(|dir| holdfast_agent::check_outbound(dir)) {
+        findings.push(outbound(status));
+    }
+    findings
+}
+
+fn outbound(status: OutboundStatus) -> Finding {
+    match status {
         OutboundStatus::Open => Finding::ok("network", "instances have outside connectivity"),
-        OutboundStatus::Blocked { at, next } => Finding::attention(
-            "network",
-            format!("this machine reaches {at} and its instances do not: another firewall here drops forwarded packets"),
-            next,
-        ),
-        OutboundStatus::Unknown => Finding::skipped("network", "no machine nearby answers, so outside connectivity is unknown"),
-    });
-    overlap.into_iter().chain(way).collect()
+        OutboundStatus::Blocked { at, next } => {
+            let what = format!(
+                "this machine reaches {at} and its instances do not: another firewall here drops forwarded packets"
+            );
+            Finding::attention("network", what, next)
+        }
+        OutboundStatus::Unknown => {
+            Finding::skipped("network", "no machine nearby answers, so outside connectivity is unknown")
+        }
+    }
 }
 
 /// Whether memory can be limited, with cgroups version 1 or 2.
 fn cgroups(root: &Path) -> Finding {
-    let one = std::fs::read_to_string(root.join("cgroup.controllers")).unwrap_or_default();
-    let has_memory = one.split_whitespace().any(|controller| controller == "memory");
+    let controllers = std::fs::read_to_string(root.join("cgroup.controllers")).unwrap_or_default();
+    let has_memory = controllers.split_whitespace().any(|controller| controller == "memory");
     if has_memory || root.join("memory/memory.limit_in_bytes").exists() {
         return Finding::ok("cgroups", "memory can be limited");
     }
@@ -127,10 +138,13 @@ fn disk(data_dir: &Path) -> Finding {
 }
 
 fn judge_space(free: u64, usable: u64, there: &Path, next: String) -> Finding {
-    let gibibytes = |bytes: u64| bytes as f64 / f64::from(1 << 30);
     let what = format!("{:.1} of {:.1} GiB free at {}", gibibytes(free), gibibytes(usable), there.display());
     let is_short = free < usable / FREE_PART || free < limits::DISK_LOW_FREE_BYTES.bytes();
     Finding::judge("disk", is_short, what, &next)
+}
+
+fn gibibytes(bytes: u64) -> f64 {
+    bytes as f64 / f64::from(1 << 30)
 }
 
 /// Who listens on a port of Holdfast.
@@ -147,8 +161,8 @@ fn ports() -> Vec<Finding> {
         .to_vec()
 }
 
-fn describe_port(port: u16, what: &str, found: Port) -> Finding {
-    match found {
+fn describe_port(port: u16, what: &str, listener: Port) -> Finding {
+    match listener {
         Port::Free => Finding::ok("ports", format!("{port} for {what} is free")),
         Port::Ours => Finding::ok("ports", format!("{port}: Holdfast serves {what} here")),
         Port::Foreign => Finding::attention(
@@ -164,18 +178,21 @@ fn probe(port: u16) -> Port {
     if TcpListener::bind(address).is_ok() {
         return Port::Free;
     }
-    let metrics = || -> std::io::Result<String> {
-        let mut stream = TcpStream::connect_timeout(&address, PORT_TIMEOUT)?;
-        stream.set_read_timeout(Some(PORT_TIMEOUT))?;
-        stream.write_all(b"GET /metrics HTTP/1.1\r\nHost: localhost\r\nConnection: close\r\n\r\n")?;
-        let mut answer = Vec::new();
-        stream.take(limits::METRICS_REQUEST_BYTES as u64).read_to_end(&mut answer)?;
-        Ok(String::from_utf8_lossy(&answer).into_owned())
-    };
+    let Ok(response) = read_metrics(address) else { return Port::Foreign };
+
     // A server that speaks only TLS answers with a hint that names this option.
-    let is_ours =
-        |answer: String| answer.contains("# HELP holdfast_") || answer.contains("--server https://");
-    if metrics().is_ok_and(is_ours) { Port::Ours } else { Port::Foreign }
+    let is_ours = response.contains("# HELP holdfast_") || response.contains("--server https://");
+    if is_ours { Port::Ours } else { Port::Foreign }
+}
+
+fn read_metrics(address: SocketAddr) -> std::io::Result<String> {
+    let mut stream = TcpStream::connect_timeout(&address, PORT_TIMEOUT)?;
+    stream.set_read_timeout(Some(PORT_TIMEOUT))?;
+    stream.write_all(b"GET /metrics HTTP/1.1\r\nHost: localhost\r\nConnection: close\r\n\r\n")?;
+
+    let mut response = Vec::new();
+    stream.take(limits::METRICS_REQUEST_BYTES as u64).read_to_end(&mut response)?;
+    Ok(String::from_utf8_lossy(&response).into_owned())
 }
 
 #[cfg(test)]

@@ -2,7 +2,7 @@
 
 use super::Finding;
 use crate::context::Context;
-use holdfast_api::{Check, ClientError, Code, Fault, Passed, ProblemList, routes};
+use holdfast_api::{Check, ClientError, Code, Fault, Passed, ProblemList, operation::Operation, routes};
 use holdfast_types::microvm::Support;
 use std::fmt::Display;
 
@@ -14,13 +14,16 @@ pub(super) async fn read(
     context: &Context,
     org: Option<&(dyn Display + Sync)>,
 ) -> Result<ProblemList, ClientError> {
-    let operation = || if org.is_some() { routes::PROBLEMS } else { routes::CLUSTER_PROBLEMS };
-    match context.client.read(operation(), org.as_slice()).await {
+    match context.client.read(operation(org), org.as_slice()).await {
         Err(error) if matches!(error.code(), Some(Code::NoQuorum | Code::Unavailable)) => {
-            context.client.read_with(operation(), org.as_slice(), &[("consistency", "stale")]).await
+            context.client.read_with(operation(org), org.as_slice(), &[("consistency", "stale")]).await
         }
         result => result,
     }
+}
+
+fn operation(org: Option<&(dyn Display + Sync)>) -> Operation<(), ProblemList> {
+    if org.is_some() { routes::PROBLEMS } else { routes::CLUSTER_PROBLEMS }
 }
 
 /// The findings in the order of their checks.
@@ -31,22 +34,28 @@ pub(super) fn findings(list: Result<ProblemList, ClientError>) -> Vec<Finding> {
             return vec![Finding::skipped(Check::Members.as_str(), NO_PERMISSION)];
         }
         Err(error) => {
-            return vec![finding(&Fault::Unchecked {
-                check: Check::Members,
-                detail: error.to_string(),
-                hint: None,
-            })];
+            let fault = Fault::Unchecked { check: Check::Members, detail: error.to_string(), hint: None };
+            return vec![finding(&fault)];
         }
     };
-    let problems = list.problems.iter().map(|row| (row.fault.check(), finding(&row.fault)));
-    let passed = list.passed.iter().map(|passed| (passed.check(), of_passed(passed)));
-    let forbidden =
-        list.forbidden.iter().map(|check| (*check, Finding::skipped(check.as_str(), NO_PERMISSION)));
-    let mut all: Vec<(Check, Finding)> = problems.chain(passed).chain(forbidden).collect();
-    all.sort_by_key(|(check, _)| *check);
-    let omitted = (list.omitted > 0)
-        .then(|| Finding::skipped("problems", format!("{} more are not listed", list.omitted)));
-    all.into_iter().map(|(_, finding)| finding).chain(omitted).collect()
+
+    let mut by_check: Vec<(Check, Finding)> = Vec::new();
+    for row in &list.problems {
+        by_check.push((row.fault.check(), finding(&row.fault)));
+    }
+    for passed in &list.passed {
+        by_check.push((passed.check(), of_passed(passed)));
+    }
+    for check in &list.forbidden {
+        by_check.push((*check, Finding::skipped(check.as_str(), NO_PERMISSION)));
+    }
+    by_check.sort_by_key(|(check, _)| *check);
+
+    let mut findings: Vec<Finding> = by_check.into_iter().map(|(_, finding)| finding).collect();
+    if list.omitted > 0 {
+        findings.push(Finding::skipped("problems", format!("{} more are not listed", list.omitted)));
+    }
+    findings
 }
 
 pub(super) fn finding(fault: &Fault) -> Finding {

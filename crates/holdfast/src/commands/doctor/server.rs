@@ -14,13 +14,15 @@ const SET_CLOCK: &str = "timedatectl set-ntp true, on the machine whose clock is
 /// A token that expires sooner needs attention; one with a short lifetime only in the last quarter of it.
 const TOKEN_EXPIRY_WARNING: DurationMs = DurationMs::from_secs(7 * 24 * 3600);
 
+/// Runs the checks that need the server. It stops early if the server does not answer or does not accept the token.
 pub(super) async fn check(context: &Context, resolver: Option<SocketAddr>) -> Vec<Finding> {
     let client = &context.client;
     let began = holdfast_rt::SystemClock.now();
-    let version = client.read(routes::VERSION, &[]).await;
-    // That request may have gone on to another server.
+    let response = client.read(routes::VERSION, &[]).await;
+
+    // The name is read after the request, which may have failed over to another server.
     let server = client.server();
-    let version = match version {
+    let version = match response {
         Ok(version) => version,
         Err(error) => {
             let next = "holdfast status --server URL";
@@ -28,24 +30,23 @@ pub(super) async fn check(context: &Context, resolver: Option<SocketAddr>) -> Ve
         }
     };
     let ended = holdfast_rt::SystemClock.now();
+
     let mut findings = vec![Finding::ok("server", format!("{server} answers, Holdfast {}", version.version))];
-    findings.extend(version.at.map(|at| clock(at, began, ended)));
-    findings.push(match client.read(routes::HEALTH_READY, &[]).await {
-        Ok(ready) => match Fault::of_readiness(Ok(&ready)) {
-            Some(fault) => problems::finding(&fault),
-            None => Finding::ok("ready", format!("accepts writes, at event {}", ready.head)),
-        },
-        Err(error) => problems::finding(&Fault::NotReady { detail: error.to_string(), hint: None }),
-    });
-    // The clock of the times in its answers.
+    if let Some(server_time) = version.at {
+        findings.push(clock(server_time, began, ended));
+    }
+    findings.push(readiness(context).await);
+
+    // The expiry of the token is a time on the server's clock.
     let now = version.at.unwrap_or(ended);
     match client.read(routes::WHOAMI, &[]).await {
-        Ok(who) => findings.push(token(&who, now)),
+        Ok(identity) => findings.push(token(&identity, now)),
         Err(error) => {
             findings.push(Finding::attention("token", error.to_string(), "export HOLDFAST_TOKEN=…"));
             return findings;
         }
     }
+
     match problems::read(context, Some(&context.org)).await {
         Err(error) if error.code() == Some(Code::NotFound) => {
             findings.extend(problems::findings(problems::read(context, None).await));
@@ -58,6 +59,16 @@ pub(super) async fn check(context: &Context, resolver: Option<SocketAddr>) -> Ve
         }
     }
     findings
+}
+
+async fn readiness(context: &Context) -> Finding {
+    match context.client.read(routes::HEALTH_READY, &[]).await {
+        Ok(ready) => match Fault::of_readiness(Ok(&ready)) {
+            Some(fault) => problems::finding(&fault),
+            None => Finding::ok("ready", format!("accepts writes, at event {}", ready.head)),
+        },
+        Err(error) => problems::finding(&Fault::NotReady { detail: error.to_string(), hint: None }),
+    }
 }
 
 /// Compares the clocks; the server's was read between `began` and `ended`.
@@ -76,24 +87,38 @@ fn token(who: &Whoami, now: Timestamp) -> Finding {
     let role = serde_json::to_value(who.role).ok();
     let role = role.as_ref().and_then(|role| role.as_str()).unwrap_or("no role");
     let what = format!("{}, {role}", who.principal);
-    let life = |end: Timestamp| {
-        who.token.map_or(TOKEN_EXPIRY_WARNING.as_ms() * 4, |id| end.since(id.time()).as_ms())
-    };
-    let soon =
-        |end: &Timestamp| *end < now.plus(DurationMs::from_ms(life(*end) / 4).min(TOKEN_EXPIRY_WARNING));
-    let Some(end) = who.expires.filter(soon) else { return Finding::ok("token", what) };
+
+    let Some(end) = who.expires else { return Finding::ok("token", what) };
+    if end >= now.plus(warning_period(who, end)) {
+        return Finding::ok("token", what);
+    }
+
     let next = match &who.member {
         Some(name) => format!("holdfast login {name} --replace"),
-        None => {
-            // A role on the cluster beside one on an org is the default, which needs no flags.
-            let is_default = who.roles.iter().any(|row| row.on == holdfast_types::RoleScope::Cluster)
-                && who.roles.len() > 1;
-            let first = who.roles.iter().find(|row| row.role == who.role).filter(|_| !is_default);
-            let flags = first.map(|row| format!(" {}", row.on.flags())).unwrap_or_default();
-            format!("holdfast tokens create NAME --role {role}{flags}")
-        }
+        None => format!("holdfast tokens create NAME --role {role}{}", scope_flags(who)),
     };
     Finding::attention("token", format!("{what}; it expires in {}", span(end.since(now))), next)
+}
+
+/// How long before its `end` a token needs attention.
+fn warning_period(who: &Whoami, end: Timestamp) -> DurationMs {
+    let Some(token) = who.token else { return TOKEN_EXPIRY_WARNING };
+    let lifetime = end.since(token.time());
+    DurationMs::from_ms(lifetime.as_ms() / 4).min(TOKEN_EXPIRY_WARNING)
+}
+
+/// The flags that give a new token the scope of this one.
+fn scope_flags(who: &Whoami) -> String {
+    // A role on the cluster beside one on an org is the default, which needs no flags.
+    let has_cluster_role = who.roles.iter().any(|row| row.on == holdfast_types::RoleScope::Cluster);
+    if has_cluster_role && who.roles.len() > 1 {
+        return String::new();
+    }
+
+    match who.roles.iter().find(|row| row.role == who.role) {
+        Some(row) => format!(" {}", row.on.flags()),
+        None => String::new(),
+    }
 }
 
 #[cfg(test)]

@@ -68,14 +68,22 @@ pub struct RunArgs {
     command: Vec<String>,
 }
 
-/// Runs `run`.
+/// Starts a one-off command in a new instance and, unless it is detached, connects the standard streams to it.
 pub async fn run(context: &Context, args: RunArgs) -> Result<(), Failure> {
     let env = context.environment()?;
     let RunArgs { process, detach, no_tty, with_volumes, without_volumes, command } = args;
-    let volumes = with_volumes.then_some(RunVolumes::With).or(without_volumes.then_some(RunVolumes::Without));
-    let timeout = context.timeout.or((!detach).then_some(ATTACHED_TIMEOUT));
-    let terminal = !detach && !no_tty && terminal::current().is_some();
-    let request = RunRequest { name: process, command, timeout, attached: !detach, terminal, volumes };
+    let attached = !detach;
+    let volumes = if with_volumes {
+        Some(RunVolumes::With)
+    } else if without_volumes {
+        Some(RunVolumes::Without)
+    } else {
+        None
+    };
+    let timeout = if attached { Some(context.timeout.unwrap_or(ATTACHED_TIMEOUT)) } else { context.timeout };
+    let terminal = attached && !no_tty && terminal::current().is_some();
+
+    let request = RunRequest { name: process, command, timeout, attached, terminal, volumes };
     let done = context.write(routes::RUN_START, &env.names(), &request).await?;
     let Some(run) = done.receipt.result.run else {
         return Err(Failure::new(
@@ -88,17 +96,19 @@ pub async fn run(context: &Context, args: RunArgs) -> Result<(), Failure> {
         context.form.result(&done.receipt, || run.to_string());
         return Ok(());
     }
+
     interrupt::clear_failure();
     let target = ShellArgs { process: None, instance: Some(IdArg::Whole(run)), no_tty };
-    let attached = tokio::select! {
-        attached = attach(context, target, Action::Attach) => attached,
+    let result = tokio::select! {
+        result = attach(context, target, Action::Attach) => result,
         never = super::tasks::report_if_pending(context, &env, run) => never,
     };
-    attached.map_err(|failure| match failure.problem.code {
+
+    let flags = env.flags();
+    result.map_err(|failure| match failure.problem.code {
         Code::UnknownOutcome | Code::Unavailable => failure.with_hint(format!(
-            "the run may go on without its streams: holdfast tasks runs{0} shows its exit code, and holdfast tasks stop \
-             {run}{0} ends it",
-            env.flags()
+            "the run may go on without its streams: holdfast tasks runs{flags} shows its exit code, and holdfast tasks \
+             stop {run}{flags} ends it"
         )),
         _ => failure,
     })
@@ -146,9 +156,10 @@ pub async fn shell(context: &Context, target: ShellArgs) -> Result<(), Failure> 
 async fn attach(context: &Context, target: ShellArgs, action: Action) -> Result<(), Failure> {
     let ShellArgs { process, instance, no_tty } = target;
     let instance = short_ids::instance(context, instance).await?;
-    let terminal = terminal::current().filter(|_| !no_tty);
+    let terminal = if no_tty { None } else { terminal::current() };
     let size = terminal.as_ref().map(|terminal| terminal.size);
     let request = Request { process, instance, action, terminal, dry_run: false };
+
     let mut session = open(context, request).await?;
     let code = match session.receiver.next().await {
         Some(Frame::Started) => {
@@ -174,7 +185,7 @@ fn unbuffered(stream: impl AsFd) -> Result<tokio::fs::File, Failure> {
     Ok(std::fs::File::from(stream).into())
 }
 
-/// Passes the streams of a session that has started, up to its last frame.
+/// Copies `input` to a session that has started, and the session's output to `output`. Returns its exit code.
 async fn exchange(
     Session { sender, mut receiver, .. }: Session,
     input: impl AsyncRead + Unpin,
@@ -185,6 +196,7 @@ async fn exchange(
         sender.send(Frame::Eof).await;
         std::future::pending().await
     };
+
     let receive = async {
         let mut errors = tokio::io::stderr();
         loop {
@@ -200,6 +212,7 @@ async fn exchange(
             }
         }
     };
+
     tokio::select! {
         failed = send => failed,
         code = receive => code,

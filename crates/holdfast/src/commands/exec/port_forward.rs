@@ -50,27 +50,34 @@ struct Destination {
 
 fn ports(text: &str) -> Result<(u16, u16), &'static str> {
     let (local, remote) = text.split_once(':').unwrap_or((text, text));
-    let ports = local.parse().ok().zip(remote.parse().ok().filter(|port| *port != 0));
-    ports.ok_or("must be a port, as in 5432, or LOCAL:REMOTE, as in 15432:5432")
+    match (local.parse(), remote.parse()) {
+        (Ok(local), Ok(remote)) if remote != 0 => Ok((local, remote)),
+        _ => Err("must be a port, as in 5432, or LOCAL:REMOTE, as in 15432:5432"),
+    }
 }
 
 /// Forwards connections until it is interrupted, the token is no longer valid, or the process or the named instance is gone.
 pub async fn run(context: &Context, args: PortForwardArgs) -> Result<(), Failure> {
-    let PortForwardArgs { process, ports: (port, remote), instance } = args;
-    let instance = short_ids::instance(context, instance).await?;
-    let action = Action::Port(remote);
-    let request = Request { process: Some(process), instance, action, terminal: None, dry_run: true };
+    let PortForwardArgs { process, ports: (wanted_port, remote_port), instance } = args;
+    let named_instance = short_ids::instance(context, instance).await?;
+
+    // A dry run chooses the instance, and fails before the port is opened if the server would refuse connections.
+    let action = Action::Port(remote_port);
+    let request =
+        Request { process: Some(process), instance: named_instance, action, terminal: None, dry_run: true };
     let Grant { instance, process, .. } = open(context, request.clone()).await?.grant;
     let destination =
         Destination { request: Request { dry_run: false, ..request }, instance: Cell::new(instance) };
-    let (port, listeners) = listen(port).await.map_err(|error| {
-        let hint = format!("choose another local port: holdfast port-forward {process} 0:{remote}");
-        local(&format!("listen on port {port}"), &error).with_hint(hint)
+
+    let (local_port, listeners) = listen(wanted_port).await.map_err(|error| {
+        let hint = format!("choose another local port: holdfast port-forward {process} 0:{remote_port}");
+        local(&format!("listen on port {wanted_port}"), &error).with_hint(hint)
     })?;
-    let address = format!("{}:{port}", Ipv4Addr::LOCALHOST);
-    context.form.result(&json!({ "address": address, "instance": instance, "port": remote }), || {
-        format!("forwarding {address} to port {remote} of {process} {}", output::handle(instance))
+    let address = format!("{}:{local_port}", Ipv4Addr::LOCALHOST);
+    context.form.result(&json!({ "address": address, "instance": instance, "port": remote_port }), || {
+        format!("forwarding {address} to port {remote_port} of {process} {}", output::handle(instance))
     });
+
     let mut connections = FuturesUnordered::new();
     loop {
         let accept = select_all(listeners.iter().map(|listener| Box::pin(listener.accept())));
@@ -128,7 +135,8 @@ async fn listen(port: u16) -> io::Result<(u16, Vec<TcpListener>)> {
     match TcpListener::bind((Ipv6Addr::LOCALHOST, port)).await {
         // Clients of `localhost` would reach the other program.
         Err(error) if error.kind() == io::ErrorKind::AddrInUse => Err(error),
-        ipv6 => Ok((port, std::iter::once(ipv4).chain(ipv6).collect())),
+        Err(_) => Ok((port, vec![ipv4])),
+        Ok(ipv6) => Ok((port, vec![ipv4, ipv6])),
     }
 }
 

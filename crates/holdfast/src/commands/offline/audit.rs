@@ -17,6 +17,7 @@ pub fn verify(data_dir: &Path, form: Form) -> Result<(), Failure> {
         let what = format!("{} has no audit journal (audit/)", data_dir.display());
         return Err(Failure::new(Code::NotFound, what, "name it with --data-dir DIR"));
     }
+
     let mut verified = AuditVerified {
         node: None,
         name: data_dir.display().to_string(),
@@ -28,27 +29,32 @@ pub fn verify(data_dir: &Path, form: Form) -> Result<(), Failure> {
         removed: None,
     };
     match Journal::verify(&RealDisk, data_dir) {
-        Ok(found) => {
-            verified.first = Some(found.first);
-            verified.last = Some(found.entries);
-            verified.head = Some(found.head());
-            verified.differs = found.lacks();
-            if found.torn > 0 {
+        Ok(journal) => {
+            verified.first = Some(journal.first);
+            verified.last = Some(journal.entries);
+            verified.head = Some(journal.head());
+            verified.differs = journal.lacks();
+            if journal.torn > 0 {
                 output::note(&format!(
                     "note: {} bytes at its end are torn, or are being written",
-                    found.torn
+                    journal.torn
                 ));
             }
         }
         Err(error @ JournalError::Damaged { .. }) => verified.differs = Some(error.to_string()),
         Err(error) => return Err(Failure::local(error.to_string())),
     }
+
     match form {
         Form::Json => output::outcome_json(&verified),
         Form::Text => {
-            let head = ["DIRECTORY", "LINES", "HEAD", "VERDICT"];
-            output::outcome(&output::columns(&head, &[cells(&verified)]));
+            let headings = ["DIRECTORY", "LINES", "HEAD", "VERDICT"];
+            output::outcome(&output::columns(&headings, &[cells(&verified)]));
         }
     }
-    verified.differs.map_or(Ok(()), |why| Err(damaged(why)))
+
+    match verified.differs {
+        Some(why) => Err(damaged(why)),
+        None => Ok(()),
+    }
 }

@@ -114,22 +114,22 @@ pub async fn init(args: InitArgs, form: Form) -> Result<(), Failure> {
     settings.election_ms = args.election_ms.unwrap_or(settings.election_ms);
     settings.postgres = args.standby.apply(args.database.target(settings.postgres.take())?)?;
     settings.check().map_err(|why| Failure::usage(why, "holdfast cluster init --help"))?;
+
     let org = DEFAULT_ORG.parse().expect("a valid name");
-    let made = holdfast_server::init(&data_dir, org, &settings, args.master_key.source()).await;
-    let made = made.map_err(|error| start_failure(&error, &data_dir))?;
-    if let Some(secret) = &made.owner {
+    let server = holdfast_server::init(&data_dir, org, &settings, args.master_key.source())
+        .await
+        .map_err(|error| start_failure(&error, &data_dir))?;
+    if let Some(secret) = &server.owner {
         owner_token::hand_over(DEFAULT_SERVER, secret.reveal(), &data_dir);
     }
-    let fingerprint = made.pin.map(|pin| pin.to_string());
-    let tls =
-        fingerprint.as_ref().map(|fingerprint| format!("TLS address:  https://HOST:PORT#{fingerprint}"));
-    print(
-        form,
-        &data_dir,
-        &Member { cluster: &made.cluster, node: made.node, before: made.before, fingerprint },
-    );
+
+    let fingerprint = server.pin.map(|pin| pin.to_string());
+    let member = Member { cluster: &server.cluster, node: server.node, before: server.before, fingerprint };
+    print(form, &data_dir, &member);
     output::note("add another:  holdfast cluster join-token");
-    tls.iter().for_each(|tls| output::note(tls));
+    if let Some(fingerprint) = &member.fingerprint {
+        output::note(&format!("TLS address:  https://HOST:PORT#{fingerprint}"));
+    }
     Ok(())
 }
 
@@ -143,10 +143,12 @@ pub async fn join(args: JoinArgs, form: Form) -> Result<(), Failure> {
     if settings.peer.is_empty() {
         return Err(Failure::usage("the other servers must be able to reach this one", "--peer HOST:PORT"));
     }
+
     let master_key = args.master_key.source().unwrap_or_else(|| Source::of(&data_dir));
     let joiner = Joiner { settings, votes: !args.read_only, master_key, options_file: None };
     let joined = cluster::join(&data_dir, joiner, &args.address, &invitation).await;
     let Joined { cluster, node, before } = joined.map_err(|error| join_failure(&error))?;
+
     let fingerprint = Some(Fingerprint(invitation.authority).to_string());
     if args.master_key.source().is_none() {
         warn_without_master_key(&data_dir);
@@ -168,12 +170,14 @@ fn settings(args: &PlaceArgs, data_dir: &Path) -> Result<Settings, Failure> {
     let stored = Settings::load(data_dir);
     let stored = stored.map_err(|error| Failure::cannot_start(process::error_chain(&error), None))?;
     let mut settings = stored.unwrap_or_default();
+
     if let Some(name) = &args.name {
         settings.name = name.to_string();
     }
     if settings.name.is_empty() {
         settings.name = host_name().to_string();
     }
+
     if let Some(peer) = &args.peer {
         settings.listen = Some(listen(peer)?);
         settings.peer.clone_from(peer);
@@ -184,6 +188,7 @@ fn settings(args: &PlaceArgs, data_dir: &Path) -> Result<Settings, Failure> {
         let address = api.parse::<ServerAddress>();
         settings.api = address.map_err(|why| Failure::usage(format!("--api {api}: {why}"), next))?.url;
     }
+
     settings.check().map_err(|why| Failure::usage(why, "holdfast cluster --help"))?;
     Ok(settings)
 }

@@ -15,19 +15,21 @@ use holdfast_types::Epoch;
 use serde_json::json;
 use std::{path::Path, sync::Arc};
 
-/// Explains, asks, fences, and prints the final position of the log.
+/// Fences a stopped server after a confirmation, records that in its audit journal, and prints where its log ends.
 pub fn run(args: FenceArgs, form: Form) -> Result<(), Failure> {
     let data_dir = args.data_dir.as_deref().unwrap_or(Path::new("."));
     crate::prerelease_data::check(data_dir)?;
     check_reason(&args.why.reason, "holdfast cluster fence --help")?;
+
     let disk: Arc<dyn Disk> = Arc::new(RealDisk);
-    let dir = data_dir.join("log");
-    let found = wal::position(&disk, &dir).map_err(|error| log_failure(&error))?;
-    if let Some(epoch) = found.fenced {
-        print(form, &found, epoch, "was already fenced");
+    let log_dir = data_dir.join("log");
+    let shown_position = wal::position(&disk, &log_dir).map_err(|error| log_failure(&error))?;
+    if let Some(epoch) = shown_position.fenced {
+        print(form, &shown_position, epoch, "was already fenced");
         return Ok(());
     }
-    let explained = explained(&found);
+
+    let explained = explained(&shown_position);
     let mut command =
         format!("holdfast cluster fence --data-dir {}", quoted(&data_dir.display().to_string()));
     if !args.why.reason.is_empty() {
@@ -36,42 +38,62 @@ pub fn run(args: FenceArgs, form: Form) -> Result<(), Failure> {
     if !confirm(form, &explained, &args.why.confirm, &command)? {
         return Ok(());
     }
-    // The journal locks the directory: from here on no server can use it.
+
+    // Opening the journal locks the directory. A server may have used it until now, so the position is checked again.
     let (journal, _) = Journal::open(&disk, data_dir).map_err(|error| journal_failure(&error))?;
-    let now = wal::position(&disk, &dir).map_err(|error| log_failure(&error))?;
-    check_token(&explained.token, &token(&now))?;
-    let seen = LogPosition { node: Some(now.node), epoch: now.committed.epoch, event: now.committed.event };
-    let write = |ended, reason: String| {
-        let command = format!("cluster fence --data-dir {} ({})", data_dir.display(), explained.token);
-        let note = Note::offline(ended, actor(), explained.act.clone(), command, reason);
-        journal.append(SystemClock.now(), seen, note).map_err(|error| journal_failure(&error))
-    };
-    write(Ended::Confirmed, args.why.reason.clone())?;
-    match wal::fence(&disk, &dir) {
-        Ok(done) => {
-            let epoch = done.fenced.unwrap_or(done.committed.epoch);
-            print(form, &done, epoch, "is fenced");
-            // The server stays fenced, and the journal has its confirmation.
-            if let Err(failure) = write(Ended::Executed, position(&done.tail)) {
-                output::note(&format!("note: {}", failure.problem.detail));
-            }
-            Ok(())
-        }
+    let locked_position = wal::position(&disk, &log_dir).map_err(|error| log_failure(&error))?;
+    check_token(&explained.token, &token(&locked_position))?;
+
+    let audit = AuditTrail { journal, data_dir, explained: &explained, position: &locked_position };
+    audit.record(Ended::Confirmed, args.why.reason.clone())?;
+    let fenced = match wal::fence(&disk, &log_dir) {
+        Ok(fenced) => fenced,
         Err(error) => {
-            let _reported_below = write(Ended::Failed, error.to_string());
-            Err(log_failure(&error))
+            let _reported_below = audit.record(Ended::Failed, error.to_string());
+            return Err(log_failure(&error));
         }
+    };
+
+    let epoch = fenced.fenced.unwrap_or(fenced.committed.epoch);
+    print(form, &fenced, epoch, "is fenced");
+
+    // A failure to record the end is only a note: the server stays fenced, and the journal has the confirmation.
+    if let Err(failure) = audit.record(Ended::Executed, position(&fenced.tail)) {
+        output::note(&format!("note: {}", failure.problem.detail));
+    }
+    Ok(())
+}
+
+/// Records the steps of a fence in the audit journal.
+struct AuditTrail<'a> {
+    journal: Journal,
+    data_dir: &'a Path,
+    explained: &'a Explained,
+    position: &'a Position,
+}
+
+impl AuditTrail<'_> {
+    fn record(&self, ended: Ended, reason: String) -> Result<(), Failure> {
+        let Position { node, committed, .. } = self.position;
+        let log_position = LogPosition { node: Some(*node), epoch: committed.epoch, event: committed.event };
+        let command =
+            format!("cluster fence --data-dir {} ({})", self.data_dir.display(), self.explained.token);
+        let note = Note::offline(ended, actor(), self.explained.act.clone(), command, reason);
+        self.journal
+            .append(SystemClock.now(), log_position, note)
+            .map_err(|error| journal_failure(&error))?;
+        Ok(())
     }
 }
 
-fn explained(found: &Position) -> Explained {
+fn explained(log: &Position) -> Explained {
     Explained {
-        act: format!("cluster fence {}", found.node),
+        act: format!("cluster fence {}", log.node),
         will: vec![
-            format!("This marks the server {} as fenced in epoch {}.", found.node, found.committed.epoch),
+            format!("This marks the server {} as fenced in epoch {}.", log.node, log.committed.epoch),
             "It accepts no writes until it learns of a higher epoch, also after a restart.".to_owned(),
         ],
-        touches: vec![format!("Only the server {} of cluster {} is affected.", found.node, found.cluster)],
+        touches: vec![format!("Only the server {} of cluster {} is affected.", log.node, log.cluster)],
         irreversible: vec!["Only a higher epoch lifts the mark.".to_owned()],
         invariants: vec![InvariantProof {
             name: "one_authority".to_owned(),
@@ -80,19 +102,19 @@ fn explained(found: &Position) -> Explained {
                     .to_owned(),
         }],
         overrides: Vec::new(),
-        facts: facts(&found.tail, &found.committed),
-        token: token(found),
+        facts: facts(&log.tail, &log.committed),
+        token: token(log),
         expires_ms: 0,
     }
 }
 
 /// Names the node and the end of its log.
-fn token(found: &Position) -> String {
-    format!("off_{}_{}_{}", found.node, found.tail.index, &hex(&found.tail)[..16])
+fn token(log: &Position) -> String {
+    format!("off_{}_{}_{}", log.node, log.tail.index, &hex(&log.tail)[..16])
 }
 
-fn print(form: Form, found: &Position, epoch: Epoch, how: &str) {
-    let Position { cluster, node, tail, committed, .. } = found;
+fn print(form: Form, log: &Position, epoch: Epoch, how: &str) {
+    let Position { cluster, node, tail, committed, .. } = log;
     let json = json!({
         "cluster": cluster, "node": node, "fenced": epoch,
         "tail": position_json(tail), "committed": position_json(committed),

@@ -22,13 +22,17 @@ pub fn confirm(
     command: &str,
 ) -> Result<bool, Failure> {
     if let Some(token) = &args.confirm {
-        return check_token(token, &explained.token).map(|()| true);
+        check_token(token, &explained.token)?;
+        return Ok(true);
     }
-    let with_token = || format!("{command} --confirm {}", explained.token);
-    if !confirm::show(form, explained, args, with_token)? {
+
+    let is_asked =
+        confirm::show(form, explained, args, || format!("{command} --confirm {}", explained.token))?;
+    if !is_asked {
         return Ok(false);
     }
-    confirm::ask_person(explained, None).map(|_| true)
+    confirm::ask_person(explained, None)?;
+    Ok(true)
 }
 
 /// Refuses a token of another action or state.
@@ -61,6 +65,9 @@ pub fn position_json(head: &Head) -> Json {
 
 /// The end of a log, as facts of an explanation.
 pub fn facts(tail: &Head, committed: &Head) -> Json {
-    let row = |name: &str, head: &Head| json!({ "name": name, "event": head.event, "index": head.index, "epoch": head.epoch, "chain": hex(head) });
-    json!([row("durable here", tail), row("known as committed", committed)])
+    json!([fact_row("durable here", tail), fact_row("known as committed", committed)])
+}
+
+fn fact_row(name: &str, head: &Head) -> Json {
+    json!({ "name": name, "event": head.event, "index": head.index, "epoch": head.epoch, "chain": hex(head) })
 }

@@ -18,7 +18,7 @@ use holdfast_backup::{
     Store, To, VerifyError,
 };
 use holdfast_domain::{codec, view};
-use holdfast_log::Record;
+use holdfast_log::{Record, wal};
 use holdfast_rt::{Clock as _, Disk, OsRandom, Random as _, RealDisk, SystemClock};
 use holdfast_types::{DurationMs, Epoch, EventId, Index, NodeId, Timestamp, limits};
 use serde::Serialize;
@@ -27,6 +27,7 @@ use std::{
     error::Error,
     fs,
     io::ErrorKind,
+    num::NonZeroUsize,
     path::{Path, PathBuf},
     sync::Arc,
 };
@@ -99,47 +100,62 @@ pub async fn backup(args: BackupArgs, form: Form) -> Result<(), Failure> {
     }
 }
 
+/// Backs up the log in a data directory and, with `--keep`, deletes old backups.
 async fn create(store: &Store, key: &Key, args: &BackupArgs, form: Form) -> Result<(), Failure> {
     crate::prerelease_data::check(&args.data_dir)?;
-    let dir = args.data_dir.join("log");
-    if !dir.is_dir() {
+    let log_dir = args.data_dir.join("log");
+    if !log_dir.is_dir() {
         let what =
             format!("{} is not the data directory of a server: it has no log/", args.data_dir.display());
         return Err(Failure::new(Code::NotFound, what, "name it with --data-dir DIR"));
     }
-    let uncommitted = wait_until_committed(&dir).await?;
-    let source = Arc::new(Directory::new(Arc::new(RealDisk), &dir));
+
+    let uncommitted_tail = wait_until_committed(&log_dir).await?;
+    let source = Arc::new(Directory::new(Arc::new(RealDisk), &log_dir));
     let reuse = if args.whole { Reuse::Nothing } else { Reuse::Objects };
-    let done = holdfast_backup::backup(store, key, source, &SystemClock, reuse).await;
-    let done = done.map_err(|error| match &error {
-        BackupError::Object(error) => object_failure(error),
-        error => failed(error, "holdfast log verify --data-dir DIR"),
-    })?;
+    let backup = match holdfast_backup::backup(store, key, source, &SystemClock, reuse).await {
+        Ok(backup) => backup,
+        Err(BackupError::Object(error)) => return Err(object_failure(&error)),
+        Err(error) => return Err(failed(&error, "holdfast log verify --data-dir DIR")),
+    };
+
     let json = json!({
-        "id": done.id.to_string(), "event": done.head.event, "index": done.head.index,
-        "epoch": done.head.epoch, "chain": hex(&done.head), "snapshot": done.snapshot,
-        "sent_bytes": done.sent.bytes, "reused_bytes": done.reused.bytes, "took_ms": done.took.as_ms(),
+        "id": backup.id.to_string(), "event": backup.head.event, "index": backup.head.index,
+        "epoch": backup.head.epoch, "chain": hex(&backup.head), "snapshot": backup.snapshot,
+        "sent_bytes": backup.sent.bytes, "reused_bytes": backup.reused.bytes, "took_ms": backup.took.as_ms(),
     });
     form.result(&json, || {
-        let id = done.id;
-        let event = done.head.event;
-        let took = done.took;
-        let sent = done.sent.bytes;
-        let reused = done.reused.bytes;
+        let id = backup.id;
+        let event = backup.head.event;
+        let took = backup.took;
+        let sent = backup.sent.bytes;
+        let reused = backup.reused.bytes;
         format!("{id}\nup to event {event}, verified in {took}; {sent} bytes sent, {reused} reused")
     });
-    if let Some(tail) = uncommitted.filter(|tail| *tail > done.head.index) {
+
+    if let Some(tail) = uncommitted_tail
+        && tail > backup.head.index
+    {
         output::note(&format!(
             "the log ends at entry {tail}; entries after {} may not be committed, and are not in the backup",
-            done.head.index
+            backup.head.index
         ));
     }
-    let Some(keep) = args.keep else { return Ok(()) };
-    let pruned = holdfast_backup::prune(store, key, &SystemClock, keep, limits::BACKUP_GRACE).await;
-    let pruned = pruned.map_err(|error| {
-        let text = format!("the backup {} is complete, but not all old ones were deleted", done.id);
+
+    match args.keep {
+        Some(keep) => prune(store, key, keep, backup.id).await,
+        None => Ok(()),
+    }
+}
+
+/// Deletes all but the newest `keep` backups, after `new_backup` was made.
+async fn prune(store: &Store, key: &Key, keep: NonZeroUsize, new_backup: Id) -> Result<(), Failure> {
+    let result = holdfast_backup::prune(store, key, &SystemClock, keep, limits::BACKUP_GRACE).await;
+    let pruned = result.map_err(|error| {
+        let text = format!("the backup {new_backup} is complete, but not all old ones were deleted");
         Failure::local(format!("{text}: {}", process::error_chain(&error)))
     })?;
+
     let kept = pruned.kept.len();
     let deleted = pruned.removed.len();
     let bytes = pruned.objects.bytes;
@@ -147,23 +163,23 @@ async fn create(store: &Store, key: &Key, args: &BackupArgs, form: Form) -> Resu
     Ok(())
 }
 
-/// Waits until the present end of the log is marked as committed, which a server does from time to time. Gives the last
-/// entry if the time runs out.
+/// Waits until the present end of the log is marked as committed, which a server does from time to time. If the time runs
+/// out, returns the index of that end.
 async fn wait_until_committed(dir: &Path) -> Result<Option<Index>, Failure> {
-    let disk: Arc<dyn Disk> = Arc::new(RealDisk);
-    let position = || {
-        let found = holdfast_log::wal::position(&disk, dir);
-        found.map_err(|error| failed(&error, "holdfast log verify --data-dir DIR"))
-    };
-    let tail = position()?.tail.index;
+    let tail = log_position(dir)?.tail.index;
     let deadline = tokio::time::Instant::now() + COMMIT_INDEX_FLUSH_TIMEOUT.into();
-    while position()?.committed.index < tail {
+    while log_position(dir)?.committed.index < tail {
         if tokio::time::Instant::now() > deadline {
             return Ok(Some(tail));
         }
         tokio::time::sleep(limits::WAIT_POLL.into()).await;
     }
     Ok(None)
+}
+
+fn log_position(dir: &Path) -> Result<wal::Position, Failure> {
+    let disk: Arc<dyn Disk> = Arc::new(RealDisk);
+    wal::position(&disk, dir).map_err(|error| failed(&error, "holdfast log verify --data-dir DIR"))
 }
 
 /// Lists the backups by their names. Their clusters are known only with the key. But a destination is marked before the
@@ -213,20 +229,27 @@ struct ListRow {
     of: Option<String>,
 }
 
-fn print_list(form: Form, all: impl Iterator<Item = (Id, Option<String>)>) {
-    let row = |(id, of): (Id, _)| ListRow {
-        id: id.to_string(),
-        event: id.event(),
-        index: id.index(),
-        at: id.time(),
-        of,
-    };
-    let rows: Vec<ListRow> = all.map(row).collect();
-    let count = if rows.iter().any(|row| row.of.is_some()) { 4 } else { 3 };
-    let headings = &["BACKUP", "EVENT", "CREATED", "CLUSTER"][..count];
-    output::list(form, &rows, headings, "no backups", |row| {
-        let cells = [row.id.clone(), row.event.to_string(), output::time(row.at)];
-        cells.into_iter().chain(row.of.clone()).collect()
+/// Prints backups, each with its cluster if that is known.
+fn print_list(form: Form, backups: impl Iterator<Item = (Id, Option<String>)>) {
+    let mut rows = Vec::new();
+    for (id, cluster) in backups {
+        rows.push(ListRow {
+            id: id.to_string(),
+            event: id.event(),
+            index: id.index(),
+            at: id.time(),
+            of: cluster,
+        });
+    }
+
+    let mut headings = vec!["BACKUP", "EVENT", "CREATED"];
+    if rows.iter().any(|row| row.of.is_some()) {
+        headings.push("CLUSTER");
+    }
+    output::list(form, &rows, &headings, "no backups", |row| {
+        let mut cells = vec![row.id.clone(), row.event.to_string(), output::time(row.at)];
+        cells.extend(row.of.clone());
+        cells
     });
 }
 
@@ -246,7 +269,7 @@ async fn verify(store: &Store, key: &Key, id: Option<Id>, form: Form) -> Result<
     Ok(())
 }
 
-/// `holdfast cluster restore`
+/// Runs `holdfast cluster restore`: restores a backup into an empty directory, as the log of a new cluster.
 pub async fn restore(args: RestoreArgs, form: Form) -> Result<(), Failure> {
     let store = existing(&args.from)?;
     let key = args.key.read().await?;
@@ -255,31 +278,35 @@ pub async fn restore(args: RestoreArgs, form: Form) -> Result<(), Failure> {
         (None, Some(time)) => To::Time(time),
         (None, None) => To::Last,
     };
-    let existed = require_empty(&args.into)?;
+
+    let dir_existed = require_empty(&args.into)?;
     let dir = process::data_dir(&args.into)?;
+    let log = dir.join("log");
     let identity = NewIdentity {
         cluster: format!("{:032x}", OsRandom.u128()),
         node: NodeId::from_parts(SystemClock.now(), OsRandom.u128()),
     };
+
     let disk: Arc<dyn Disk> = Arc::new(RealDisk);
-    let log = dir.join("log");
-    let time_of = |record: &Record| {
-        codec::decode(record.id, record.epoch, &record.bytes).ok().map(|envelope| envelope.at)
-    };
-    let restored =
-        holdfast_backup::restore(&store, &key, args.backup, disk, &log, to, &identity, time_of).await;
-    let restored = restored.map_err(|error| {
-        // The directory was empty, and has an incomplete log now.
-        let _best_effort = fs::remove_dir_all(&log);
-        if !existed {
-            let _best_effort = fs::remove_dir(&dir);
+    let result =
+        holdfast_backup::restore(&store, &key, args.backup, disk, &log, to, &identity, record_time).await;
+    let restored = match result {
+        Ok(restored) => restored,
+        Err(error) => {
+            // The directory was empty, so all that it has now is an incomplete log.
+            let _best_effort = fs::remove_dir_all(&log);
+            if !dir_existed {
+                let _best_effort = fs::remove_dir(&dir);
+            }
+            return Err(restore_failure(&error));
         }
-        restore_failure(&error)
-    })?;
+    };
+
+    // Replaying the log shows whether all its events can be applied, and whether they need the newer format.
     let mut fold = Fold::default();
     each_event(&log, EventId::ZERO, |id, epoch, bytes| fold.add(id, epoch, bytes))?;
     if fold.has_newer_events
-        && let Err(error) = holdfast_log::wal::raise_version(&RealDisk, &log)
+        && let Err(error) = wal::raise_version(&RealDisk, &log)
     {
         output::note(&format!(
             "note: the log will be marked with its format only at its first start: {error}"
@@ -294,6 +321,12 @@ pub async fn restore(args: RestoreArgs, form: Form) -> Result<(), Failure> {
         ));
     }
     fold.check()
+}
+
+/// The time of the event in a record, if that can be decoded.
+fn record_time(record: &Record) -> Option<Timestamp> {
+    let envelope = codec::decode(record.id, record.epoch, &record.bytes).ok()?;
+    Some(envelope.at)
 }
 
 fn print_restored(form: Form, into: &Path, identity: &NewIdentity, restored: &Restored, fold: &Fold) {
@@ -325,12 +358,20 @@ pub async fn drill(args: DrillArgs, form: Form) -> Result<(), Failure> {
     let store = existing(&args.from)?;
     let key = args.key.read().await?;
     let scratch = args.scratch.unwrap_or_else(std::env::temp_dir);
+
     let mut fold = Fold::default();
-    let each = |record: &Record| fold.add(record.id, record.epoch, &record.bytes);
-    let drilled =
-        holdfast_backup::drill(&store, &key, Arc::new(RealDisk), &scratch, &SystemClock, each).await;
-    let drilled = drilled.map_err(|error| restore_failure(&error))?;
+    let drilled = holdfast_backup::drill(
+        &store,
+        &key,
+        Arc::new(RealDisk),
+        &scratch,
+        &SystemClock,
+        |record: &Record| fold.add(record.id, record.epoch, &record.bytes),
+    )
+    .await
+    .map_err(|error| restore_failure(&error))?;
     fold.check()?;
+
     let json = json!({
         "from": drilled.from.to_string(), "event": drilled.event, "took_ms": drilled.took.as_ms(),
         "fingerprint": drilled.fingerprint.to_string(), "bytes": drilled.read.bytes, "views": fold.rows(),
@@ -406,26 +447,29 @@ impl Fold {
 
     /// Sorted by name, as a server lists them.
     fn rows(&self) -> Vec<ViewRow> {
-        let row = |name| {
-            let print = self.views.fingerprint(name)?;
-            let fingerprint = print.iter().map(|byte| format!("{byte:02x}")).collect();
-            Some(ViewRow { name, event: self.views.checkpoint(name)?, fingerprint })
-        };
-        let mut rows: Vec<_> = view::NAMES.into_iter().filter_map(row).collect();
+        let mut rows = Vec::new();
+        for name in view::NAMES {
+            let Some(bytes) = self.views.fingerprint(name) else { continue };
+            let Some(event) = self.views.checkpoint(name) else { continue };
+            let fingerprint = bytes.iter().map(|byte| format!("{byte:02x}")).collect();
+            rows.push(ViewRow { name, event, fingerprint });
+        }
         rows.sort_by_key(|row| row.name);
         rows
     }
 
     fn table(&self) -> String {
-        let cells = |row: ViewRow| vec![row.name.to_owned(), row.event.to_string(), row.fingerprint];
-        let rows: Vec<Vec<String>> = self.rows().into_iter().map(cells).collect();
+        let mut rows = Vec::new();
+        for ViewRow { name, event, fingerprint } in self.rows() {
+            rows.push(vec![name.to_owned(), event.to_string(), fingerprint]);
+        }
         output::columns(&["VIEW", "EVENT", "FINGERPRINT"], &rows).trim_end().to_owned()
     }
 
     /// Fails if an event cannot be decoded or applied.
     fn check(&self) -> Result<(), Failure> {
-        let quarantined = |name: &&str| self.views.quarantined(name).map(|why| why.fault.to_string());
-        let error = self.error.clone().or_else(|| view::NAMES.iter().find_map(quarantined));
+        let quarantine = view::NAMES.iter().find_map(|name| self.views.quarantined(name));
+        let error = self.error.clone().or(quarantine.map(|quarantine| quarantine.fault.to_string()));
         let Some(why) = error else { return Ok(()) };
         let what = format!("every record is intact, but not every event can be applied: {why}");
         Err(Failure::local(what).with_hint("use the Holdfast that wrote it, or a newer one"))
@@ -437,14 +481,17 @@ pub fn failed(error: &dyn Error, hint: &str) -> Failure {
 }
 
 fn object_failure(error: &ObjectError) -> Failure {
-    let conflict = |hint| Failure::new(Code::Conflict, error.to_string(), hint);
     match error {
         ObjectError::OtherKey { .. } => failed(error, "--key-file FILE with the key of that id"),
         ObjectError::OtherCluster { .. } | ObjectError::Claimed { .. } => {
-            conflict("--to with another directory or prefix")
+            Failure::new(Code::Conflict, error.to_string(), "--to with another directory or prefix")
         }
-        ObjectError::Prerelease { .. } => conflict("name another directory or prefix"),
-        ObjectError::Overtaken { .. } | ObjectError::Mixed { .. } => conflict(REPAIR),
+        ObjectError::Prerelease { .. } => {
+            Failure::new(Code::Conflict, error.to_string(), "name another directory or prefix")
+        }
+        ObjectError::Overtaken { .. } | ObjectError::Mixed { .. } => {
+            Failure::new(Code::Conflict, error.to_string(), REPAIR)
+        }
         ObjectError::Damaged { .. } | ObjectError::Missing { .. } => failed(
             error,
             "--backup ID with an older one (holdfast cluster backup --list --to PLACE --key-file KEY), or --to-event with an earlier event",

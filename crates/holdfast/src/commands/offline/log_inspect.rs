@@ -14,7 +14,7 @@ use holdfast_rt::RealDisk;
 use holdfast_types::{Epoch, EventId};
 use serde::Serialize;
 use std::{
-    io::{BufWriter, ErrorKind, Write as _},
+    io::{self, BufWriter, ErrorKind, Write},
     path::{Path, PathBuf},
 };
 
@@ -107,19 +107,9 @@ fn verify(dir: &Path, form: Form) -> Result<(), Failure> {
     let verified = verified(&report, undecodable);
     match form {
         Form::Json => output::outcome_json(&verified),
-        Form::Text => {
-            let Verified { events, entries, head, segments, archived, snapshots, .. } = &verified;
-            let mut lines = vec![format!(
-                "{events} events in {entries} entries up to event {head}; {segments} segments, {archived} archived, \
-                 {snapshots} snapshots"
-            )];
-            let torn = |tail| format!("torn end, never acknowledged, cut off at the next start: {tail}");
-            lines.extend(verified.torn_tail.as_ref().map(torn));
-            lines.extend(verified.problems.iter().map(|problem| format!("DAMAGED  {problem}")));
-            lines.extend(verified.good.then(|| "all records are intact".to_owned()));
-            output::outcome(&(lines.join("\n") + "\n"));
-        }
+        Form::Text => output::outcome(&verified_text(&verified)),
     }
+
     if verified.good {
         return Ok(());
     }
@@ -128,6 +118,22 @@ fn verify(dir: &Path, form: Form) -> Result<(), Failure> {
         .with_outcome(Outcome::NotExecuted)
         .with_hint("keep this directory as it is and restore a copy of it from before the damage")
         .into())
+}
+
+fn verified_text(verified: &Verified) -> String {
+    let Verified { events, entries, head, segments, archived, snapshots, .. } = verified;
+    let mut lines = vec![format!(
+        "{events} events in {entries} entries up to event {head}; {segments} segments, {archived} archived, \
+         {snapshots} snapshots"
+    )];
+    if let Some(tail) = &verified.torn_tail {
+        lines.push(format!("torn end, never acknowledged, cut off at the next start: {tail}"));
+    }
+    lines.extend(verified.problems.iter().map(|problem| format!("DAMAGED  {problem}")));
+    if verified.good {
+        lines.push("all records are intact".to_owned());
+    }
+    lines.join("\n") + "\n"
 }
 
 fn verified(report: &Report, undecodable: Option<String>) -> Verified {
@@ -280,20 +286,20 @@ fn cat(dir: &Path, after: EventId, limit: Option<usize>, form: Form) -> Result<(
 }
 
 fn export(dir: &Path, to: &Path, form: Form) -> Result<(), Failure> {
-    let failed =
-        |error: std::io::Error| Failure::local(format!("{} cannot be written: {error}", to.display()));
-    let file = std::fs::OpenOptions::new().write(true).create_new(true).open(to).map_err(failed)?;
-    let mut out = BufWriter::new(file);
+    let file = std::fs::OpenOptions::new().write(true).create_new(true).open(to);
+    let mut out = BufWriter::new(file.map_err(|error| unwritable(to, &error))?);
+
+    // A scan cannot be stopped, so the events after a failure are skipped.
     let mut count = 0_u64;
     let mut failure = None;
     each_event(dir, EventId::ZERO, |id, epoch, bytes| {
         if failure.is_some() {
             return;
         }
-        let written = decoded(id, epoch, bytes).and_then(|row| {
-            serde_json::to_writer(&mut out, &row).map_err(std::io::Error::from).map_err(failed)?;
-            out.write_all(b"\n").map_err(failed)
-        });
+        let written = match decoded(id, epoch, bytes) {
+            Ok(row) => write_line(&mut out, &row).map_err(|error| unwritable(to, &error)),
+            Err(undecodable) => Err(undecodable),
+        };
         match written {
             Ok(()) => count += 1,
             Err(error) => failure = Some(error),
@@ -302,11 +308,22 @@ fn export(dir: &Path, to: &Path, form: Form) -> Result<(), Failure> {
     if let Some(failure) = failure {
         return Err(failure);
     }
-    out.into_inner().map_err(|error| failed(error.into_error()))?.sync_all().map_err(failed)?;
+
+    let file = out.into_inner().map_err(|error| unwritable(to, error.error()))?;
+    file.sync_all().map_err(|error| unwritable(to, &error))?;
     form.print(&serde_json::json!({ "events": count, "file": to.display().to_string() }), || {
         output::note(&format!("{count} events written to {}", to.display()))
     });
     Ok(())
+}
+
+fn write_line(out: &mut impl Write, row: &EventRow) -> io::Result<()> {
+    serde_json::to_writer(&mut *out, row)?;
+    out.write_all(b"\n")
+}
+
+fn unwritable(path: &Path, error: &io::Error) -> Failure {
+    Failure::local(format!("{} cannot be written: {error}", path.display()))
 }
 
 #[cfg(test)]

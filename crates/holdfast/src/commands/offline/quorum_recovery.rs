@@ -60,7 +60,7 @@ pub struct RecoverArgs {
     pub database: DatabaseArgs,
 }
 
-/// Explains, asks, and makes this the only server of a new cluster.
+/// Makes this server the only one of a new cluster, after the user has confirmed the explanation.
 pub async fn run(args: RecoverArgs, form: Form) -> Result<(), Failure> {
     let RecoverArgs { data_dir, mut why, database } = args;
     crate::prerelease_data::check(&data_dir)?;
@@ -70,85 +70,118 @@ pub async fn run(args: RecoverArgs, form: Form) -> Result<(), Failure> {
         let what = "an action that overrides invariants needs a reason";
         return Err(Failure::usage(what, "holdfast cluster recover --data-dir DIR --reason TEXT"));
     }
+
+    // An interrupted recovery is completed first, so that the directory is in a known state.
     let disk: Arc<dyn Disk> = Arc::new(RealDisk);
-    let find = || wal::position(&disk, &data_dir.join("log")).map_err(|error| log_failure(&error));
     finish(&data_dir)?;
-    let done = plan_of(&data_dir, &data_dir.join(DONE))?;
+    let earlier_recovery = plan_of(&data_dir, &data_dir.join(DONE))?;
+
     if database.is_given() {
-        let target = database.target(settings(&data_dir)?.postgres)?;
-        let target = target.expect("a database was given");
-        return from_database(&disk, &data_dir, target, done, why, form).await;
+        let stored_target = settings(&data_dir)?.postgres;
+        let target = database.target(stored_target)?.expect("a database was given");
+        return from_database(&disk, &data_dir, target, earlier_recovery, why, form).await;
     }
-    if done.is_some_and(|plan| Some(plan.token) == why.confirm.confirm) {
-        print(form, &data_dir, &find()?);
-        return Ok(());
+
+    // A command that is repeated with the same token only prints the result again.
+    let is_repeated = earlier_recovery.is_some_and(|plan| Some(plan.token) == why.confirm.confirm);
+    if !is_repeated {
+        let explained = explained(&log_position(&disk, &data_dir)?);
+        let dir = quoted(&data_dir.display().to_string());
+        let reason = quoted(&why.reason);
+        let command = format!("holdfast cluster recover --data-dir {dir} --reason {reason}");
+        if !confirm_with_risks(form, &explained, &why, &command)? {
+            return Ok(());
+        }
+        recover(&disk, &data_dir, &explained.token, why.reason, None)?;
     }
-    let found = find()?;
-    let explained = explained(&found);
-    let dir = quoted(&data_dir.display().to_string());
-    let reason = quoted(&why.reason);
-    let command = format!("holdfast cluster recover --data-dir {dir} --reason {reason}");
-    if !confirm(form, &explained, &why.confirm, &command)? {
-        return Ok(());
+
+    print(form, &data_dir, &log_position(&disk, &data_dir)?);
+    Ok(())
+}
+
+fn log_position(disk: &Arc<dyn Disk>, data_dir: &Path) -> Result<Position, Failure> {
+    wal::position(disk, &data_dir.join("log")).map_err(|error| log_failure(&error))
+}
+
+/// Has a recovery confirmed. Returns false if it was only explained. A script must acknowledge the risks with flags.
+fn confirm_with_risks(
+    form: Form,
+    explained: &Explained,
+    why: &ReasonArgs,
+    command: &str,
+) -> Result<bool, Failure> {
+    if !confirm(form, explained, &why.confirm, command)? {
+        return Ok(false);
     }
     if why.confirm.confirm.is_some() {
         check_acknowledgements(&why.confirm.acknowledge)?;
     }
-    recover(&disk, &data_dir, &explained.token, why.reason, None)?;
-    print(form, &data_dir, &find()?);
-    Ok(())
+    Ok(true)
 }
 
 /// Replaces the log by the one in a database, recovers it, and continues it there under the new id. Meanwhile the
-/// database is closed to all servers. `done`: an earlier recovery of this directory, which may lack the last step.
+/// database is closed to all servers. An `earlier_recovery` of this directory may lack only that last step.
 async fn from_database(
     disk: &Arc<dyn Disk>,
     data_dir: &Path,
     target: Target,
-    done: Option<Plan>,
+    earlier_recovery: Option<Plan>,
     why: ReasonArgs,
     form: Form,
 ) -> Result<(), Failure> {
-    let find = || wal::position(disk, &data_dir.join("log")).map_err(|error| log_failure(&error));
-    let stored = postgres::check(&target, None, false).await.map_err(database::failure)?;
-    let stored = stored.ok_or_else(|| Failure::usage("this database holds no log", "--log URL"))?;
-    let own = find().ok();
-    let is_recovered = done.is_some_and(|plan| {
-        let is_confirmed = why.confirm.confirm == Some(database_token(&plan.old_cluster, plan.old_end));
-        is_confirmed && [plan.old_cluster, plan.cluster].contains(&stored.cluster)
+    let Some(stored) = postgres::check(&target, None, false).await.map_err(database::failure)? else {
+        return Err(Failure::usage("this database holds no log", "--log URL"));
+    };
+    let own_log = log_position(disk, data_dir).ok();
+
+    let is_repeated = earlier_recovery.is_some_and(|plan| {
+        let has_same_token = why.confirm.confirm == Some(database_token(&plan.old_cluster, plan.old_end));
+        let is_same_database = stored.cluster == plan.old_cluster || stored.cluster == plan.cluster;
+        has_same_token && is_same_database
     });
-    if !is_recovered {
-        if let Some(own) = own.as_ref().filter(|own| own.cluster != stored.cluster) {
-            let what =
-                format!("the directory is of cluster {}, the database of {}", own.cluster, stored.cluster);
+    if !is_repeated {
+        if let Some(own_log) = &own_log
+            && own_log.cluster != stored.cluster
+        {
+            let what = format!(
+                "the directory is of cluster {}, the database of {}",
+                own_log.cluster, stored.cluster
+            );
             let hint =
                 "check the URL, or name an empty directory; to finish a recovery: holdfast log copy --to URL";
             return Err(Failure::new(Code::Conflict, what, hint));
         }
-        let explained = explained_for_database(&stored, own.as_ref());
-        let [dir, url, reason] = [&data_dir.display().to_string(), target.url(), &why.reason].map(quoted);
-        let password = match (&target.password, &target.password_file) {
-            (Some(_), _) => " --log-password-file FILE".to_owned(),
-            (None, Some(file)) if !file.starts_with(data_dir) => {
-                format!(" --log-password-file {}", quoted(&file.display().to_string()))
-            }
-            (None, _) => String::new(),
-        };
-        let command =
-            format!("holdfast cluster recover --data-dir {dir} --log {url}{password} --reason {reason}");
-        if !confirm(form, &explained, &why.confirm, &command)? {
+
+        let explained = explained_for_database(&stored, own_log.as_ref());
+        let command = database_command(data_dir, &target, &why.reason);
+        if !confirm_with_risks(form, &explained, &why, &command)? {
             return Ok(());
         }
-        if why.confirm.confirm.is_some() {
-            check_acknowledgements(&why.confirm.acknowledge)?;
-        }
+
         replace_log(disk, data_dir, &target, &stored.cluster).await?;
-        recover(disk, data_dir, &token(&find()?), why.reason, Some(&target))?;
+        let copied_log = log_position(disk, data_dir)?;
+        recover(disk, data_dir, &token(&copied_log), why.reason, Some(&target))?;
     }
+
     holdfast_server::cluster::copy_log(data_dir, Some(target)).await.map_err(database::failure)?;
     crate::roles::server::warn_without_master_key(data_dir);
-    print(form, data_dir, &find()?);
+    print(form, data_dir, &log_position(disk, data_dir)?);
     Ok(())
+}
+
+/// The command line of a recovery from a database, without the confirmation and without the password.
+fn database_command(data_dir: &Path, target: &Target, reason: &str) -> String {
+    let dir = quoted(&data_dir.display().to_string());
+    let url = quoted(target.url());
+    let reason = quoted(reason);
+    let password = match (&target.password, &target.password_file) {
+        (Some(_), _) => " --log-password-file FILE".to_owned(),
+        (None, Some(file)) if !file.starts_with(data_dir) => {
+            format!(" --log-password-file {}", quoted(&file.display().to_string()))
+        }
+        (None, _) => String::new(),
+    };
+    format!("holdfast cluster recover --data-dir {dir} --log {url}{password} --reason {reason}")
 }
 
 /// Copies the database's log beside the server's, and swaps them. The server's is kept.
@@ -158,23 +191,24 @@ async fn replace_log(
     target: &Target,
     cluster: &str,
 ) -> Result<(), Failure> {
-    let failed = |why: String| failed(data_dir, &why);
-    disk.create_dir(data_dir).map_err(|error| failed(error.to_string()))?;
+    disk.create_dir(data_dir).map_err(|error| failed(data_dir, &error.to_string()))?;
     let _no_server_runs = Journal::open(disk, data_dir).map_err(|error| journal_failure(&error))?;
-    let dir = data_dir.join("log");
-    let new = data_dir.join("log-of-database");
+
+    let log_dir = data_dir.join("log");
+    let copy_dir = data_dir.join("log-of-database");
     let now = SystemClock.now();
-    let _left_by_an_earlier_run = fs::remove_dir_all(&new);
+    let _left_by_an_earlier_run = fs::remove_dir_all(&copy_dir);
     let node = NodeId::from_parts(now, OsRandom.u128());
-    wal::Wal::create_member(disk, &new, cluster, node).map_err(|error| failed(error.to_string()))?;
-    postgres::copy_from(&new, target, || Ok(())).await.map_err(database::failure)?;
-    if dir.exists() {
-        fs::rename(&dir, data_dir.join(format!("log-before-{}", now.as_ms())))
-            .map_err(about(&dir))
-            .map_err(failed)?;
+    wal::Wal::create_member(disk, &copy_dir, cluster, node)
+        .map_err(|error| failed(data_dir, &error.to_string()))?;
+    postgres::copy_from(&copy_dir, target, || Ok(())).await.map_err(database::failure)?;
+
+    if log_dir.exists() {
+        let kept_dir = data_dir.join(format!("log-before-{}", now.as_ms()));
+        fs::rename(&log_dir, kept_dir).map_err(about(&log_dir)).map_err(|why| failed(data_dir, &why))?;
     }
-    fs::rename(&new, &dir).map_err(about(&new)).map_err(failed)?;
-    disk.sync_dir(data_dir).map_err(|error| failed(error.to_string()))
+    fs::rename(&copy_dir, &log_dir).map_err(about(&copy_dir)).map_err(|why| failed(data_dir, &why))?;
+    disk.sync_dir(data_dir).map_err(|error| failed(data_dir, &error.to_string()))
 }
 
 /// Names the log in a database and its last event.
@@ -219,33 +253,35 @@ fn overrides() -> Vec<Override> {
         .into()
 }
 
-/// Logs the confirmation and runs the recovery. `target`: the database in which the log continues.
+/// Records the confirmation in the audit journal, and runs the recovery. With a `target`, the log continues in that database.
 fn recover(
     disk: &Arc<dyn Disk>,
     data_dir: &Path,
-    token: &str,
+    confirmed_token: &str,
     reason: String,
     target: Option<&Target>,
 ) -> Result<(), Failure> {
-    // The journal locks the directory: from here on no server can use it.
+    // Opening the journal locks the directory. A server may have used it until now, so the position is checked again.
     let (journal, _) = Journal::open(disk, data_dir).map_err(|error| journal_failure(&error))?;
-    let found = wal::position(disk, &data_dir.join("log")).map_err(|error| log_failure(&error))?;
-    check_token(token, &self::token(&found))?;
+    let old_log = log_position(disk, data_dir)?;
+    check_token(confirmed_token, &token(&old_log))?;
+
     let mut settings = settings(data_dir)?;
     let now = SystemClock.now();
     if let Some(target) = target {
-        // Stored first, so that a server never continues an interrupted recovery on the embedded log.
+        // The database is stored first, so that a server never continues an interrupted recovery on the embedded log.
         settings.postgres = Some(target.clone());
         settings.save(data_dir).map_err(database::failure)?;
     }
+
     let plan = Plan {
         version: PLAN_VERSION,
-        token: token.to_owned(),
+        token: confirmed_token.to_owned(),
         cluster: format!("{:032x}", OsRandom.u128()),
         node: NodeId::from_parts(now, OsRandom.u128()),
-        old_cluster: found.cluster.clone(),
-        old_node: found.node,
-        old_end: found.tail.event,
+        old_cluster: old_log.cluster.clone(),
+        old_node: old_log.node,
+        old_end: old_log.tail.event,
         keeps_database: target.is_some(),
         why: Confirmed {
             actor: Actor::System,
@@ -255,25 +291,30 @@ fn recover(
             at: now,
         },
     };
-    note(&journal, data_dir, &plan, &found.tail, Ended::Confirmed, plan.why.reason.clone())?;
-    let done = stage(data_dir, &plan).and_then(|()| execute(disk, data_dir, &plan, &settings));
-    match done {
-        Ok(found) => executed(&journal, data_dir, &plan, &found),
+    note(&journal, data_dir, &plan, &old_log.tail, Ended::Confirmed, plan.why.reason.clone())?;
+
+    let result = stage(data_dir, &plan).and_then(|()| execute(disk, data_dir, &plan, &settings));
+    match result {
+        Ok(new_log) => executed(&journal, data_dir, &plan, &new_log),
         Err(why) => {
-            let _reported_below = note(&journal, data_dir, &plan, &found.tail, Ended::Failed, why.clone());
-            let stage = data_dir.join(STAGE);
-            if matches!(plan_of(data_dir, &stage.join(PLAN)), Ok(None)) {
-                // Without a plan it has no meaning, so it may also stay.
-                let _removed = fs::remove_dir_all(&stage);
-            }
+            let _reported_below = note(&journal, data_dir, &plan, &old_log.tail, Ended::Failed, why.clone());
+            remove_stage_without_plan(data_dir);
             return Err(failed(data_dir, &why));
         }
     }
     Ok(())
 }
 
-fn explained(found: &Position) -> Explained {
-    let Position { cluster, node, tail, committed, .. } = found;
+/// Removes the folder of a recovery that failed before it wrote its plan. Such a folder has no meaning, so it may also stay.
+fn remove_stage_without_plan(data_dir: &Path) {
+    let stage_dir = data_dir.join(STAGE);
+    if matches!(plan_of(data_dir, &stage_dir.join(PLAN)), Ok(None)) {
+        let _removed = fs::remove_dir_all(&stage_dir);
+    }
+}
+
+fn explained(log: &Position) -> Explained {
+    let Position { cluster, node, tail, committed, .. } = log;
     let unsure = tail.index.get() - committed.index.get();
     Explained {
         act: format!("cluster recover {node}"),
@@ -298,31 +339,37 @@ fn explained(found: &Position) -> Explained {
         invariants: Vec::new(),
         overrides: overrides(),
         facts: facts(tail, committed),
-        token: token(found),
+        token: token(log),
         expires_ms: 0,
     }
 }
 
 /// Names the action, the node and the end of its log.
-fn token(found: &Position) -> String {
-    format!("rec_{}_{}_{}", found.node, found.tail.index, &hex(&found.tail)[..16])
+fn token(log: &Position) -> String {
+    format!("rec_{}_{}_{}", log.node, log.tail.index, &hex(&log.tail)[..16])
 }
 
 fn check_acknowledgements(typed: &[String]) -> Result<(), Failure> {
-    let missing = RISKS.iter().filter(|(_, text)| !typed.iter().any(|typed| typed == text));
-    let (invariants, flags): (Vec<&str>, Vec<String>) =
-        missing.map(|(invariant, text)| (*invariant, format!("--acknowledge {}", quoted(text)))).unzip();
+    let mut invariants = Vec::new();
+    let mut flags = Vec::new();
+    for (invariant, text) in RISKS {
+        if !typed.iter().any(|typed| typed == text) {
+            invariants.push(invariant);
+            flags.push(format!("--acknowledge {}", quoted(text)));
+        }
+    }
     if invariants.is_empty() {
         return Ok(());
     }
+
     let what =
         format!("this overrides {} without an acknowledgement; nothing was done", invariants.join(" and "));
     let hint = format!("the same command with {}", flags.join(" "));
     Err(Failure::new(Code::ConfirmationRequired, what, hint))
 }
 
-fn print(form: Form, data_dir: &Path, found: &Position) {
-    let Position { cluster, node, tail, .. } = found;
+fn print(form: Form, data_dir: &Path, log: &Position) {
+    let Position { cluster, node, tail, .. } = log;
     let json = json!({ "cluster": cluster, "node": node, "tail": position_json(tail) });
     form.result(&json, || {
         let end = position(tail);

@@ -121,55 +121,43 @@ async fn list(args: &StoreArgs, form: Form) -> Result<(), Failure> {
     Ok(())
 }
 
+/// Restores the cluster from its backups into a folder of the data directory, and then moves it into place.
 async fn recover(args: RecoverArgs, form: Form) -> Result<(), Failure> {
     let recovery = args.store.open().await?;
     let dir = process::data_dir(&args.data_dir)?;
-    let running = |error: &dyn std::error::Error| {
-        let what = format!("{} is in use: {}", dir.display(), error_chain(error));
-        Failure::new(
-            Code::Conflict,
-            what,
-            "stop it (with the package: systemctl stop holdfast), then the same command",
-        )
-    };
-    let _up =
-        RealDisk.lock(&dir.join(LOCK_FILE), "holdfast backups recover").map_err(|error| running(&error))?;
+
+    // Neither `holdfast up` nor a server may run here until the recovery has ended.
+    let _up_lock = RealDisk
+        .lock(&dir.join(LOCK_FILE), "holdfast backups recover")
+        .map_err(|error| in_use(&dir, &error))?;
     let log = dir.join("log");
-    let stage = dir.join(STAGE);
-    let server = log.is_dir().then(|| holdfast_log::wal::lock(&RealDisk, &log));
-    let _server = server.transpose().map_err(|error| running(&error))?;
+    let _log_lock = if log.is_dir() {
+        Some(holdfast_log::wal::lock(&RealDisk, &log).map_err(|error| in_use(&dir, &error))?)
+    } else {
+        None
+    };
     check_unused(&dir)?;
+
+    let stage = dir.join(STAGE);
     if stage.exists() {
         fs::remove_dir_all(&stage).map_err(about(&stage))?;
     }
     fs::create_dir(&stage).map_err(about(&stage))?;
-    let host = (!args.keep_nodes).then(|| Host {
-        name: args.name.clone().unwrap_or_else(host_name),
-        capacity: holdfast_agent::capacity(),
-        networks: host_networks(None),
-        allow_empty: args.allow_empty,
-        is_rehearsal: args.rehearse,
-    });
+
+    let host = if args.keep_nodes { None } else { Some(this_host(&args)) };
     form.note("restoring the log and the pushed images");
-    let recovered = recovery.run(args.cluster.as_deref(), host, &stage).await.map_err(|problem| {
-        let _best_effort = fs::remove_dir_all(&stage);
-        Failure::from(*problem)
-    })?;
-    if let Some(Enrolled { node, credential, cluster, prefix }) = recovered.node.clone() {
-        let roles = vec![NodeRole::Agent, NodeRole::Edge];
-        let identity = Identity {
-            format: crate::roles::identity::IDENTITY_FORMAT,
-            server: DEFAULT_SERVER.to_owned(),
-            node,
-            cluster,
-            prefix,
-            credential,
-            roles,
-        };
-        let text = toml::to_string(&identity).expect("an identity is plain data");
-        files::replace_private(&stage.join(IDENTITY_FILE), &text).map_err(about(&stage))?;
+    let recovered = match recovery.run(args.cluster.as_deref(), host, &stage).await {
+        Ok(recovered) => recovered,
+        Err(problem) => {
+            let _best_effort = fs::remove_dir_all(&stage);
+            return Err(Failure::from(*problem));
+        }
+    };
+    if let Some(enrolled) = recovered.node.clone() {
+        write_identity(&stage, enrolled)?;
     }
     install(&dir).map_err(about(&dir))?;
+
     form.result(&recovered, || text(&recovered));
     let role = if args.keep_nodes { "server" } else { "up" };
     form.note(&format!(
@@ -177,6 +165,39 @@ async fn recover(args: RecoverArgs, form: Form) -> Result<(), Failure> {
         dir.display()
     ));
     Ok(())
+}
+
+fn in_use(dir: &Path, error: &dyn std::error::Error) -> Failure {
+    let what = format!("{} is in use: {}", dir.display(), error_chain(error));
+    let next = "stop it (with the package: systemctl stop holdfast), then the same command";
+    Failure::new(Code::Conflict, what, next)
+}
+
+/// This machine, as the host that takes over the apps of the recovered cluster.
+fn this_host(args: &RecoverArgs) -> Host {
+    Host {
+        name: args.name.clone().unwrap_or_else(host_name),
+        capacity: holdfast_agent::capacity(),
+        networks: host_networks(None),
+        allow_empty: args.allow_empty,
+        is_rehearsal: args.rehearse,
+    }
+}
+
+/// Saves the credential with which the agent and the edge of this machine reach the recovered server.
+fn write_identity(stage: &Path, enrolled: Enrolled) -> Result<(), Failure> {
+    let Enrolled { node, credential, cluster, prefix } = enrolled;
+    let identity = Identity {
+        format: crate::roles::identity::IDENTITY_FORMAT,
+        server: DEFAULT_SERVER.to_owned(),
+        node,
+        cluster,
+        prefix,
+        credential,
+        roles: vec![NodeRole::Agent, NodeRole::Edge],
+    };
+    let text = toml::to_string(&identity).expect("an identity is plain data");
+    files::replace_private(&stage.join(IDENTITY_FILE), &text).map_err(about(stage))
 }
 
 /// Refuses a directory that has anything but an interrupted recovery or a cluster that was never used.
@@ -204,12 +225,14 @@ fn check_unused(dir: &Path) -> Result<(), Failure> {
 
 /// The names in a directory that a recovery moves, `log` last.
 fn entries(dir: &Path) -> io::Result<Vec<String>> {
-    let name =
-        |entry: io::Result<fs::DirEntry>| entry.map(|it| it.file_name().to_string_lossy().into_owned());
-    let mut names = fs::read_dir(dir)?.map(name).collect::<io::Result<Vec<String>>>()?;
-    names.retain(|name| {
-        ![STAGE, LOCK_FILE, "lost+found"].contains(&name.as_str()) && !name.starts_with(ASIDE)
-    });
+    let mut names = Vec::new();
+    for entry in fs::read_dir(dir)? {
+        let name = entry?.file_name().to_string_lossy().into_owned();
+        let stays = [STAGE, LOCK_FILE, "lost+found"].contains(&name.as_str()) || name.starts_with(ASIDE);
+        if !stays {
+            names.push(name);
+        }
+    }
     names.sort_by_key(|name| name == "log");
     Ok(names)
 }

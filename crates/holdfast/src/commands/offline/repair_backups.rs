@@ -35,66 +35,83 @@ pub struct RepairBackupsArgs {
 pub async fn run(args: RepairBackupsArgs, form: Form) -> Result<(), Failure> {
     let store = existing(&args.to)?;
     let key = args.key.read().await?;
-    let found = holdfast_backup::plan_repair(&store, &key, args.owner.as_deref()).await;
-    let found = found.map_err(|error| repair_failure(&error))?;
+    let plan = holdfast_backup::plan_repair(&store, &key, args.owner.as_deref())
+        .await
+        .map_err(|error| repair_failure(&error))?;
+
     let to = &args.to;
-    let owner = &found.owner;
-    if found.is_done() {
+    let owner = &plan.owner;
+    if plan.is_done() {
         form.result(&json!({ "cluster": owner, "copied_bytes": 0 }), || {
             format!("{to} has only backups of cluster {owner}: nothing to repair")
         });
         return Ok(());
     }
-    let given = [
-        ("--key-file", args.key.key_file.as_ref().map(|file| file.display().to_string())),
-        ("--key-command", args.key.key_command.clone()),
-        ("--owner", args.owner.clone()),
-    ];
-    let mut command = format!("holdfast cluster repair-backups --to {}", quoted(to));
-    for (flag, value) in given.into_iter().filter_map(|(flag, value)| Some((flag, value?))) {
-        command.push_str(&format!(" {flag} {}", quoted(&value)));
-    }
-    if !confirm(form, &explained(to, &found), &args.confirm, &command)? {
+
+    if !confirm(form, &explained(to, &plan), &args.confirm, &command_line(&args))? {
         return Ok(());
     }
     let copied =
-        holdfast_backup::repair(&store, &key, &found).await.map_err(|error| repair_failure(&error))?;
-    let paths: Vec<String> = found.others.iter().map(|share| join_path(to, &share.to)).collect();
+        holdfast_backup::repair(&store, &key, &plan).await.map_err(|error| repair_failure(&error))?;
+
+    let paths: Vec<String> = plan.others.iter().map(|share| join_path(to, &share.to)).collect();
     let json = json!({ "cluster": owner, "others": paths, "copied_bytes": copied.bytes });
     form.result(&json, || format!("{to} has only backups of cluster {owner} again"));
-    if form.is_text() {
-        paths.iter().for_each(|path| output::note(&format!("backups of another cluster are now in {path}")));
+    for path in &paths {
+        form.note(&format!("backups of another cluster are now in {path}"));
     }
     Ok(())
+}
+
+/// The command line of this repair, without the confirmation.
+fn command_line(args: &RepairBackupsArgs) -> String {
+    let mut command = format!("holdfast cluster repair-backups --to {}", quoted(&args.to));
+    if let Some(file) = &args.key.key_file {
+        command.push_str(&format!(" --key-file {}", quoted(&file.display().to_string())));
+    }
+    if let Some(key_command) = &args.key.key_command {
+        command.push_str(&format!(" --key-command {}", quoted(key_command)));
+    }
+    if let Some(owner) = &args.owner {
+        command.push_str(&format!(" --owner {}", quoted(owner)));
+    }
+    command
 }
 
 fn join_path(root: &str, within: &str) -> String {
     format!("{}/{within}", root.trim_end_matches('/'))
 }
 
-fn explained(to: &str, found: &RepairPlan) -> Explained {
-    let RepairPlan { owner, backups, marked, others } = found;
-    let marked = marked.as_ref().map(|marked| format!("cluster {} (since {})", marked.cluster, marked.since));
-    let row = |of: &Origin, backups: &[Id], path: &str| {
-        let time = |id: Option<&Id>| id.map(|id| output::time(id.time()));
-        let first = time(backups.first());
-        let last = time(backups.last());
-        json!({ "name": of.to_string(), "backups": backups.len(), "first": first, "last": last, "to": path })
+/// The row of the explanation about the backups of one cluster.
+fn fact_row(origin: &Origin, backups: &[Id], destination: &str) -> serde_json::Value {
+    let first = backups.first().map(|id| output::time(id.time()));
+    let last = backups.last().map(|id| output::time(id.time()));
+    json!({ "name": origin.to_string(), "backups": backups.len(), "first": first, "last": last, "to": destination })
+}
+
+/// Explains which backups stay at the destination `to`, and where the others are moved.
+fn explained(to: &str, plan: &RepairPlan) -> Explained {
+    let RepairPlan { owner, backups, marked, others } = plan;
+    let present_owner = match marked {
+        Some(mark) => format!("cluster {} (since {})", mark.cluster, mark.since),
+        None => "none".to_owned(),
     };
-    let mut rows = vec![row(&Origin::Cluster(owner.clone()), backups, "stay")];
-    rows.extend(others.iter().map(|share| row(&share.of, &share.backups, &share.to)));
+
+    let mut rows = vec![fact_row(&Origin::Cluster(owner.clone()), backups, "stay")];
     let mut will = vec![
         format!("This verifies the latest backup of cluster {owner}, and changes nothing if it is damaged."),
-        format!(
-            "It assigns {to} to cluster {owner}; now it belongs to {}.",
-            marked.as_deref().unwrap_or("none")
-        ),
+        format!("It assigns {to} to cluster {owner}; now it belongs to {present_owner}."),
     ];
-    will.extend(others.iter().map(|share| {
+    for share in others {
+        rows.push(fact_row(&share.of, &share.backups, &share.to));
         let count = share.backups.len();
-        let to = join_path(to, &share.to);
-        format!("It will move {count} backups {} to {to}, where they can still be used.", share.of)
-    }));
+        let path = join_path(to, &share.to);
+        will.push(format!(
+            "It will move {count} backups {} to {path}, where they can still be used.",
+            share.of
+        ));
+    }
+
     Explained {
         act: format!("cluster repair-backups {to}"),
         will,
@@ -107,7 +124,7 @@ fn explained(to: &str, found: &RepairPlan) -> Explained {
         }],
         overrides: Vec::new(),
         facts: json!(rows),
-        token: format!("place_{}", found.digest()),
+        token: format!("place_{}", plan.digest()),
         expires_ms: 0,
     }
 }

@@ -91,14 +91,16 @@ pub struct SetupArgs {
 impl SetupArgs {
     /// Tells the machine from the packages among the arguments without a flag, which may come in any order.
     pub fn sorted(mut self) -> Result<Self, Failure> {
-        let words =
-            self.destination.take().map(PathBuf::from).into_iter().chain(self.more_packages.drain(..));
-        let is_package =
-            |word: &PathBuf| !self.packages.is_empty() && word.extension().is_some_and(|it| it == "deb");
-        let (packages, machines): (Vec<_>, Vec<_>) = words.partition(is_package);
+        let mut words = Vec::from_iter(self.destination.take().map(PathBuf::from));
+        words.append(&mut self.more_packages);
+
+        let has_package_flag = !self.packages.is_empty();
+        let (packages, machines): (Vec<_>, Vec<_>) =
+            words.into_iter().partition(|word| has_package_flag && word.extension() == Some("deb".as_ref()));
         if machines.len() + usize::from(self.local) != 1 {
             return Err(Failure::usage("name exactly one machine", "holdfast setup root@HOST"));
         }
+
         self.packages.extend(packages);
         self.destination = machines.first().map(|machine| machine.to_string_lossy().into_owned());
         Ok(self)

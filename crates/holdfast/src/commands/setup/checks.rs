@@ -1,6 +1,6 @@
 //! Judges the facts about a machine, before anything on it is changed.
 
-use super::{args::SetupArgs, machine::Answer};
+use super::{args::SetupArgs, machine::StepOutput};
 use crate::{node_names::MachineRole, output};
 use holdfast_types::{DurationMs, NodeId, Timestamp, limits, plan::NodeRole, upgrade::ProgramVersion};
 use std::ops::Range;
@@ -21,57 +21,73 @@ pub const PROXIED_PORTS: [u16; 2] = [780, 743];
 const OWN_PORTS: [u16; 4] = [7070, 7071, 7072, 7073];
 
 /// All that keeps Holdfast from running on a machine, each with its remedy. The facts were read within `window`.
-pub fn problems(facts: &Answer, args: &SetupArgs, window: &Range<Timestamp>) -> Vec<String> {
-    let mut found = system(facts);
-    found.extend(packages(facts, args));
-    let free = number(facts, "free_mib");
-    if let Some(free) = free.filter(|free| *free < FREE_MIB_MIN && !facts.has("installed")) {
-        found.push(format!(
+pub fn problems(facts: &StepOutput, args: &SetupArgs, window: &Range<Timestamp>) -> Vec<String> {
+    let mut problems = system(facts);
+    problems.extend(packages(facts, args));
+    if let Some(free) = number(facts, "free_mib")
+        && free < FREE_MIB_MIN
+        && !facts.has("installed")
+    {
+        problems.push(format!(
             "Its disk has {free} MiB free, and Holdfast needs {FREE_MIB_MIN} MiB. Free some space."
         ));
     }
-    found.extend(clock(facts, window));
-    found.extend(ports(facts, args));
+    problems.extend(clock(facts, window));
+    problems.extend(ports(facts, args));
     if facts.has("joined") && !args.join {
-        found.push("It has joined a cluster already. To finish or repeat that, pass --join.".to_owned());
+        problems.push("It has joined a cluster already. To finish or repeat that, pass --join.".to_owned());
     }
-    found
+    problems
 }
 
 /// Why the data that a machine has keeps it from joining a cluster with these `nodes` and this `version`, with the remedy.
-pub fn join_problem(facts: &Answer, nodes: &[NodeId], version: Option<ProgramVersion>) -> Option<String> {
+pub fn join_problem(facts: &StepOutput, nodes: &[NodeId], version: Option<ProgramVersion>) -> Option<String> {
     const PURGE: &str = "If you need nothing that it runs, run `apt purge holdfast` on it. Move /var/lib/holdfast away if that stays.";
-    let is_member = |node: &str| node.parse().is_ok_and(|node| nodes.contains(&node));
     if let Some(node) = facts.get("joined_node") {
-        return (!is_member(node))
-            .then(|| format!("It was removed from this cluster, or is in another one. {PURGE}"));
+        if is_member(node, nodes) {
+            return None;
+        }
+        return Some(format!("It was removed from this cluster, or is in another one. {PURGE}"));
     }
-    if facts.has("joined") || !facts.has("data") {
+
+    let has_own_cluster = facts.has("data") && !facts.has("joined");
+    if !has_own_cluster {
         return None;
     }
-    if facts.get("first_node").is_some_and(is_member) {
+    if facts.get("first_node").is_some_and(|node| is_member(node, nodes)) {
         return Some(
             "It is the first machine of the cluster that you are logged in to. Leave out --join, or choose another \
-             cluster with `holdfast contexts use NAME`.".to_owned(),
+             cluster with `holdfast contexts use NAME`."
+                .to_owned(),
         );
     }
+
     let installed: ProgramVersion = facts.get("installed")?.parse().ok()?;
     let version = version.filter(|version| *version != installed)?;
     Some(format!("It has a cluster of its own with Holdfast {installed}, and yours runs {version}. {PURGE}"))
 }
 
-/// What will not work, although Holdfast runs.
-pub fn warnings(facts: &Answer) -> Vec<String> {
-    let small = number(facts, "memory_mib").filter(|memory| *memory < MEMORY_MIB_ADVISED);
-    let memory = small.map(|memory| {
-        format!("With {memory} MiB of memory there is little room for apps, and none for builds.")
-    });
-    let volumes =
-        "The machine has no loop devices, so it cannot build images, and cannot hold volumes or databases.";
-    memory.into_iter().chain((!facts.has("loop_devices")).then(|| volumes.to_owned())).collect()
+fn is_member(node: &str, nodes: &[NodeId]) -> bool {
+    node.parse().is_ok_and(|node| nodes.contains(&node))
 }
 
-fn number(facts: &Answer, name: &'static str) -> Option<u64> {
+/// What will not work, although Holdfast runs.
+pub fn warnings(facts: &StepOutput) -> Vec<String> {
+    let mut warnings = Vec::new();
+    if let Some(memory) = number(facts, "memory_mib")
+        && memory < MEMORY_MIB_ADVISED
+    {
+        warnings
+            .push(format!("With {memory} MiB of memory there is little room for apps, and none for builds."));
+    }
+    if !facts.has("loop_devices") {
+        let warning = "The machine has no loop devices, so it cannot build images, and cannot hold volumes or databases.";
+        warnings.push(warning.to_owned());
+    }
+    warnings
+}
+
+fn number(facts: &StepOutput, name: &'static str) -> Option<u64> {
     facts.get(name)?.parse().ok()
 }
 
@@ -79,76 +95,116 @@ fn number(facts: &Answer, name: &'static str) -> Option<u64> {
 fn major_and_minor(version: &str) -> [u32; 2] {
     let mut numbers =
         version.split(|char: char| !char.is_ascii_digit()).map_while(|number| number.parse().ok());
-    [(); 2].map(|()| numbers.next().unwrap_or(0))
+    let major = numbers.next().unwrap_or(0);
+    let minor = numbers.next().unwrap_or(0);
+    [major, minor]
 }
 
-fn system(facts: &Answer) -> Vec<String> {
-    let mut found = Vec::new();
-    let oldest = SYSTEMS.iter().find(|(name, _)| facts.get("system") == Some(name));
-    // Debian's next release has no number yet.
-    let release = facts.get("release").map(major_and_minor);
-    if oldest.is_none_or(|(_, oldest)| release.is_some_and(|release| release < *oldest)) {
+/// Lists the problems of the operating system and its kernel.
+fn system(facts: &StepOutput) -> Vec<String> {
+    let mut problems = Vec::new();
+    if !is_supported_system(facts) {
         let title = facts.get("title").unwrap_or("an unknown system");
-        found.push(format!("It runs {title}. Install Debian 12 or later, or Ubuntu 24.04 or later."));
-    } else if let Some(other) = facts.get("architecture").filter(|found| !ARCHITECTURES.contains(found)) {
-        found.push(format!("Its architecture is {other}. Holdfast runs on amd64 and arm64."));
+        problems.push(format!("It runs {title}. Install Debian 12 or later, or Ubuntu 24.04 or later."));
+    } else if let Some(other) = facts.get("architecture")
+        && !ARCHITECTURES.contains(&other)
+    {
+        problems.push(format!("Its architecture is {other}. Holdfast runs on amd64 and arm64."));
     }
-    if let Some(kernel) = facts.get("kernel").filter(|kernel| major_and_minor(kernel) < KERNEL_MIN) {
+
+    if let Some(kernel) = facts.get("kernel")
+        && major_and_minor(kernel) < KERNEL_MIN
+    {
         let [major, minor] = KERNEL_MIN;
-        found.push(format!("Its kernel is {kernel}. Boot Linux {major}.{minor} or later."));
+        problems.push(format!("Its kernel is {kernel}. Boot Linux {major}.{minor} or later."));
     }
     if !facts.has("systemd") {
-        found.push("It does not run systemd, which starts and upgrades Holdfast.".to_owned());
+        problems.push("It does not run systemd, which starts and upgrades Holdfast.".to_owned());
     }
     if !facts.has("memory_controller") {
-        found.push("Its control groups cannot limit memory. Boot it with cgroup_enable=memory.".to_owned());
+        problems
+            .push("Its control groups cannot limit memory. Boot it with cgroup_enable=memory.".to_owned());
     }
+
     if !facts.has("containers") {
-        found.push(match facts.get("container") {
-            Some(kind) => format!("It is a container ({kind}) that cannot run containers. Use a virtual or a real machine."),
-            None => "Its kernel refuses namespaces or overlay mounts. Check: sysctl user.max_user_namespaces; modprobe overlay".to_owned(),
+        problems.push(match facts.get("container") {
+            Some(kind) => {
+                format!(
+                    "It is a container ({kind}) that cannot run containers. Use a virtual or a real machine."
+                )
+            }
+            None => {
+                "Its kernel refuses namespaces or overlay mounts. Check: sysctl user.max_user_namespaces; \
+                     modprobe overlay"
+                    .to_owned()
+            }
         });
     }
-    found
+    problems
 }
 
-/// Goes by the names of the files. The machine checks their content once it has them.
-fn packages(facts: &Answer, args: &SetupArgs) -> Vec<String> {
+fn is_supported_system(facts: &StepOutput) -> bool {
+    let Some((_, oldest)) = SYSTEMS.iter().find(|(name, _)| facts.get("system") == Some(name)) else {
+        return false;
+    };
+
+    // Debian's next release has no number yet.
+    facts.get("release").is_none_or(|release| major_and_minor(release) >= *oldest)
+}
+
+/// Lists the packages whose file names are those of another architecture. The machine checks their content later.
+fn packages(facts: &StepOutput, args: &SetupArgs) -> Vec<String> {
     let Some(own) = facts.get("architecture").filter(|own| ARCHITECTURES.contains(own)) else {
         return Vec::new();
     };
-    let names = args.packages.iter().map(|file| file.to_string_lossy());
-    let foreign = names.filter_map(|name| {
-        let other =
-            ARCHITECTURES.iter().find(|other| **other != own && name.ends_with(&format!("_{other}.deb")))?;
-        Some(format!("{name} is for {other}, and the machine is {own}. Use a package for {own}."))
-    });
-    foreign.collect()
+
+    let mut problems = Vec::new();
+    for file in &args.packages {
+        let name = file.to_string_lossy();
+        for other in ARCHITECTURES {
+            if other != own && name.ends_with(&format!("_{other}.deb")) {
+                problems.push(format!(
+                    "{name} is for {other}, and the machine is {own}. Use a package for {own}."
+                ));
+            }
+        }
+    }
+    problems
 }
 
-fn clock(facts: &Answer, window: &Range<Timestamp>) -> Option<String> {
+fn clock(facts: &StepOutput, window: &Range<Timestamp>) -> Option<String> {
     let time = Timestamp::from_ms(number(facts, "time")?.saturating_mul(1000));
     let skew: DurationMs = time.since(window.end).max(window.start.since(time));
-    (skew > limits::CLOCK_SKEW_MAX).then(|| {
-        format!("Its clock and this computer's differ by {}. On the one that is wrong, run: timedatectl set-ntp true", output::span(skew.roughly()))
-    })
+    if skew <= limits::CLOCK_SKEW_MAX {
+        return None;
+    }
+    Some(format!(
+        "Its clock and this computer's differ by {}. On the one that is wrong, run: timedatectl set-ntp true",
+        output::span(skew.roughly())
+    ))
 }
 
-fn ports(facts: &Answer, args: &SetupArgs) -> Vec<String> {
+/// Lists the other programs that listen on ports which Holdfast needs.
+fn ports(facts: &StepOutput, args: &SetupArgs) -> Vec<String> {
     let has_edge = args.roles.is_empty() || args.roles.contains(&MachineRole::Node(NodeRole::Edge));
     let needs_web_ports = has_edge && !args.behind_proxy && !facts.has("own_ports");
-    let listeners = facts.all("listener").filter_map(|listener| listener.split_once(' '));
-    let taken = listeners.filter(|(_, program)| *program != "holdfast").filter_map(|(port, program)| {
-        let remedy = match port.parse().ok()? {
-            80 | 443 if needs_web_ports => "Stop it, or keep it in front of Holdfast with --behind-proxy",
-            port if OWN_PORTS.contains(&port) || args.behind_proxy && PROXIED_PORTS.contains(&port) => {
+
+    let mut problems = Vec::new();
+    for listener in facts.all("listener") {
+        let Some((port, program)) = listener.split_once(' ') else { continue };
+        if program == "holdfast" {
+            continue;
+        }
+        let remedy = match port.parse::<u16>() {
+            Ok(80 | 443) if needs_web_ports => "Stop it, or keep it in front of Holdfast with --behind-proxy",
+            Ok(port) if OWN_PORTS.contains(&port) || (args.behind_proxy && PROXIED_PORTS.contains(&port)) => {
                 "Move it to another port"
             }
-            _ => return None,
+            _ => continue,
         };
-        Some(format!("{program} uses port {port}. {remedy}."))
-    });
-    taken.collect()
+        problems.push(format!("{program} uses port {port}. {remedy}."));
+    }
+    problems
 }
 
 #[cfg(test)]
@@ -164,7 +220,7 @@ mod tests {
         let matches =
             SetupArgs::augment_args(clap::Command::new("setup")).get_matches_from(line.split_whitespace());
         let window = Timestamp::from_ms(1_000_500)..Timestamp::from_ms(1_002_000);
-        problems(&Answer(facts.to_owned()), &SetupArgs::from_arg_matches(&matches).unwrap(), &window)
+        problems(&StepOutput(facts.to_owned()), &SetupArgs::from_arg_matches(&matches).unwrap(), &window)
     }
 
     #[test]
@@ -195,7 +251,7 @@ mod tests {
     fn join_is_refused_for_data_that_does_not_fit() {
         let [member, other] = [1, 2].map(NodeId::from_u128);
         let problem = |facts: String| {
-            let facts = Answer(format!("{facts}\ndata=yes\ninstalled=1.1.0"));
+            let facts = StepOutput(format!("{facts}\ndata=yes\ninstalled=1.1.0"));
             join_problem(&facts, &[member], "1.1.0".parse().ok()).unwrap_or_default()
         };
         assert!(problem(format!("joined=yes\njoined_node={other}")).contains("was removed"));

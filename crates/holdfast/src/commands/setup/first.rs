@@ -2,7 +2,7 @@
 
 use super::{
     install::Setup,
-    machine::{Answer, RUN_AGAIN, failure},
+    machine::{RUN_AGAIN, StepOutput, failure},
 };
 use crate::{
     args::Global,
@@ -48,17 +48,78 @@ struct Summary {
     recovery_key: Option<String>,
 }
 
+/// Installs and starts Holdfast as a new cluster, logs the user in, and sets up the domain, backups and an owner.
 pub async fn run(setup: &Setup<'_>, global: &Global) -> Result<(), Failure> {
     let address = setup.address()?;
     let domain = choose_domain(setup, address)?;
     let backups = choose_backups(setup)?;
-    let is_proxied = setup.args.behind_proxy || setup.facts.has("own_ports");
-    // A CA on the internet could not reach a private address, to give the console a certificate.
-    let is_public = !is_proxied && !holdfast_egress::is_inside(address);
-    let console_host = setup.facts.get("console_host").map(str::to_owned);
-    let console_host =
-        console_host.or(domain.as_ref().filter(|_| is_public).map(|domain| format!("holdfast.{domain}")));
+    let console_host = choose_console_host(setup, address, domain.as_ref());
 
+    setup.confirm(planned_changes(setup, domain.as_ref(), backups.as_ref()))?;
+    setup.install()?;
+    let server = start(setup, address, console_host.as_deref())?;
+
+    // From here on the work goes through the API, with the login that was just saved.
+    let context_name = log_in(setup, &server).await?;
+    let global = Global { context: Some(context_name.clone()), server: None, token: None, ..global.clone() };
+    let context = Context::new(&global)?;
+    wait_for_node(&context).await?;
+    if let Some(domain) = domain.clone() {
+        context.write(routes::DOMAIN_SET, &[], &AppDomain { domain }).await?;
+    }
+
+    let console = console_host.unwrap_or_else(|| SocketAddr::new(address, API_PORT).to_string());
+    let app_domain = context.read(routes::DOMAIN, &[]).await?.domain;
+    let mut summary = Summary {
+        context: context_name,
+        server: server.url,
+        console: format!("https://{console}/"),
+        domain: app_domain,
+        user: None,
+        password: None,
+        recovery_key: None,
+    };
+    if let Some(request) = backups {
+        summary.recovery_key = enable_backups(&context, &request).await?;
+    }
+    create_owner(setup, &context, &mut summary).await?;
+
+    match domain {
+        Some(domain) => setup.explain_proxy(&format!("*.{domain}")),
+        None => setup.explain_proxy("your apps"),
+    }
+    let has_backups = context.read(routes::BACKUPS, &[]).await.is_ok_and(|status| status.store.is_some());
+    let backups_advice = if has_backups {
+        ""
+    } else {
+        "\n  Backups:  off. Turn them on with: holdfast backups enable s3://BUCKET/PREFIX"
+    };
+    setup.form.result(&summary, || {
+        format!("{}{backups_advice}\n{FIRST_COMMAND}", text(&summary, &setup.machine.name, address))
+    });
+    Ok(())
+}
+
+/// Keeps the console's host name, or else puts it below the domain of the apps if it can get a certificate there.
+fn choose_console_host(setup: &Setup<'_>, address: IpAddr, domain: Option<&HostName>) -> Option<String> {
+    if let Some(host) = setup.facts.get("console_host") {
+        return Some(host.to_owned());
+    }
+
+    // A CA on the internet could not reach the edge behind a proxy or at a private address.
+    let is_proxied = setup.args.behind_proxy || setup.facts.has("own_ports");
+    if is_proxied || holdfast_egress::is_inside(address) {
+        return None;
+    }
+    domain.map(|domain| format!("holdfast.{domain}"))
+}
+
+/// Lists what `setup` does after the installation, to follow the words "This will".
+fn planned_changes(
+    setup: &Setup<'_>,
+    domain: Option<&HostName>,
+    backups: Option<&BackupStoreRequest>,
+) -> Vec<String> {
     let cluster = if setup.facts.has("data") {
         "keep its cluster, and restart Holdfast if a setting changes; apps keep running"
     } else {
@@ -68,44 +129,14 @@ pub async fn run(setup: &Setup<'_>, global: &Global) -> Result<(), Failure> {
         cluster.to_owned(),
         format!("serve the API and the console on port {API_PORT}, behind TLS and a login"),
     ];
-    changes.extend(domain.iter().map(|domain| format!("give apps names below {domain}")));
-    changes.extend(backups.iter().flat_map(|store| &store.url).map(|url| format!("back up to {url}")));
-    setup.confirm(changes)?;
-    setup.install()?;
 
-    let server = start(setup, address, console_host.as_deref())?;
-    let name = log_in(setup, &server).await?;
-    let context =
-        Context::new(&Global { context: Some(name.clone()), server: None, token: None, ..global.clone() })?;
-    wait_for_node(&context).await?;
-    if let Some(domain) = domain.clone() {
-        context.write(routes::DOMAIN_SET, &[], &AppDomain { domain }).await?;
+    if let Some(domain) = domain {
+        changes.push(format!("give apps names below {domain}"));
     }
-    let console = console_host.unwrap_or_else(|| SocketAddr::new(address, API_PORT).to_string());
-    let mut summary = Summary {
-        context: name,
-        server: server.url,
-        console: format!("https://{console}/"),
-        domain: context.read(routes::DOMAIN, &[]).await?.domain,
-        user: None,
-        password: None,
-        recovery_key: None,
-    };
-    if let Some(request) = backups {
-        summary.recovery_key = enable_backups(&context, &request).await?;
+    if let Some(url) = backups.and_then(|store| store.url.as_ref()) {
+        changes.push(format!("back up to {url}"));
     }
-    create_owner(setup, &context, &mut summary).await?;
-    setup.explain_proxy(&domain.map_or("your apps".to_owned(), |domain| format!("*.{domain}")));
-    let has_backups = context.read(routes::BACKUPS, &[]).await.is_ok_and(|status| status.store.is_some());
-    setup.form.result(&summary, || {
-        let backups = if has_backups {
-            ""
-        } else {
-            "\n  Backups:  off. Turn them on with: holdfast backups enable s3://BUCKET/PREFIX"
-        };
-        format!("{}{backups}\n{FIRST_COMMAND}", text(&summary, &setup.machine.name, address))
-    });
-    Ok(())
+    changes
 }
 
 const FIRST_COMMAND: &str = "To deploy an app, run this in its folder: holdfast apply";
@@ -119,6 +150,7 @@ fn text(summary: &Summary, machine: &str, address: IpAddr) -> String {
         ""
     };
     lines.push(format!("  Console:  {console}{warning}"));
+
     match (&summary.user, &summary.password) {
         (Some(user), Some(password)) => {
             lines.push(format!("  Log in:   {user}, with the password {password} (shown only now)"))
@@ -127,6 +159,7 @@ fn text(summary: &Summary, machine: &str, address: IpAddr) -> String {
             .push(format!("  Log in:   {user}. For a new password: holdfast users set {user} --password")),
         (None, _) => {}
     }
+
     if domain.is_local() {
         lines.push(
             "  Apps:     have no public names yet. Give them some with: holdfast domain set NAME".to_owned(),
@@ -152,30 +185,41 @@ fn wildcard_domain(address: IpAddr) -> HostName {
 
 fn choose_domain(setup: &Setup<'_>, address: IpAddr) -> Result<Option<HostName>, Failure> {
     let wildcard = wildcard_domain(address);
-    let given = setup.args.domain.clone().or(setup.args.wildcard_dns.then(|| wildcard.clone()));
-    if given.is_some() || !setup.is_interactive() {
-        return Ok(given);
+    if let Some(domain) = &setup.args.domain {
+        return Ok(Some(domain.clone()));
     }
-    let otherwise = if setup.facts.has("data") { "to change nothing" } else { "if you have none" };
+    if setup.args.wildcard_dns {
+        return Ok(Some(wildcard));
+    }
+    if !setup.is_interactive() {
+        return Ok(None);
+    }
+
+    let has_cluster = setup.facts.has("data");
+    let otherwise = if has_cluster { "to change nothing" } else { "if you have none" };
     loop {
         let answer =
             prompt::ask(&format!("A domain for your apps, as in apps.example.com (Enter {otherwise}): "))?;
+        if answer.is_empty() {
+            break;
+        }
         match HostName::from_input(answer.trim_start_matches("*.")) {
-            _ if answer.is_empty() => break,
             Ok(domain) => return Ok(Some(domain)),
             Err(error) => output::note(&error.to_string()),
         }
     }
-    if setup.facts.has("data") {
+    if has_cluster {
         return Ok(None);
     }
+
     output::note(&format!(
         "Apps can have names such as shop.{wildcard}. A public DNS service resolves those, and sees each lookup."
     ));
     let answer = prompt::ask("Use such names? [y/N] ")?.to_ascii_lowercase();
-    Ok(["y", "yes"].contains(&answer.as_str()).then_some(wildcard))
+    if matches!(answer.as_str(), "y" | "yes") { Ok(Some(wildcard)) } else { Ok(None) }
 }
 
+/// Takes the store for backups from `--backups`, or asks for it. Returns `None` if the user wants no backups.
 fn choose_backups(setup: &Setup<'_>) -> Result<Option<BackupStoreRequest>, Failure> {
     let url = match &setup.args.backups {
         Some(url) => url.clone(),
@@ -194,19 +238,22 @@ fn choose_backups(setup: &Setup<'_>) -> Result<Option<BackupStoreRequest>, Failu
             "name s3://BUCKET/PREFIX, or a directory on the server that begins with /",
         ));
     }
+
     let mut request = backup_store::request(&url, None)?;
-    if url.starts_with("s3://")
-        && !request.credentials.contains_key("AWS_ACCESS_KEY_ID")
-        && setup.is_interactive()
-    {
+    let lacks_credentials =
+        url.starts_with("s3://") && !request.credentials.contains_key("AWS_ACCESS_KEY_ID");
+    if lacks_credentials && setup.is_interactive() {
         let answers = [
             ("AWS_ENDPOINT", prompt::ask("Its endpoint, as in https://s3.example.com (Enter for AWS): ")?),
             ("AWS_REGION", prompt::ask("Its region (Enter if it has none): ")?),
             ("AWS_ACCESS_KEY_ID", prompt::ask("The id of the access key: ")?),
             ("AWS_SECRET_ACCESS_KEY", password::ask_secret("The secret of the access key: ")?),
         ];
-        let given = answers.into_iter().filter(|(_, value)| !value.is_empty());
-        request.credentials.extend(given.map(|(name, value)| (name.to_owned(), SecretText::new(value))));
+        for (name, value) in answers {
+            if !value.is_empty() {
+                request.credentials.insert(name.to_owned(), SecretText::new(value));
+            }
+        }
     }
     Ok(Some(request))
 }
@@ -224,23 +271,31 @@ fn start(setup: &Setup<'_>, address: IpAddr, console_host: Option<&str>) -> Resu
         IpAddr::V4(_) => [Ipv4Addr::UNSPECIFIED.into(), Ipv4Addr::LOCALHOST.into()],
         IpAddr::V6(_) => [Ipv6Addr::UNSPECIFIED.into(), Ipv6Addr::LOCALHOST.into()],
     };
+
     let mut settings = setup.settings()?;
     settings.push(("listen", SocketAddr::new(any, API_PORT).to_string()));
-    settings.extend(setup.args.behind_proxy.then(|| ("acme-directory", "off".to_owned())));
-    settings.extend(console_host.map(|host| ("console-host", host.to_owned())));
+    if setup.args.behind_proxy {
+        settings.push(("acme-directory", "off".to_owned()));
+    }
+    if let Some(host) = console_host {
+        settings.push(("console-host", host.to_owned()));
+    }
     let lines: Vec<String> =
         settings.into_iter().map(|(key, value)| format!("{key} = {}", toml::Value::from(value))).collect();
+
     let local_url = format!("https://{}", SocketAddr::new(loopback, API_PORT));
     let mut call = vec!["start_first", &local_url];
     call.extend(lines.iter().map(String::as_str));
+    let started = setup.step("start Holdfast", &call)?;
+
     // The fingerprint comes through SSH, so the first connection to the API is already checked.
-    let fingerprint = field(&setup.step("start Holdfast", &call)?, "status", "/fingerprint")?;
-    let reached = if setup.machine.is_local() { loopback } else { address };
-    Ok(Server { url: format!("https://{}#{fingerprint}", SocketAddr::new(reached, API_PORT)), local_url })
+    let fingerprint = field(&started, "status", "/fingerprint")?;
+    let api_address = if setup.machine.is_local() { loopback } else { address };
+    Ok(Server { url: format!("https://{}#{fingerprint}", SocketAddr::new(api_address, API_PORT)), local_url })
 }
 
 /// A text in the JSON that a command on the server has printed.
-fn field(answer: &Answer, name: &'static str, pointer: &str) -> Result<String, Failure> {
+fn field(answer: &StepOutput, name: &'static str, pointer: &str) -> Result<String, Failure> {
     let json = answer.get(name).and_then(|json| serde_json::from_str::<serde_json::Value>(json).ok());
     let text = json.and_then(|json| Some(json.pointer(pointer)?.as_str()?.to_owned()));
     text.ok_or_else(|| Failure::local(format!("the server's {name} has no {pointer}")))
@@ -248,39 +303,49 @@ fn field(answer: &Answer, name: &'static str, pointer: &str) -> Result<String, F
 
 /// Switches to a context with a working token of an owner, which is made if there is none. Returns the context's name.
 async fn log_in(setup: &Setup<'_>, server: &Server) -> Result<Name, Failure> {
-    let client = |token| Client::new(&server.url, token).map_err(Failure::of_read);
-    if let Err(error) = client(None)?.read(routes::VERSION, &[]).await {
+    let anonymous = Client::new(&server.url, None).map_err(Failure::of_read)?;
+    if let Err(error) = anonymous.read(routes::VERSION, &[]).await {
         let what = format!("Holdfast runs on {}, but this computer cannot reach it", setup.machine.name);
         let next = format!(
             "allow TCP port {API_PORT} in the firewall of your provider, and run the same command again"
         );
         return Err(failure(Code::Unavailable, &what, &error.to_string(), &next));
     }
+
     let path = saved_path().ok_or_else(|| {
         Failure::usage("there is no file to save the login in", "name one with HOLDFAST_CONFIG")
     })?;
     let mut saved = SavedContexts::load(Some(&path))?;
-    let known = [&saved].into_iter().chain(saved.contexts.values());
-    let mut token = None;
-    for context in known.filter(|context| context.server.as_ref() == Some(&server.url)) {
-        let who = client(context.token.clone())?.read(routes::WHOAMI, &[]).await;
-        if who.is_ok_and(|who| who.role == TokenRole::Owner) {
-            token = context.token.clone();
-            break;
-        }
-    }
-    let token = match token {
+    let token = match saved_owner_token(&saved, server).await? {
         Some(token) => token,
-        None => {
-            let name = format!("{}-on-{}", owner_name(setup), node_names::host_name());
-            let name = name.parse().unwrap_or_else(|_| node_names::host_name());
-            let call = ["create_token", &server.local_url, name.as_str(), TOKEN_LIFETIME];
-            field(&setup.step("create a token", &call)?, "receipt", "/result/secret")?
-        }
+        None => create_token(setup, server)?,
     };
+
     saved.keep(&server.url, &token);
     saved.save(&path).map_err(|error| Failure::usage(format!("{}: {error}", path.display()), RUN_AGAIN))?;
     Ok(saved.name())
+}
+
+/// Finds a saved token that the server accepts as an owner's.
+async fn saved_owner_token(saved: &SavedContexts, server: &Server) -> Result<Option<String>, Failure> {
+    let contexts = std::iter::once(saved).chain(saved.contexts.values());
+    for context in contexts.filter(|context| context.server.as_ref() == Some(&server.url)) {
+        let client = Client::new(&server.url, context.token.clone()).map_err(Failure::of_read)?;
+        let identity = client.read(routes::WHOAMI, &[]).await;
+        if identity.is_ok_and(|identity| identity.role == TokenRole::Owner) {
+            return Ok(context.token.clone());
+        }
+    }
+    Ok(None)
+}
+
+/// Creates a token on the server's own machine, named after this user and this computer.
+fn create_token(setup: &Setup<'_>, server: &Server) -> Result<String, Failure> {
+    let wanted_name = format!("{}-on-{}", owner_name(setup), node_names::host_name());
+    let name = wanted_name.parse().unwrap_or_else(|_| node_names::host_name());
+    let call = ["create_token", &server.local_url, name.as_str(), TOKEN_LIFETIME];
+    let created = setup.step("create a token", &call)?;
+    field(&created, "receipt", "/result/secret")
 }
 
 async fn wait_for_node(context: &Context) -> Result<(), Failure> {

@@ -3,7 +3,7 @@
 use super::{
     args::SetupArgs,
     checks::PROXIED_PORTS,
-    machine::{Answer, Machine},
+    machine::{Machine, StepOutput},
 };
 use crate::{
     failure::Failure,
@@ -23,7 +23,7 @@ pub struct Setup<'a> {
     pub args: &'a SetupArgs,
     pub form: Form,
     pub machine: Machine,
-    pub facts: Answer,
+    pub facts: StepOutput,
     pub source: Source,
 }
 
@@ -59,32 +59,31 @@ impl Source {
 }
 
 fn check_package(file: &Path) -> Result<(), Failure> {
-    let failed = |why: String| {
-        Failure::usage(
-            format!("{}: {why}", file.display()),
-            "name a .deb file, as `make package` builds them",
-        )
-    };
-    let mut opened = std::fs::File::open(file).map_err(|error| failed(error.to_string()))?;
+    let mut opened = std::fs::File::open(file).map_err(|error| bad_package(file, &error.to_string()))?;
     let mut start = [0; PACKAGE_MAGIC.len()];
     match opened.read_exact(&mut start) {
         Ok(()) if start == *PACKAGE_MAGIC => Ok(()),
-        _ => Err(failed("it is not a Debian package".to_owned())),
+        _ => Err(bad_package(file, "it is not a Debian package")),
     }
 }
 
+fn bad_package(file: &Path, why: &str) -> Failure {
+    Failure::usage(format!("{}: {why}", file.display()), "name a .deb file, as `make package` builds them")
+}
+
 fn read_key(file: &Path) -> Result<String, Failure> {
-    let failed = |why: String| {
-        Failure::usage(
-            format!("{}: {why}", file.display()),
-            "name the .pub file of the key that signs your releases",
-        )
-    };
-    let text = files::read_text(file, KEY_BYTES_MAX).map_err(|error| failed(error.to_string()))?;
+    let text = files::read_text(file, KEY_BYTES_MAX).map_err(|error| bad_key(file, &error.to_string()))?;
     if !release::has_public_key(&text) || text.contains("PRIVATE KEY") {
-        return Err(failed("it is not a public SSH key".to_owned()));
+        return Err(bad_key(file, "it is not a public SSH key"));
     }
     Ok(text.trim().to_owned())
+}
+
+fn bad_key(file: &Path, why: &str) -> Failure {
+    Failure::usage(
+        format!("{}: {why}", file.display()),
+        "name the .pub file of the key that signs your releases",
+    )
 }
 
 impl Setup<'_> {
@@ -99,12 +98,8 @@ impl Setup<'_> {
 
     /// The address at which the user reaches the machine.
     pub fn address(&self) -> Result<IpAddr, Failure> {
-        let found = self
-            .args
-            .public_address
-            .or_else(|| self.machine.address())
-            .or_else(|| self.own_addresses().next());
-        found.ok_or_else(|| {
+        let address = self.args.public_address.or_else(|| self.machine.address());
+        address.or_else(|| self.own_addresses().next()).ok_or_else(|| {
             Failure::usage(
                 format!("the address of {} is unknown", self.machine.name),
                 "the same command with --public-address IP",
@@ -116,9 +111,10 @@ impl Setup<'_> {
     pub fn settings(&self) -> Result<Vec<(&'static str, String)>, Failure> {
         let mut settings = Vec::new();
         let address = self.address()?;
+
         // Behind NAT the machine does not know this address, and behind a proxy the edge does not listen on it.
         let is_hidden = self.args.behind_proxy || !self.own_addresses().any(|own| own == address);
-        if self.args.public_address.is_some() || is_hidden && !self.facts.has("public_address") {
+        if self.args.public_address.is_some() || (is_hidden && !self.facts.has("public_address")) {
             settings.push(("public-address", address.to_string()));
         }
         if self.args.behind_proxy {
@@ -129,19 +125,29 @@ impl Setup<'_> {
                 ("trusted-proxies", "127.0.0.1".to_owned()),
             ]);
         }
-        settings.extend(self.args.name.as_ref().map(|name| ("name", name.to_string())));
-        // The address that is built in may change with a later release.
-        let own_url = self.source.release_url.clone().filter(|url| Some(url.as_str()) != release::URL);
-        settings.extend(own_url.map(|url| ("release-url", url)));
+        if let Some(name) = &self.args.name {
+            settings.push(("name", name.to_string()));
+        }
+
+        // The URL that is built in is not saved, because it may change with a later release.
+        if let Some(url) = &self.source.release_url
+            && Some(url.as_str()) != release::URL
+        {
+            settings.push(("release-url", url.clone()));
+        }
         Ok(settings)
     }
 
     /// The version that the machine has, if no package needs to be installed.
     fn kept_version(&self) -> Option<&str> {
         let is_complete = self.facts.has("data") || self.facts.has("builder") || self.source.url().is_none();
-        let is_wanted =
-            |installed: &&str| self.source.version.is_none_or(|wanted| installed.parse() == Ok(wanted));
-        self.facts.get("installed").filter(is_wanted).filter(|_| is_complete && self.args.packages.is_empty())
+        if !is_complete || !self.args.packages.is_empty() {
+            return None;
+        }
+
+        let installed = self.facts.get("installed")?;
+        let is_wanted = self.source.version.is_none_or(|wanted| installed.parse() == Ok(wanted));
+        is_wanted.then_some(installed)
     }
 
     /// Says what will be installed, to follow the words "This will".
@@ -152,69 +158,84 @@ impl Setup<'_> {
         if let Some(version) = self.kept_version() {
             return Ok(format!("keep Holdfast {version}, which is installed"));
         }
-        let names: Vec<_> = self
-            .args
-            .packages
-            .iter()
-            .filter_map(|file| file.file_name())
-            .map(|name| name.to_string_lossy())
-            .collect();
+
+        let file_names = self.args.packages.iter().filter_map(|file| file.file_name());
+        let names: Vec<_> = file_names.map(|name| name.to_string_lossy()).collect();
         if !names.is_empty() {
-            names.iter().try_for_each(|name| self.check_version(name))?;
+            for name in &names {
+                self.check_version(name)?;
+            }
             return Ok(format!("install {}", names.join(" and ")));
         }
-        let url = self.source.url().ok_or_else(|| {
-            Failure::usage("this build of Holdfast knows no release to install; nothing was changed", "the same command with --package FILE, which `make package` builds, or with --release-url URL")
-        })?;
+
+        let Some(url) = self.source.url() else {
+            let what = "this build of Holdfast knows no release to install; nothing was changed";
+            let next = "the same command with --package FILE, which `make package` builds, or with --release-url URL";
+            return Err(Failure::usage(what, next));
+        };
         if !release::has_public_key(&self.source.keys()) {
             let what = format!("there is no key to check the release at {url} with; nothing was changed");
             return Err(Failure::usage(what, "the same command with --release-key FILE.pub"));
         }
-        let release = self
-            .source
-            .version
-            .map_or("the newest release".to_owned(), |version| format!("Holdfast {version}"));
-        Ok(format!("install {release} from {url}"))
+
+        match self.source.version {
+            Some(version) => Ok(format!("install Holdfast {version} from {url}")),
+            None => Ok(format!("install the newest release from {url}")),
+        }
     }
 
     /// Refuses a package whose name has the wrong version, before it is copied.
     fn check_version(&self, file_name: &str) -> Result<(), Failure> {
-        let running =
-            self.facts.get("installed").filter(|_| self.facts.has("data")).and_then(|text| text.parse().ok());
+        let Some(needed) = self.running_version().or(self.source.version) else { return Ok(()) };
         let named = file_name.split('_').nth(1).and_then(|text| text.parse::<ProgramVersion>().ok());
-        let Some((needed, _)) =
-            running.or(self.source.version).zip(named).filter(|(needed, named)| needed != named)
-        else {
+        if named.is_none_or(|named| named == needed) {
             return Ok(());
-        };
+        }
+
         let what = format!(
             "the cluster runs Holdfast {needed}, and {file_name} has another version; nothing was changed"
         );
-        Err(Failure::usage(
-            what,
-            format!(
-                "leave out --package, or name packages of {needed}. To change the version: holdfast upgrade"
-            ),
-        ))
+        let next = format!(
+            "leave out --package, or name packages of {needed}. To change the version: holdfast upgrade"
+        );
+        Err(Failure::usage(what, next))
     }
 
+    /// The installed version, if the machine has a cluster's data.
+    fn running_version(&self) -> Option<ProgramVersion> {
+        if !self.facts.has("data") {
+            return None;
+        }
+        self.facts.get("installed")?.parse().ok()
+    }
+
+    /// The other firewalls of the machine that get rules for Holdfast.
     fn firewalls(&self) -> Vec<&str> {
-        self.facts.all("firewall").filter(|_| !self.args.no_firewall_rules).collect()
+        if self.args.no_firewall_rules {
+            return Vec::new();
+        }
+        self.facts.all("firewall").collect()
     }
 
-    /// Shows all that will change, and asks. `changes` are those after the installation.
-    pub fn confirm(&self, changes: Vec<String>) -> Result<(), Failure> {
-        let rules = self.firewalls().into_iter().map(|firewall| match firewall {
-            "Docker" => "let the traffic of apps through Docker's firewall".to_owned(),
-            _ => format!("let the traffic of apps through {firewall}, and open TCP ports 80, 443, 7070 and 7071 and UDP port 51820 there"),
-        });
-        let key = self
-            .args
-            .release_key
-            .iter()
-            .map(|file| format!("trust releases that the key {} has signed", file.display()));
+    /// Shows all that will change, and asks. `later_changes` are those after the installation.
+    pub fn confirm(&self, later_changes: Vec<String>) -> Result<(), Failure> {
         self.form.note("This will:");
-        for change in [self.describe_packages()?].into_iter().chain(key).chain(rules).chain(changes) {
+        let mut changes = vec![self.describe_packages()?];
+        if let Some(file) = &self.args.release_key {
+            changes.push(format!("trust releases that the key {} has signed", file.display()));
+        }
+        for firewall in self.firewalls() {
+            changes.push(match firewall {
+                "Docker" => "let the traffic of apps through Docker's firewall".to_owned(),
+                _ => format!(
+                    "let the traffic of apps through {firewall}, and open TCP ports 80, 443, 7070 and 7071 and UDP port \
+                     51820 there"
+                ),
+            });
+        }
+        changes.extend(later_changes);
+
+        for change in changes {
             self.form.note(&format!("  - {change}"));
         }
         if !self.firewalls().is_empty() {
@@ -224,7 +245,7 @@ impl Setup<'_> {
     }
 
     /// Runs a step on the machine, and shows that meanwhile.
-    pub fn step(&self, purpose: &str, call: &[&str]) -> Result<Answer, Failure> {
+    pub fn step(&self, purpose: &str, call: &[&str]) -> Result<StepOutput, Failure> {
         let mut progress = Progress::new(self.form);
         progress.show(&format!("Waiting for {} to {purpose}", self.machine.name));
         let answer = self.machine.step(purpose, call);
@@ -250,14 +271,17 @@ impl Setup<'_> {
         Ok(())
     }
 
-    fn install_packages(&self) -> Result<Answer, Failure> {
+    fn install_packages(&self) -> Result<StepOutput, Failure> {
         let version = self.source.version.map(|version| version.to_string()).unwrap_or_default();
-        if let Some(url) = self.source.url().filter(|_| self.args.packages.is_empty()) {
+        if self.args.packages.is_empty()
+            && let Some(url) = self.source.url()
+        {
             return self.step(
                 "download and install Holdfast",
                 &["install_release", url, &self.source.keys(), &version],
             );
         }
+
         self.step("prepare the installation", &["begin"])?;
         for package in &self.args.packages {
             self.form.note(&format!("Copying {}", package.display()));

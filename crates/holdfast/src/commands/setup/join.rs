@@ -37,6 +37,7 @@ impl Cluster {
                 "holdfast whoami",
             ));
         }
+
         let versions = context.read(routes::UPGRADE, &[]).await?;
         if versions.upgrade.as_ref().is_some_and(|last| matches!(last.state, UpgradeState::Running { .. })) {
             return Err(Failure::new(
@@ -55,19 +56,61 @@ impl Cluster {
     }
 }
 
+/// Installs Holdfast on a machine, and joins that to the cluster with a new token.
 pub async fn run(setup: &Setup<'_>, cluster: &Cluster) -> Result<(), Failure> {
     let context = &cluster.context;
     let roles = &setup.args.roles;
-    let names: Vec<&str> = roles.iter().map(|role| role.name()).collect();
-    let names = if names.is_empty() { "agent,edge".to_owned() } else { names.join(",") };
-    let server = context.client.server();
-    let server = server.split('#').next().unwrap_or_default();
+    let role_names: Vec<&str> = roles.iter().map(|role| role.name()).collect();
+    let role_list = if roles.is_empty() { "agent,edge".to_owned() } else { role_names.join(",") };
+    let pinned_server = context.client.server();
+    let server = pinned_server.split('#').next().unwrap_or_default();
     let mut settings = setup.settings()?;
+
     let change = if setup.facts.has("joined") && roles.is_empty() {
         "keep the machine in its cluster, and restart Holdfast on it; apps keep running".to_owned()
     } else {
-        format!("add the machine to the cluster at {server}, with the roles {names}")
+        format!("add the machine to the cluster at {server}, with the roles {role_list}")
     };
+    warn_of_backup_folder(setup, context).await?;
+    setup.confirm(vec![change])?;
+    setup.install()?;
+
+    let token = create_token(context, roles).await?;
+
+    // The user may reach the cluster through a tunnel or the console's name, which are of no use to a node.
+    let is_direct = context.client.server().contains('#')
+        && join_token::url_for_others(server, None).as_deref() == Some(server);
+    let leader_url = if is_direct { None } else { join_token::leader_url(context).await };
+    let join_url = leader_url.as_deref().unwrap_or(server);
+
+    if !roles.is_empty() {
+        settings.push(("roles", role_list));
+    }
+    if !setup.args.behind_proxy
+        && let Some(proxies) = join_token::trusted_proxies(context).await
+    {
+        settings.push(("trusted-proxies", proxies));
+    }
+
+    let oldest_version = cluster.versions.oldest.map(|version| version.to_string()).unwrap_or_default();
+    let flags: Vec<String> = settings.iter().map(|(flag, value)| format!("--{flag}={value}")).collect();
+    let mut call = vec!["join_cluster", &token, &oldest_version, join_url];
+    call.extend(flags.iter().map(String::as_str));
+    let joined = setup.step("join the cluster", &call)?;
+
+    setup.explain_proxy("your apps");
+    let messages: Vec<&str> = joined.all("line").collect();
+    setup.form.result(&json!({ "server": server, "messages": messages }), || {
+        let lines: String = messages.iter().map(|line| format!("\n  {}", output::plain(line))).collect();
+        format!(
+            "✓ Added {} to the cluster.{lines}\nTo see all machines, run: holdfast nodes",
+            setup.machine.name
+        )
+    });
+    Ok(())
+}
+
+async fn warn_of_backup_folder(setup: &Setup<'_>, context: &Context) -> Result<(), Failure> {
     let store = context.read(routes::BACKUPS, &[]).await?.store;
     if let Some(folder) = store.filter(|store| !store.starts_with("s3://")) {
         setup.form.note(&format!(
@@ -76,9 +119,11 @@ pub async fn run(setup: &Setup<'_>, cluster: &Cluster) -> Result<(), Failure> {
             setup.machine.name
         ));
     }
-    setup.confirm(vec![change])?;
-    setup.install()?;
+    Ok(())
+}
 
+/// Creates the token with which a machine joins in these roles.
+async fn create_token(context: &Context, roles: &[MachineRole]) -> Result<String, Failure> {
     let request = MachineTokenRequest {
         expires_in: SERVER_TOKEN_TTL,
         server: roles.contains(&MachineRole::Server),
@@ -86,36 +131,12 @@ pub async fn run(setup: &Setup<'_>, cluster: &Cluster) -> Result<(), Failure> {
         labels: None,
         advertise: None,
     };
-    let token = context.write(routes::MACHINE_TOKENS, &[], &request).await?.receipt.result.secret;
-    let token = token.ok_or_else(|| {
+    let done = context.write(routes::MACHINE_TOKENS, &[], &request).await?;
+    done.receipt.result.secret.ok_or_else(|| {
         Failure::new(
             Code::Unavailable,
             "the answer with the join token was lost",
             "run the same command again",
         )
-    })?;
-    // The user may reach the cluster through a tunnel or the console's name, which are of no use to a node.
-    let is_direct = context.client.server().contains('#')
-        && join_token::url_for_others(server, None).as_deref() == Some(server);
-    let url = if is_direct { None } else { join_token::leader_url(context).await };
-    let oldest = cluster.versions.oldest.map(|version| version.to_string()).unwrap_or_default();
-    settings.extend((!roles.is_empty()).then_some(("roles", names)));
-    if !setup.args.behind_proxy {
-        settings.extend(join_token::trusted_proxies(context).await.map(|list| ("trusted-proxies", list)));
-    }
-    let flags: Vec<String> = settings.iter().map(|(flag, value)| format!("--{flag}={value}")).collect();
-    let mut call = vec!["join_cluster", &token, &oldest, url.as_deref().unwrap_or(server)];
-    call.extend(flags.iter().map(String::as_str));
-    let joined = setup.step("join the cluster", &call)?;
-
-    setup.explain_proxy("your apps");
-    let lines: Vec<&str> = joined.all("line").collect();
-    setup.form.result(&json!({ "server": server, "messages": lines }), || {
-        let lines: String = lines.iter().map(|line| format!("\n  {}", output::plain(line))).collect();
-        format!(
-            "✓ Added {} to the cluster.{lines}\nTo see all machines, run: holdfast nodes",
-            setup.machine.name
-        )
-    });
-    Ok(())
+    })
 }

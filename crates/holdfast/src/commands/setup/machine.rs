@@ -61,9 +61,9 @@ enum Sudo {
 }
 
 /// The output of a step: lines of the form `NAME=VALUE`, between which a login script may have printed others.
-pub struct Answer(pub String);
+pub struct StepOutput(pub String);
 
-impl Answer {
+impl StepOutput {
     pub fn all(&self, name: &'static str) -> impl Iterator<Item = &str> {
         let values = self.0.lines().filter_map(move |line| line.strip_prefix(name)?.strip_prefix('='));
         values.filter(|value| !value.is_empty())
@@ -83,12 +83,22 @@ impl Ssh {
         // The path of a socket is short, and the temporary directory of macOS is not.
         let dir = tempfile::Builder::new().prefix("holdfast").tempdir_in("/tmp")?;
         let socket = format!("ControlPath={}/ssh", dir.path().display());
-        // The first value of an option counts, so the user's come first.
-        let own = args.ssh_options.iter().map(String::as_str);
-        let all = [&*socket].into_iter().chain(own).chain(SSH_DEFAULTS);
-        let mut options: Vec<OsString> = all.flat_map(|option| ["-o".into(), option.into()]).collect();
-        options.extend(args.port.iter().flat_map(|port| ["-p".into(), port.to_string().into()]));
-        options.extend(args.identity.iter().flat_map(|file| ["-i".into(), file.into()]));
+
+        // The first value of an option counts, so the user's come before the defaults.
+        let mut settings = vec![socket.as_str()];
+        settings.extend(args.ssh_options.iter().map(String::as_str));
+        settings.extend(SSH_DEFAULTS);
+
+        let mut options: Vec<OsString> = Vec::new();
+        for setting in settings {
+            options.extend(["-o".into(), setting.into()]);
+        }
+        if let Some(port) = args.port {
+            options.extend(["-p".into(), port.to_string().into()]);
+        }
+        if let Some(file) = &args.identity {
+            options.extend(["-i".into(), file.into()]);
+        }
         Ok(Self { options, destination: destination.to_owned(), _dir: dir })
     }
 
@@ -109,17 +119,23 @@ impl Machine {
     /// Logs in, and finds out how to become root. Changes nothing.
     pub fn connect(args: &SetupArgs) -> Result<Self, Failure> {
         let destination = args.destination.as_deref();
-        let ssh = destination.map(|destination| Ssh::new(destination, args)).transpose();
-        let ssh =
-            ssh.map_err(|error| Failure::local(format!("cannot create a directory in /tmp: {error}")))?;
+        let ssh = match destination.map(|destination| Ssh::new(destination, args)) {
+            Some(Ok(ssh)) => Some(ssh),
+            Some(Err(error)) => {
+                return Err(Failure::local(format!("cannot create a directory in /tmp: {error}")));
+            }
+            None => None,
+        };
         let name = destination.and_then(|text| text.rsplit('@').next()).unwrap_or("this machine").to_owned();
         let mut machine = Self { name, ssh, sudo: Sudo::Unused };
+
         let script = r#"echo; echo "uid=$(id -u)"; echo "user=$(id -un)"; echo "sudo=$(command -v sudo)""#;
         let output = machine.output("sh -s", script.as_bytes())?;
         if output.status.code() == Some(SSH_FAILED) {
             return Err(machine.login_failure(&String::from_utf8_lossy(&output.stderr)));
         }
-        let login = Answer(String::from_utf8_lossy(&output.stdout).into_owned());
+
+        let login = StepOutput(String::from_utf8_lossy(&output.stdout).into_owned());
         match login.get("uid") {
             Some("0") => {}
             Some(_) => machine.use_sudo(&login)?,
@@ -150,13 +166,14 @@ impl Machine {
         failure(Code::Unavailable, &format!("cannot log in to {name}; nothing was changed"), stderr, &next)
     }
 
-    fn use_sudo(&mut self, login: &Answer) -> Result<(), Failure> {
+    fn use_sudo(&mut self, login: &StepOutput) -> Result<(), Failure> {
         let user = output::plain(login.get("user").unwrap_or("the user"));
         let what =
             format!("setup needs root, and {user} cannot use sudo on {}; nothing was changed", self.name);
         if !login.has("sudo") {
             return Err(failure(Code::Forbidden, &what, "sudo is not installed", "log in as root"));
         }
+
         self.sudo = Sudo::WithoutPassword;
         let mut output = self.output("true", io::empty())?;
         if !output.status.success() && prompt::has_terminal() {
@@ -166,6 +183,7 @@ impl Machine {
             ))?);
             output = self.output("true", io::empty())?;
         }
+
         if output.status.success() {
             return Ok(());
         }
@@ -179,13 +197,17 @@ impl Machine {
 
     /// The address that `ssh` connects to, after the aliases of its configuration. IPv4 is preferred.
     pub fn address(&self) -> Option<IpAddr> {
-        let settings = String::from_utf8(self.ssh.as_ref()?.command(&["-G"]).output().ok()?.stdout).ok()?;
+        let ssh = self.ssh.as_ref()?;
+        let output = ssh.command(&["-G"]).output().ok()?;
+        let settings = String::from_utf8(output.stdout).ok()?;
         let host = settings.lines().find_map(|line| line.strip_prefix("hostname "))?;
-        (host, 0).to_socket_addrs().ok()?.map(|address| address.ip()).filter(|ip| !ip.is_loopback()).min()
+
+        let addresses = (host, 0).to_socket_addrs().ok()?;
+        addresses.map(|address| address.ip()).filter(|ip| !ip.is_loopback()).min()
     }
 
     /// Runs a function of the script. `purpose` completes the words "could not".
-    pub fn step(&self, purpose: &str, call: &[&str]) -> Result<Answer, Failure> {
+    pub fn step(&self, purpose: &str, call: &[&str]) -> Result<StepOutput, Failure> {
         let call: Vec<String> = call.iter().map(|word| quoted(word)).collect();
         let script = format!("{{\nset -eu\necho\n{STEPS}\n{}\n}} </dev/null\n", call.join(" "));
         self.run(purpose, "sh -s", script.as_bytes())
@@ -203,11 +225,11 @@ impl Machine {
         self.run(&format!("store {name}"), &command, file).map(drop)
     }
 
-    fn run(&self, purpose: &str, command: &str, input: impl Read) -> Result<Answer, Failure> {
+    fn run(&self, purpose: &str, command: &str, input: impl Read) -> Result<StepOutput, Failure> {
         let output = self.output(command, input)?;
         let stderr = String::from_utf8_lossy(&output.stderr);
         match output.status.code() {
-            Some(0) => Ok(Answer(String::from_utf8_lossy(&output.stdout).into_owned())),
+            Some(0) => Ok(StepOutput(String::from_utf8_lossy(&output.stdout).into_owned())),
             Some(SSH_FAILED) | None if !self.is_local() => {
                 let what = format!("the connection to {} was lost while setup tried to {purpose}", self.name);
                 Err(failure(
@@ -233,8 +255,16 @@ impl Machine {
             Sudo::WithoutPassword => ("sudo -k -n ", String::new()),
             Sudo::WithPassword(password) => ("sudo -k -S -p '' ", format!("{password}\n")),
         };
-        let mut command = self.ssh.as_ref().map_or_else(|| Command::new("sh"), |ssh| ssh.command(&["-T"]));
-        command.args(self.is_local().then_some("-c")).arg(format!("{sudo}{line}"));
+
+        let mut command = match &self.ssh {
+            Some(ssh) => ssh.command(&["-T"]),
+            None => Command::new("sh"),
+        };
+        if self.is_local() {
+            command.arg("-c");
+        }
+        command.arg(format!("{sudo}{line}"));
+
         output_of(&mut command, password.as_bytes().chain(input)).map_err(|error| {
             Failure::local(format!("cannot run {}: {error}", command.get_program().display()))
         })
@@ -249,12 +279,19 @@ fn output_of(command: &mut Command, mut input: impl Read) -> io::Result<Output> 
         command.stdin(Stdio::piped()).stdout(stdout.try_clone()?).stderr(stderr.try_clone()?).spawn()?;
     let copied = io::copy(&mut input, &mut child.stdin.take().expect("it is a pipe"));
     let status = child.wait()?;
-    // A command that has stopped reading says why by itself.
-    if let Some(error) = copied.err().filter(|error| error.kind() != io::ErrorKind::BrokenPipe) {
+
+    // A broken pipe is no error here: a command that has stopped reading says why by itself.
+    if let Err(error) = copied
+        && error.kind() != io::ErrorKind::BrokenPipe
+    {
         return Err(error);
     }
-    let read = |mut file: File| file.rewind().and_then(|()| files::read_to_limit(file, OUTPUT_BYTES_MAX));
-    Ok(Output { status, stdout: read(stdout)?, stderr: read(stderr)? })
+    Ok(Output { status, stdout: read_from_start(stdout)?, stderr: read_from_start(stderr)? })
+}
+
+fn read_from_start(mut file: File) -> io::Result<Vec<u8>> {
+    file.rewind()?;
+    files::read_to_limit(file, OUTPUT_BYTES_MAX)
 }
 
 /// A failure with the last lines of what another program has printed.

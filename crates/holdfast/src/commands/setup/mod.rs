@@ -21,7 +21,7 @@ pub use args::SetupArgs;
 use crate::{args::Global, context::Context, failure::Failure, output};
 use holdfast_rt::{Clock as _, SystemClock};
 use install::{Setup, Source};
-use machine::{Answer, Machine};
+use machine::{Machine, StepOutput};
 use serde_json::json;
 
 /// Runs `setup`. The context is only used to join its cluster.
@@ -33,10 +33,12 @@ pub async fn run(context: &Context, global: &Global, args: &SetupArgs) -> Result
         source.version = cluster.version();
         source.release_url = source.release_url.or(cluster.versions.release_url.clone());
     }
+
     let machine = Machine::connect(args)?;
     let facts = check(&machine, args, cluster.as_ref())?;
     let warnings = checks::warnings(&facts);
     warnings.iter().for_each(|warning| form.note(&format!("warning: {warning}")));
+
     let [system, architecture] = ["title", "architecture"].map(|name| facts.get(name).unwrap_or_default());
     let verdict = format!("Holdfast can run on {} ({system}, {architecture}).", machine.name);
     if args.check {
@@ -46,6 +48,7 @@ pub async fn run(context: &Context, global: &Global, args: &SetupArgs) -> Result
         return Ok(());
     }
     form.note(&verdict);
+
     let setup = Setup { args, form, machine, facts, source };
     // A missing package is reported before any question is asked.
     setup.describe_packages()?;
@@ -56,15 +59,21 @@ pub async fn run(context: &Context, global: &Global, args: &SetupArgs) -> Result
 }
 
 /// The facts about a machine that has no problem.
-fn check(machine: &Machine, args: &SetupArgs, cluster: Option<&join::Cluster>) -> Result<Answer, Failure> {
+fn check(
+    machine: &Machine,
+    args: &SetupArgs,
+    cluster: Option<&join::Cluster>,
+) -> Result<StepOutput, Failure> {
     let before = SystemClock.now();
     let facts = machine.step("check the system", &["facts"])?;
     let mut problems = checks::problems(&facts, args, &(before..SystemClock.now()));
-    problems
-        .extend(cluster.and_then(|cluster| checks::join_problem(&facts, &cluster.nodes, cluster.version())));
+    if let Some(cluster) = cluster {
+        problems.extend(checks::join_problem(&facts, &cluster.nodes, cluster.version()));
+    }
     if problems.is_empty() {
         return Ok(facts);
     }
+
     let what = format!("Holdfast cannot be set up on {}. Nothing was changed.", machine.name);
     let list: String = problems.iter().map(|problem| format!("\n  - {}", output::plain(problem))).collect();
     let failure = Failure::cannot_start(format!("{what} {}", problems.join(" ")), Some(machine::RUN_AGAIN));

@@ -58,47 +58,61 @@ pub struct SetArgs {
 
 /// Runs `volumes store`.
 pub(super) async fn run(context: &Context, verb: Option<StoreVerb>) -> Result<(), Failure> {
-    if matches!(verb, Some(StoreVerb::List)) {
-        let mut rows = context.rows(routes::BACKUP_STORE_VOLUMES, &[&context.org]).await?;
-        let table = backups::volume_table(&mut rows);
-        context.form.print(&rows, || output::raw(table.as_bytes()));
-        return Ok(());
+    match verb.unwrap_or(StoreVerb::Show) {
+        StoreVerb::Show => show(context).await,
+        StoreVerb::List => list(context).await,
+        StoreVerb::Set(args) => set(context, args).await,
     }
-    let Some(StoreVerb::Set(args)) = verb else {
-        let store = context.read(routes::BACKUP_STORE, &[&context.org]).await?;
-        context.form.print(&store, || {
-            let url = &store.url;
-            let backups = store.backups;
-            let at = output::time(store.at);
-            output::line(&format!("{url}  backups: {backups}  set by {} at {at}", store.by));
-            for problem in &store.problems {
-                output::line(&problem.what);
-                output::line(&format!("  next: {}", problem.hint));
-            }
-        });
-        return Ok(());
-    };
+}
+
+async fn list(context: &Context) -> Result<(), Failure> {
+    let mut rows = context.rows(routes::BACKUP_STORE_VOLUMES, &[&context.org]).await?;
+    let table = backups::volume_table(&mut rows);
+    context.form.print(&rows, || output::raw(table.as_bytes()));
+    Ok(())
+}
+
+async fn show(context: &Context) -> Result<(), Failure> {
+    let store = context.read(routes::BACKUP_STORE, &[&context.org]).await?;
+    context.form.print(&store, || {
+        let url = &store.url;
+        let backups = store.backups;
+        let time = output::time(store.at);
+        output::line(&format!("{url}  backups: {backups}  set by {} at {time}", store.by));
+        for problem in &store.problems {
+            output::line(&problem.what);
+            output::line(&format!("  next: {}", problem.hint));
+        }
+    });
+    Ok(())
+}
+
+/// Sets the store of the org's volumes. Replacing a store is a guarded action, which must be confirmed.
+async fn set(context: &Context, args: SetArgs) -> Result<(), Failure> {
     let SetArgs { url, password_file, replace, node, skip_check, why } = args;
     let request = BackupStoreRequest { node, skip_check, ..request(&url, password_file.as_deref())? };
+
     if replace {
-        let file = password_file.map(|file| format!(" --password-file {}", quoted(&file.to_string_lossy())));
         let org = &context.org;
-        let file = file.unwrap_or_default();
-        let skip = if skip_check { " --skip-check" } else { "" };
-        let command = format!("volumes store set {}{file}{skip} --replace --org {org}", quoted(&url));
+        let file_flag = match password_file {
+            Some(file) => format!(" --password-file {}", quoted(&file.to_string_lossy())),
+            None => String::new(),
+        };
+        let skip_flag = if skip_check { " --skip-check" } else { "" };
+        let command =
+            format!("volumes store set {}{file_flag}{skip_flag} --replace --org {org}", quoted(&url));
         let path = routes::BACKUP_STORE_REPLACE.filled(&[org]);
         let mut action = Action::new(&command, path, Resolve::Request, None, &why.reason);
         action.body["store"] = json!(request);
         return confirm::run(context, action, why.confirm).await;
     }
+
     let done = context.write(routes::BACKUP_STORE_SET, &[&context.org], &request).await?;
     if done.receipt.result.secret.is_some() {
         context.form.note(
             "The password is shown only now. Keep it outside the cluster, because every restore needs it.",
         );
-    }
-    let is_lost = done.receipt.result.secret.is_none() && request.password.is_none() && done.is_recovered;
-    if is_lost {
+    } else if request.password.is_none() && done.is_recovered {
         output::note(
             "the answer was lost; if it had a new password, set one of your own with --password-file",
         );
@@ -108,8 +122,17 @@ pub(super) async fn run(context: &Context, verb: Option<StoreVerb>) -> Result<()
 
 /// The `AWS_…` variables of this process, if the URL is that of a bucket.
 pub fn variables(url: &str) -> BTreeMap<String, String> {
-    let names = holdfast_api::BACKUP_STORE_VARIABLES.iter().filter(|_| url.starts_with("s3://"));
-    names.filter_map(|name| Some(((*name).to_owned(), std::env::var(name).ok()?))).collect()
+    if !url.starts_with("s3://") {
+        return BTreeMap::new();
+    }
+
+    let mut variables = BTreeMap::new();
+    for name in holdfast_api::BACKUP_STORE_VARIABLES.iter() {
+        if let Ok(value) = std::env::var(name) {
+            variables.insert((*name).to_owned(), value);
+        }
+    }
+    variables
 }
 
 /// The request to set a store with those variables.

@@ -59,18 +59,21 @@ pub(super) async fn run_in(
     CopyIn { from, to, keep_owners }: CopyIn,
 ) -> Result<(), Failure> {
     let (target, query) = parse_target(context, &to).await?;
-    let source = match is_standard(&from) {
-        true if io::stdin().is_terminal() => {
+    let source = if is_standard(&from) {
+        if io::stdin().is_terminal() {
             return Err(Failure::usage(
                 "standard input is a terminal",
                 "pipe a tar archive into the command",
             ));
         }
-        true => None,
-        false => Some(open(&from).map_err(|error| {
+        None
+    } else {
+        let opened = open(&from).map_err(|error| {
             Failure::usage(format!("cannot read {}: {error}", from.display()), "name a directory or a file")
-        })?),
+        })?;
+        Some(opened)
     };
+
     let frames = volume_copy::produce(move |to| match source {
         Some((dir, name)) => archive::pack(&dir, &name, to),
         None => io::copy(&mut io::stdin().lock(), to).map(drop),
@@ -83,6 +86,7 @@ pub(super) async fn run_in(
         }
         _ => Failure::of_read(error),
     })?;
+
     context.form.result(&json!({ "from": from.to_string_lossy(), "to": to }), || format!("copied into {to}"));
     Ok(())
 }
@@ -90,10 +94,12 @@ pub(super) async fn run_in(
 /// A directory and what to pack in it. Links in a path that the user gives are followed.
 fn open(path: &Path) -> io::Result<(File, PathBuf)> {
     let path = fs::canonicalize(path)?;
-    match path.parent().zip(path.file_name()).filter(|_| !path.is_dir()) {
-        Some((dir, name)) => Ok((File::open(dir)?, name.into())),
-        None => Ok((File::open(&path)?, PathBuf::new())),
+    if !path.is_dir()
+        && let (Some(dir), Some(name)) = (path.parent(), path.file_name())
+    {
+        return Ok((File::open(dir)?, name.into()));
     }
+    Ok((File::open(&path)?, PathBuf::new()))
 }
 
 /// Runs `volumes copy-out`.
@@ -109,23 +115,32 @@ pub(super) async fn run_out(
             "redirect it to a file, or name a directory",
         ));
     }
+
     let frames = context.client.copy_out(&target.path(), &query).await.map_err(Failure::of_read)?;
-    let dir = to.clone();
-    let store = move |from: &mut dyn Read| {
-        if is_standard(&dir) {
-            return io::copy(from, &mut io::stdout().lock()).and_then(|_| io::stdout().flush());
-        }
-        let top = fs::create_dir_all(&dir).and_then(|()| File::open(&dir));
-        let top = top.map_err(|error| io::Error::other(format!("{}: {error}", dir.display())))?;
-        archive::unpack(from, &top, Path::new(""), Owners::Caller)
-    };
-    volume_copy::consume(frames, store).await.map_err(|why| {
+    let destination = to.clone();
+    let result =
+        volume_copy::consume(frames, move |archive: &mut dyn Read| store(archive, &destination)).await;
+    result.map_err(|why| {
         let problem = Problem::new(Code::VolumeFailed, format!("the copy of {from} is not complete: {why}"));
         Failure::from(problem.with_outcome(Outcome::NotExecuted).with_hint(target.command("show")))
     })?;
+
     if !is_standard(&to) {
         let to = to.to_string_lossy();
         context.form.result(&json!({ "from": from, "to": to }), || format!("copied into {to}"));
     }
     Ok(())
+}
+
+/// Unpacks a tar archive into a directory, or writes it to standard output for `-`.
+fn store(tar: &mut dyn Read, destination: &Path) -> io::Result<()> {
+    if is_standard(destination) {
+        io::copy(tar, &mut io::stdout().lock())?;
+        return io::stdout().flush();
+    }
+
+    let dir = fs::create_dir_all(destination)
+        .and_then(|()| File::open(destination))
+        .map_err(|error| io::Error::other(format!("{}: {error}", destination.display())))?;
+    archive::unpack(tar, &dir, Path::new(""), Owners::Caller)
 }

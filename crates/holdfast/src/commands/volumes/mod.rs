@@ -136,9 +136,14 @@ pub struct VolumeArg {
     name: String,
 }
 
-/// Runs `volumes`.
+impl VolumeArg {
+    async fn resolve(self, context: &Context) -> Result<Target<'_>, Failure> {
+        Target::typed(context, self.name).await
+    }
+}
+
+/// Runs a subcommand of `volumes`.
 pub async fn run(context: &Context, verb: Option<VolumesVerb>) -> Result<(), Failure> {
-    let target = |volume: VolumeArg| Target::typed(context, volume.name);
     match verb.unwrap_or(VolumesVerb::List { all: false }) {
         VolumesVerb::List { all } => {
             let app = context.typed.app.clone();
@@ -149,57 +154,62 @@ pub async fn run(context: &Context, verb: Option<VolumesVerb>) -> Result<(), Fai
             Ok(())
         }
         VolumesVerb::Show(volume) => {
-            let row = context.read(routes::VOLUME, &target(volume).await?.path()).await?;
+            let target = volume.resolve(context).await?;
+            let row = context.read(routes::VOLUME, &target.path()).await?;
             context.form.print(&row, || show::print(context, &row));
             Ok(())
         }
+
         VolumesVerb::Create { name, size, node } => create(context, VolumeRequest { name, size, node }).await,
         VolumesVerb::Grow { volume, size } => {
-            let target = target(volume).await?;
+            let target = volume.resolve(context).await?;
             let done =
                 context.write(routes::VOLUME_GROW, &target.path(), &VolumeGrowRequest { size }).await?;
             write_progress::print_receipt(context, done).await
         }
         VolumesVerb::Attach { volume, process, path } => {
-            let target = target(volume).await?;
+            let target = volume.resolve(context).await?;
             let request = VolumeAttachRequest { process, path };
             let done = context.write(routes::VOLUME_ATTACH, &target.path(), &request).await?;
             context.form.note("Add the volume to your manifest too, or the next apply detaches it again.");
             write_progress::finish(context, Some(&target.env), done).await
         }
         VolumesVerb::Detach(volume) => {
-            let target = target(volume).await?;
+            let target = volume.resolve(context).await?;
             let done = context.write(routes::VOLUME_DETACH, &target.path(), &()).await?;
             write_progress::finish(context, Some(&target.env), done).await
         }
-        VolumesVerb::Snapshot { volume, delete } => {
-            snapshot_backup_verify::run(
-                &target(volume).await?,
-                delete.map_or(Task::Snapshot, Task::DeleteSnapshot),
-            )
-            .await
+
+        VolumesVerb::Snapshot { volume, delete: None } => run_task(context, volume, Task::Snapshot).await,
+        VolumesVerb::Snapshot { volume, delete: Some(number) } => {
+            run_task(context, volume, Task::DeleteSnapshot(number)).await
         }
-        VolumesVerb::Backup(volume) => {
-            snapshot_backup_verify::run(&target(volume).await?, Task::Backup).await
-        }
-        VolumesVerb::Verify(volume) => {
-            snapshot_backup_verify::run(&target(volume).await?, Task::Verify).await
-        }
+        VolumesVerb::Backup(volume) => run_task(context, volume, Task::Backup).await,
+        VolumesVerb::Verify(volume) => run_task(context, volume, Task::Verify).await,
         VolumesVerb::Restore(args) => restore::run(context, args).await,
         VolumesVerb::CopyIn(args) => copy::run_in(context, args).await,
         VolumesVerb::CopyOut(args) => copy::run_out(context, args).await,
+        VolumesVerb::Store(OptionalVerb { verb }) => backup_store::run(context, verb).await,
+
         VolumesVerb::Delete { volume, force, purge, why } => {
-            let flags = format!("{}{}", if force { " --force" } else { "" }, purge.flag());
-            let mut action = target(volume).await?.action("delete", &flags, routes::VOLUME_DELETE, &why);
+            let target = volume.resolve(context).await?;
+            let force_flag = if force { " --force" } else { "" };
+            let flags = format!("{force_flag}{}", purge.flag());
+            let mut action = target.action("delete", &flags, routes::VOLUME_DELETE, &why);
             action.body["force"] = force.into();
             confirm::run(context, purge.add_to(action), why.confirm).await
         }
         VolumesVerb::Trust { volume, why } => {
-            let action = target(volume).await?.action("trust", "", routes::VOLUME_TRUST, &why);
+            let target = volume.resolve(context).await?;
+            let action = target.action("trust", "", routes::VOLUME_TRUST, &why);
             confirm::run(context, action, why.confirm).await
         }
-        VolumesVerb::Store(OptionalVerb { verb }) => backup_store::run(context, verb).await,
     }
+}
+
+async fn run_task(context: &Context, volume: VolumeArg, task: Task) -> Result<(), Failure> {
+    let target = volume.resolve(context).await?;
+    snapshot_backup_verify::run(&target, task).await
 }
 
 async fn create(context: &Context, request: VolumeRequest) -> Result<(), Failure> {
@@ -267,22 +277,26 @@ impl<'a> Target<'a> {
         let deadline = self.context.deadline(WAIT_DEFAULT);
         let client = self.context.client.clone().at_least(event);
         let mut progress = Progress::new(self.context.form);
-        let poll = async || client.read(routes::VOLUME, &self.path()).await;
+        let read_volume = async || client.read(routes::VOLUME, &self.path()).await;
+
         let why = loop {
-            let row = match write_progress::retry_until(&poll, deadline, &mut progress).await {
+            let row = match write_progress::retry_until(&read_volume, deadline, &mut progress).await {
                 Ok(row) => row,
-                Err(error) => break error.map_or("no answer".to_owned(), |error| error.to_string()),
+                Err(Some(error)) => break error.to_string(),
+                Err(None) => break "no answer".to_owned(),
             };
             let activity = row.activity.clone().unwrap_or_else(|| row.state.to_string());
             if let Some(result) = finished(row) {
                 return Ok(result);
             }
+
             if Instant::now() + limits::WAIT_POLL.into() > deadline {
                 break activity;
             }
             progress.show(&activity);
             tokio::time::sleep(limits::WAIT_POLL.into()).await;
         };
+
         let what = format!("the work on the volume goes on; timed out waiting for it to finish: {why}");
         Err(executed(Code::StillGoing, what, self.command("show")))
     }
@@ -297,7 +311,9 @@ impl<'a> Target<'a> {
     pub(super) async fn wait_answering(&self, event: EventId) -> Result<(), Failure> {
         let status =
             self.context.client.read(routes::ENV, &self.env.names()).await.map_err(Failure::of_read)?;
-        if !status.processes.iter().any(|it| it.process.as_str() == self.name && it.desired > 0) {
+        let is_wanted =
+            status.processes.iter().any(|row| row.process.as_str() == self.name && row.desired > 0);
+        if !is_wanted {
             return Ok(());
         }
         self.until(event, |row| row.database?.size.map(drop)).await
@@ -313,24 +329,24 @@ impl<'a> Target<'a> {
 
     /// Waits until its node has created or restored it.
     pub(super) async fn wait_created(&self, event: EventId) -> Result<(), Failure> {
-        let is_pending = |state| matches!(state, VolumeState::Creating | VolumeState::Restoring);
-        let row = self.until(event, |row| (!is_pending(row.state)).then_some(row)).await?;
-        let is_bad = matches!(row.state, VolumeState::Failed | VolumeState::Damaged | VolumeState::NodeLost);
-        match row.problems.into_iter().next().filter(|_| is_bad) {
-            Some(problem) => Err(executed(Code::VolumeFailed, problem.what, problem.hint)),
-            None => {
-                // A volume is in use from when an instance is planned for it, which is before the app runs.
-                let state =
-                    if row.state == VolumeState::InUse { "ready".to_owned() } else { row.state.to_string() };
-                self.context.form.note(&format!(
-                    "The volume {} ({}) is {state} on {}.",
-                    row.name,
-                    output::handle(row.id),
-                    row.node
-                ));
-                Ok(())
-            }
+        let row = self
+            .until(event, |row| match row.state {
+                VolumeState::Creating | VolumeState::Restoring => None,
+                _ => Some(row),
+            })
+            .await?;
+
+        let has_failed =
+            matches!(row.state, VolumeState::Failed | VolumeState::Damaged | VolumeState::NodeLost);
+        if has_failed && let Some(problem) = row.problems.into_iter().next() {
+            return Err(executed(Code::VolumeFailed, problem.what, problem.hint));
         }
+
+        // A volume is in use from when an instance is planned for it, which is before the app runs.
+        let state = if row.state == VolumeState::InUse { "ready".to_owned() } else { row.state.to_string() };
+        let id = output::handle(row.id);
+        self.context.form.note(&format!("The volume {} ({id}) is {state} on {}.", row.name, row.node));
+        Ok(())
     }
 }
 

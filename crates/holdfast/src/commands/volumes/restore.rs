@@ -39,24 +39,12 @@ pub struct RestoreArgs {
 
 /// Has a restore confirmed, and waits until the new volume is filled.
 pub(super) async fn run(context: &Context, args: RestoreArgs) -> Result<(), Failure> {
+    let flags = args.flags();
     let RestoreArgs { volume, snapshot, backup, repository, foreign, to, size, why } = args;
-    let target = Target::typed(context, volume.name).await?;
-    let number = snapshot.map(|number| number.to_string());
-    let size_text = size.map(|size| size.to_string());
-    let options = [
-        ("snapshot", &number),
-        ("backup", &backup),
-        ("repository", &repository),
-        ("to", &to),
-        ("size", &size_text),
-    ];
-    let given =
-        options.iter().filter_map(|(name, value)| Some(format!(" --{name} {}", quoted(value.as_ref()?))));
-    let flags: String = given.chain(foreign.then(|| " --foreign".to_owned())).collect();
+    let target = volume.resolve(context).await?;
+
     let mut action = target.action("restore", &flags, routes::VOLUME_RESTORE, &why);
-    let reason = why.reason;
-    let acknowledge = Vec::new();
-    action.body = json!(VolumeRestoreRequest {
+    let request = VolumeRestoreRequest {
         at: None,
         snapshot,
         backup,
@@ -65,15 +53,46 @@ pub(super) async fn run(context: &Context, args: RestoreArgs) -> Result<(), Fail
         foreign,
         to,
         size,
-        reason,
-        acknowledge
-    });
-    let done = confirm::act(context, action, why.confirm).await?;
-    let Some(event) = done.filter(|_| context.wait) else { return Ok(()) };
-    // An id may be that of a fenced or deleted volume.
-    let named = Target::new(context, target.until(event, |row| Some(row.name)).await?)?;
-    named.wait_replaced(event).await?;
-    let wait = context.advice(&named.env.wait_converged());
+        reason: why.reason,
+        acknowledge: Vec::new(),
+    };
+    action.body = json!(request);
+
+    let Some(event) = confirm::act(context, action, why.confirm).await? else { return Ok(()) };
+    if !context.wait {
+        return Ok(());
+    }
+
+    // The wait goes by the name, because an id may be that of a fenced or deleted volume.
+    let name = target.until(event, |row| Some(row.name)).await?;
+    let by_name = Target::new(context, name)?;
+    by_name.wait_replaced(event).await?;
+
+    let wait = context.advice(&by_name.env.wait_converged());
     context.form.note(&format!("A process that uses it may still be starting. To wait for it, run: {wait}"));
     Ok(())
+}
+
+impl RestoreArgs {
+    /// The options of this restore as they are typed, for the command that confirms it.
+    fn flags(&self) -> String {
+        let options = [
+            ("snapshot", self.snapshot.map(|number| number.to_string())),
+            ("backup", self.backup.clone()),
+            ("repository", self.repository.clone()),
+            ("to", self.to.clone()),
+            ("size", self.size.map(|size| size.to_string())),
+        ];
+
+        let mut flags = String::new();
+        for (name, value) in options {
+            if let Some(value) = value {
+                flags.push_str(&format!(" --{name} {}", quoted(&value)));
+            }
+        }
+        if self.foreign {
+            flags.push_str(" --foreign");
+        }
+        flags
+    }
 }

@@ -10,30 +10,34 @@ use serde_json::json;
 pub(super) async fn run(target: &Target<'_>, task: Task) -> Result<(), Failure> {
     let context = target.context;
     let done = context.write(routes::VOLUME_TASK, &target.path(), &VolumeTaskRequest { task }).await?;
-    let Some(number) = done.receipt.result.task.filter(|_| context.wait) else {
+    if !context.wait {
+        return write_progress::print_receipt(context, done).await;
+    }
+    let Some(task_number) = done.receipt.result.task else {
         write_progress::print_receipt(context, done).await?;
         let what = "it was requested; the answer was lost, so its result is not known".to_owned();
-        return if context.wait {
-            Err(executed(Code::StillGoing, what, target.command("show")))
-        } else {
-            Ok(())
-        };
+        return Err(executed(Code::StillGoing, what, target.command("show")));
     };
-    // A restore can give the name to another volume meanwhile.
-    let name = done.receipt.result.volume.map_or_else(|| target.name.clone(), |id| id.to_string());
-    let by_id = Target::new(context, name)?;
-    let ended = |row: VolumeRow| (!row.tasks.contains_key(&number)).then_some(row);
-    let row = by_id.until(done.receipt.event, ended).await?;
-    let failed = |why: &str| {
-        executed(Code::VolumeFailed, format!("volume {}: {why}", row.name), target.command("show"))
+
+    // The wait goes by the id, because a restore can give the name to another volume meanwhile.
+    let by_id = match done.receipt.result.volume {
+        Some(id) => Target::new(context, id.to_string())?,
+        None => Target::new(context, target.name.clone())?,
     };
-    let (mut json, text) = match row.results.get(&number) {
-        None => return Err(failed(&format!("the task has no result; the volume is {}", row.state))),
-        Some(TaskResult::Failed(why)) => return Err(failed(why)),
+    let row = by_id
+        .until(done.receipt.event, |row| if row.tasks.contains_key(&task_number) { None } else { Some(row) })
+        .await?;
+
+    let (mut json, text) = match row.results.get(&task_number) {
         Some(TaskResult::Snapshot(number)) => {
             (json!({ "snapshot": number }), of_snapshot(&row, task, *number))
         }
         Some(TaskResult::Backup(id)) => (json!({ "backup": id }), of_backup(target, &row, task, id)),
+        Some(TaskResult::Failed(why)) => return Err(task_failure(target, &row, why)),
+        None => {
+            let why = format!("the task has no result; the volume is {}", row.state);
+            return Err(task_failure(target, &row, &why));
+        }
     };
     json["request_id"] = json!(done.receipt.request_id);
     json["volume"] = json!(row);
@@ -41,9 +45,15 @@ pub(super) async fn run(target: &Target<'_>, task: Task) -> Result<(), Failure> 
     Ok(())
 }
 
+fn task_failure(target: &Target<'_>, row: &VolumeRow, why: &str) -> Failure {
+    executed(Code::VolumeFailed, format!("volume {}: {why}", row.name), target.command("show"))
+}
+
 fn of_snapshot(row: &VolumeRow, task: Task, number: u32) -> String {
-    let pause = row.snapshots.iter().find(|snapshot| snapshot.number == number).map(|found| found.pause);
-    let pause = pause.map_or(String::new(), |pause| format!("; writers waited {}", rounded_duration(pause)));
+    let pause = match row.snapshots.iter().find(|snapshot| snapshot.number == number) {
+        Some(snapshot) => format!("; writers waited {}", rounded_duration(snapshot.pause)),
+        None => String::new(),
+    };
     let what = if task == Task::Snapshot { "taken" } else { "deleted" };
     format!("snapshot {number} of {} {what}{pause}", row.name)
 }

@@ -63,7 +63,7 @@ fn paths<T>(all: &BTreeMap<ConfigKey, T>) -> BTreeMap<PathBuf, &ConfigKey> {
     all.keys().map(|key| (path_of(key, all), key)).collect()
 }
 
-fn about(dir: &Path, folder: &Directory) -> Result<Option<About>, Failure> {
+fn read_about(dir: &Path, folder: &Directory) -> Result<Option<About>, Failure> {
     let path = dir.join(ABOUT);
     let read = folder.entry(Path::new(ABOUT)).and_then(|entry| match entry {
         Entry::File(file) => read_to_limit(file, ABOUT_BYTES),
@@ -74,64 +74,76 @@ fn about(dir: &Path, folder: &Directory) -> Result<Option<About>, Failure> {
         Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(None),
         Err(error) => return Err(unreadable(&path, &error)),
     };
-    let wrong = |why: String| -> Failure {
-        let way = format!("rm {} (then the types are detected)", path.display());
-        Failure::new(Code::InvalidValue, format!("{}: {why}", path.display()), way)
-    };
-    let about: About = serde_json::from_slice(&bytes).map_err(|error| wrong(error.to_string()))?;
+
+    let about: About =
+        serde_json::from_slice(&bytes).map_err(|error| invalid_about(&path, &error.to_string()))?;
     match about.holdfast_config {
         VERSION => Ok(Some(about)),
-        other => Err(wrong(format!("version {other} is not supported, only version {VERSION}"))),
+        other => {
+            Err(invalid_about(&path, &format!("version {other} is not supported, only version {VERSION}")))
+        }
     }
+}
+
+fn invalid_about(path: &Path, why: &str) -> Failure {
+    let hint = format!("rm {} (then the types are detected)", path.display());
+    Failure::new(Code::InvalidValue, format!("{}: {why}", path.display()), hint)
 }
 
 /// Exports to a directory that is new or empty or, with `replace`, has an earlier export. Deletes only files of
 /// that export.
 pub fn write(dir: &Path, values: &Values, replace: bool) -> Result<(), Failure> {
-    let failed = |path: &Path, error: &io::Error| {
-        Failure::local(format!("{} cannot be written: {error}", path.display()))
-    };
     if let Some(long) = values.keys().find(|key| key.as_str().split('/').any(|part| part.len() > 255)) {
         let what = format!("{long} is too long for a file name");
         return Err(Failure::usage(what, "--format json or yaml"));
     }
-    let is_used = fs::read_dir(dir).is_ok_and(|mut entries| entries.next().is_some());
-    let folder =
-        fs::create_dir_all(dir).and_then(|()| Directory::open(dir)).map_err(|error| failed(dir, &error))?;
-    let earlier = about(dir, &folder)?;
-    match (&earlier, replace) {
-        (None, _) if is_used => {
-            let what = format!("{} contains files that are not part of an export", dir.display());
-            return Err(Failure::usage(what, "name a directory that is new or empty"));
-        }
-        (Some(_), false) => {
-            let what = format!("{} has an earlier export", dir.display());
-            return Err(Failure::usage(what, "the same command with --replace"));
-        }
-        _ => {}
+
+    let has_files = fs::read_dir(dir).is_ok_and(|mut entries| entries.next().is_some());
+    fs::create_dir_all(dir).map_err(|error| unwritable(dir, &error))?;
+    let folder = Directory::open(dir).map_err(|error| unwritable(dir, &error))?;
+
+    let earlier_export = read_about(dir, &folder)?;
+    if earlier_export.is_none() && has_files {
+        let what = format!("{} contains files that are not part of an export", dir.display());
+        return Err(Failure::usage(what, "name a directory that is new or empty"));
     }
-    let paths = paths(values);
-    let old = earlier.unwrap_or_default().values;
-    for gone in self::paths(&old).into_keys().filter(|path| !paths.contains_key(path)) {
-        folder.remove(&gone).map_err(|error| failed(&dir.join(&gone), &error))?;
+    if earlier_export.is_some() && !replace {
+        let what = format!("{} has an earlier export", dir.display());
+        return Err(Failure::usage(what, "the same command with --replace"));
     }
+
+    // Old files go first, because a new directory may need the name of one.
+    let new_paths = paths(values);
+    let old_values = earlier_export.unwrap_or_default().values;
+    for old_path in paths(&old_values).into_keys() {
+        if !new_paths.contains_key(&old_path) {
+            folder.remove(&old_path).map_err(|error| unwritable(&dir.join(&old_path), &error))?;
+        }
+    }
+
     let mut about = About { holdfast_config: VERSION, values: BTreeMap::new() };
-    for (path, key) in paths {
+    for (path, key) in new_paths {
         let value = &values[key];
-        let written = folder.write(&path, &Side::from(value).bytes());
-        written.map_err(|error| failed(&dir.join(&path), &error))?;
+        let bytes = Side::from(value).bytes();
+        folder.write(&path, &bytes).map_err(|error| unwritable(&dir.join(&path), &error))?;
+
         let description = value.description.clone().unwrap_or_default();
         let tags = value.tags.clone().unwrap_or_default();
         about.values.insert(key.clone(), Annotations { kind: kind(value), description, tags });
     }
+
     let text = serde_json::to_string_pretty(&about).expect("plain data") + "\n";
-    folder.write(Path::new(ABOUT), text.as_bytes()).map_err(|error| failed(&dir.join(ABOUT), &error))
+    folder.write(Path::new(ABOUT), text.as_bytes()).map_err(|error| unwritable(&dir.join(ABOUT), &error))
+}
+
+fn unwritable(path: &Path, error: &io::Error) -> Failure {
+    Failure::local(format!("{} cannot be written: {error}", path.display()))
 }
 
 /// Imports a directory.
 pub fn read(dir: &Path) -> Result<Source, Failure> {
     let folder = Directory::open(dir).map_err(|error| unreadable(dir, &error))?;
-    let about = about(dir, &folder)?.unwrap_or_default();
+    let about = read_about(dir, &folder)?.unwrap_or_default();
     let mut reading = Reading { dir, folder, about, source: Source::default(), count: 0 };
     match reading.folder.entry(Path::new("")) {
         Ok(Entry::Directory(id, names)) => reading.add_all("", names, &mut vec![id])?,
@@ -151,12 +163,13 @@ struct Reading<'d> {
 }
 
 impl Reading<'_> {
-    /// Imports a directory and its subdirectories; `above` are its parents, because a link may form a loop.
+    /// Imports the directory at `dir_path` and its subdirectories. `ancestors` are the ids of its parents, because a link
+    /// may form a loop.
     fn add_all(
         &mut self,
-        front: &str,
+        dir_path: &str,
         names: Vec<OsString>,
-        above: &mut Vec<(u64, u64)>,
+        ancestors: &mut Vec<(u64, u64)>,
     ) -> Result<(), Failure> {
         for name in names {
             self.count += 1;
@@ -164,41 +177,46 @@ impl Reading<'_> {
                 let what = format!("{} has more files than a namespace can have keys", self.dir.display());
                 return Err(Failure::usage(what, "name the directory that holds the values"));
             }
+
             let Some(name) = name.to_str() else {
-                let at = self.dir.join(front).join(&name).display().to_string();
+                let at = self.dir.join(dir_path).join(&name).display().to_string();
                 self.source.rejected.push(InvalidEntry { at, why: "its name is not UTF-8".to_owned() });
                 continue;
             };
-            let text = if front.is_empty() { name.to_owned() } else { format!("{front}/{name}") };
-            if text == ABOUT || name.starts_with('.') && !is_exported(&self.about, &text) {
+            let path = if dir_path.is_empty() { name.to_owned() } else { format!("{dir_path}/{name}") };
+            let is_hidden = name.starts_with('.') && !is_exported(&self.about, &path);
+            if path == ABOUT || is_hidden {
                 continue;
             }
-            let file = match self.folder.entry(Path::new(&text)) {
-                Ok(Entry::Directory(id, _)) if above.contains(&id) => continue,
+
+            let key = if name == VALUE_FILE { dir_path } else { &path };
+            match self.folder.entry(Path::new(&path)) {
+                Ok(Entry::Directory(id, _)) if ancestors.contains(&id) => {}
                 Ok(Entry::Directory(id, names)) => {
-                    above.push(id);
-                    self.add_all(&text, names, above)?;
-                    above.pop();
-                    continue;
+                    ancestors.push(id);
+                    self.add_all(&path, names, ancestors)?;
+                    ancestors.pop();
                 }
-                Ok(Entry::File(file)) => Ok(file),
-                Err(error) => Err(error.to_string()),
-            };
-            let at = self.dir.join(&text).display().to_string();
-            let text = if name == VALUE_FILE { front } else { &text };
-            let key: Result<ConfigKey, _> =
-                text.parse().map_err(|error: holdfast_types::ParseError| error.to_string());
-            let annotations = key.as_ref().ok().and_then(|key| self.about.values.get(key));
-            let bytes = file.and_then(|file| {
-                read_to_limit(file, limits::CONFIG_VALUE_BYTES as u64).map_err(|error| error.to_string())
-            });
-            match (bytes, annotations) {
-                (Ok(bytes), None) => self.source.add_untyped(&at, key, &bytes),
-                (Ok(bytes), Some(known)) => self.source.add(&at, key, value_of(&bytes, known)),
-                (Err(why), _) => self.source.add(&at, key, Err(why)),
+                Ok(Entry::File(file)) => {
+                    let content = read_to_limit(file, limits::CONFIG_VALUE_BYTES as u64);
+                    self.add_file(&path, key, content);
+                }
+                Err(error) => self.add_file(&path, key, Err(error)),
             }
         }
         Ok(())
+    }
+
+    /// Imports one file, or rejects it if its key or its content is invalid.
+    fn add_file(&mut self, path: &str, key: &str, content: io::Result<Vec<u8>>) {
+        let location = self.dir.join(path).display().to_string();
+        let key = key.parse::<ConfigKey>().map_err(|error| error.to_string());
+        let annotations = key.as_ref().ok().and_then(|key| self.about.values.get(key));
+        match (content, annotations) {
+            (Ok(bytes), None) => self.source.add_untyped(&location, key, &bytes),
+            (Ok(bytes), Some(annotations)) => self.source.add(&location, key, value_of(&bytes, annotations)),
+            (Err(error), _) => self.source.add(&location, key, Err(error.to_string())),
+        }
     }
 }
 

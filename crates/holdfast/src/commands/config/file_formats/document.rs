@@ -4,18 +4,20 @@ use super::{Source, Values, kind};
 use crate::commands::config::parse_value;
 use holdfast_api::{ValueBody, config_display, exact_json};
 use holdfast_client::render::Keys;
-use holdfast_formats::{Annotated, Fault, Fields, Format, is_annotated};
+use holdfast_formats::{Annotated, Fault, Fields, Format, Respelled, is_annotated};
 use holdfast_types::{ConfigKey, ValueKind};
 use serde_json::Value as Json;
 use std::iter::successors;
 
 /// The values for a document.
 pub fn fields(values: &Values) -> Fields {
-    let field = |body: &ValueBody| {
+    let mut fields = Fields::new();
+    for (key, body) in values {
         let ValueBody { value, description, tags, .. } = body.clone();
-        Annotated { kind: Some(kind(body)), value, description, tags }.write()
-    };
-    values.iter().map(|(key, body)| (key.to_string(), field(body))).collect()
+        let annotated = Annotated { kind: Some(kind(body)), value, description, tags };
+        fields.insert(key.to_string(), annotated.write());
+    }
+    fields
 }
 
 /// Parses a document. With [`Keys::Levels`] its levels become slashes in keys; annotated values and empty objects are
@@ -24,13 +26,14 @@ pub fn fields(values: &Values) -> Fields {
 /// # Errors
 /// It is invalid, or has a duplicate key.
 pub fn read(format: Format, text: &str, keys: Keys) -> Result<Source, Fault> {
-    let read = holdfast_formats::read(format, text)?;
+    let document = holdfast_formats::read(format, text)?;
     let mut source = Source::default();
-    let mut rest = Vec::from_iter(read.fields);
-    while let Some((name, value)) = rest.pop() {
+
+    let mut pending = Vec::from_iter(document.fields);
+    while let Some((name, value)) = pending.pop() {
         match value {
-            Json::Object(inner) if keys == Keys::Levels && !inner.is_empty() && !is_annotated(&inner) => {
-                rest.extend(inner.into_iter().map(|(next, value)| (format!("{name}/{next}"), value)));
+            Json::Object(level) if keys == Keys::Levels && !level.is_empty() && !is_annotated(&level) => {
+                pending.extend(level.into_iter().map(|(field, value)| (format!("{name}/{field}"), value)));
             }
             value => {
                 let key = name.parse::<ConfigKey>().map_err(|error| error.to_string());
@@ -41,24 +44,28 @@ pub fn read(format: Format, text: &str, keys: Keys) -> Result<Source, Fault> {
             }
         }
     }
-    for each in read.respelled {
-        // A respelled value can be inside of the value of a key.
-        let mut names = successors(Some(&*each.key), |name| name.rsplit_once('/').map(|(above, _)| above));
-        let own = names.find_map(|name| source.values.get_key_value(name));
-        match own.map(|(key, body)| (key.clone(), kind(body))) {
-            // JSON has no unquoted text.
-            own if format == Format::Json
-                || own.as_ref().is_some_and(|(_, kind)| *kind == ValueKind::Number) =>
-            {
-                source.notes.push(super::respelled_note(&each.key, &each));
-            }
-            Some((key, kind)) if kind == ValueKind::Json || source.guessed.contains(&key) => {
-                source.respelled.entry(key).or_default().push(each);
-            }
-            _ => {}
-        }
+
+    for respelled in document.respelled {
+        add_respelled(&mut source, format, respelled);
     }
     Ok(source)
+}
+
+/// Reports a new spelling if the value stays a number. If its type is still open, keeps it for the import to decide.
+fn add_respelled(source: &mut Source, format: Format, respelled: Respelled) {
+    // A respelled value can be inside of the value of a key.
+    let mut names = successors(Some(&*respelled.key), |name| name.rsplit_once('/').map(|(parent, _)| parent));
+    let owner = names.find_map(|name| source.values.get_key_value(name));
+    let owner_kind = owner.map(|(_, body)| kind(body));
+
+    // JSON has no unquoted text.
+    if format == Format::Json || owner_kind == Some(ValueKind::Number) {
+        source.notes.push(super::respelled_note(&respelled.key, &respelled));
+    } else if let Some((key, _)) = owner
+        && (owner_kind == Some(ValueKind::Json) || source.guessed.contains(key))
+    {
+        source.respelled.entry(key.clone()).or_default().push(respelled);
+    }
 }
 
 fn body(value: Json) -> Result<ValueBody, String> {

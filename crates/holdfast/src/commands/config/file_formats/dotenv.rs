@@ -12,6 +12,7 @@ pub fn write(values: &Values) -> Result<Written, Unwritable> {
     let mut lost = Vec::new();
     let mut renamed = 0;
     let mut unannotated = 0;
+
     for (key, value) in values {
         match kind(value) {
             ValueKind::Secret => {
@@ -22,39 +23,50 @@ pub fn write(values: &Values) -> Result<Written, Unwritable> {
             ValueKind::Json => lost.push(format!("{key} is JSON and written as a string")),
             _ => {}
         }
-        renamed += usize::from(variable(key.as_str()) != key.as_str());
-        let has_notes = value.description.as_ref().is_some_and(|text| !text.is_empty())
-            || value.tags.as_ref().is_some_and(|tags| !tags.is_empty());
-        unannotated += usize::from(has_notes);
+
+        if variable(key.as_str()) != key.as_str() {
+            renamed += 1;
+        }
+        let has_description = value.description.as_ref().is_some_and(|text| !text.is_empty());
+        let has_tags = value.tags.as_ref().is_some_and(|tags| !tags.is_empty());
+        if has_description || has_tags {
+            unannotated += 1;
+        }
         fields.insert(key.to_string(), dotenv::value(kind(value), &value.value));
     }
+
     let written = holdfast_formats::write(Format::Env, &fields)?;
     lost.extend(written.lost());
-    lost.extend((renamed > 0).then(|| format!("{renamed} keys are renamed, as db/pool to DB_POOL")));
-    lost.extend(
-        (unannotated > 0).then(|| format!("descriptions and tags of {unannotated} values are left out")),
-    );
+    if renamed > 0 {
+        lost.push(format!("{renamed} keys are renamed, as db/pool to DB_POOL"));
+    }
+    if unannotated > 0 {
+        lost.push(format!("descriptions and tags of {unannotated} values are left out"));
+    }
     Ok(Written { bytes: written.text.into_bytes(), lost })
 }
 
 pub fn read(text: &str) -> Result<Source, Fault> {
     let uncertain = dotenv::left_out(text).filter_map(|name| name.parse().ok()).collect();
     let mut source = Source { is_of_variables: true, uncertain, ..Source::default() };
-    for found in dotenv::read(text)? {
-        let kind = match (found.quote, detect_kind(found.text.as_bytes())) {
+
+    for entry in dotenv::read(text)? {
+        let kind = match (entry.quote, detect_kind(entry.text.as_bytes())) {
             (None, kind) => kind,
             (Some(_), ValueKind::Text) => ValueKind::Text,
             (Some(_), _) => ValueKind::String,
         };
+
         // In single quotes a shell does not expand it either.
-        if found.quote != Some('\'') && found.text.contains("${") {
-            let line = found.line;
-            let name = &found.name;
+        if entry.quote != Some('\'') && entry.text.contains("${") {
+            let line = entry.line;
+            let name = &entry.name;
             source.notes.push(format!("line {line}: ${{…}} in {name} is not expanded"));
         }
-        let line = if found.quote.is_none() { found.line } else { 0 };
-        let key = found.name.parse().map_err(|error: holdfast_types::ParseError| error.to_string());
-        source.add_text(&found.name, key, kind, found.text.as_bytes(), line);
+
+        let line = if entry.quote.is_none() { entry.line } else { 0 };
+        let key = entry.name.parse().map_err(|error: holdfast_types::ParseError| error.to_string());
+        source.add_text(&entry.name, key, kind, entry.text.as_bytes(), line);
     }
     Ok(source)
 }

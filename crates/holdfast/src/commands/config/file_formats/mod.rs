@@ -126,11 +126,18 @@ impl Source {
         line: usize,
     ) {
         let text = std::str::from_utf8(bytes).unwrap_or_default();
-        let number = Respelled::of(|| at.to_owned(), line, text).filter(|_| kind == ValueKind::String);
-        self.respelled.extend(key.as_ref().ok().cloned().zip(number.map(|number| vec![number])));
-        let body = parse_value::body(kind, bytes).map_err(|error| error.to_string());
-        let body =
-            body.map(|body| ValueBody { kind: body.kind.filter(|kind| *kind == ValueKind::Binary), ..body });
+        if kind == ValueKind::String
+            && let Ok(key) = &key
+            && let Some(number) = Respelled::of(|| at.to_owned(), line, text)
+        {
+            self.respelled.insert(key.clone(), vec![number]);
+        }
+
+        let kept_kind = if kind == ValueKind::Binary { Some(kind) } else { None };
+        let body = match parse_value::body(kind, bytes) {
+            Ok(body) => Ok(ValueBody { kind: kept_kind, ..body }),
+            Err(error) => Err(error.to_string()),
+        };
         self.add(at, key, body);
     }
 }
@@ -166,14 +173,16 @@ pub fn read(path: &Path, format: Option<Format>, keys: Keys) -> Result<Source, F
     if format == Format::Dir {
         return directory::read(path);
     }
+
     let bytes = edits::read_file(path, 2 * limits::CONFIG_BYTES.bytes())?;
-    let named =
+    let file_name =
         if path.as_os_str() == "-" { "standard input".to_owned() } else { path.display().to_string() };
     let text = String::from_utf8(bytes).map_err(|error| {
-        let what = format!("{named} is not UTF-8 at byte {}", error.utf8_error().valid_up_to());
+        let what = format!("{file_name} is not UTF-8 at byte {}", error.utf8_error().valid_up_to());
         Failure::from(Problem::new(Code::InvalidRequest, what))
     })?;
-    // The byte order mark of some editors.
+
+    // Some editors begin a file with a byte order mark.
     let text = text.trim_start_matches('\u{feff}');
     let source = match document_of(format) {
         Some(format) => document::read(format, text, keys),
@@ -181,8 +190,8 @@ pub fn read(path: &Path, format: Option<Format>, keys: Keys) -> Result<Source, F
     };
     source.map_err(|fault| {
         let what = match fault.position {
-            Some((line, column)) => format!("{named}:{line}:{column}: {}", fault.what),
-            None => format!("{named}: {}", fault.what),
+            Some((line, column)) => format!("{file_name}:{line}:{column}: {}", fault.what),
+            None => format!("{file_name}: {}", fault.what),
         };
         Failure::from(Problem::new(Code::InvalidValue, what))
     })
@@ -212,8 +221,6 @@ pub struct Written {
 /// # Errors
 /// The format cannot represent them.
 pub fn write(values: &Values, format: Format) -> Result<Written, Failure> {
-    let unwritable =
-        |why: holdfast_formats::Unwritable| Failure::usage(why.to_string(), "--format json or yaml");
     match (document_of(format), format) {
         (Some(format), _) => {
             let written = holdfast_formats::write(format, &document::fields(values)).map_err(unwritable)?;
@@ -224,6 +231,10 @@ pub fn write(values: &Values, format: Format) -> Result<Written, Failure> {
         }
         (None, _) => dotenv::write(values).map_err(unwritable),
     }
+}
+
+fn unwritable(why: holdfast_formats::Unwritable) -> Failure {
+    Failure::usage(why.to_string(), "--format json or yaml")
 }
 
 /// The type of a value.

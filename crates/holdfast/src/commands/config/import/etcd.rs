@@ -57,19 +57,21 @@ struct Etcd {
 pub async fn read(url: &str, prefix: &str) -> Result<Source, Failure> {
     let etcd = Etcd::new(url).await?;
     let end = after(prefix.as_bytes());
+
     // An empty key means the first one there is.
     let mut from = if prefix.is_empty() { vec![0] } else { prefix.as_bytes().to_vec() };
     let mut source = Source::default();
     let mut revision = None::<String>;
     let mut page_size = ETCD_PAGE;
+
     loop {
-        let ask = json!({
+        let request = json!({
             "key": STANDARD.encode(&from),
             "range_end": STANDARD.encode(&end),
             "limit": page_size.to_string(),
             "revision": revision.as_deref().unwrap_or("0"),
         });
-        let page: Range = match etcd.call("/v3/kv/range", &ask).await {
+        let page: Range = match etcd.call("/v3/kv/range", &request).await {
             Ok(page) => page,
             // The size of a page is its number of keys, and answers are limited in bytes.
             Err(Refused::TooLarge) if page_size > 1 => {
@@ -78,14 +80,15 @@ pub async fn read(url: &str, prefix: &str) -> Result<Source, Failure> {
             }
             Err(refused) => return Err(etcd.failure(refused)),
         };
+
         let count = page.count.parse().unwrap_or(0_usize);
         if count > limits::CONFIG_ENTRIES as usize {
             let what = format!("{count} keys of etcd begin with {prefix:?}, more than a namespace holds");
             return Err(Failure::usage(what, "use a longer --prefix, and several namespaces"));
         }
+
         for pair in &page.kvs {
-            let decoded = (STANDARD.decode(&pair.key), STANDARD.decode(&pair.value));
-            let (Ok(key), Ok(value)) = decoded else {
+            let (Ok(key), Ok(value)) = (STANDARD.decode(&pair.key), STANDARD.decode(&pair.value)) else {
                 return Err(etcd.failure(Refused::Other("its keys are not in base64".to_owned())));
             };
             source.add_untyped(&String::from_utf8_lossy(&key), strip_prefix(&key, prefix), &value);
@@ -94,6 +97,8 @@ pub async fn read(url: &str, prefix: &str) -> Result<Source, Failure> {
         if !page.more || page.kvs.is_empty() {
             return Ok(source);
         }
+
+        // The next page begins right after the last key, and is read at the revision of the first page.
         from.push(0);
         revision.get_or_insert(page.header.revision);
     }
@@ -131,6 +136,12 @@ enum Refused {
     Other(String),
 }
 
+impl Refused {
+    fn transport(error: reqwest::Error) -> Self {
+        Self::Other(error_chain(&error))
+    }
+}
+
 impl Etcd {
     async fn new(url: &str) -> Result<Self, Failure> {
         let builder = reqwest::Client::builder()
@@ -145,30 +156,34 @@ impl Etcd {
         };
         let http = builder.build().map_err(|error| Failure::local(format!("no client for etcd: {error}")))?;
         let mut etcd = Self { http, url: url.trim_end_matches('/').to_owned(), token: None };
+
         if let Some((name, password)) = user() {
-            let ask = json!({ "name": name, "password": password });
-            let got: Result<Authenticated, _> = etcd.call("/v3/auth/authenticate", &ask).await;
-            etcd.token = Some(got.map_err(|refused| etcd.failure(refused))?.token);
+            let request = json!({ "name": name, "password": password });
+            let response = etcd.call::<Authenticated>("/v3/auth/authenticate", &request).await;
+            let authenticated = response.map_err(|refused| etcd.failure(refused))?;
+            etcd.token = Some(authenticated.token);
         }
         Ok(etcd)
     }
 
-    async fn call<T: DeserializeOwned>(&self, path: &str, ask: &Json) -> Result<T, Refused> {
-        let mut request = self.http.post(format!("{}{path}", self.url)).json(ask);
+    async fn call<T: DeserializeOwned>(&self, path: &str, request_body: &Json) -> Result<T, Refused> {
+        let mut request = self.http.post(format!("{}{path}", self.url)).json(request_body);
         if let Some(token) = &self.token {
             request = request.header("authorization", token);
         }
-        let to_refusal = |error: reqwest::Error| Refused::Other(error_chain(&error));
-        let response = request.send().await.map_err(to_refusal)?;
+        let response = request.send().await.map_err(Refused::transport)?;
         let status = response.status();
+
         let mut pieces = response.bytes_stream();
         let mut body = Vec::new();
         while let Some(piece) = pieces.next().await {
-            body.extend_from_slice(&piece.map_err(to_refusal)?);
+            let piece = piece.map_err(Refused::transport)?;
+            body.extend_from_slice(&piece);
             if body.len() > limits::CLIENT_RESPONSE_BYTES {
                 return Err(Refused::TooLarge);
             }
         }
+
         if status.is_success() {
             return serde_json::from_slice(&body)
                 .map_err(|error| Refused::Other(format!("unexpected answer: {error}")));

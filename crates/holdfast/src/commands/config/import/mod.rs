@@ -28,7 +28,7 @@ use crate::{
 };
 use clap::Args;
 use holdfast_api::{
-    ByWhom, ChangeRow, ChangeStage, ChangesQuery, Code, EditBody, PutBody, Receipt, ValueRow, ValuesQuery,
+    ByWhom, ChangeStage, ChangeView, ChangesQuery, Code, EditBody, PutBody, Receipt, ValueRow, ValuesQuery,
     Whoami,
     config_display::{self, Side},
     operation::PathParams,
@@ -166,65 +166,81 @@ pub async fn run(context: &Context, args: ImportArgs) -> Result<(), Failure> {
         let hint = format!("check the path or prefix; holdfast config unset {namespace} KEY deletes values");
         return Err(Failure::usage(what, hint));
     }
-    let of: PathParams<'_> = &[&context.org, namespace];
-    let about = context.read(routes::NAMESPACE, of).await?;
-    let rows = context.client.values(of, &ValuesQuery::default()).await.map_err(Failure::of_read)?;
-    let own = preflight::own(namespace, &rows);
+
+    let path: PathParams<'_> = &[&context.org, namespace];
+    let settings = context.read(routes::NAMESPACE, path).await?.effective;
+    let rows = context.client.values(path, &ValuesQuery::default()).await.map_err(Failure::of_read)?;
+    let own_sizes = preflight::own(namespace, &rows);
+
+    // Most sources cannot say which type a value has, so the namespace and its schema decide.
     if source.is_of_variables {
         source = map_variables(source, &rows);
     }
     keep_secrets(&mut source, &rows);
     let rules = preflight::Rules::of(context, namespace).await?;
     keep_types(&mut source, &rows, rules.as_ref());
-    source.notes.iter().for_each(|note| output::note(&format!("note: {note}")));
+    for note in &source.notes {
+        output::note(&format!("note: {note}"));
+    }
+
     let mut steps = compare(namespace, &source, rows, args.delete);
     let unchanged = source.values.len() - steps.iter().filter(|step| is_set(&step.edit)).count();
-    source.rejected.extend(rules.map(|rules| rules.remove_invalid(&mut steps)).unwrap_or_default());
+
+    // Edits that the server would refuse are rejected now, so that they cannot fail a later write.
+    if let Some(rules) = rules {
+        source.rejected.extend(rules.remove_invalid(&mut steps));
+    }
     let note = args.note.clone().unwrap_or_else(|| format!("import of {name}"));
     let max_bytes = max_edit_bytes(&note);
     source.rejected.extend(preflight::remove_oversized(&mut steps, max_bytes));
-    let is_reviewed = about.effective.direct != Some(true);
-    let before = steps.len();
+
+    let is_reviewed = settings.direct != Some(true);
+    let valid_count = steps.len();
     let mut drafts = Vec::new();
     if is_reviewed && !steps.is_empty() {
         drafts = skip_proposed(context, &args, &mut steps).await?;
     }
-    let proposed = before - steps.len();
-    let mut done = ImportResult {
+
+    let mut result = ImportResult {
         namespace,
         changes: &steps,
         unchanged,
-        proposed,
+        proposed: valid_count - steps.len(),
         left: &source.rejected,
         receipts: Vec::new(),
     };
-    print_changes(context, &done, if args.dry_run { usize::MAX } else { SHOWN });
+    let shown_max = if args.dry_run { usize::MAX } else { SHOWN };
+    print_changes(context, &result, shown_max);
     if args.dry_run {
-        print_result(context, &done, "nothing was written");
+        print_result(context, &result, "nothing was written");
     }
+
     require_valid(&source, &args)?;
     if steps.is_empty() && drafts.is_empty() {
         if !args.dry_run {
-            print_result(context, &done, "nothing to write");
+            print_result(context, &result, "nothing to write");
         }
         return Ok(());
     }
+
+    // A dry run makes these checks too, so that it fails where the import would.
     let batches = batches(&steps, max_bytes);
     one_request(context, batches.len() + drafts.len())?;
     if !is_reviewed && batches.len() > 1 {
-        preflight::check_limits(namespace, &about.effective, &own, &batches)?;
+        preflight::check_limits(namespace, &settings, &own_sizes, &batches)?;
         preflight::require_no_stages(context, namespace).await?;
     }
     if args.dry_run {
         return Ok(());
     }
-    let end = confirm_writes(args.yes, is_reviewed, batches.len(), drafts.len())?;
+
+    let outcome = confirm_writes(args.yes, is_reviewed, batches.len(), drafts.len())?;
     let writes = Writes { context, namespace, note, batches: &batches, is_reviewed, submits: args.submit };
     for draft in drafts {
         writes.submit(draft).await.map_err(|failure| writes.explain(0, failure))?;
     }
-    done.receipts = writes.run().await?;
-    print_result(context, &done, end);
+    result.receipts = writes.run().await?;
+    print_result(context, &result, outcome);
     Ok(())
 }
 
@@ -235,13 +251,20 @@ fn confirm_writes(
     batches: usize,
     drafts: usize,
 ) -> Result<&'static str, Failure> {
-    let (action, unit, count, end) = match is_reviewed {
-        true if batches == 0 => ("submit", "draft", drafts, "submitted"),
-        true => ("draft this as", "change", batches, "drafted"),
-        false => ("write this in", "step", batches, "written"),
+    let (question, outcome) = if !is_reviewed {
+        (format!("write this in {}?", counted(batches, "step")), "written")
+    } else if batches == 0 {
+        (format!("submit {}?", counted(drafts, "draft")), "submitted")
+    } else {
+        (format!("draft this as {}?", counted(batches, "change")), "drafted")
     };
-    confirm(yes, &format!("{action} {count} {unit}{}?", if count == 1 { "" } else { "s" }))?;
-    Ok(end)
+    confirm(yes, &question)?;
+    Ok(outcome)
+}
+
+fn counted(count: usize, unit: &str) -> String {
+    let plural = if count == 1 { "" } else { "s" };
+    format!("{count} {unit}{plural}")
 }
 
 fn is_set(edit: &EditBody) -> bool {
@@ -251,13 +274,15 @@ fn is_set(edit: &EditBody) -> bool {
 /// The difference between the namespace and the source. Types, descriptions and tags that the source does not have are
 /// unchanged.
 fn compare(namespace: &NamespacePath, source: &Source, rows: Vec<ValueRow>, deletes: bool) -> Vec<Step> {
-    let mut now: BTreeMap<ConfigKey, ValueRow> = rows.into_iter().map(|row| (row.key.clone(), row)).collect();
+    let mut stored: BTreeMap<ConfigKey, ValueRow> =
+        rows.into_iter().map(|row| (row.key.clone(), row)).collect();
     let mut steps = Vec::new();
     for (key, body) in &source.values {
-        let row = now.remove(key);
+        let row = stored.remove(key);
         if row.as_ref().is_some_and(|row| Side::from(row).has(body.into())) {
             continue;
         }
+
         // The version of an inherited value is not one of this namespace.
         let expect = match &row {
             Some(row) if row.from == *namespace => Some(row.version),
@@ -268,15 +293,19 @@ fn compare(namespace: &NamespacePath, source: &Source, rows: Vec<ValueRow>, dele
         let edit = EditBody { key: key.clone(), put: PutBody::Set(body.clone()), expect };
         steps.push(Step { is_guessed: source.guessed.contains(key), ..Step::new(edit, shown) });
     }
-    // Exports have no secrets, so a missing secret is not deleted.
-    let is_deleted = |row: &ValueRow| {
-        deletes && row.from == *namespace && row.kind != ValueKind::Secret && !source.has(&row.key)
-    };
-    let own = now.into_values().filter(is_deleted);
-    steps.extend(own.map(|row| {
+    if !deletes {
+        return steps;
+    }
+
+    for row in stored.into_values() {
+        // Exports have no secrets, so a missing secret is not deleted.
+        if row.from != *namespace || row.kind == ValueKind::Secret || source.has(&row.key) {
+            continue;
+        }
         let shown = config_display::preview(&row.key, Some(Side::from(&row)), None);
-        Step::new(EditBody { expect: Some(row.version), key: row.key, put: PutBody::Inherit }, shown)
-    }));
+        let edit = EditBody { expect: Some(row.version), key: row.key, put: PutBody::Inherit };
+        steps.push(Step::new(edit, shown));
+    }
     steps
 }
 
@@ -290,25 +319,28 @@ async fn skip_proposed(
     let query =
         ChangesQuery { namespace: Some(args.namespace.clone()), open: true, ..ChangesQuery::default() };
     let open = context.rows_with(routes::CHANGES, &[&context.org], &query).await?;
-    let who = context.read(routes::WHOAMI, &[]).await?;
-    let is_proposed = |change: &ChangeRow| match change.stage {
-        ChangeStage::Rejected => false,
-        // Drafts of other users may be incomplete.
-        ChangeStage::Draft => !args.submit || is_author(&change.author, &who),
-        _ => true,
-    };
+    let user = context.read(routes::WHOAMI, &[]).await?;
+
     let mut drafts = Vec::new();
-    for change in open.into_iter().filter(is_proposed) {
-        let view = context.client.change(&context.org, change.id).await.map_err(Failure::of_read)?;
-        let same = |step: &Step| {
-            view.edits.iter().any(|row| row.key == step.edit.key && proposes(&row.proposed, &step.edit.put))
+    for change in open {
+        let is_proposed = match change.stage {
+            ChangeStage::Rejected => false,
+            // Drafts of other users may be incomplete.
+            ChangeStage::Draft => !args.submit || is_author(&change.author, &user),
+            _ => true,
         };
+        if !is_proposed {
+            continue;
+        }
+
+        let view = context.client.change(&context.org, change.id).await.map_err(Failure::of_read)?;
         let before = steps.len();
-        steps.retain(|step| !same(step));
+        steps.retain(|step| !has_edit(&view, &step.edit));
         let count = before - steps.len();
         if count == 0 {
             continue;
         }
+
         if context.form.is_text() {
             let id = change.id;
             let stage = change.stage.as_str();
@@ -327,6 +359,11 @@ fn is_author(author: &ByWhom, who: &Whoami) -> bool {
     let is_member = author.id.parse::<PersonId>().is_ok();
     author.id == who.principal
         || is_member && who.member.as_ref().is_some_and(|member| member.as_str() == author.name)
+}
+
+/// Whether a change proposes this edit.
+fn has_edit(change: &ChangeView, edit: &EditBody) -> bool {
+    change.edits.iter().any(|row| row.key == edit.key && proposes(&row.proposed, &edit.put))
 }
 
 fn proposes(proposed: &PutBody, wanted: &PutBody) -> bool {

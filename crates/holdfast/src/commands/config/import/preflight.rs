@@ -43,15 +43,14 @@ impl Rules {
 
     /// Removes and returns invalid edits.
     pub fn remove_invalid(&self, steps: &mut Vec<Step>) -> Vec<InvalidEntry> {
-        let mut left = Vec::new();
+        let mut invalid = Vec::new();
         steps.retain(|step| {
             let PutBody::Set(body) = &step.edit.put else { return true };
-            let why = self.violation(&step.edit.key, body);
-            let is_allowed = why.is_none();
-            left.extend(why.map(|why| InvalidEntry { at: step.edit.key.to_string(), why }));
-            is_allowed
+            let Some(why) = self.violation(&step.edit.key, body) else { return true };
+            invalid.push(InvalidEntry { at: step.edit.key.to_string(), why });
+            false
         });
-        left
+        invalid
     }
 }
 
@@ -84,26 +83,34 @@ pub fn check_limits(
     let mut values = own.len();
     let mut bytes: u64 = own.iter().map(|(_, size)| size).sum();
     for batch in batches {
-        // A write may reduce a namespace that is above its limits.
-        let before = (values, bytes);
+        let values_before = values;
+        let bytes_before = bytes;
         for step in *batch {
-            if let Ok(at) = own.binary_search_by(|(key, _)| key.cmp(&step.edit.key)) {
+            if let Ok(index) = own.binary_search_by(|(key, _)| key.cmp(&step.edit.key)) {
+                let (_, old_size) = own[index];
                 values -= 1;
-                bytes -= own[at].1;
+                bytes -= old_size;
             }
             if let PutBody::Set(body) = &step.edit.put {
                 values += 1;
                 bytes += Side::from(body).bytes().len() as u64;
             }
         }
-        let too_many = settings.entries.filter(|limit| values > before.0.max(*limit as usize));
-        let too_many = too_many.map(|limit| format!("{values} values, and the limit is {limit}"));
-        let large = settings.bytes.filter(|limit| bytes > before.1.max(limit.bytes()));
-        let large = large.map(|limit| format!("{bytes} bytes of values, and the limit is {limit}"));
-        if let Some(what) = too_many.or(large) {
-            let what = format!("{namespace} would have {what}; nothing was sent");
-            return Err(Failure::new(Code::TooMany, what, raise_limits(namespace)));
-        }
+
+        // A write may reduce a namespace that is above its limits.
+        let excess = if let Some(limit) = settings.entries
+            && values > values_before.max(limit as usize)
+        {
+            format!("{values} values, and the limit is {limit}")
+        } else if let Some(limit) = settings.bytes
+            && bytes > bytes_before.max(limit.bytes())
+        {
+            format!("{bytes} bytes of values, and the limit is {limit}")
+        } else {
+            continue;
+        };
+        let what = format!("{namespace} would have {excess}; nothing was sent");
+        return Err(Failure::new(Code::TooMany, what, raise_limits(namespace)));
     }
     Ok(())
 }

@@ -30,18 +30,23 @@ pub fn max_edit_bytes(note: &str) -> usize {
 /// Splits the edits into writes within the limits for requests and for stored changes.
 pub fn batches(steps: &[Step], max_bytes: usize) -> Vec<&[Step]> {
     let mut batches = Vec::new();
-    let mut from = 0;
+    let mut start = 0;
     let mut bytes = 0;
-    for (nth, step) in steps.iter().enumerate() {
+    for (index, step) in steps.iter().enumerate() {
         let size = size(&step.edit).max(step.sent_bytes());
-        if nth - from == limits::CONFIG_KEYS_PER_WRITE_MAX || nth > from && bytes + size > max_bytes {
-            batches.push(&steps[from..nth]);
-            from = nth;
+        let has_all_keys = index - start == limits::CONFIG_KEYS_PER_WRITE_MAX;
+        let would_overflow = index > start && bytes + size > max_bytes;
+        if has_all_keys || would_overflow {
+            batches.push(&steps[start..index]);
+            start = index;
             bytes = 0;
         }
         bytes += size;
     }
-    batches.extend((from < steps.len()).then(|| &steps[from..]));
+
+    if start < steps.len() {
+        batches.push(&steps[start..]);
+    }
     batches
 }
 
@@ -67,29 +72,33 @@ pub struct Writes<'a> {
 impl Writes<'_> {
     /// Writes the values, or drafts them if changes are reviewed.
     pub async fn run(&self) -> Result<Vec<Receipt>, Failure> {
-        let all = self.batches.len();
+        let total = self.batches.len();
+        let path: PathParams<'_> = &[&self.context.org, self.namespace];
         let mut keys = 0;
         let mut receipts = Vec::new();
-        let path: PathParams<'_> = &[&self.context.org, self.namespace];
-        for (nth, batch) in self.batches.iter().enumerate() {
+
+        for (index, batch) in self.batches.iter().enumerate() {
+            let number = index + 1;
             let edits = batch.iter().map(Step::request).collect();
-            let note = match all {
-                1 => self.note.clone(),
-                all => format!("{} ({} of {all})", self.note, nth + 1),
-            };
+            let note =
+                if total == 1 { self.note.clone() } else { format!("{} ({number} of {total})", self.note) };
             let sent = if self.is_reviewed {
                 self.context.write(routes::DRAFT, path, &DraftRequest { title: note, edits }).await
             } else {
                 let request = WriteRequest { edits, note, only_if: Vec::new() };
                 self.context.write(routes::VALUES_WRITE, path, &request).await
             };
-            let receipt = sent.map_err(|failure| self.explain(nth, failure))?.receipt;
+            let receipt = sent.map_err(|failure| self.explain(index, failure))?.receipt;
+
             keys += batch.len();
-            if self.context.form.is_text() && all > 1 {
-                output::note(&format!("{} of {all} steps, {keys} keys", nth + 1));
+            if self.context.form.is_text() && total > 1 {
+                output::note(&format!("{number} of {total} steps, {keys} keys"));
             }
-            if let Some(change) = receipt.result.change.filter(|_| self.is_reviewed) {
-                self.submit(change).await.map_err(|failure| self.explain(nth + 1, failure))?;
+
+            if self.is_reviewed
+                && let Some(change) = receipt.result.change
+            {
+                self.submit(change).await.map_err(|failure| self.explain(number, failure))?;
             }
             receipts.push(receipt);
         }
