@@ -112,7 +112,7 @@ pub struct RollbackArgs {
     pub yes: YesArgs,
 }
 
-/// Brings an environment to the manifest.
+/// Reads the manifest of a project, builds and sends its images, and deploys it to the selected environment.
 pub async fn apply(context: &Context, global: &Global, args: ApplyArgs) -> Result<(), Failure> {
     let file = args.file.first().map_or(Path::new(manifest::HERE), PathBuf::as_path);
     let ports = if args.plan || args.yes.yes { PortConsent::FlagsOnly } else { PortConsent::Ask };
@@ -218,6 +218,7 @@ enum Naming {
     ByFolder,
 }
 
+/// Shows the plan for a manifest. Unless only the plan is wanted, it asks for a confirmation and deploys the manifest.
 async fn apply_manifest(
     context: &Context,
     mut request: ApplyRequest,
@@ -358,7 +359,7 @@ fn answer_questions(
     Ok(())
 }
 
-/// There is nothing to change. Follows the deploy of this manifest if it is still running.
+/// Reports an apply that changes nothing. If the deploy of this manifest is still running, the command follows it.
 async fn nothing_to_do(context: &Context, env: &EnvironmentName, plan: &PlanAnswer) -> Result<(), Failure> {
     if context.wait
         && let Some(deploy) = plan.rolling

@@ -91,7 +91,7 @@ pub async fn run(context: &Context, args: AuditArgs) -> Result<(), Failure> {
     }
 }
 
-/// Prints all pages. The last rows up to a limit are one page.
+/// Prints the rows that match a query, page by page. A query for the last rows is always answered with one page.
 async fn pages(
     context: &Context,
     mut query: AuditQuery,

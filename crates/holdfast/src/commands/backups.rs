@@ -68,6 +68,7 @@ pub async fn run(context: &Context, verb: Option<BackupsVerb>) -> Result<(), Fai
     Ok(())
 }
 
+/// Sets the store for all backups of the cluster, and prints its recovery key if that is new.
 async fn enable(context: &Context, args: EnableArgs) -> Result<(), Failure> {
     let EnableArgs { url, key_file, replace, node, skip_check, why } = args;
     let request =

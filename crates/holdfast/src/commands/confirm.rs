@@ -125,7 +125,7 @@ pub async fn run(context: &Context, action: Action, args: ConfirmArgs) -> Result
     act(context, action, args).await.map(drop)
 }
 
-/// The same; returns the event that records the action, if it ran and has one.
+/// Explains an action, has it confirmed, and runs it. Returns the event that records the action, if it ran and has one.
 pub async fn act(
     context: &Context,
     mut action: Action,
@@ -276,8 +276,8 @@ fn placeholders(explained: &Explained) -> String {
     " --acknowledge TEXT".repeat(explained.overrides.len())
 }
 
-/// Has a person type each acknowledgement, and the name of the thing unless an acknowledgement has it. If there is neither,
-/// the answer is `yes`.
+/// Has a person type the acknowledgement of each overridden rule, and returns these texts. The person also types
+/// `name`, unless an acknowledgement contains it. With neither a rule nor a name, the person types `yes`.
 fn ask(
     explained: &Explained,
     name: Option<&str>,
@@ -323,6 +323,7 @@ fn wrong_answer(expected: &str) -> Failure {
     Failure::new(Code::ConfirmationRequired, what, "run the command again and type the requested text")
 }
 
+/// Runs an action once, and prints its result. Returns the event that records it, if there is one.
 async fn send(
     context: &Context,
     action: &Action,

@@ -50,7 +50,8 @@ pub async fn run(context: &Context, what: Option<&str>) -> Result<(), Failure> {
     Ok(())
 }
 
-/// Finds the process that `what` means. Its exact name counts first, then a part of its name or of the id of an instance.
+/// Finds the process that `what` means. Its exact name counts first, then a part of its name or of the id of an
+/// instance.
 fn selected_process(placement: &[PlacementRow], what: &str) -> Option<Name> {
     if let Some(row) = placement.iter().find(|row| row.process.as_str() == what) {
         return Some(row.process.clone());

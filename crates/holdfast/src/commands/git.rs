@@ -145,8 +145,8 @@ pub async fn run(context: &Context, verb: Option<GitVerb>) -> Result<(), Failure
     }
 }
 
-/// Chooses the environment to connect. Without `--app`, it belongs to the app in this folder if the folder is a clone of
-/// the repository. Otherwise it belongs to a new app.
+/// Chooses the environment to connect. Without `--app`, it belongs to the app in this folder if the folder is a clone
+/// of the repository. Otherwise it belongs to a new app.
 async fn to_connect(context: &Context, args: &ConnectArgs) -> Result<EnvironmentName, Failure> {
     let is_app_named = context.typed.app.is_some() || urls::has_variable("HOLDFAST_APP");
     let url = match &args.url {
@@ -199,7 +199,8 @@ async fn is_used_otherwise(context: &Context, env: &EnvironmentName, url: &str) 
     }
 }
 
-/// Describes a connection for `status`: its branch, its problems, its newest push, and pull requests that need the user.
+/// Describes a connection for `status`: its branch, its problems, its newest push, and pull requests that need the
+/// user.
 pub fn summary(status: &GitStatus) -> Vec<String> {
     let source = &status.source;
     let dir = if source.dir.is_empty() { String::new() } else { format!(", in the folder {}", source.dir) };
@@ -222,7 +223,8 @@ pub fn summary(status: &GitStatus) -> Vec<String> {
     lines
 }
 
-/// Whether a push waits for approval or has a failed build. The build of a closed pull request is gone with its preview.
+/// Whether a push waits for approval or has a failed build. The build of a closed pull request is gone with its
+/// preview.
 fn needs_user(push: &PushRow) -> bool {
     push.state == PushState::Waiting || (push.state == PushState::Failed && push.run.is_some())
 }
@@ -344,7 +346,8 @@ impl Git<'_> {
         write_progress::print_receipt(self.context, done).await
     }
 
-    /// Sends an action that starts a deploy of a pull request or of the branch, and follows that unless `--no-wait` is given.
+    /// Sends an action that starts a deploy of a pull request or of the branch, and follows that unless `--no-wait` is
+    /// given.
     async fn act_and_follow(&self, action: GitAction, pull: Option<u64>) -> Result<(), Failure> {
         let done = self.send(action).await?;
         if self.context.wait {
@@ -487,7 +490,8 @@ impl Git<'_> {
             self.note(&format!("The SSH server's key is pinned as {fingerprint}"));
         }
 
-        // The server could not read the repository. A user at a terminal can add the deploy key while this command waits.
+        // The server could not read the repository. A user at a terminal can add the deploy key while this command
+        // waits.
         if status.checked.is_none() {
             match &status.deploy_key {
                 Some(key) => {

@@ -350,7 +350,8 @@ async fn find_unlisted(
 ) -> Result<Vec<Source>, Failure> {
     let silence = silence(list);
 
-    // The instance may be of another environment. If it was removed, only its node knows it, and that may be a silent one.
+    // The instance may be of another environment. If it was removed, only its node knows it, and that may be a silent
+    // one.
     if let Some(instance) = args.instance
         && (silence.is_none() || is_readable(context, instance).await)
     {
@@ -416,9 +417,9 @@ fn source(args: &LogsArgs, since: Option<Timestamp>, instance: InstanceId, row: 
     Source { instance, process, release, query }
 }
 
-/// Selects the logs of an instance, of the previous run or of a release. By default it selects those of existing instances,
-/// and of instances that ended after `since`. If there are none, it takes the log that ended last, which shows why a deploy
-/// failed.
+/// Selects the logs of an instance, of the previous run or of a release. By default it selects those of existing
+/// instances, and of instances that ended after `since`. If there are none, it takes the log that ended last, which
+/// shows why a deploy failed.
 fn choose<'a>(list: &'a LogList, args: &LogsArgs, since: Option<Timestamp>) -> Vec<&'a LogRow> {
     let rows: Vec<&LogRow> = list.rows.iter().filter(|row| is_selected(args, row)).collect();
     if args.previous {
@@ -445,8 +446,8 @@ fn is_selected(args: &LogsArgs, row: &LogRow) -> bool {
         && args.release.is_none_or(|release| row.release == Some(release))
 }
 
-/// The last log that ended in a failure and was the last of its process to end. A process that was only stopped later must
-/// not hide the crash of another process.
+/// The last log that ended in a failure and was the last of its process to end. A process that was only stopped later
+/// must not hide the crash of another process.
 fn last_crash<'a>(rows: &[&'a LogRow]) -> Option<&'a LogRow> {
     let crashes = rows.iter().copied().filter(|row| has_failed(row) && is_last_of_process(row, rows));
     crashes.max_by_key(|row| row.ended)

@@ -162,6 +162,7 @@ async fn confirm_lost(context: &Context, nodes: Vec<String>, why: OptionalReason
     Ok(())
 }
 
+/// Prints the table of nodes, and then notes on those that need attention.
 async fn list(context: &Context) -> Result<(), Failure> {
     let rows = context.rows(routes::NODES, &[]).await?;
     output::rows(context.form, &rows, context.client.time());

@@ -82,6 +82,7 @@ fn not_voided(error: &ClientError, id: RequestId) -> Failure {
     failure
 }
 
+/// Prints the outcome of a request, and its attempts in the audit journals.
 fn print(form: Form, state: &RequestState) {
     if !form.is_text() {
         output::outcome_json(state);

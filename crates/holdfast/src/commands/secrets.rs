@@ -407,6 +407,7 @@ fn unreadable(path: &Path, why: &str) -> Failure {
     Failure::usage(format!("{}: {why}", path.display()), "base64 FILE | holdfast secrets set NAME")
 }
 
+/// Prints the secrets of an environment, and which of their versions each instance has.
 async fn list(context: &Context, env: &EnvironmentName) -> Result<(), Failure> {
     let status = context.read(routes::SECRETS, &env.names()).await?;
     if !context.form.is_text() {

@@ -39,6 +39,7 @@ struct StartedDeploy {
     id: DeployId,
 }
 
+/// Lists what was deleted, brings one thing back and waits for its deploys, or purges it.
 pub async fn run(context: &Context, global: &Global, args: UndeleteArgs) -> Result<(), Failure> {
     let org = &context.org;
     let mut rows = context.rows(routes::DELETED, &[org]).await?;

@@ -113,6 +113,7 @@ fn running_version(status: &UpgradeStatus) -> Option<ProgramVersion> {
     status.hosts.iter().filter_map(|host| host.version).max()
 }
 
+/// Has an upgrade confirmed, starts it, and watches it unless `--no-wait` is given.
 async fn start(
     context: &Context,
     to: Option<ProgramVersion>,
@@ -236,7 +237,7 @@ fn needs_manual_upgrade(status: &UpgradeStatus) -> bool {
     lowest < running_version(status) && (status.release_url.is_none() || lowest < status.oldest)
 }
 
-/// Says where the cluster stands, and what can be done next.
+/// Describes which version the hosts run and how far an upgrade has come, with the commands that can follow.
 fn summary(status: &UpgradeStatus) -> String {
     let Some(running) = running_version(status) else {
         return "No host has reported its version yet.".to_owned();

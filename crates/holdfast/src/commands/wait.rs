@@ -74,6 +74,7 @@ async fn wait_for_deploy(context: &Context, deploy: DeployId) -> Result<(), Fail
     deploy_result::failure(context, &env, &row).await.map_or(Ok(()), Err)
 }
 
+/// Waits until the server accepts writes.
 async fn server_ready(context: &Context) -> Result<(), Failure> {
     let deadline = context.deadline(WAIT_DEFAULT);
     let mut progress = Progress::new(context.form);
@@ -104,6 +105,7 @@ async fn server_ready(context: &Context) -> Result<(), Failure> {
     Ok(())
 }
 
+/// Waits until the log has reached an event, and prints that event.
 async fn wait_for_event(context: &Context, event: EventId) -> Result<(), Failure> {
     let deadline = context.deadline(WAIT_DEFAULT);
     let mut progress = Progress::new(context.form);

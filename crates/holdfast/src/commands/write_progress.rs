@@ -140,8 +140,8 @@ pub async fn finish(context: &Context, env: Option<&EnvironmentName>, done: Exec
     finish_with(context, env, done, &summary).await
 }
 
-/// Waits for the deploy that a write started, unless `--no-wait` was given, and prints the result. `summary` says what the
-/// write has done, and is printed if it has started no deploy.
+/// Waits for the deploy that a write started, unless `--no-wait` was given, and prints the result. `summary` says what
+/// the write has done, and is printed if it has started no deploy.
 pub async fn finish_with(
     context: &Context,
     env: Option<&EnvironmentName>,
@@ -441,8 +441,8 @@ fn is_final(error: &ClientError) -> bool {
     !matches!(problem.code, Code::Unavailable | Code::NotVisibleYet | Code::EventAhead)
 }
 
-/// Takes the items of a stream as they arrive. A lost stream is reopened at the position that `take` returned last; only
-/// the first opening may fail.
+/// Opens a stream at a position, and passes each item to `take`, which returns the position after it. A lost stream is
+/// reopened at the last position. Only the first opening fails if the server is away.
 pub async fn stream<T, P, S: Stream<Item = Result<T, ClientError>>>(
     mut position: P,
     open: impl AsyncFn(&P) -> Result<S, ClientError>,

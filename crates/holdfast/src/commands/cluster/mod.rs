@@ -126,6 +126,7 @@ impl GuardedVerb {
     }
 }
 
+/// Creates a token with which one server can join, and prints its secret.
 async fn join_token(context: &Context, expires_in: DurationMs) -> Result<(), Failure> {
     let id = context.intent();
     let request = MemberJoinRequest { expires_in };

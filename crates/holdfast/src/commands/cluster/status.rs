@@ -26,6 +26,7 @@ fn name_of(status: &ClusterStatus, node: holdfast_types::NodeId) -> String {
     }
 }
 
+/// Formats the status of the cluster: its leader, a table of its members, and its backups.
 fn text(status: &ClusterStatus) -> String {
     let failover = match status.failover {
         Failover::Automatic => "automatic",
@@ -98,6 +99,7 @@ fn instance_count(role: NodeRole, instances: &[InstanceId]) -> String {
     }
 }
 
+/// Formats a member as a row of the table of members.
 fn cells(status: &ClusterStatus, row: &MemberRow) -> Vec<String> {
     let role = match (row.leads, row.votes) {
         (true, _) => "leader",
@@ -149,7 +151,7 @@ fn member_state(row: &MemberRow) -> String {
     if remarks.is_empty() { "-".to_owned() } else { remarks.join("; ") }
 }
 
-/// Warnings.
+/// Lists the warnings that are printed below the status.
 fn notes(status: &ClusterStatus) -> Vec<String> {
     let mut notes = Vec::new();
     if status.leader.is_none() || !status.quorum {

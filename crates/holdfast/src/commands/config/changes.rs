@@ -182,7 +182,7 @@ async fn print_draft(
     })
 }
 
-/// `holdfast config edit`
+/// Changes the values or the title of an open change, and submits it if `--submit` is given.
 pub async fn edit(context: &Context, args: EditArgs) -> Result<(), Failure> {
     let EditArgs { mut change, edits: mut given, drop, title, rebase, submit, yes } = args;
     require_one_write(context, submit)?;

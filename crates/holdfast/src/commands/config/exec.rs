@@ -129,7 +129,7 @@ struct Program {
     input: Arc<Input>,
 }
 
-/// Runs the program, and exits with its exit code.
+/// Runs a program with the values of a namespace, updates it when they change, and exits with its exit code.
 pub async fn run(context: &Context, args: ExecArgs) -> Result<(), Failure> {
     let text = Text::from_args(&args.text, args.to.as_deref())?;
     let subscription = Subscription::open(context, &args.follow, Kind::Service)?;
@@ -310,7 +310,8 @@ fn pid(child: &Child) -> Option<Pid> {
     Pid::from_raw(i32::try_from(child.id()?).ok()?)
 }
 
-/// Updates the program as `--on-change` says. The inner error says why it keeps its previous input.
+/// Restarts or signals the program, as `--on-change` says. The inner error says why the program keeps its previous
+/// input. The outer error means that the program could not be started again at all.
 async fn update(
     args: &ExecArgs,
     input: &Arc<Input>,

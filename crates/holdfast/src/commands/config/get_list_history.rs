@@ -81,7 +81,7 @@ pub struct DiffArgs {
     pub to: Option<u32>,
 }
 
-/// `holdfast config get`: exactly the bytes of the value to a program, lines to a terminal
+/// Prints one value. A pipe or a file gets exactly its bytes, and a terminal gets its lines.
 pub async fn get(context: &Context, args: GetArgs) -> Result<(), Failure> {
     let GetArgs { namespace, key, version, event, client, default, reveal } = args;
     if reveal {

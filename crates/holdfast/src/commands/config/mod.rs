@@ -184,7 +184,7 @@ pub enum ConfigVerb {
     Namespaces(OptionalVerb<namespaces::NamespacesVerb>),
 }
 
-/// Runs one command.
+/// Runs a subcommand of `config`.
 pub async fn run(context: &Context, verb: ConfigVerb) -> Result<(), Failure> {
     match verb {
         ConfigVerb::Get(args) => get_list_history::get(context, args).await,

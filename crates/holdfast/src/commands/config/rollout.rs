@@ -73,7 +73,7 @@ pub fn has_started(done: &Executed) -> bool {
     done.receipt.events.iter().any(|event| event.kind == "rollout.started")
 }
 
-/// `holdfast config rollout`
+/// Runs a subcommand of `config rollout`.
 pub async fn run(context: &Context, verb: RolloutVerb) -> Result<(), Failure> {
     let (namespace, act, why) = match verb {
         RolloutVerb::Show { namespace } => return show(context, &namespace).await,

@@ -90,6 +90,8 @@ fn draft_command(namespace: &NamespacePath, words: &str, note: &str) -> String {
     format!("holdfast config draft {namespace} {words}{title}")
 }
 
+/// Writes edits directly, in stages if any are given. `draft` is the command that is suggested if the namespace
+/// requires a review.
 async fn send(
     context: &Context,
     namespace: &NamespacePath,
@@ -135,7 +137,7 @@ async fn print_release(context: &Context, namespace: &NamespacePath, done: Execu
     Ok(())
 }
 
-/// `holdfast config rollback`
+/// Shows what a rollback to an earlier release changes, and makes it after a confirmation.
 pub async fn rollback(
     context: &Context,
     namespace: &NamespacePath,
@@ -176,7 +178,7 @@ pub async fn rollback(
     Ok(())
 }
 
-/// The same difference in the other direction.
+/// Swaps the old and the new value of a difference.
 fn reversed(row: ComparedRow) -> ComparedRow {
     ComparedRow { before: row.after, after: row.before, ..row }
 }

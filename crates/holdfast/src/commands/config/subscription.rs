@@ -121,7 +121,7 @@ fn cluster_of(server: &str) -> String {
 }
 
 impl Subscription {
-    /// Opens the local copy and starts to ask the servers.
+    /// Opens the local copy of a namespace, and starts the client that keeps it up to date from the servers.
     pub fn open(context: &Context, args: &FollowArgs, kind: Kind) -> Result<Self, Failure> {
         output::init_logging(context.form, LOG_FILTER);
 
@@ -161,9 +161,11 @@ impl Subscription {
         Ok(Self { config, servers: names.len(), _stop_on_drop: stop.clone().drop_guard(), task, stop })
     }
 
-    /// The first values: from a server if one answers soon, otherwise from the local copy; waits for them until the
-    /// deadline, if there is one. Refusals end the wait only if all servers refuse, or later if all reachable ones do: a
-    /// server that has just started may not know the namespace yet.
+    /// Waits for the first values, until the deadline if there is one. They come from a server if one answers soon, and
+    /// otherwise from the local copy.
+    ///
+    /// A server that has just started may not know the namespace yet. So refusals end the wait early only if all
+    /// servers refuse, and later if all reachable ones do.
     pub async fn first(&self, deadline: Option<Instant>) -> Result<Snapshot, Failure> {
         let mut refusals = Refusals::default();
         let first_answer = self.config.wait_until(|snapshot| {

@@ -26,7 +26,7 @@ fn operation(org: Option<&(dyn Display + Sync)>) -> Operation<(), ProblemList> {
     if org.is_some() { routes::PROBLEMS } else { routes::CLUSTER_PROBLEMS }
 }
 
-/// The findings in the order of their checks.
+/// Turns the server's list of problems into findings, in the order of their checks.
 pub(super) fn findings(list: Result<ProblemList, ClientError>) -> Vec<Finding> {
     let list = match list {
         Ok(list) => list,

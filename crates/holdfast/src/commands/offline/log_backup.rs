@@ -163,8 +163,8 @@ async fn prune(store: &Store, key: &Key, keep: NonZeroUsize, new_backup: Id) -> 
     Ok(())
 }
 
-/// Waits until the present end of the log is marked as committed, which a server does from time to time. If the time runs
-/// out, returns the index of that end.
+/// Waits until the present end of the log is marked as committed, which a server does from time to time. If the time
+/// runs out, returns the index of that end.
 async fn wait_until_committed(dir: &Path) -> Result<Option<Index>, Failure> {
     let tail = log_position(dir)?.tail.index;
     let deadline = tokio::time::Instant::now() + COMMIT_INDEX_FLUSH_TIMEOUT.into();
@@ -353,7 +353,7 @@ fn print_restored(form: Form, into: &Path, identity: &NewIdentity, restored: &Re
     form.note(&format!("start it: holdfast server --data-dir {into}"));
 }
 
-/// `holdfast cluster drill`
+/// Restores a backup in a scratch directory and replays it, to prove that it can be used.
 pub async fn drill(args: DrillArgs, form: Form) -> Result<(), Failure> {
     let store = existing(&args.from)?;
     let key = args.key.read().await?;
@@ -389,7 +389,7 @@ pub async fn drill(args: DrillArgs, form: Form) -> Result<(), Failure> {
     Ok(())
 }
 
-/// Refuses a directory with content; gives whether it exists.
+/// Refuses a directory that has any content. Returns whether the directory exists.
 fn require_empty(dir: &Path) -> Result<bool, Failure> {
     match fs::read_dir(dir).map(|mut inside| inside.next().is_none()) {
         Ok(true) => Ok(true),

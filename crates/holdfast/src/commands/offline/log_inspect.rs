@@ -285,6 +285,7 @@ fn cat(dir: &Path, after: EventId, limit: Option<usize>, form: Form) -> Result<(
     failure.map_or(Ok(()), Err)
 }
 
+/// Writes all events of a log to a new file, as one line of JSON each.
 fn export(dir: &Path, to: &Path, form: Form) -> Result<(), Failure> {
     let file = std::fs::OpenOptions::new().write(true).create_new(true).open(to);
     let mut out = BufWriter::new(file.map_err(|error| unwritable(to, &error))?);

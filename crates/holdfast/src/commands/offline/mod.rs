@@ -47,7 +47,7 @@ pub enum OfflineVerb {
     RepairBackups(repair_backups::RepairBackupsArgs),
 }
 
-/// Runs such a command; gives back all others.
+/// Runs a command if it works offline. Any other command is returned to the caller.
 pub async fn run(command: Daily, form: Form) -> Result<Option<Daily>, Failure> {
     match command {
         Daily::Log(verb) => log_inspect::run(verb, form).await?,

@@ -216,6 +216,7 @@ fn database_token(cluster: &str, end: EventId) -> String {
     format!("rec_{cluster}_{end}")
 }
 
+/// Explains a recovery from the log in a database. `own` is this server's copy of that log, if it has one.
 fn explained_for_database(stored: &Stored, own: Option<&Position>) -> Explained {
     let Stored { cluster, end } = stored;
     let lost = own.map_or("this server has no copy that shows which".to_owned(), |own| {
@@ -253,7 +254,8 @@ fn overrides() -> Vec<Override> {
         .into()
 }
 
-/// Records the confirmation in the audit journal, and runs the recovery. With a `target`, the log continues in that database.
+/// Records the confirmation in the audit journal, and runs the recovery. With a `target`, the log continues in that
+/// database.
 fn recover(
     disk: &Arc<dyn Disk>,
     data_dir: &Path,
@@ -305,7 +307,8 @@ fn recover(
     Ok(())
 }
 
-/// Removes the folder of a recovery that failed before it wrote its plan. Such a folder has no meaning, so it may also stay.
+/// Removes the folder of a recovery that failed before it wrote its plan. Such a folder has no meaning, so it may also
+/// stay.
 fn remove_stage_without_plan(data_dir: &Path) {
     let stage_dir = data_dir.join(STAGE);
     if matches!(plan_of(data_dir, &stage_dir.join(PLAN)), Ok(None)) {
@@ -313,6 +316,7 @@ fn remove_stage_without_plan(data_dir: &Path) {
     }
 }
 
+/// Explains a recovery from this server's own log.
 fn explained(log: &Position) -> Explained {
     let Position { cluster, node, tail, committed, .. } = log;
     let unsure = tail.index.get() - committed.index.get();

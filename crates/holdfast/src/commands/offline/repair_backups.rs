@@ -31,7 +31,7 @@ pub struct RepairBackupsArgs {
     pub confirm: ConfirmArgs,
 }
 
-/// Shows the backups of each cluster, asks, and separates them.
+/// Shows the backups of each cluster at a destination, and separates them after a confirmation.
 pub async fn run(args: RepairBackupsArgs, form: Form) -> Result<(), Failure> {
     let store = existing(&args.to)?;
     let key = args.key.read().await?;

@@ -141,6 +141,7 @@ fn planned_changes(
 
 const FIRST_COMMAND: &str = "To deploy an app, run this in its folder: holdfast apply";
 
+/// Formats the summary for people: how to reach the console, how to log in, and which names the apps get.
 fn text(summary: &Summary, machine: &str, address: IpAddr) -> String {
     let Summary { context, console, domain, .. } = summary;
     let mut lines = vec![format!("✓ Holdfast runs on {machine}, and you are logged in (context {context}).")];
@@ -183,6 +184,7 @@ fn wildcard_domain(address: IpAddr) -> HostName {
         .expect("it has only digits, letters and hyphens")
 }
 
+/// Takes the domain of the apps from the options, or asks for it. Returns `None` if the domain stays as it is.
 fn choose_domain(setup: &Setup<'_>, address: IpAddr) -> Result<Option<HostName>, Failure> {
     let wildcard = wildcard_domain(address);
     if let Some(domain) = &setup.args.domain {

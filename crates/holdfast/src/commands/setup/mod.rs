@@ -24,7 +24,8 @@ use install::{Setup, Source};
 use machine::{Machine, StepOutput};
 use serde_json::json;
 
-/// Runs `setup`. The context is only used to join its cluster.
+/// Checks a machine, and then sets it up as the first of a new cluster or, with `--join`, as part of the context's
+/// cluster.
 pub async fn run(context: &Context, global: &Global, args: &SetupArgs) -> Result<(), Failure> {
     let form = context.form;
     let mut source = Source::of(args)?;

@@ -53,7 +53,7 @@ fn is_standard(path: &Path) -> bool {
     path.as_os_str() == "-"
 }
 
-/// Runs `volumes copy-in`.
+/// Copies a directory, a file, or a tar archive on standard input into a volume.
 pub(super) async fn run_in(
     context: &Context,
     CopyIn { from, to, keep_owners }: CopyIn,
@@ -102,7 +102,7 @@ fn open(path: &Path) -> io::Result<(File, PathBuf)> {
     Ok((File::open(&path)?, PathBuf::new()))
 }
 
-/// Runs `volumes copy-out`.
+/// Copies files from a volume into a directory, or as a tar archive to standard output.
 pub(super) async fn run_out(
     context: &Context,
     CopyOut { from, to, snapshot, backup }: CopyOut,

@@ -268,7 +268,7 @@ impl<'a> Target<'a> {
             .named(output::id(&self.name))
     }
 
-    /// Reads the volume, as of an executed event or later, until `finished` gives something.
+    /// Polls the volume until `finished` returns a result for it. Each read is at least as new as `event`.
     async fn until<T>(
         &self,
         event: EventId,

@@ -37,7 +37,7 @@ pub struct RestoreArgs {
     why: OptionalReasonArgs,
 }
 
-/// Has a restore confirmed, and waits until the new volume is filled.
+/// Restores a volume after a confirmation, and waits until the new volume is filled.
 pub(super) async fn run(context: &Context, args: RestoreArgs) -> Result<(), Failure> {
     let flags = args.flags();
     let RestoreArgs { volume, snapshot, backup, repository, foreign, to, size, why } = args;

@@ -6,7 +6,7 @@ use holdfast_api::{Code, VolumeRow, VolumeTaskRequest, rounded_duration, rounded
 use holdfast_types::volume::{Task, TaskResult};
 use serde_json::json;
 
-/// Asks for a task, and waits for its result unless `--no-wait` was given.
+/// Requests a snapshot, a backup or a verification of a volume, and waits for its result unless `--no-wait` is given.
 pub(super) async fn run(target: &Target<'_>, task: Task) -> Result<(), Failure> {
     let context = target.context;
     let done = context.write(routes::VOLUME_TASK, &target.path(), &VolumeTaskRequest { task }).await?;

@@ -163,8 +163,8 @@ struct Reading<'d> {
 }
 
 impl Reading<'_> {
-    /// Imports the directory at `dir_path` and its subdirectories. `ancestors` are the ids of its parents, because a link
-    /// may form a loop.
+    /// Imports the directory at `dir_path` and its subdirectories. `ancestors` are the ids of its parents, because a
+    /// link may form a loop.
     fn add_all(
         &mut self,
         dir_path: &str,

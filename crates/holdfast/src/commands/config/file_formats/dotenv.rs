@@ -7,6 +7,7 @@ use holdfast_api::env_var_names::variable;
 use holdfast_formats::{Fault, Format, Unwritable, dotenv};
 use holdfast_types::ValueKind;
 
+/// Writes values as a dotenv file, with a message about each thing that the format cannot represent.
 pub fn write(values: &Values) -> Result<Written, Unwritable> {
     let mut fields = holdfast_formats::Fields::new();
     let mut lost = Vec::new();

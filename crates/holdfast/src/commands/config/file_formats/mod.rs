@@ -160,7 +160,7 @@ pub fn format_of(path: &Path) -> Option<Format> {
     }
 }
 
-/// Reads a file or directory.
+/// Reads the values in a file or a directory. Without a `format`, the name of the file decides it.
 pub fn read(path: &Path, format: Option<Format>, keys: Keys) -> Result<Source, Failure> {
     let Some(format) = format.or_else(|| format_of(path)) else {
         let what = format!("cannot detect the format of {} from its name", path.display());

@@ -156,8 +156,9 @@ impl<'r> Reading<'r> {
     }
 }
 
-/// Converts texts in a value back to the numbers and booleans that they were in the source: where the previous value has one,
-/// in lists with others, or, without a previous value, everywhere. Gives the converted ones.
+/// Converts texts inside a value back to the numbers and booleans that they were in the source, and returns those. With
+/// a previous value `before`, a text is converted only if it had that type there, or if another item of its list has
+/// it. Without a previous value, every such text is converted.
 fn restore_types<'r>(value: &mut Json, before: Option<&Json>, all: &'r [Respelled]) -> Vec<&'r Respelled> {
     let mut converted = Vec::new();
     match value {

@@ -166,6 +166,7 @@ impl Etcd {
         Ok(etcd)
     }
 
+    /// Posts a request to the JSON gateway, and parses its response.
     async fn call<T: DeserializeOwned>(&self, path: &str, request_body: &Json) -> Result<T, Refused> {
         let mut request = self.http.post(format!("{}{path}", self.url)).json(request_body);
         if let Some(token) = &self.token {

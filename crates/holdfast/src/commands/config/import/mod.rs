@@ -145,7 +145,7 @@ fn without_secret<S: Serializer>(edit: &EditBody, to: S) -> Result<S::Ok, S::Err
     edit.serialize(to)
 }
 
-/// Reads the source; gives its name too.
+/// Reads the values to import. Returns them with the name of their source.
 async fn read(args: &ImportArgs) -> Result<(Source, String), Failure> {
     match (&args.from_etcd, &args.source) {
         (Some(url), _) => Ok((etcd::read(url, &args.prefix).await?, format!("{} of {url}", args.prefix))),
@@ -157,7 +157,7 @@ async fn read(args: &ImportArgs) -> Result<(Source, String), Failure> {
     }
 }
 
-/// Reads, compares, shows, asks, writes.
+/// Compares a source with a namespace, shows the difference, and writes it after a confirmation.
 pub async fn run(context: &Context, args: ImportArgs) -> Result<(), Failure> {
     let (mut source, name) = read(&args).await?;
     let namespace = &args.namespace;
@@ -271,8 +271,8 @@ fn is_set(edit: &EditBody) -> bool {
     matches!(edit.put, PutBody::Set(_))
 }
 
-/// The difference between the namespace and the source. Types, descriptions and tags that the source does not have are
-/// unchanged.
+/// Lists the edits that bring a namespace to the values of a source. Types, descriptions and tags that the source does
+/// not have stay unchanged.
 fn compare(namespace: &NamespacePath, source: &Source, rows: Vec<ValueRow>, deletes: bool) -> Vec<Step> {
     let mut stored: BTreeMap<ConfigKey, ValueRow> =
         rows.into_iter().map(|row| (row.key.clone(), row)).collect();
@@ -309,8 +309,8 @@ fn compare(namespace: &NamespacePath, source: &Source, rows: Vec<ValueRow>, dele
     steps
 }
 
-/// Removes edits that an open change proposes already, so that a repeated import drafts only the rest. Gives drafts that
-/// consist only of such edits, and are still to be submitted.
+/// Removes the edits that an open change proposes already, so that a repeated import drafts only the rest. Returns the
+/// drafts that consist only of such edits and still have to be submitted.
 async fn skip_proposed(
     context: &Context,
     args: &ImportArgs,
