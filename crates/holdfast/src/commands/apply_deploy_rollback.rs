@@ -115,7 +115,8 @@ pub struct RollbackArgs {
 /// Reads the manifest of a project, builds and sends its images, and deploys it to the selected environment.
 pub async fn apply(context: &Context, global: &Global, args: ApplyArgs) -> Result<(), Failure> {
     let file = args.file.first().map_or(Path::new(manifest::HERE), PathBuf::as_path);
-    let ports = if args.plan || args.yes.yes { PortConsent::FlagsOnly } else { PortConsent::Ask };
+    let may_ask_about_ports = !args.plan && !args.yes.yes;
+    let port_consent = if may_ask_about_ports { PortConsent::Ask } else { PortConsent::FlagsOnly };
     let env = context.env.as_str();
     let target = if args.expires.is_some() { Target::Preview(env) } else { Target::Env(env) };
 
@@ -123,14 +124,23 @@ pub async fn apply(context: &Context, global: &Global, args: ApplyArgs) -> Resul
     let mut grants = args.allow.grants();
     grants.typed.extend(args.secret.iter().map(ToString::to_string));
 
-    // The manifest is translated from another kind of file, such as a Compose file, or else read as it is.
-    let translated =
-        init_from_compose::translated(context, &args.file, &args.compose, global, &grants, ports, target)
-            .await?;
+    // A Compose file or a Dockerfile is translated into a manifest. A manifest is not translated, and is read below.
+    let translated = init_from_compose::translated(
+        context,
+        &args.file,
+        &args.compose,
+        global,
+        &grants,
+        port_consent,
+        target,
+    )
+    .await?;
+
     let project = manifest::project_id::of(files::parent(file));
     let is_named_by_folder =
         init_from_compose::is_named_by_folder(&args.file, &args.compose, global, &grants)?;
     let naming = if is_named_by_folder { Naming::ByFolder } else { Naming::Explicit };
+
     let (loaded, mut secrets, notes) = match translated {
         Some(translated) => translated,
         None => {
@@ -156,8 +166,8 @@ pub async fn apply(context: &Context, global: &Global, args: ApplyArgs) -> Resul
         ));
     }
 
-    // The manifest of a preview may need more than the first question has named.
     let sources = Sources::find(context, &loaded).await?;
+    // Ask for consent again, because the manifest of a preview may read more than the user has allowed so far.
     settle(&loaded.consent)?;
 
     let build_secrets = manifest::build_secrets(&loaded.manifest, &loaded.builds);
@@ -178,6 +188,7 @@ pub async fn apply(context: &Context, global: &Global, args: ApplyArgs) -> Resul
         return Err(with_hint_to_send(failure, &sources));
     }
 
+    // Remember which notes the user has seen, so that the next apply shows only new ones.
     if !args.plan && context.form.is_text() {
         notes.remember();
     }
@@ -218,7 +229,7 @@ enum Naming {
     ByFolder,
 }
 
-/// Shows the plan for a manifest. Unless only the plan is wanted, it asks for a confirmation and deploys the manifest.
+/// Shows the plan for a manifest. In the mode `Apply`, it then asks for a confirmation and deploys the manifest.
 async fn apply_manifest(
     context: &Context,
     mut request: ApplyRequest,
@@ -245,11 +256,12 @@ async fn apply_manifest(
     request.digest = Some(plan.image.digest.clone());
     request.digests = plan.images.iter().map(|(name, image)| (name.clone(), image.digest.clone())).collect();
 
-    // A named request is always sent, so that the log has its outcome.
+    // A request with `--request-id` is sent even if it changes nothing, so that its outcome can be looked up.
     if plan.changes.is_empty() && !context.names_request() {
         show_warnings(context, &env, &plan);
 
-        // The file has caught up with the changes of others. From now on it may change them as its own.
+        // Other users have changed the environment, and the manifest already matches their changes. Apply it anyway
+        // to record that. An app that is only named after its folder may belong to another project, and is left alone.
         let may_be_other_app =
             plan.is_of_other_project && matches!(mode, ApplyMode::Apply(_, Naming::ByFolder));
         if plan.has_unseen_changes && !may_be_other_app {
@@ -496,6 +508,7 @@ pub async fn deploy(context: &Context, args: DeployArgs) -> Result<(), Failure> 
         return apply_manifest(context, request, mode, &BTreeSet::new()).await;
     };
 
+    // Check that a process would get the image, and show the change before asking for a confirmation.
     let process = args.process.as_ref();
     check_receiver(&current_release, process, &args.image)?;
     if context.form.is_text() {
@@ -577,20 +590,24 @@ fn minimal_manifest(app: Name, name: Option<Name>, reference: String) -> Manifes
     }
 }
 
-/// Goes back to an earlier release. A script that names the release needs no `--yes`.
+/// Rolls the selected environment back to an earlier release.
 pub async fn rollback(context: &Context, args: RollbackArgs) -> Result<(), Failure> {
     let RollbackArgs { release, with_secrets, yes } = args;
     let env = context.environment()?;
-    let needs_answer = !yes.yes && (release.is_none() || has_terminal());
+
+    // A script that names the release does not have to pass `--yes`.
+    let is_explicit_script = release.is_some() && !has_terminal();
+    let needs_confirmation = !yes.yes && !is_explicit_script;
 
     let query = RollbackQuery { target: release.clone() };
     let plan = match context.client.read_with(routes::ROLLBACK_PLAN, &env.names(), &query).await {
-        // A named request is always sent, so that the log has its outcome.
+        // A conflict ends the command here. With `--request-id` the rollback is sent anyway, so that its outcome can
+        // be looked up.
         Err(ClientError::Problem(problem)) if problem.code == Code::Conflict && !context.names_request() => {
             return Err(Failure::of_read(ClientError::Problem(problem)));
         }
-        // Other errors come again with the rollback.
-        plan => plan.ok(),
+        // The plan is only for display. After any other error, go on and let the rollback itself report the problem.
+        result => result.ok(),
     };
 
     if let Some(plan) = &plan
@@ -601,12 +618,12 @@ pub async fn rollback(context: &Context, args: RollbackArgs) -> Result<(), Failu
             let number = plan.release.number;
             let advice = if with_secrets {
                 "They get their earlier values back.".to_owned()
-            } else if needs_answer {
+            } else if needs_confirmation {
                 format!(
                     "{SECRETS_KEPT} To restore them too, run this instead: holdfast rollback {number} --with-secrets"
                 )
             } else {
-                // Once the release serves again, it has served with the present values: `--with-secrets` comes too late.
+                // The rollback starts without a question, so it is too late to suggest `--with-secrets`.
                 format!(
                     "{SECRETS_KEPT} To restore them afterwards: holdfast secrets rollback VERSION (holdfast secrets \
                      history lists the versions)"
@@ -616,7 +633,7 @@ pub async fn rollback(context: &Context, args: RollbackArgs) -> Result<(), Failu
         }
     }
 
-    if needs_answer {
+    if needs_confirmation {
         let destination = match (&plan, &release) {
             (Some(plan), _) => format!("release {}", plan.release.number),
             (None, Some(release)) => format!("release {release}"),
@@ -625,7 +642,8 @@ pub async fn rollback(context: &Context, args: RollbackArgs) -> Result<(), Failu
         confirm(yes, &format!("Roll {env} back to {destination}?"))?;
     }
 
-    // Deploy the release that was shown. A named request must have the same body when it is repeated.
+    // Pin the release that the plan has shown. With `--request-id` it is not pinned, because a repeated request must
+    // have the same body, and its plan could show another release.
     let shown_release = match plan {
         Some(plan) if !context.names_request() => Some(plan.release.id.to_string()),
         _ => None,

@@ -1,7 +1,7 @@
 //! `apps`
 
 use super::{
-    confirm::{self, Action, Resolve},
+    confirm::{self, Action},
     delete::{DeleteArgs, PurgeArgs},
 };
 use crate::{args::declarations::Uses, context::Context, failure::Failure, output};
@@ -45,7 +45,7 @@ pub async fn run(context: &Context, verb: Option<AppsVerb>) -> Result<(), Failur
         AppsVerb::Delete { args: DeleteArgs { name, why }, purge } => {
             let command = format!("apps delete {name}{} --org {org}", purge.flag());
             let path = routes::APP_DELETE.filled(&[org, &name]);
-            let action = Action::new(&command, path, Resolve::Request, None, &why.reason).named(&name);
+            let action = Action::for_request(&command, path, &why.reason).named(&name);
             confirm::run(context, purge.add_to(action), why.confirm).await
         }
     }

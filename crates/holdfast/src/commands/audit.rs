@@ -87,17 +87,18 @@ pub async fn run(context: &Context, args: AuditArgs) -> Result<(), Failure> {
     if args.follow {
         follow_rows(context, query, &mut printer).await
     } else {
-        pages(context, query, args.limit, &mut printer).await
+        print_pages(context, query, args.limit, &mut printer).await
     }
 }
 
-/// Prints the rows that match a query, page by page. A query for the last rows is always answered with one page.
-async fn pages(
+/// Prints the audit rows that match `query`, fetching one page at a time.
+async fn print_pages(
     context: &Context,
     mut query: AuditQuery,
     limit: usize,
     printer: &mut Printer,
 ) -> Result<(), Failure> {
+    // A query for the last rows is answered with a single page, so it cannot ask for more rows than a page holds.
     if limit > limits::PAGE_ROWS && query.last.is_some() {
         let what = format!("at most {} rows are shown at once", limits::PAGE_ROWS);
         return Err(Failure::usage(what, "holdfast audit --all"));
@@ -125,6 +126,7 @@ async fn pages(
             "note: only the last {lines} journal lines and log events were searched; --all searches all"
         ));
     } else if !printer.has_heading && context.form.is_text() {
+        // The heading is printed with the first row, so no row was found.
         output::note("No entries match.");
     }
     Ok(())
@@ -272,22 +274,22 @@ async fn verify(context: &Context) -> Result<(), Failure> {
     }
 
     let mut damaged_names = Vec::new();
-    let mut unread_names = Vec::new();
+    let mut unreadable_names = Vec::new();
     for journal in &journals {
         if journal.differs.is_some() {
             damaged_names.push(journal.name.as_str());
         }
         // The journal of a removed server cannot be verified any more, which is no failure.
         if journal.unread.is_some() && journal.removed.is_none() {
-            unread_names.push(journal.name.as_str());
+            unreadable_names.push(journal.name.as_str());
         }
     }
 
     if !damaged_names.is_empty() {
         return Err(damaged(format!("the journal was modified or damaged: {}", damaged_names.join(", "))));
     }
-    if !unread_names.is_empty() {
-        let what = format!("the journal could not be verified: {}", unread_names.join(", "));
+    if !unreadable_names.is_empty() {
+        let what = format!("the journal could not be verified: {}", unreadable_names.join(", "));
         let hint = "holdfast audit verify --data-dir DIR (on that machine)";
         return Err(Failure::new(Code::Unavailable, what, hint));
     }

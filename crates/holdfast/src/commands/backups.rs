@@ -1,7 +1,7 @@
 //! `backups`: one store for the log, pushed images and volumes. `list` and `recover` work without a server.
 
 use super::{
-    confirm::{self, Action, OptionalReasonArgs, Resolve, quoted},
+    confirm::{self, Action, OptionalReasonArgs, quoted},
     volumes::backup_store,
     write_progress,
 };
@@ -68,7 +68,7 @@ pub async fn run(context: &Context, verb: Option<BackupsVerb>) -> Result<(), Fai
     Ok(())
 }
 
-/// Sets the store for all backups of the cluster, and prints its recovery key if that is new.
+/// Sets the store for all backups of the cluster. If the server generates a recovery key, prints that key.
 async fn enable(context: &Context, args: EnableArgs) -> Result<(), Failure> {
     let EnableArgs { url, key_file, replace, node, skip_check, why } = args;
     let request =
@@ -83,7 +83,7 @@ async fn enable(context: &Context, args: EnableArgs) -> Result<(), Failure> {
         let skip_flag = if skip_check { " --skip-check" } else { "" };
         let command = format!("backups enable {}{key_flag}{skip_flag} --replace", quoted(&url));
         let path = routes::BACKUPS_REPLACE.path().to_owned();
-        let mut action = Action::new(&command, path, Resolve::Request, None, &why.reason);
+        let mut action = Action::for_request(&command, path, &why.reason);
         action.body["store"] = json!(request);
         return confirm::run(context, action, why.confirm).await;
     }
@@ -99,11 +99,13 @@ async fn enable(context: &Context, args: EnableArgs) -> Result<(), Failure> {
         return write_progress::finish_with(context, None, done, &summary).await;
     }
 
-    if request.password.is_none() && done.is_recovered {
+    // The response has no new key. Unless the user has supplied a key, explain how to set one.
+    let has_supplied_key = request.password.is_some();
+    if !has_supplied_key && done.is_recovered {
         output::note(
             "the answer was lost; if it had a new key, set one of your own with --key-file and --replace",
         );
-    } else if request.password.is_none() {
+    } else if !has_supplied_key {
         context.form.note(
             "the recovery key is unchanged; if you have lost it, set a new one with --key-file and --replace",
         );

@@ -78,6 +78,11 @@ pub struct Action {
 }
 
 impl Action {
+    /// Creates an action that names no server, and whose outcome can be looked up by its request id.
+    pub fn for_request(command: &str, path: String, reason: &str) -> Self {
+        Self::new(command, path, Resolve::Request, None, reason)
+    }
+
     /// An action on a server (`node`), or on what `path` and `command` name.
     pub fn new(command: &str, path: String, resolve: Resolve, node: Option<&str>, reason: &str) -> Self {
         let mut command = command.to_owned();
@@ -125,31 +130,36 @@ pub async fn run(context: &Context, action: Action, args: ConfirmArgs) -> Result
     act(context, action, args).await.map(drop)
 }
 
-/// Explains an action, has it confirmed, and runs it. Returns the event that records the action, if it ran and has one.
+/// Explains a guarded action, asks the user to confirm it, and runs it.
+///
+/// Returns the id of the event that records the action. Returns `None` if the action was only explained, or if it
+/// creates no event.
 pub async fn act(
     context: &Context,
     mut action: Action,
     args: ConfirmArgs,
 ) -> Result<Option<EventId>, Failure> {
     let id = context.intent();
+
+    // With `--confirm`, the user already has the token from an earlier explanation.
     if let Some(token) = &args.confirm {
         ignore_yes(&args);
         action.acknowledge(&args.acknowledge);
         return send(context, &action, id, Some((token, ConfirmedBy::Script))).await;
     }
 
-    // An explanation changes nothing, so it fails as a read does.
+    // Asking for the explanation changes nothing, so its errors are reported like those of a read.
     let mut explained =
         context.client.explain_act(&action.path, id, &action.body).await.map_err(Failure::of_read)?;
     holdfast_rt::Failpoint::CallExplained.reached();
     if explained.token.is_empty() && !args.explain {
-        // The action destroys nothing, and needs no confirmation.
+        // The server issues no token for an action that destroys nothing, so no confirmation is needed.
         return send(context, &action, id, None).await;
     }
 
-    let is_asked =
+    let should_ask =
         show(context.form, &explained, &args, || confirming_command(context, &action, &explained))?;
-    if !is_asked {
+    if !should_ask {
         return Ok(None);
     }
 

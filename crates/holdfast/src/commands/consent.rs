@@ -69,7 +69,7 @@ struct Row {
     allowed: String,
 }
 
-/// Gives or withdraws consent, and then lists what each project may read. Contacts no server.
+/// Runs a subcommand of `consent`, and then lists what each project may read. This needs no server.
 pub fn run(verb: Option<ConsentVerb>, global: &Global) -> Result<(), Failure> {
     let store = store().ok_or_else(|| {
         Failure::usage("there is no place to save consent in", "name a file with HOLDFAST_CONFIG")
@@ -86,6 +86,8 @@ pub fn run(verb: Option<ConsentVerb>, global: &Global) -> Result<(), Failure> {
         ConsentVerb::Withdraw { things, folder } => {
             let folder = real_folder(&folder)?;
             let mut allowed = store.load(&folder);
+
+            // Without arguments, all consent for the project is withdrawn.
             if things.is_empty() {
                 allowed.clear();
             }
@@ -105,8 +107,8 @@ pub fn run(verb: Option<ConsentVerb>, global: &Global) -> Result<(), Failure> {
         let project = folder.display().to_string();
         rows.extend(things.iter().map(|thing| Row { project: project.clone(), allowed: thing.to_string() }));
     }
-    let none = "No project may read anything outside its folder.";
-    output::list(global.form(), &rows, &["PROJECT", "MAY READ"], none, |row| {
+    let empty_message = "No project may read anything outside its folder.";
+    output::list(global.form(), &rows, &["PROJECT", "MAY READ"], empty_message, |row| {
         vec![row.project.clone(), row.allowed.clone()]
     });
     Ok(())
@@ -144,10 +146,11 @@ pub async fn settle_loaded(
     result
 }
 
-/// Asks the user until the project has consent for everything that it has tried to read so far.
+/// Asks the user to allow everything that the project has tried to read without consent.
 ///
 /// # Errors
-/// `confirmation_required`, with the flags that give the consent: the user has declined, or there is no terminal.
+/// Fails with `confirmation_required` if the user declines or there is no terminal. The hint names the flags that give
+/// the consent.
 pub fn settle(consent: &Consent) -> Result<(), Failure> {
     loop {
         let missing = consent.missing();
@@ -165,7 +168,7 @@ pub fn settle(consent: &Consent) -> Result<(), Failure> {
             return Err(not_confirmed(&what, &with_flags(&missing)));
         }
 
-        // Things that do not fit into this question come in the next round of the loop.
+        // Keep the question short. The next round of the loop asks about the remaining items.
         let shown = &missing[..missing.len().min(QUESTION_THINGS_MAX)];
         output::note(&output::plain(&format!("The project in {folder} wants to read:")));
         for thing in shown {

@@ -1,6 +1,6 @@
 //! Guarded actions on apps, environments and nodes: delete, disable, remove.
 
-use super::confirm::{self, Action, OptionalReasonArgs, Resolve, quoted};
+use super::confirm::{self, Action, OptionalReasonArgs, quoted};
 use crate::{context::Context, failure::Failure};
 use clap::Args;
 use holdfast_api::operation::{Act, PathParams};
@@ -64,7 +64,7 @@ pub(super) async fn run(
     path: PathParams<'_>,
     why: OptionalReasonArgs,
 ) -> Result<(), Failure> {
-    let action = Action::new(command, operation.filled(path), Resolve::Request, None, &why.reason);
+    let action = Action::for_request(command, operation.filled(path), &why.reason);
     let action = action.named(path.last().expect("the path names what the action is about"));
     confirm::run(context, action, why.confirm).await
 }

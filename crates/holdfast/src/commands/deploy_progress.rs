@@ -76,26 +76,27 @@ impl Table {
         lines
     }
 
-    /// Lists the tasks and then the processes of a deploy, each with what it is doing.
+    /// Returns the name and the current activity of each task of `deploy`, followed by those of each process.
     fn states<'a>(&'a self, deploy: &'a DeployRow) -> Vec<(&'a str, Activity)> {
+        // The steps are in order, so a later attempt of a task overwrites an earlier one in the map.
         let mut tasks = BTreeMap::new();
-        // A later attempt replaces an earlier one.
         for step in &deploy.steps {
             let DeployStep::Task { task, state, .. } = step else { continue };
             let activity = match state {
                 RunState::Succeeded => Activity::Done,
                 RunState::Starting => {
-                    let starting = self.starting(task.as_str(), deploy, &[InstanceState::Starting]);
-                    Activity::Busy(starting.unwrap_or_else(|| state.to_string()))
+                    let detail = self.starting(task.as_str(), deploy, &[InstanceState::Starting]);
+                    Activity::Busy(detail.unwrap_or_else(|| state.to_string()))
                 }
                 _ => Activity::Busy(state.to_string()),
             };
             tasks.insert(task.as_str(), activity);
         }
 
-        for wait in &deploy.waits {
-            let DeployWait::Task { task, wait } = wait else { continue };
-            let text = match wait {
+        // A task that cannot start yet shows what it is waiting for.
+        for deploy_wait in &deploy.waits {
+            let DeployWait::Task { task, wait: task_wait } = deploy_wait else { continue };
+            let text = match task_wait {
                 TaskWait::Dependency { on } => format!("waiting for {on}"),
                 TaskWait::Blocked { detail, .. } => format!("waiting: {detail}"),
                 _ => continue,
@@ -104,6 +105,8 @@ impl Table {
         }
 
         let mut states: Vec<_> = tasks.into_iter().collect();
+
+        // Show the processes only if their status was read for the release that is being deployed.
         if self.release == Some(deploy.release) {
             for process in &self.processes {
                 states.push((process.process.as_str(), self.state(process, deploy)));

@@ -41,24 +41,26 @@ pub fn print_followed(deploy: &DeployRow, success: &str) {
     }
 }
 
-/// Returns the failure of a finished deploy, if it has failed. Its text for people includes the last output of the app.
+/// Returns the error to report if `deploy` has failed, and otherwise `None`. In text mode the error includes the last
+/// output of the app.
 pub async fn failure(context: &Context, env: &EnvironmentName, deploy: &DeployRow) -> Option<Failure> {
     if deploy.state != DeployState::Failed {
         return None;
     }
 
     let reason = deploy.reason.as_deref().unwrap_or("no reason is recorded");
-    let way_back = deploy.way_back.as_deref().unwrap_or("holdfast status");
+    let rollback_hint = deploy.way_back.as_deref().unwrap_or("holdfast status");
     let failure = Failure::new(
         Code::DeployFailed,
         format!("deploy {} of release {} failed: {reason}", deploy.id, deploy.release),
-        format!("{way_back} (or see why: holdfast explain)"),
+        format!("{rollback_hint} (or see why: holdfast explain)"),
     );
     if !context.form.is_text() {
         return Some(failure);
     }
 
     let app = Some(&env.app);
+    // The step that gave up the deploy says which release is serving now.
     let serving_text = deploy.steps.iter().find_map(|step| match step {
         DeployStep::GivenUp { detail } => Some(detail.as_str()),
         _ => None,
@@ -68,12 +70,13 @@ pub async fn failure(context: &Context, env: &EnvironmentName, deploy: &DeployRo
     if deploy.superseded_by.is_none() {
         lines.extend(last_output(context, env, deploy.release).await);
     }
-    for step in next_steps(way_back, serving_text) {
+    for step in next_steps(rollback_hint, serving_text) {
         lines.push(context.advice_about(app, &format!("  next: {step}")));
     }
 
-    let lines: Vec<String> = lines.iter().map(|line| output::plain(line).into_owned()).collect();
-    Some(failure.with_text(lines.join("\n") + &page(Code::DeployFailed)))
+    let plain_lines: Vec<String> = lines.iter().map(|line| output::plain(line).into_owned()).collect();
+    let help_reference = page(Code::DeployFailed);
+    Some(failure.with_text(plain_lines.join("\n") + &help_reference))
 }
 
 /// Splits the server's advice into steps. It may begin by saying which release serves, which the heading says already.
@@ -107,7 +110,7 @@ async fn last_output(context: &Context, env: &EnvironmentName, release: u64) -> 
     let Ok(list) = context.client.read(routes::ENV_LOGS, &env.names()).await else { return Vec::new() };
     let failed = list.rows.iter().filter(|row| row.release == Some(release) && logs::has_failed(row));
     let Some(row) = failed.max_by_key(|row| row.ended) else {
-        return logs::silence(&list).into_iter().map(|why| format!("  note: {why}")).collect();
+        return logs::missing_logs_reason(&list).into_iter().map(|why| format!("  note: {why}")).collect();
     };
 
     let process = &row.process;

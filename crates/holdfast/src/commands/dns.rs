@@ -49,7 +49,7 @@ pub const fn record_type(address: IpAddr) -> &'static str {
     if address.is_ipv4() { "A" } else { "AAAA" }
 }
 
-/// Explains which edges and hosts the records leave out, and which addresses may be wrong.
+/// Returns notes about the edges and host names that get no DNS record, and about addresses that may be wrong.
 fn notes(status: &DnsStatus) -> Vec<String> {
     if status.names.is_empty() {
         return vec!["no route has a host that needs a record".to_owned()];
@@ -75,7 +75,8 @@ fn notes(status: &DnsStatus) -> Vec<String> {
 
     for name in &status.names {
         let has_records = !status.wanted(name).is_empty();
-        let what = match (has_records, name.ipv4) {
+        let allows_ipv4 = name.ipv4;
+        let what = match (has_records, allows_ipv4) {
             (false, true) => "gets no record, because Holdfast does not know a public IP address",
             (false, false) => "gets no record: it has ipv4 = false, and no edge has an IPv6 address",
             (true, false) => "has ipv4 = false: clients without IPv6 cannot connect",

@@ -1,7 +1,7 @@
 //! `envs` and `status`
 
 use super::{
-    confirm::{self, Action, Resolve},
+    confirm::{self, Action},
     delete::{DeleteArgs, PurgeArgs},
 };
 use crate::{
@@ -43,7 +43,7 @@ pub async fn run(context: &Context, verb: Option<EnvsVerb>) -> Result<(), Failur
         EnvsVerb::Delete { args: DeleteArgs { name, why }, purge } => {
             let command = format!("envs delete {name}{} --app {app} --org {org}", purge.flag());
             let path = routes::ENV_DELETE.filled(&[org, app, &name]);
-            let action = Action::new(&command, path, Resolve::Request, None, &why.reason);
+            let action = Action::for_request(&command, path, &why.reason);
             confirm::run(context, purge.add_to(action).named(format!("{app}/{name}")), why.confirm).await
         }
     }
@@ -106,12 +106,13 @@ fn print_table<T>(rows: &[T], print: impl FnOnce(&[T])) {
     }
 }
 
-/// Describes what is deployed, by whom, and since when. Running and failed deploys are left to [`verdict_lines`].
+/// Returns the lines that say which release is deployed, by whom, and since when. They do not cover a running or
+/// failed deploy, which [`verdict_lines`] describes.
 fn release_lines(status: &EnvStatus, now: Timestamp) -> Vec<String> {
     let mut lines = Vec::new();
     if let Some(serving) = &status.serving {
-        let since = ago(serving.at, now);
-        lines.push(format!("Release {} was deployed {since} ago by {}.", serving.release, serving.by));
+        let age = ago(serving.at, now);
+        lines.push(format!("Release {} was deployed {age} ago by {}.", serving.release, serving.by));
     }
 
     if let Some(release) = &status.release {
@@ -132,8 +133,8 @@ fn release_lines(status: &EnvStatus, now: Timestamp) -> Vec<String> {
         if let Some(reason) = &deploy.reason {
             lines.push(format!("The last deploy: {reason}"));
         }
-        if let Some(way_back) = &deploy.way_back {
-            lines.push(format!("To go back: {way_back}"));
+        if let Some(rollback_hint) = &deploy.way_back {
+            lines.push(format!("To go back: {rollback_hint}"));
         }
     }
 
@@ -220,11 +221,12 @@ fn print_volumes(volumes: &[VolumeRow], now: Timestamp) {
     output::table(&["VOLUME", "STATE", "SIZE", "USED", "LAST PROVEN COPY"], &rows, "");
 }
 
-/// Lists the server's notes, and the problems of routes and volumes that the verdict does not mention.
+/// Returns the "Notes" section: the server's notes, and the problems of routes and volumes. A problem that
+/// the status already shows in its verdict is not repeated.
 fn note_lines(status: &EnvStatus) -> Vec<String> {
     let mut notes = status.notes.clone();
     for route in &status.routes {
-        for text in route.why.iter().chain(&route.warning) {
+        for text in [&route.why, &route.warning].into_iter().flatten() {
             if !is_in_verdict(status, text) {
                 notes.push(format!("route {}: {text}", route.label()));
             }

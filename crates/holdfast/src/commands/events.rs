@@ -152,7 +152,7 @@ pub fn print_in_full(form: Form, event: &EventRow) {
     });
 }
 
-/// Formats an event for a reader: its time, its kind, its scope, what it was about, and who caused it.
+/// Formats an event as one line of text: its time, kind, app and environment, subject, details, and actor.
 fn readable(event: &EventRow) -> String {
     let mut parts = Vec::new();
     match (&event.app, &event.env) {
@@ -161,8 +161,8 @@ fn readable(event: &EventRow) -> String {
         (None, _) => {}
     }
 
-    // The scope names these subjects already, or their id is of no use to a reader.
-    let has_plain_subject = matches!(
+    // Leave out the id of the subject if the app and environment above already identify it, or if it would not help.
+    let omits_subject_id = matches!(
         event.subject.kind,
         ResourceKind::Cluster
             | ResourceKind::App
@@ -170,7 +170,7 @@ fn readable(event: &EventRow) -> String {
             | ResourceKind::Secrets
             | ResourceKind::Request
     );
-    if !has_plain_subject {
+    if !omits_subject_id {
         parts.push(short_id(&event.subject.id));
     }
 

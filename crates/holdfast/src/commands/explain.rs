@@ -14,22 +14,26 @@ use holdfast_types::{
     short_id,
 };
 
-/// Explains the environment, or the parts of it whose subject has `what` in it.
-pub async fn run(context: &Context, what: Option<&str>) -> Result<(), Failure> {
+/// Explains the state of the selected environment. With a `filter`, explains only the processes, routes and instances
+/// whose name or id contains it.
+pub async fn run(context: &Context, filter: Option<&str>) -> Result<(), Failure> {
     let env = context.environment()?;
     let mut explanation = context.read(routes::EXPLAIN, &env.names()).await?;
-    if let Some(what) = what {
-        let deploy = explanation.lines.iter().find(|line| is_about_deploy(line)).cloned();
-        explanation.lines.retain(|line| line.subject.contains(what));
-        let process = selected_process(&explanation.placement, what);
+
+    if let Some(filter) = filter {
+        let deploy_line = explanation.lines.iter().find(|line| is_about_deploy(line)).cloned();
+        explanation.lines.retain(|line| line.subject.contains(filter));
+        let process = selected_process(&explanation.placement, filter);
         explanation.placement.retain(|row| Some(&row.process) == process.as_ref());
 
+        // If the explanation does not mention anything that matches, describe the matching resources instead.
         if explanation.lines.is_empty() {
-            explanation.lines = states(context, &env, what).await?;
+            explanation.lines = describe_matching(context, &env, filter).await?;
 
-            // After a failed deploy the old instances look well, and only the deploy explains the verdict.
+            // Keep the line about the deploy. After a failed deploy the old instances are healthy, so only that line
+            // explains the failure.
             if context.form.is_text() && !explanation.lines.iter().any(is_about_deploy) {
-                explanation.lines.extend(deploy);
+                explanation.lines.extend(deploy_line);
             }
         }
     }
@@ -40,8 +44,8 @@ pub async fn run(context: &Context, what: Option<&str>) -> Result<(), Failure> {
     }
 
     output::line(&explanation.summary);
-    // What the user has asked for by name is shown, even if it is only a passing wait.
-    if what.is_some() || output::is_verbose() {
+    // Lines about short waits are hidden, unless the user has passed a filter or `--verbose`.
+    if filter.is_some() || output::is_verbose() {
         explanation.lines.iter().for_each(|line| print_line(context, line));
     } else {
         explanation.reasons().for_each(|line| print_line(context, line));
@@ -140,24 +144,24 @@ fn print_placement(rows: &[PlacementRow]) {
     }
 }
 
-/// Describes the processes, routes and instances that match `what`. It is used if the verdict does not mention them.
-async fn states(
+/// Describes the processes, routes and instances of `env` whose name or id matches `filter`. Fails if none matches.
+async fn describe_matching(
     context: &Context,
     env: &EnvironmentName,
-    what: &str,
+    filter: &str,
 ) -> Result<Vec<ExplanationLine>, Failure> {
     let status = context.read(routes::ENV, &env.names()).await?;
     let instances = context.rows(routes::INSTANCES, &env.names()).await?;
     let resources = resources(&status, &instances);
 
-    // An exact name or id takes precedence over a part of one.
+    // Look for an exact name or id first, and then for a partial match.
     let mut lines = resources.clone();
-    lines.retain(|line| line.subject == what || short_id(&line.subject) == what);
+    lines.retain(|line| line.subject == filter || short_id(&line.subject) == filter);
     if lines.is_empty() {
-        lines = resources.iter().filter(|line| line.subject.contains(what)).cloned().collect();
+        lines = resources.iter().filter(|line| line.subject.contains(filter)).cloned().collect();
     }
 
-    // After a failed first deploy no process is declared, and that deploy is the reason.
+    // An environment whose first deploy has failed has no processes, so describe that deploy instead.
     if lines.is_empty() && status.processes.is_empty() {
         lines = status.verdict.lines.iter().filter(|line| is_about_deploy(line)).cloned().collect();
     }
@@ -171,7 +175,7 @@ async fn states(
     } else {
         format!("available: {}", subjects.join(", "))
     };
-    let message = format!("{env} has no process, instance or route {what:?}; {available}");
+    let message = format!("{env} has no process, instance or route {filter:?}; {available}");
     Err(Failure::new(Code::NotFound, message, "holdfast explain"))
 }
 

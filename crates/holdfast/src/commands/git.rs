@@ -120,7 +120,7 @@ pub struct ConnectArgs {
 pub async fn run(context: &Context, verb: Option<GitVerb>) -> Result<(), Failure> {
     let verb = verb.unwrap_or(GitVerb::Show);
     let env = match &verb {
-        GitVerb::Connect(args) => to_connect(context, args).await?,
+        GitVerb::Connect(args) => environment_to_connect(context, args).await?,
         _ => context.environment()?,
     };
 
@@ -145,9 +145,11 @@ pub async fn run(context: &Context, verb: Option<GitVerb>) -> Result<(), Failure
     }
 }
 
-/// Chooses the environment to connect. Without `--app`, it belongs to the app in this folder if the folder is a clone
-/// of the repository. Otherwise it belongs to a new app.
-async fn to_connect(context: &Context, args: &ConnectArgs) -> Result<EnvironmentName, Failure> {
+/// Chooses the environment that `git connect` connects to the repository.
+///
+/// If the user names an app or gives no URL, this is the selected environment. The same applies if the current folder
+/// is a clone of the repository. Otherwise it is an environment of a new app.
+async fn environment_to_connect(context: &Context, args: &ConnectArgs) -> Result<EnvironmentName, Failure> {
     let is_app_named = context.typed.app.is_some() || urls::has_variable("HOLDFAST_APP");
     let url = match &args.url {
         Some(url) if !is_app_named => url,
@@ -243,7 +245,7 @@ fn is_build_delayed(push: &PushRow) -> bool {
     push.state == PushState::Building && push.why.is_some()
 }
 
-/// The lines that `git show` adds to the [`summary`].
+/// Returns the lines that `git show` prints below the [`summary`]: credentials, settings, and the latest checks.
 fn details(status: &GitStatus, now: Timestamp) -> Vec<String> {
     let source = &status.source;
     let mut lines: Vec<String> = status.tokens.iter().map(PushToken::sentence).collect();
@@ -492,7 +494,8 @@ impl Git<'_> {
 
         // The server could not read the repository. A user at a terminal can add the deploy key while this command
         // waits.
-        if status.checked.is_none() {
+        let has_read_repository = status.checked.is_some();
+        if !has_read_repository {
             match &status.deploy_key {
                 Some(key) => {
                     self.note(
@@ -512,10 +515,12 @@ impl Git<'_> {
             self.wait_for_access(event).await?;
         }
 
-        if status.notified.is_none() {
+        let has_received_webhook = status.notified.is_some();
+        if !has_received_webhook {
             self.note("Pushes are noticed within 30 seconds, or at once with: holdfast git webhook");
         }
-        self.follow(None, event).await
+        let pull_request = None;
+        self.follow(pull_request, event).await
     }
 
     /// Waits until the server has read the repository or has failed to.
@@ -567,7 +572,10 @@ impl Git<'_> {
         Err(executed(Code::StillGoing, "stopped waiting for the commit".to_owned(), None))
     }
 
-    /// Follows the newest push of a pull request, or of the branch, through its build and its deploy.
+    /// Waits for the newest push to be built and deployed, and prints the result.
+    ///
+    /// The push belongs to the pull request `pull`, or to the branch if `pull` is `None`. Every read includes the event
+    /// `at_least`.
     async fn follow(&self, pull: Option<u64>, at_least: EventId) -> Result<(), Failure> {
         let context = self.context;
         let status = self.wait_for_build(pull, at_least).await?;
@@ -584,16 +592,18 @@ impl Git<'_> {
                 self.note(&format!("Built {}", push.commit));
                 let row = write_progress::deploy_to_end(context, &target, deploy, at_least)
                     .await
-                    .map_err(|ended| ended.of_read(&target.wait_deploy(deploy)))?;
-                context
-                    .form
-                    .print(&row, || deploy_result::print_followed(&row, &deploy_result::live(&row, None)));
+                    .map_err(|error| error.of_read(&target.wait_deploy(deploy)))?;
+                context.form.print(&row, || {
+                    let duration = None;
+                    deploy_result::print_followed(&row, &deploy_result::live(&row, duration))
+                });
                 if let Some(failure) = deploy_result::failure(context, &target, &row).await {
                     return Err(failure);
                 }
             }
             (PushState::Deployed | PushState::Skipped, _) => context.form.result(push, || sentence(push)),
             (PushState::Failed | PushState::Unknown, _) => {
+                // If the push has failed before its deploy began, show the end of the build log.
                 if context.form.is_text() && push.deploy.is_none() {
                     logs::show_last(context, &target, |log| Some(log.instance) == push.run).await;
                 }

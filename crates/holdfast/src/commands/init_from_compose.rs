@@ -75,15 +75,17 @@ pub enum PortConsent {
 /// The values that go with an apply.
 pub type Secrets = BTreeMap<SecretKey, SecretText>;
 
-/// Translates a Compose file or a Dockerfile into the manifest for an apply, with its secrets and the notes on it.
-/// Returns `None` if the files are a manifest already.
+/// Translates a Compose file or a Dockerfile into a manifest. Also returns the secrets that the manifest needs, and the
+/// notes about the translation.
+///
+/// Returns `None` if `files` already name a manifest.
 pub async fn translated(
     context: &Context,
     files: &[PathBuf],
     args: &ComposeArgs,
     global: &Global,
     grants: &Grants,
-    consent: PortConsent,
+    port_consent: PortConsent,
     target: Target<'_>,
 ) -> Result<Option<(Loaded, Secrets, Notes)>, Failure> {
     if !compose::is_wanted(files) {
@@ -97,13 +99,13 @@ pub async fn translated(
         return Ok(None);
     }
 
-    // A first translation gives the name of the app, and reports errors of the files before the server is asked.
+    // Translate once to learn the name of the app, and to report errors in the files before contacting the server.
     let project = open(files, args, grants)?;
     let mut input = input_of(&project, args, global);
     let first_attempt = translate(&project, &input, target).map(|(_, loaded)| loaded);
     let app = settle_loaded(context, &project.consent, first_attempt).await?.manifest.app;
 
-    // The final translation takes into account what is deployed now.
+    // Translate again, this time taking into account what the app has deployed.
     let path: PathParams<'_> = &[&context.org, &app, &context.env];
     let status = if_visible(context.client.read(routes::ENV, path).await)?;
     let is_deployed = status.as_ref().is_some_and(|status| status.release.is_some());
@@ -111,7 +113,7 @@ pub async fn translated(
     if let Some(current) = if_visible(context.client.read(routes::ENV_MANIFEST, path).await)? {
         input.deployed.secrets = secrets_of_variables(&current.manifest);
     }
-    let (translation, loaded) = with_consent(&project, input, consent, target)?;
+    let (translation, loaded) = translate_with_port_consent(&project, input, port_consent, target)?;
 
     let notes = Notes::new(&project.home, translation.notes);
     if is_deployed {
@@ -261,7 +263,9 @@ impl<'a> SecretsStep<'a> {
     }
 }
 
-/// Writes `holdfast.toml`. It needs no server, and asks one only which ports are public and which secrets are set already.
+/// Runs `holdfast init`, which translates the project into a `holdfast.toml`.
+///
+/// This works without a server. If there is one, it is asked which ports are public and which secrets are set.
 pub fn init(args: &InitArgs, global: &Global) -> Result<(), Failure> {
     if args.dockerfile {
         return write_dockerfile(&Consent::new(Path::new("."), &args.allow.grants()), global);
@@ -274,19 +278,20 @@ pub fn init(args: &InitArgs, global: &Global) -> Result<(), Failure> {
         return Err(exists(&path));
     }
 
-    // Consent is settled before an error is reported, because the error may quote what the project must not read.
+    // Ask for consent before reporting an error, because the error may quote a file that the project must not read.
     let mut input = input_of(&project, &args.compose, global);
     let first_attempt = translate(&project, &input, "prod".into());
     settle(&project.consent)?;
     let (first_translation, loaded) = first_attempt?;
     let app = &loaded.manifest.app;
 
+    // A port that is already public on the server needs no question.
     let has_private_port = first_translation.ports.iter().any(|port| !port.is_public);
     if writes_manifest && has_private_port {
         input.deployed = live_routes(global, app).unwrap_or_default();
     }
     let port_consent = if writes_manifest { PortConsent::Ask } else { PortConsent::FlagsOnly };
-    let (translation, _) = with_consent(&project, input, port_consent, "prod".into())?;
+    let (translation, _) = translate_with_port_consent(&project, input, port_consent, "prod".into())?;
 
     if args.print_secrets {
         let secrets = translation.secrets.iter().map(|(name, value)| (name, value.as_str()));
@@ -391,14 +396,14 @@ fn refused(messages: &[Message]) -> Failure {
     Failure::of_manifest(messages.iter().map(ToString::to_string).collect())
 }
 
-/// Translates a project, and asks the user about each port that is not public yet.
-fn with_consent(
+/// Translates a project. If `consent` allows it, asks the user whether to publish each port that is not public yet.
+fn translate_with_port_consent(
     project: &Project,
     mut input: Input<'_>,
     consent: PortConsent,
     target: Target<'_>,
 ) -> Result<(Translation, Loaded), Failure> {
-    // Errors come before questions.
+    // Translate first, so that errors are reported before the user is asked anything.
     let (translation, loaded) = translate(project, &input, target)?;
     let ports = &translation.ports;
     for number in &input.publish {
@@ -409,7 +414,9 @@ fn with_consent(
         }
     }
 
-    if consent == PortConsent::FlagsOnly || !input.publish.is_empty() || !has_terminal() {
+    // A user who has passed `--publish` has already chosen the ports.
+    let should_ask = consent != PortConsent::FlagsOnly && input.publish.is_empty() && has_terminal();
+    if !should_ask {
         return Ok((translation, loaded));
     }
 
@@ -424,6 +431,8 @@ fn with_consent(
             input.publish.insert(number);
         }
     }
+
+    // Translate again with the ports that the user has chosen.
     translate(project, &input, target)
 }
 

@@ -40,11 +40,13 @@ pub struct JoinTokenArgs {
     advertise: Option<IpAddr>,
 }
 
-/// Creates a token, and prints its receipt. For people, the command to run on the new machine replaces the bare token.
+/// Creates a token with which a machine can join the cluster. In text mode, prints the whole command to run on the new
+/// machine instead of the bare token.
 pub async fn run(context: &Context, args: JoinTokenArgs) -> Result<(), Failure> {
     let JoinTokenArgs { expires_in, roles: machine_roles, labels, no_labels, advertise } = args;
     let is_server = machine_roles.contains(&MachineRole::Server);
     let roles = node_roles(&machine_roles);
+    // A machine without explicit roles gets the default roles, which include the edge.
     let has_edge = machine_roles.is_empty() || roles.contains(&NodeRole::Edge);
     let expires_in = expires_in.unwrap_or(if is_server { SERVER_TOKEN_TTL } else { NODE_TOKEN_TTL });
     let restricts_labels = no_labels || !labels.is_empty();
@@ -71,6 +73,8 @@ pub async fn run(context: &Context, args: JoinTokenArgs) -> Result<(), Failure> 
     if has_edge && let Some(proxies) = trusted_proxies(context).await {
         command.push_str(&format!(" --trusted-proxies {proxies}"));
     }
+
+    // Replace the secret in the receipt, so that the command is printed in its place.
     *secret = format!("{command} --token {}", quoted(secret));
     write_progress::print_receipt(context, done).await?;
 

@@ -36,8 +36,9 @@ pub struct LoginArgs {
     pub enrol: bool,
 }
 
-/// Asks for the password, creates a token for the user, and saves it for the commands that follow.
-/// The login opens a session, which is closed as soon as the token is created.
+/// Asks for the password, creates a token for the user, and saves the token for later commands.
+///
+/// The password opens a session, which is used only to create the token and is then closed.
 pub async fn login(context: &Context, global: &Global, args: LoginArgs) -> Result<(), Failure> {
     let Some(path) = saved_path() else {
         let hint = "name a file with HOLDFAST_CONFIG";
@@ -46,10 +47,13 @@ pub async fn login(context: &Context, global: &Global, args: LoginArgs) -> Resul
     let mut saved = SavedContexts::load(Some(&path))?;
     saved.choose(global)?;
 
-    // A login to another server gets a context of its own, so that the saved token stays.
-    if saved.token.is_some() && saved.servers().join(",") != context.servers() {
+    // Start a new context for a login to another server, so that the saved token is not overwritten.
+    let is_other_server = saved.servers().join(",") != context.servers();
+    if saved.token.is_some() && is_other_server {
         saved.begin(saved.name_for(&context.servers()));
     }
+
+    // The context that is now selected may have a token too. Overwrite that only with `--replace`.
     if saved.token.is_some() && !args.replace {
         let what = format!("{} has a token already, which may be the only copy", path.display());
         let hint = format!(
@@ -62,7 +66,7 @@ pub async fn login(context: &Context, global: &Global, args: LoginArgs) -> Resul
     let password = password::ask(&format!("password of {}: ", args.name))?;
     let request = LoginRequest::new(args.name.as_str(), password);
 
-    // The device file identifies this client, so that failed logins of others do not lock it out.
+    // The device file identifies this client, so that failed logins from other clients do not lock it out.
     let device_file = path.with_extension("device");
     let servers = context.servers();
     let device = read_device(&device_file, &servers);
@@ -77,7 +81,7 @@ pub async fn login(context: &Context, global: &Global, args: LoginArgs) -> Resul
         output::note(&format!("{} cannot be written: {error}", device_file.display()));
     }
 
-    // The session is closed even if the token was not created.
+    // Close the session before checking the response, so that it is closed even if no token was created.
     let token_request =
         OwnTokenRequest { name: args.token_name, role: args.role, expires_in: args.expires_in };
     let id = context.intent();
@@ -96,6 +100,7 @@ pub async fn login(context: &Context, global: &Global, args: LoginArgs) -> Resul
 
     saved.server = Some(context.servers());
     saved.token = Some(secret);
+    // Save the user's org only if it differs from the org that is selected anyway.
     if saved.org.is_none() {
         saved.org = user.org.clone().filter(|org| *org != context.org);
     }

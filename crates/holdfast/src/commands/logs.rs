@@ -188,7 +188,8 @@ async fn print_merged(context: &Context, args: &LogsArgs, sources: &[Source]) ->
     Ok(())
 }
 
-/// Prints new lines, also of new instances, until interrupted.
+/// Prints new log lines until the user interrupts it. Starts with the logs in `unopened`, and adds the logs of new
+/// instances as they appear.
 async fn follow(context: &Context, args: &LogsArgs, mut unopened: Vec<Source>) -> Result<(), Failure> {
     let mut log = output::Log::new();
     let mut followed = Vec::<Source>::new();
@@ -196,7 +197,7 @@ async fn follow(context: &Context, args: &LogsArgs, mut unopened: Vec<Source>) -
     let mut discovery = tokio::time::interval(DISCOVERY_INTERVAL);
 
     loop {
-        // Each line carries the index of its source in `followed`.
+        // Open the new sources. Tag each line with the index of its source in `followed`.
         for source in std::mem::take(&mut unopened) {
             let query = LogsQuery { lines: true, ..source.query };
             let bytes =
@@ -266,7 +267,7 @@ pub async fn show_last(context: &Context, env: &EnvironmentName, is_selected: im
     let Ok(list) = context.client.read(routes::ENV_LOGS, &env.names()).await else { return };
     let rows = list.rows.iter().filter(|row| is_selected(row));
     let Some(row) = rows.max_by_key(|row| row.ended) else {
-        silence(&list).iter().for_each(|why| output::note(&format!("note: {why}")));
+        missing_logs_reason(&list).iter().for_each(|why| output::note(&format!("note: {why}")));
         return;
     };
     let (lines, suffix) = match last_lines(context, env, row, FAILED_LINES).await {
@@ -279,7 +280,7 @@ pub async fn show_last(context: &Context, env: &EnvironmentName, is_selected: im
 }
 
 /// Why a list may lack logs that exist.
-pub(super) fn silence(list: &LogList) -> Option<String> {
+pub(super) fn missing_logs_reason(list: &LogList) -> Option<String> {
     let names = list.silent.iter().map(Name::as_str).collect::<Vec<_>>().join(", ");
     if names.is_empty() {
         return None;
@@ -303,7 +304,7 @@ fn ending(row: &LogRow, now: Timestamp) -> String {
     format!("{} {}{release}: {how}{when}", row.process, output::handle(row.instance))
 }
 
-/// Finds the logs that the arguments select, and prints notes on those that are missing.
+/// Returns the logs that `args` select. Prints a note if some logs may be missing.
 async fn find(context: &Context, args: &LogsArgs) -> Result<Vec<Source>, Failure> {
     let selected_env = match &args.in_env {
         Some(env) => Ok(env.clone()),
@@ -311,8 +312,12 @@ async fn find(context: &Context, args: &LogsArgs) -> Result<Vec<Source>, Failure
     };
     let env = match (selected_env, args.instance) {
         (Ok(env), _) => env,
-        // The id of an existing instance is enough to read its log.
-        (Err(_), Some(instance)) => return Ok(vec![source(args, None, instance, None)]),
+        // No environment is selected, but the id of an existing instance is enough to read its log.
+        (Err(_), Some(instance)) => {
+            let since = None;
+            let listed_row = None;
+            return Ok(vec![source(args, since, instance, listed_row)]);
+        }
         (Err(failure), None) => return Err(failure),
     };
 
@@ -329,13 +334,13 @@ async fn find(context: &Context, args: &LogsArgs) -> Result<Vec<Source>, Failure
     }
 
     if context.form.is_text() {
-        if let Some(why) = silence(&list) {
+        if let Some(why) = missing_logs_reason(&list) {
             output::note(&format!("note: {why}"));
         }
         if list.is_asleep {
             output::note(&format!("note: {env} was stopped because it was idle, and is asleep now"));
         }
-        explain(&list, &chosen, args, now);
+        note_instance_endings(&list, &chosen, args, now);
     }
     Ok(chosen.into_iter().map(|row| source(args, since, row.instance, Some(row))).collect())
 }
@@ -348,7 +353,7 @@ async fn find_unlisted(
     list: &LogList,
     since: Option<Timestamp>,
 ) -> Result<Vec<Source>, Failure> {
-    let silence = silence(list);
+    let silence = missing_logs_reason(list);
 
     // The instance may be of another environment. If it was removed, only its node knows it, and that may be a silent
     // one.
@@ -467,7 +472,7 @@ fn last_ended<'a>(args: &LogsArgs, rows: &[&'a LogRow]) -> Option<&'a LogRow> {
 }
 
 /// Notes how the shown instance ended, or that a newer one failed.
-fn explain(list: &LogList, chosen: &[&LogRow], args: &LogsArgs, now: Timestamp) {
+fn note_instance_endings(list: &LogList, chosen: &[&LogRow], args: &LogsArgs, now: Timestamp) {
     if let [row] = chosen
         && (args.previous || row.gone)
     {

@@ -138,7 +138,7 @@ fn advice_without_proposal(rows: &[ProcessMemory]) -> String {
     }
 }
 
-/// Shows the proposed caps, applies them after a confirmation, and reports how much memory that has freed.
+/// Shows the proposed memory caps, applies them after a confirmation, and reports how much memory was freed.
 async fn fit(context: &Context, rows: Vec<ProcessMemory>, yes: YesArgs) -> Result<(), Failure> {
     let (proposed, others): (Vec<_>, Vec<_>) = rows.into_iter().partition(|row| row.proposal.is_some());
     if context.form.is_text() && !proposed.is_empty() {
@@ -155,7 +155,7 @@ async fn fit(context: &Context, rows: Vec<ProcessMemory>, yes: YesArgs) -> Resul
     }
     confirm(yes, &format!("Lower these caps, and free {}?", freed(&proposed)))?;
 
-    // One request sets the caps of one environment.
+    // Send one request for each environment. The rows of an environment are adjacent.
     for env_rows in proposed.chunk_by(|left, right| left.env == right.env) {
         let label = env_rows[0].env.clone();
         let env = EnvironmentName { org: context.org.clone(), app: label.app, env: label.env };
@@ -163,7 +163,7 @@ async fn fit(context: &Context, rows: Vec<ProcessMemory>, yes: YesArgs) -> Resul
         context.write(routes::MEMORY_FIT, &env.names(), &FitCapsRequest { caps }).await?;
     }
 
-    // With `--no-wait` the wait returns while the caps are still changing.
+    // With `--no-wait` this returns immediately, so some caps may still be changing.
     let current = wait_for_caps(context, |row| is_among(row, &proposed)).await?;
     if current.iter().any(|row| is_among(row, &proposed) && row.is_changing) {
         context.form.result(&proposed, || {

@@ -432,7 +432,7 @@ pub enum Daily {
     },
 }
 
-/// Runs one command to its end. `cli` describes the whole command line, for help, completion and the manual.
+/// Runs one command. `cli` builds the definition of the whole command line, which help, completion and the manual need.
 pub fn run(command: Daily, global: Global, cli: fn() -> clap::Command) -> Result<(), Failure> {
     // These commands need no server, and so neither a context nor an async runtime.
     let command = match command {
@@ -462,6 +462,7 @@ pub fn run(command: Daily, global: Global, cli: fn() -> clap::Command) -> Result
     let reads_input = is_attached || matches!(command, Daily::Db(_));
 
     let result = holdfast_rt::block_on(&runtime, async {
+        // An offline command is run here. Any other command is handed back, and goes to a server.
         #[cfg(feature = "roles")]
         let Some(command) = offline::run(command, global.form()).await? else { return Ok(()) };
         #[cfg(not(feature = "roles"))]
@@ -474,11 +475,12 @@ pub fn run(command: Daily, global: Global, cli: fn() -> clap::Command) -> Result
         runtime.shutdown_background();
     }
 
-    // A command in an instance has its own exit codes, so all failures of Holdfast get one that stands out.
+    // An attached command passes on the exit code of the remote program. Failures of Holdfast itself get a distinct
+    // code, so that a script can tell the two apart.
     result.map_err(|failure| if is_attached { failure.with_exit(exec::FAILED) } else { failure })
 }
 
-/// Runs a command that asks a server, and adds advice to its failure.
+/// Runs a command that needs a server. If the command fails, adds advice on what to do next.
 async fn with_context(command: Daily, global: &Global) -> Result<(), Failure> {
     let mut context = Context::new(global)?;
     context.is_live =
@@ -493,8 +495,9 @@ async fn with_context(command: Daily, global: &Global) -> Result<(), Failure> {
     let result = dispatch(command, &context, global).await;
     context.finish();
 
-    if let Some(age) = context.client.age() {
-        let staleness = match age.parse().map(DurationMs::from_ms) {
+    // Warn if the server has answered from data that may be stale.
+    if let Some(age_text) = context.client.age() {
+        let staleness = match age_text.parse().map(DurationMs::from_ms) {
             Ok(age) => format!("may be up to {age} old"),
             Err(_) => "is of unknown age".to_owned(),
         };
@@ -502,7 +505,9 @@ async fn with_context(command: Daily, global: &Global) -> Result<(), Failure> {
     }
 
     let Err(failure) = result else { return Ok(()) };
-    let failure = context.advised(None, next_step::with_step(failure, &context, list_command));
+    let failure = next_step::with_step(failure, &context, list_command);
+    let app = None;
+    let failure = context.advised(app, failure);
 
     // A refused login means a wrong password, so the explanation about tokens does not apply.
     if is_login { Err(failure) } else { Err(context.explained(failure)) }

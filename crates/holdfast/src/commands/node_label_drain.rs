@@ -8,7 +8,6 @@ use crate::{
 };
 use holdfast_api::{Code, NodeSettings, routes};
 use holdfast_types::{LabelValue, Name, ParseError, limits};
-use tokio::time::Instant;
 
 /// A label to set, or without a value to remove.
 pub type LabelChange = (Name, Option<LabelValue>);
@@ -56,12 +55,12 @@ pub async fn drain_and_wait(context: &Context, node: &str) -> Result<(), Failure
                 }
                 drain.to_string()
             }
-            // The drain goes on while the leader changes.
+            // Keep waiting, because the drain continues even while the cluster elects a new leader.
             Err(_) => "its progress cannot be read now".to_owned(),
         };
 
         progress.show(&format!("{node}: {status}"));
-        if Instant::now() + limits::WAIT_POLL.into() > deadline {
+        if write_progress::is_out_of_time(deadline) {
             let what =
                 format!("timed out waiting for node {node} to be empty; the drain continues: {status}");
             return Err(Failure::new(Code::StillGoing, what, "holdfast nodes"));

@@ -1,7 +1,7 @@
 //! `nodes`
 
 use super::{
-    confirm::{self, Action, OptionalReasonArgs, Resolve, quoted},
+    confirm::{self, Action, OptionalReasonArgs, quoted},
     confirm_text,
     delete::{self, NodeArgs},
     join_token, node_label_drain, write_progress,
@@ -132,7 +132,7 @@ pub async fn run(context: &Context, verb: Option<NodesVerb>) -> Result<(), Failu
 async fn revoke(context: &Context, NodeArgs { node, why }: NodeArgs) -> Result<(), Failure> {
     let command = format!("nodes revoke {}", quoted(&node));
     let path = routes::NODE_REVOKE.filled(&[&node]);
-    let action = Action::new(&command, path.clone(), Resolve::Request, None, &why.reason).named(&node);
+    let action = Action::for_request(&command, path.clone(), &why.reason).named(&node);
     let event = confirm::act(context, action, why.confirm).await?;
     if event.is_none() || !context.form.is_text() {
         return Ok(());
@@ -162,21 +162,24 @@ async fn confirm_lost(context: &Context, nodes: Vec<String>, why: OptionalReason
     Ok(())
 }
 
-/// Prints the table of nodes, and then notes on those that need attention.
+/// Prints the table of nodes, followed by notes about the nodes that need attention.
 async fn list(context: &Context) -> Result<(), Failure> {
     let rows = context.rows(routes::NODES, &[]).await?;
     output::rows(context.form, &rows, context.client.time());
     super::node_links::print_errors(context, &rows);
 
-    // The first two notes are printed once, however many nodes have them.
-    if let Some(why) = rows.iter().find_map(|row| row.unknown.as_ref()) {
-        context.form.note(&format!("note: {why}"));
+    // Say why some columns are unknown, and why the instances of offline nodes are not replaced. Each of these reasons
+    // is printed only once, even if several nodes have it.
+    if let Some(why_unknown) = rows.iter().find_map(|row| row.unknown.as_ref()) {
+        context.form.note(&format!("note: {why_unknown}"));
     }
-    if let Some(why) = rows.iter().find_map(|row| row.held.as_ref()) {
-        context.form.note(&format!("note: {why}"));
+    if let Some(why_not_replaced) = rows.iter().find_map(|row| row.held.as_ref()) {
+        context.form.note(&format!("note: {why_not_replaced}"));
     }
-    for unknown in rows.iter().filter_map(|row| row.unknown_volumes.as_ref()) {
-        context.form.note(&format!("note: {unknown}"));
+
+    // The remaining notes are about single nodes.
+    for unknown_volumes in rows.iter().filter_map(|row| row.unknown_volumes.as_ref()) {
+        context.form.note(&format!("note: {unknown_volumes}"));
     }
 
     for row in &rows {

@@ -90,7 +90,7 @@ fn print(form: Form, state: &RequestState) {
     }
 
     let id = state.request_id;
-    let at = state.at.map(|at| format!(", {}", output::time(at))).unwrap_or_default();
+    let time = state.at.map(|at| format!(", {}", output::time(at))).unwrap_or_default();
     let event = state.event.map(|event| format!(" at event {event}")).unwrap_or_default();
     let reason = state.reason.as_ref().map(|reason| format!(": {reason}")).unwrap_or_default();
     let verdict = match state.state {
@@ -101,11 +101,11 @@ fn print(form: Form, state: &RequestState) {
         RequestVerdict::NotSeen => "not seen so far",
     };
 
-    let first = format!("{id}  {verdict}{event}{at}{reason}");
-    let mut lines = vec![output::plain(&first).into_owned()];
+    let heading = format!("{id}  {verdict}{event}{time}{reason}");
+    let mut lines = vec![output::plain(&heading).into_owned()];
     if !state.attempts.is_empty() {
-        let word = if state.is_final { "final" } else { "not final" };
-        lines.push(format!("attempts in the audit journals ({word}):"));
+        let finality = if state.is_final { "final" } else { "not final" };
+        lines.push(format!("attempts in the audit journals ({finality}):"));
         lines.extend(state.attempts.iter().map(|row| format!("  {}", super::audit::line(row))));
     }
     output::outcome(&(lines.join("\n") + "\n"));

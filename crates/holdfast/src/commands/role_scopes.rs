@@ -24,13 +24,17 @@ pub struct ScopeArgs {
 }
 
 impl ScopeArgs {
-    /// Returns the scopes that the command line names. Variables, the saved context and the manifest add none.
+    /// Returns the scopes of a role, as given by flags on the command line.
+    ///
+    /// An org, app or environment that comes from an environment variable, the saved context or the manifest does not
+    /// become a scope.
     pub async fn typed(self, context: &Context, global: &Global) -> Result<Vec<RoleScope>, Failure> {
         let TypedScope { org, app, env } = global.typed.clone();
         if app.is_none() && env.is_some() {
             return Err(Failure::usage("a role on an environment needs its app", "add --app NAME"));
         }
-        if self.previews && (app.is_none() || env.is_some()) {
+        let names_whole_app = app.is_some() && env.is_none();
+        if self.previews && !names_whole_app {
             return Err(Failure::usage(
                 "a role on previews is on all previews of one app",
                 "use --app NAME --previews, without --env",
@@ -42,12 +46,13 @@ impl ScopeArgs {
             scopes.push(RoleScope::Cluster);
         }
 
-        let is_below_org = app.is_some() || !self.namespace.is_empty();
-        if !is_below_org {
+        let has_narrower_scope = app.is_some() || !self.namespace.is_empty();
+        if !has_narrower_scope {
             if let Some(org) = org {
                 scopes.push(RoleScope::Org(org));
             } else if global.org.is_some() && !self.cluster {
-                // HOLDFAST_ORG must not look as if it had limited the role, so another org than the user's is refused.
+                // The org comes from HOLDFAST_ORG, which does not limit the role. Fail if it is not the user's own
+                // org, because the user would then wrongly expect the role to apply there.
                 require_own_org(context).await?;
             }
             return Ok(scopes);

@@ -57,6 +57,7 @@ pub async fn run(context: &Context, verb: SecondFactorVerb) -> Result<(), Failur
         }
         SecondFactorVerb::RecoveryCodes => {
             let done = context.write(routes::OWN_RECOVERY_CODES, &[], &ask_proof()?).await?;
+            // In text mode, print the new codes instead of the receipt.
             if let Some(codes) = &done.receipt.result.secret
                 && context.form.is_text()
             {

@@ -323,11 +323,13 @@ fn read_values(
     file: Option<PathBuf>,
 ) -> Result<BTreeMap<SecretKey, SecretText>, Failure> {
     let secrets = checked_names(arguments)?;
+    // A file or a pipe holds a single value, so it can only be used for a single name that has no value yet.
     let is_one_bare_name = matches!(secrets.as_slice(), [(_, None)]);
     if file.is_some() && !is_one_bare_name {
         return Err(usage("--file is for one name without a value; for several, use --from FILE"));
     }
 
+    // Without `--file`, read from standard input ("-"), or prompt for each value if that is a terminal.
     let input_path = match file {
         Some(file) => Some(file),
         None if std::io::stdin().is_terminal() => None,
@@ -343,7 +345,8 @@ fn read_values(
             (Some(value), _) => value,
             (None, Some(path)) if is_one_bare_name => {
                 let mut text = text_of(path)?;
-                text.truncate(without_line_end(text.as_bytes()).len());
+                let length_without_line_end = without_line_end(text.as_bytes()).len();
+                text.truncate(length_without_line_end);
                 text
             }
             (None, Some(_)) => return Err(usage("only one value can be read; for several, use --from FILE")),
@@ -407,7 +410,7 @@ fn unreadable(path: &Path, why: &str) -> Failure {
     Failure::usage(format!("{}: {why}", path.display()), "base64 FILE | holdfast secrets set NAME")
 }
 
-/// Prints the secrets of an environment, and which of their versions each instance has.
+/// Prints the secrets of an environment, and the version of the secrets that each instance runs with.
 async fn list(context: &Context, env: &EnvironmentName) -> Result<(), Failure> {
     let status = context.read(routes::SECRETS, &env.names()).await?;
     if !context.form.is_text() {
@@ -426,15 +429,16 @@ async fn list(context: &Context, env: &EnvironmentName) -> Result<(), Failure> {
         output::note(&context.advice(&still_missing(&status)));
     }
 
-    if !status.instances.is_empty() && status.version > 0 {
+    let has_had_secrets = status.version > 0;
+    if has_had_secrets && !status.instances.is_empty() {
         output::line("");
         output::table_of(&status.instances, now);
-        let behind = behind(&status);
-        if behind > 0 {
+        let outdated_count = count_outdated_instances(&status);
+        if outdated_count > 0 {
             output::note(&format!(
                 "Version {} has not reached {}. To see why, run: holdfast explain",
                 status.version,
-                holdfast_types::wait::counted(behind, "instance")
+                holdfast_types::wait::counted(outdated_count, "instance")
             ));
         }
     }
@@ -442,7 +446,7 @@ async fn list(context: &Context, env: &EnvironmentName) -> Result<(), Failure> {
 }
 
 /// The number of instances without the newest version, except those that are ending.
-fn behind(status: &SecretsStatus) -> usize {
+fn count_outdated_instances(status: &SecretsStatus) -> usize {
     status
         .instances
         .iter()
@@ -541,6 +545,6 @@ mod tests {
             variables: Vec::new(),
             process_choices: Vec::new(),
         };
-        assert_eq!(behind(&status), 2);
+        assert_eq!(count_outdated_instances(&status), 2);
     }
 }

@@ -232,7 +232,8 @@ pub async fn report_if_pending<T>(context: &Context, env: &EnvironmentName, id: 
     std::future::pending().await
 }
 
-/// Reads a run again and again until `is_reached` accepts it, and shows its state meanwhile.
+/// Polls the run `id` until `is_reached` returns true for it, and shows its state in the meantime. Every read includes
+/// the event `at_least`.
 pub async fn until(
     context: &Context,
     env: &EnvironmentName,
@@ -245,13 +246,13 @@ pub async fn until(
     let mut progress = Progress::new(context.form);
     let read_run = async || client.read(routes::RUN, &[&env.org, &env.app, &env.env, &id]).await;
 
-    // Without live progress, one note says why the run is still pending.
+    // Without a terminal there is no progress line, so print one note if the run stays pending for long.
     let mut note_time = None;
     if context.form.is_text() && !output::is_interactive() {
         note_time = Some(Instant::now() + PENDING_NOTE_DELAY.into());
     }
 
-    let why = loop {
+    let last_status = loop {
         let row = match write_progress::retry_until(&read_run, deadline, &mut progress).await {
             Ok(row) if is_reached(&row) => return Ok(row),
             Ok(row) => row,
@@ -262,7 +263,7 @@ pub async fn until(
             Some(detail) => format!("{}: {detail}", row.state),
             None => row.state.to_string(),
         };
-        if Instant::now() + limits::WAIT_POLL.into() > deadline {
+        if write_progress::is_out_of_time(deadline) {
             break state;
         }
 
@@ -273,7 +274,7 @@ pub async fn until(
         progress.show(&state);
         tokio::time::sleep(limits::WAIT_POLL.into()).await;
     };
-    Err(executed(Code::StillGoing, format!("timed out waiting for run {id}: {why}"), runs(env)))
+    Err(executed(Code::StillGoing, format!("timed out waiting for run {id}: {last_status}"), runs(env)))
 }
 
 fn executed(code: Code, what: String, next: String) -> Failure {

@@ -1,7 +1,7 @@
 //! `undelete`
 
 use super::{
-    confirm::{self, Action, OptionalReasonArgs, Resolve, quoted},
+    confirm::{self, Action, OptionalReasonArgs, quoted},
     deploy_result, write_progress,
 };
 use crate::{
@@ -39,7 +39,8 @@ struct StartedDeploy {
     id: DeployId,
 }
 
-/// Lists what was deleted, brings one thing back and waits for its deploys, or purges it.
+/// Runs `holdfast undelete`. Without a target, lists what was deleted. With a target, restores it and waits for its
+/// deploys, or removes it for good if `--purge` is given.
 pub async fn run(context: &Context, global: &Global, args: UndeleteArgs) -> Result<(), Failure> {
     let org = &context.org;
     let mut rows = context.rows(routes::DELETED, &[org]).await?;
@@ -56,13 +57,15 @@ pub async fn run(context: &Context, global: &Global, args: UndeleteArgs) -> Resu
     if args.purge {
         let command = format!("undelete {} --purge --org {org}", quoted(&target));
         let path = routes::PURGE.filled(&[org]);
-        let mut action = Action::new(&command, path, Resolve::Request, None, &args.why.reason).named(&target);
+        let mut action = Action::for_request(&command, path, &args.why.reason).named(&target);
         action.body["target"] = target.into();
         return confirm::run(context, action, args.why.confirm).await;
     }
 
     let request = UndeleteRequest { target, name: args.name, skip_taken_routes: args.skip_taken_routes };
     let done = context.write(routes::UNDELETE, &[org], &request).await?;
+
+    // A restored app starts a deploy for each of its environments. The receipt names one of these deploys.
     let deploys = started_deploys(org, &rows, &request, &done.receipt);
     let Some(first) = deploys.iter().find(|deploy| Some(deploy.id) == done.receipt.result.deploy) else {
         return write_progress::finish(context, None, done).await;
@@ -73,8 +76,10 @@ pub async fn run(context: &Context, global: &Global, args: UndeleteArgs) -> Resu
     let receipt = done.receipt.clone();
     write_progress::finish(context, Some(&first.env), done).await?;
 
-    for other in deploys.iter().filter(|deploy| context.wait && deploy.id != first.id) {
-        wait_for(context, other, &receipt).await?;
+    if context.wait {
+        for other in deploys.iter().filter(|deploy| deploy.id != first.id) {
+            wait_for(context, other, &receipt).await?;
+        }
     }
     Ok(())
 }

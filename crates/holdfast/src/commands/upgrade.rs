@@ -1,6 +1,6 @@
 //! `upgrade`: starts an upgrade of Holdfast on all hosts, and watches it. The cluster does the work.
 
-use super::confirm::{self, Action, OptionalReasonArgs, Resolve, quoted};
+use super::confirm::{self, Action, OptionalReasonArgs, quoted};
 use super::write_progress;
 use crate::{
     args::declarations::{GlobalFlag, Uses},
@@ -79,7 +79,7 @@ pub async fn run(context: &Context, args: UpgradeArgs) -> Result<(), Failure> {
         }
         Some(UpgradeVerb::Finalise(why)) => {
             let path = routes::UPGRADE_FINALISE.path().to_owned();
-            let action = Action::new("upgrade finalise", path, Resolve::Request, None, &why.reason);
+            let action = Action::for_request("upgrade finalise", path, &why.reason);
             confirm::run(context, action, why.confirm).await
         }
     }
@@ -127,8 +127,7 @@ async fn start(
     if let Some(url) = &release_url {
         command.push_str(&format!(" --release-url {}", quoted(url)));
     }
-    let mut action =
-        Action::new(&command, routes::UPGRADE_START.path().to_owned(), Resolve::Request, None, &why.reason);
+    let mut action = Action::for_request(&command, routes::UPGRADE_START.path().to_owned(), &why.reason);
     action.body["to"] = json!(to);
     action.body["release_url"] = json!(release_url);
 
@@ -143,7 +142,9 @@ async fn start(
     if after.is_ok_and(|after| after.upgrade == before) { Ok(()) } else { watch(context).await }
 }
 
-/// Prints each step until the upgrade has ended. The server that answers is restarted on the way.
+/// Polls the upgrade and prints each new step until the upgrade has ended.
+///
+/// The upgrade also restarts the server that is being polled, so failed reads are tolerated for up to `SILENCE_MAX`.
 async fn watch(context: &Context) -> Result<(), Failure> {
     interrupt::set_failure(left_running("Stopped waiting. The upgrade goes on"), context.form);
     let mut progress = Progress::new(context.form);
@@ -237,7 +238,7 @@ fn needs_manual_upgrade(status: &UpgradeStatus) -> bool {
     lowest < running_version(status) && (status.release_url.is_none() || lowest < status.oldest)
 }
 
-/// Describes which version the hosts run and how far an upgrade has come, with the commands that can follow.
+/// Describes which version the hosts run and how far an upgrade has come, and suggests the next commands.
 fn summary(status: &UpgradeStatus) -> String {
     let Some(running) = running_version(status) else {
         return "No host has reported its version yet.".to_owned();
@@ -257,9 +258,9 @@ fn summary(status: &UpgradeStatus) -> String {
         return stopped_summary(status, running, *to, why);
     }
 
-    let is_uniform = all_run(status, running);
+    let all_run_same_version = all_run(status, running);
     let url_flag = release_url_flag(status);
-    let first_line = if is_uniform {
+    let first_line = if all_run_same_version {
         format!("✓ All hosts run Holdfast {running}.")
     } else if needs_manual_upgrade(status) {
         format!(
@@ -278,7 +279,7 @@ fn summary(status: &UpgradeStatus) -> String {
 
     // Until an upgrade is finalised, the cluster can go back as far as `oldest`.
     if let Some(oldest) = status.oldest
-        && is_uniform
+        && all_run_same_version
         && oldest < running
     {
         lines.push("  When you are sure that all is well: holdfast upgrade finalise".to_owned());

@@ -106,11 +106,11 @@ pub enum UsersVerb {
 pub async fn run(context: &Context, global: &Global, verb: Option<UsersVerb>) -> Result<(), Failure> {
     let done = match verb.unwrap_or(UsersVerb::List) {
         UsersVerb::List => return context.list(routes::MEMBERS, &[]).await,
-        UsersVerb::Create { name, role, on, no_password } => {
-            let on = on.typed(context, global).await?;
+        UsersVerb::Create { name, role, on: scope_args, no_password } => {
+            let scopes = scope_args.typed(context, global).await?;
             let password =
                 if no_password { None } else { Some(password::ask_new(&format!("password of {name}: "))?) };
-            let request = PersonRequest { name, role, on, password };
+            let request = PersonRequest { name, role, on: scopes, password };
             context.write(routes::MEMBER_ADD, &[], &request).await?
         }
         UsersVerb::Set { name, role, password: sets_password } => {
@@ -134,6 +134,7 @@ pub async fn run(context: &Context, global: &Global, verb: Option<UsersVerb>) ->
             done
         }
         UsersVerb::Revoke { name, on } => {
+            // Granting no role removes the role that the user has in these scopes.
             let request = GrantRequest { role: None, on: on.required(context, global).await? };
             context.write(routes::MEMBER_GRANT, &[&name], &request).await?
         }

@@ -33,15 +33,14 @@ pub enum VarsVerb {
     },
 }
 
-/// Lists, sets or removes variables.
+/// Lists, sets or removes the environment variables of an app. They are stored with its secrets, but marked as plain.
 pub async fn run(context: &Context, verb: Option<VarsVerb>) -> Result<(), Failure> {
     let env = context.environment()?;
     match verb.unwrap_or(VarsVerb::List) {
         VarsVerb::List => {
             let status = context.read(routes::SECRETS, &env.names()).await?;
-            context
-                .form
-                .print(&status.variables, || output::table_of(&status.variables, context.client.time()));
+            let variables = &status.variables;
+            context.form.print(variables, || output::table_of(variables, context.client.time()));
             Ok(())
         }
         VarsVerb::Set { pairs, from, processes } => {

@@ -87,7 +87,7 @@ async fn server_ready(context: &Context) -> Result<(), Failure> {
             Err(None) => return Err(too_long("the server is not ready")),
         };
 
-        // A missing leader is one of the things to wait for.
+        // `retry_until` gives up when the cluster has no quorum, but this command waits for a quorum too.
         let can_retry = error.code() == Some(Code::NoQuorum)
             && tokio::time::Instant::now() + limits::WAIT_POLL.into() < deadline;
         if !can_retry {
@@ -98,8 +98,11 @@ async fn server_ready(context: &Context) -> Result<(), Failure> {
     };
 
     context.form.print(&ready, || {
-        let position = format!(" in epoch {}, at event {}", ready.epoch, ready.head);
-        let position = if output::is_verbose() { position.as_str() } else { "" };
+        let position = if output::is_verbose() {
+            format!(" in epoch {}, at event {}", ready.epoch, ready.head)
+        } else {
+            String::new()
+        };
         output::line(&format!("The server is ready: {}{position}", ready.role))
     });
     Ok(())
@@ -109,14 +112,16 @@ async fn server_ready(context: &Context) -> Result<(), Failure> {
 async fn wait_for_event(context: &Context, event: EventId) -> Result<(), Failure> {
     let deadline = context.deadline(WAIT_DEFAULT);
     let mut progress = Progress::new(context.form);
-    let before = EventId::new(event.get().saturating_sub(1));
-    let query = EventsQuery { after: before, limit: Some(1), wait: false };
+
+    // The query returns the events after a given id, so start at the previous event.
+    let previous_event = EventId::new(event.get().saturating_sub(1));
+    let query = EventsQuery { after: previous_event, limit: Some(1), wait: false };
     let read_event = async || context.client.read_with(routes::EVENTS, &[], &query).await;
 
     loop {
         let log_state = match write_progress::retry_until(&read_event, deadline, &mut progress).await {
             Ok(page) if page.head >= event => {
-                // The token may not be allowed to read this event.
+                // The page lacks the event if the user may not read it. The wait is over either way.
                 if let Some(row) = page.events.iter().find(|row| row.id == event) {
                     super::events::print(context.form, row);
                 }
@@ -129,7 +134,7 @@ async fn wait_for_event(context: &Context, event: EventId) -> Result<(), Failure
         };
 
         progress.show(&log_state);
-        if tokio::time::Instant::now() + limits::WAIT_POLL.into() > deadline {
+        if write_progress::is_out_of_time(deadline) {
             return Err(too_long(&format!("event {event} was not reached ({log_state})")));
         }
         tokio::time::sleep(limits::WAIT_POLL.into()).await;

@@ -148,16 +148,19 @@ async fn events_up_to(server: &Client, last: EventId) -> Result<Vec<EventRow>, O
     Ok(page.events)
 }
 
-/// Rebuilds the receipt of a request from its events, after its answer was lost.
+/// Rebuilds the receipt of an executed request from the events in the log, after its response was lost.
 async fn recovered(server: &Client, state: RequestState, since: Instant) -> Executed {
     let id = state.request_id;
-    let last = state.event.unwrap_or(EventId::ZERO);
-    let (page, unread) = match events_up_to(server, last).await {
+    let last_event = state.event.unwrap_or(EventId::ZERO);
+
+    // If the events cannot be read, the receipt has no events, and `read_error` says why.
+    let (page, read_error) = match events_up_to(server, last_event).await {
         Ok(page) => (page, None),
         Err(Some(error)) => (Vec::new(), Some(error.to_string())),
         Err(None) => (Vec::new(), Some("no answer in time".to_owned())),
     };
 
+    // The subjects of the events are the resources that the request has created or changed.
     let mut result = ResultBody::default();
     let mut events = Vec::new();
     for event in page.into_iter().filter(|event| event.request_id == Some(id)) {
@@ -176,6 +179,7 @@ async fn recovered(server: &Client, state: RequestState, since: Instant) -> Exec
             _ => {}
         }
 
+        // A token's secret is not in the log. Say so in `unchanged`, which is printed with the receipt.
         if event.kind == "token.created" {
             result.unchanged = Some(
                 "executed; the response with its secret was lost, and the secret cannot be recovered"
@@ -185,6 +189,6 @@ async fn recovered(server: &Client, state: RequestState, since: Instant) -> Exec
         events.push(EventSummary { id: event.id, kind: event.kind, subject: event.subject.id });
     }
 
-    let receipt = Receipt { request_id: id, outcome: Outcome::Executed, event: last, events, result };
-    Executed { receipt, unread, is_recovered: true, since }
+    let receipt = Receipt { request_id: id, outcome: Outcome::Executed, event: last_event, events, result };
+    Executed { receipt, unread: read_error, is_recovered: true, since }
 }

@@ -140,8 +140,9 @@ pub async fn finish(context: &Context, env: Option<&EnvironmentName>, done: Exec
     finish_with(context, env, done, &summary).await
 }
 
-/// Waits for the deploy that a write started, unless `--no-wait` was given, and prints the result. `summary` says what
-/// the write has done, and is printed if it has started no deploy.
+/// Waits for the deploy that a write has started, unless `--no-wait` is given, and prints the result.
+///
+/// `summary` describes the write. It is printed if the write has not started a deploy.
 pub async fn finish_with(
     context: &Context,
     env: Option<&EnvironmentName>,
@@ -156,7 +157,7 @@ pub async fn finish_with(
     let took_ms = u64::try_from(since.elapsed().as_millis()).unwrap_or(u64::MAX);
     let done = Done::new(&receipt, unread.as_deref(), deploy.as_ref(), took_ms);
 
-    // Only a write that has made a release prints the addresses.
+    // Read what the environment serves now. Its URLs are shown only if the write has created a release.
     let has_release = receipt.result.release.is_some();
     let shows_state = failure.is_none() && (context.wait || has_release);
     let mut serving = match env {
@@ -167,8 +168,8 @@ pub async fn finish_with(
         serving.urls.clear();
     }
 
-    // The full receipt says what is unknown, such as a secret that was lost with the answer. A script that names its
-    // request gets the receipt of that request too.
+    // Print the full receipt if a part of the result is missing, because the receipt says which part. Also print it for
+    // `--verbose` and `--request-id`.
     let is_incomplete = unread.is_some() || (is_recovered && receipt.result.unchanged.is_some());
     let wants_receipt = is_incomplete || output::is_verbose() || context.names_request();
 
@@ -248,7 +249,7 @@ fn result_text(done: &Done<'_>, serving: &Serving, summary: &str) -> String {
     lines.into_iter().map(|line| line + "\n").collect()
 }
 
-/// Formats the full receipt of a write for people: its events, what it has made, and the state of its deploy.
+/// Formats the full receipt of a write as text: its events, the resources that it has created, and its deploy.
 fn outcome_text(done: &Done<'_>) -> String {
     let receipt = done.receipt;
     let events = match (done.unread, receipt.events.as_slice()) {
@@ -279,18 +280,22 @@ fn outcome_text(done: &Done<'_>) -> String {
         lines.push(format!("config release {release}{in_stages}"));
     }
 
+    // Each of the following adds lines only if the receipt has that value.
     lines.extend(result.warnings.iter().map(|warning| format!("warning: {warning}")));
     lines.extend(result.change.map(|change| format!("change {change}")));
     lines.extend(result.run.map(|run| format!("run {run}")));
     lines.extend(result.secret.clone());
     lines.extend(done.under_way());
 
+    // `done.deploy` is the deploy as it was after the wait. Without it, the receipt only has the id of the deploy.
     match (done.deploy, result.deploy) {
         (Some(deploy), _) => {
             let took = output::span(DurationMs::from_ms(done.took_ms));
             lines.push(format!("deploy {}  {} after {took}", deploy.id, deploy.state));
         }
-        (None, Some(deploy)) => lines.push(format!("deploy {deploy}  under way: holdfast wait {deploy}")),
+        (None, Some(deploy_id)) => {
+            lines.push(format!("deploy {deploy_id}  under way: holdfast wait {deploy_id}"))
+        }
         (None, None) => {}
     }
     lines.join("\n") + "\n"
@@ -299,7 +304,8 @@ fn outcome_text(done: &Done<'_>) -> String {
 /// The longest pause between two questions about a deploy.
 const DEPLOY_POLL_MAX: DurationMs = DurationMs::from_secs(1);
 
-/// Polls a deploy until it succeeds or fails, and shows its progress meanwhile.
+/// Polls a deploy until it succeeds or fails, and shows its progress in the meantime. Every read includes the event
+/// `at_least`.
 pub async fn deploy_to_end(
     context: &Context,
     env: &EnvironmentName,
@@ -313,17 +319,18 @@ pub async fn deploy_to_end(
     let mut live_table = if context.is_live { Some(Table::default()) } else { None };
     let started = Instant::now();
     let mut next_reminder = started + REMINDER_INTERVAL.into();
-    let whether = format!("deploy {deploy} has succeeded");
+    let goal = format!("deploy {deploy} has succeeded");
     let read_deploy =
         async || client.read(routes::DEPLOY_ONE, &[&env.org, &env.app, &env.env, &deploy]).await;
 
     loop {
+        // Refresh the live table, if there is one, while the deploy is being read.
         let refresh =
             OptionFuture::from(live_table.as_mut().map(|table| table.refresh(&client, env, deadline)));
         let (response, _) = tokio::join!(retry_until(&read_deploy, deadline, &mut progress), refresh);
         let row = match response {
             Ok(row) => row,
-            Err(error) => return Err(Ended { whether, why: error.into() }),
+            Err(error) => return Err(Ended { whether: goal, why: error.into() }),
         };
 
         if context.form.is_text() {
@@ -347,12 +354,13 @@ pub async fn deploy_to_end(
             progress.show(&format!("{}{waits_for}", deploy_progress::heading(&row, &waited)));
         }
 
-        if Instant::now() + limits::WAIT_POLL.into() > deadline {
+        if is_out_of_time(deadline) {
             let why = format!("timed out waiting for the deploy, which goes on{waits_for}");
-            return Err(Ended { whether, why: Cause::NotYet(why) });
+            return Err(Ended { whether: goal, why: Cause::NotYet(why) });
         }
 
-        // A long deploy is polled less often, unless its progress is on the screen.
+        // Poll less often as the deploy goes on: pause for a twentieth of the time so far, but for at most half of the
+        // time that is left. The live table is always refreshed at the shortest interval.
         let longest_pause = if live_table.is_some() { limits::WAIT_POLL } else { DEPLOY_POLL_MAX };
         let time_left = deadline.saturating_duration_since(Instant::now());
         let pause = (started.elapsed() / 20).min(time_left / 2);
@@ -400,13 +408,18 @@ pub async fn until(
 
         let summary = &status.verdict.summary;
         progress.show(&format!("waiting: {}", status.why.first().unwrap_or(summary)));
-        if Instant::now() + limits::WAIT_POLL.into() > deadline {
+        if is_out_of_time(deadline) {
             let reasons = status.why.join("; ");
             let why = format!("timed out waiting for {env} to be {goal}; {summary}: {reasons}");
             return Err(Ended { whether, why: Cause::NotYet(why) });
         }
         tokio::time::sleep(limits::WAIT_POLL.into()).await;
     }
+}
+
+/// Returns whether the next poll would come after `deadline`.
+pub fn is_out_of_time(deadline: Instant) -> bool {
+    Instant::now() + limits::WAIT_POLL.into() > deadline
 }
 
 /// Repeats a read until the deadline while the server is away or cannot answer yet. Any other problem ends it at once.
@@ -428,7 +441,7 @@ pub async fn retry_until<T>(
             }
         }
 
-        if Instant::now() + limits::WAIT_POLL.into() > deadline {
+        if is_out_of_time(deadline) {
             return Err(last_error);
         }
         tokio::time::sleep(limits::WAIT_POLL.into()).await;

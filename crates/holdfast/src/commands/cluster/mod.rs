@@ -128,23 +128,24 @@ impl GuardedVerb {
 
 /// Creates a token with which one server can join, and prints its secret.
 async fn join_token(context: &Context, expires_in: DurationMs) -> Result<(), Failure> {
-    let id = context.intent();
+    let request_id = context.intent();
     let request = MemberJoinRequest { expires_in };
-    let result = write::once(context, id, &context.resolves(id), async |client: &Client| {
-        client.write(routes::CLUSTER_JOIN_TOKENS, &[], id, &request).await
+    let lookup_hint = context.resolves(request_id);
+    let result = write::once(context, request_id, &lookup_hint, async |client: &Client| {
+        client.write(routes::CLUSTER_JOIN_TOKENS, &[], request_id, &request).await
     })
     .await?;
 
     let token = match result {
         WriteResult::Answered(token) => token,
-        // The token is valid until it expires, although it was never shown.
+        // The request was executed, but its response was lost, and the secret of the token with it.
         WriteResult::Recovered { state, .. } => {
             match context.form {
                 Form::Text => output::note(
                     "The token was created, but the answer with its secret was lost. Create another token.",
                 ),
                 Form::Json => output::outcome_json(&Receipt {
-                    request_id: id,
+                    request_id,
                     outcome: Outcome::Executed,
                     event: state.event.unwrap_or(EventId::ZERO),
                     events: Vec::new(),

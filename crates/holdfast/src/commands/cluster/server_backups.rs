@@ -3,7 +3,7 @@
 use super::failed;
 use crate::{
     args::KeyArgs,
-    commands::write_progress::retry_until,
+    commands::write_progress::{is_out_of_time, retry_until},
     context::Context,
     failure::Failure,
     output::{self, Progress},
@@ -99,7 +99,7 @@ async fn wait(context: &Context, requested: &BackupAsked) -> Result<BackupStatus
     let deadline = context.deadline(WAIT);
     let mut progress = Progress::new(context.form);
     loop {
-        // During a failover servers may not answer.
+        // Retry the read, because no server may answer during a failover.
         let response =
             retry_until(async || context.client.read(routes::CLUSTER, &[]).await, deadline, &mut progress)
                 .await;
@@ -109,6 +109,7 @@ async fn wait(context: &Context, requested: &BackupAsked) -> Result<BackupStatus
             Err(None) => return Err(timed_out()),
         };
 
+        // The wait is over when a backup is at least as recent as the request, both in the log and in time.
         if let Some(last) = &status.last
             && last.event >= requested.event
             && last.at >= requested.at
@@ -116,6 +117,7 @@ async fn wait(context: &Context, requested: &BackupAsked) -> Result<BackupStatus
             return Ok(status);
         }
 
+        // Report a failure of the backup step that has happened since the request and is not resolved yet.
         let new_failure = status.failures.iter().find(|failure| {
             failure.goes_on && failure.at >= requested.at && failure.step == BackupStep::Backup
         });
@@ -125,7 +127,7 @@ async fn wait(context: &Context, requested: &BackupAsked) -> Result<BackupStatus
         }
 
         progress.show(status.busy.map_or("waiting", BackupStep::as_str));
-        if tokio::time::Instant::now() + limits::WAIT_POLL.into() > deadline {
+        if is_out_of_time(deadline) {
             return Err(timed_out());
         }
         tokio::time::sleep(limits::WAIT_POLL.into()).await;

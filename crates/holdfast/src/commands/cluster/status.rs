@@ -36,15 +36,16 @@ fn text(status: &ClusterStatus) -> String {
         Some(node) => name_of(status, node),
         None => "no server".to_owned(),
     };
+    // If the log is on PostgreSQL, `quorum` says whether the database can be used.
     let has_database = status.database.is_some();
-    let majority = match (has_database, status.quorum) {
+    let availability = match (has_database, status.quorum) {
         (false, true) => "quorum",
         (false, false) => "no quorum",
         (true, true) => "log on PostgreSQL",
         (true, false) => "the database cannot be used",
     };
     let mut text = format!(
-        "cluster {}, as {} sees it: {leader} leads, {majority}\nepoch {}, term {}, event {}, failover {failover}\n",
+        "cluster {}, as {} sees it: {leader} leads, {availability}\nepoch {}, term {}, event {}, failover {failover}\n",
         status.cluster,
         name_of(status, status.own),
         status.epoch,
@@ -67,6 +68,7 @@ fn text(status: &ClusterStatus) -> String {
         text.push_str(&server_backups::lines(backup));
     }
 
+    // List the nodes that run a plan from another log, and get no new plans until they are adopted.
     if !status.apart.is_empty() {
         let rows: Vec<Vec<String>> = status.apart.iter().map(apart).collect();
         let headings = ["APART", "ROLE", "HOLDS", "HERE", "STOPS", "STARTS", "KEEPS"];
@@ -101,15 +103,19 @@ fn instance_count(role: NodeRole, instances: &[InstanceId]) -> String {
 
 /// Formats a member as a row of the table of members.
 fn cells(status: &ClusterStatus, row: &MemberRow) -> Vec<String> {
-    let role = match (row.leads, row.votes) {
-        (true, _) => "leader",
-        (false, true) => "voter",
-        (false, false) => "learner",
+    let role = if row.leads {
+        "leader"
+    } else if row.votes {
+        "voter"
+    } else {
+        "learner"
     };
-    let last_contact = match row.heard_ms {
-        _ if row.node == status.own => "here".to_owned(),
-        Some(age_ms) => ago(age_ms),
-        None => "never".to_owned(),
+    let last_contact = if row.node == status.own {
+        "here".to_owned()
+    } else if let Some(age_ms) = row.heard_ms {
+        ago(age_ms)
+    } else {
+        "never".to_owned()
     };
     let snapshot = match (row.snapshot_event, row.snapshot_age_ms) {
         (Some(event), Some(age)) => format!("{event}, {}", ago(age)),
@@ -166,6 +172,7 @@ fn notes(status: &ClusterStatus) -> Vec<String> {
         ));
     }
 
+    // A member that had to truncate its log keeps the removed entries in files.
     for row in status.members.iter().filter(|row| !row.aside.is_empty()) {
         let files = row.aside.join(", ");
         notes.push(format!("note: {} has kept entries that were never committed: {files}", row.name));

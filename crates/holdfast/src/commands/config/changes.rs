@@ -11,7 +11,7 @@ use super::{
 use crate::{
     args::{YesArgs, declarations::Uses, time_spec::When},
     commands::{
-        confirm::{self, Action, ConfirmArgs, Resolve},
+        confirm::{self, Action, ConfirmArgs},
         write::Executed,
         write_progress,
     },
@@ -184,18 +184,19 @@ async fn print_draft(
 
 /// Changes the values or the title of an open change, and submits it if `--submit` is given.
 pub async fn edit(context: &Context, args: EditArgs) -> Result<(), Failure> {
-    let EditArgs { mut change, edits: mut given, drop, title, rebase, submit, yes } = args;
+    let EditArgs { mut change, edits: mut edit_args, drop, title, rebase, submit, yes } = args;
     require_one_write(context, submit)?;
 
-    // Without an id the first argument is a value.
+    // The id of the change is optional. If the first argument cannot be an id, it is the first value to set.
     if let Some(value) = change.take_if(|word| !change_id::may_end_an_id(word)) {
-        given.values.insert(0, value);
+        edit_args.values.insert(0, value);
     }
     let view = change_id::view(context, change.as_deref(), Purpose::Show).await?;
     let id = view.change.id;
-    let edits = edits::read(context, &view.change.namespace, &given).await?;
+    let edits = edits::read(context, &view.change.namespace, &edit_args).await?;
 
-    if edits.is_empty() && drop.is_empty() && title.is_none() && !rebase {
+    let has_work = !edits.is_empty() || !drop.is_empty() || title.is_some() || rebase;
+    if !has_work {
         let what = "there is nothing to change: name a value, --drop, --title or --rebase";
         let hint = if submit {
             format!("holdfast config submit {id} submits it as it is")
@@ -204,6 +205,8 @@ pub async fn edit(context: &Context, args: EditArgs) -> Result<(), Failure> {
         };
         return Err(Failure::usage(what, hint));
     }
+
+    // If the user has not named the change, have them confirm the change that was chosen.
     if change.is_none() {
         confirm_unnamed(context, &view, yes, "edit")?;
     }
@@ -468,5 +471,5 @@ pub async fn break_glass(
     let org = &context.org;
     let command = format!("config break-glass {change} --org {org}");
     let path = routes::CHANGE_BREAK_GLASS.filled(&[org.to_string(), change.to_string()]);
-    confirm::run(context, Action::new(&command, path, Resolve::Request, None, &reason), confirm).await
+    confirm::run(context, Action::for_request(&command, path, &reason), confirm).await
 }

@@ -106,7 +106,9 @@ pub async fn read(
     Ok(edits)
 }
 
-/// Parses the value of one key. `stored_kind` is its present type, which is only read if `--type` is not given.
+/// Parses `raw_bytes` as the new value of `key`.
+///
+/// `stored_kind` is the current type of the key. It is `None` if the key has no value or if `--type` is given.
 fn value_body(
     args: &EditsArgs,
     key: &ConfigKey,
@@ -130,7 +132,7 @@ fn value_body(
         }
     })?;
 
-    // 1.9 may be a number, but 1.10 is another version, not 1.1.
+    // Refuse text that would lose its spelling as a number. For example, the version 1.10 would become 1.1.
     let stays_number = stored_kind == Some(ValueKind::Number);
     if stays_number && parse_value::detect_kind(bytes.trim_ascii()) != ValueKind::Number {
         let what = format!("{key}: its type is number, and it would become {}", body.value);
@@ -139,8 +141,8 @@ fn value_body(
         return Err(invalid_value(key, what).with_hint(hint));
     }
 
-    // A type that the server detects too is not sent: the server refuses that if the key was a secret, and a repeated
-    // request stays the same after its key has a value.
+    // Leave the type out if the server would detect the same type, unless the user has given `--type`. The server can
+    // then refuse to replace a secret by accident. The request also stays the same when it is repeated later.
     let is_detectable = kind != ValueKind::Binary && kind == detected_kind;
     let sent_kind = if is_detectable { args.kind } else { Some(kind) };
     let tags = if args.tag.is_empty() { None } else { Some(args.tag.clone()) };

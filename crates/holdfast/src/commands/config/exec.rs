@@ -129,7 +129,8 @@ struct Program {
     input: Arc<Input>,
 }
 
-/// Runs a program with the values of a namespace, updates it when they change, and exits with its exit code.
+/// Runs a program with the values of a namespace, and updates the program when the values change. When the program
+/// ends, this process exits with the same exit code.
 pub async fn run(context: &Context, args: ExecArgs) -> Result<(), Failure> {
     let text = Text::from_args(&args.text, args.to.as_deref())?;
     let subscription = Subscription::open(context, &args.follow, Kind::Service)?;
@@ -139,22 +140,29 @@ pub async fn run(context: &Context, args: ExecArgs) -> Result<(), Failure> {
     let mut input = Arc::new(render_input(&args, text.as_ref(), &document).map_err(not_started)?);
     write(&args, &input).map_err(not_started)?;
 
-    // Until here a signal ends this command as usual.
+    // From here on, signals are caught so that they can be forwarded to the program.
     let mut signals = signals()?;
     let mut program = start(&args, &input).map_err(not_started)?;
 
+    // Whether the program has accepted the last input that was written for it.
     let mut program_result = Ok(());
+    // Whether the newest values could be rendered and written.
     let mut is_input_current = true;
     let mut failed_update = None;
+
     loop {
-        // An input that the program has refused is not retried: that would restart it each time.
+        // Retry only a failure to render or write. Retrying an input that the program has refused would restart the
+        // program again and again.
         let retry = if is_input_current { None } else { failed_update.as_ref() };
         tokio::select! {
             ended = program.child.wait() => {
                 let status = ended.map_err(|error| Failure::local(format!("lost the program: {error}")))?;
 
-                // On a terminal the user sees how it ends, and may have stopped it there.
-                if !status.success() && !program.is_terminated && program.group.is_some() {
+                // Report a crash to the servers. A program without its own process group runs on a terminal, where the
+                // user sees how it ends and may have stopped it.
+                let has_crashed = !status.success() && !program.is_terminated;
+                let is_on_terminal = program.group.is_none();
+                if has_crashed && !is_on_terminal {
                     let error = format!("the program ended with {status}");
                     subscription.config.report_error(Some(error.as_str()));
                 }
@@ -175,6 +183,7 @@ pub async fn run(context: &Context, args: ExecArgs) -> Result<(), Failure> {
                         program_result = update(&args, &input, &mut program, &mut signals).await?;
                         program_result.clone()
                     }
+                    // The input is unchanged, so the previous result still applies.
                     Ok(None) => program_result.clone(),
                     Err(why) => Err(why),
                 };
@@ -310,8 +319,10 @@ fn pid(child: &Child) -> Option<Pid> {
     Pid::from_raw(i32::try_from(child.id()?).ok()?)
 }
 
-/// Restarts or signals the program, as `--on-change` says. The inner error says why the program keeps its previous
-/// input. The outer error means that the program could not be started again at all.
+/// Restarts or signals the program after its input has changed, as `--on-change` says.
+///
+/// Returns `Ok(Err(reason))` if the program did not start with the new input and runs with its previous input again.
+/// Returns `Err` if the program did not start with either input.
 async fn update(
     args: &ExecArgs,
     input: &Arc<Input>,
@@ -327,6 +338,7 @@ async fn update(
         OnChange::Restart => {}
     }
 
+    // Ask the program to exit, and kill it when the grace period is over.
     output::note("the values have changed; restarting the program");
     program.signal(Signal::TERM);
     let deadline = Instant::now() + Duration::from(args.grace);
@@ -335,6 +347,7 @@ async fn update(
             _ended = program.child.wait() => break,
             Some(signal) = signals.recv() => {
                 program.forward(signal);
+                // A program that the user has stopped meanwhile is not restarted.
                 if program.is_stopped {
                     return Ok(Ok(()));
                 }
@@ -348,21 +361,21 @@ async fn update(
     }
     program.stop_group(deadline).await;
 
-    let why = match start(args, input) {
+    let start_error = match start(args, input) {
         Ok(restarted) => {
             *program = restarted;
             return Ok(Ok(()));
         }
-        Err(why) => why,
+        Err(error) => error,
     };
 
-    // If the program does not start with its previous input either, the values are not the reason.
+    // The program does not start with the new input, so restore the previous input and try again.
     let previous = program.input.clone();
     match write(args, &previous).and_then(|()| start(args, &previous)) {
         Ok(restored) => *program = restored,
-        Err(_) => return Err(Failure::local(why)),
+        Err(_) => return Err(Failure::local(start_error)),
     }
-    Ok(Err(why))
+    Ok(Err(start_error))
 }
 
 impl Program {

@@ -31,7 +31,7 @@ pub struct ExportArgs {
 
 /// Exports the effective values of a namespace.
 pub async fn run(context: &Context, args: ExportArgs) -> Result<(), Failure> {
-    let ExportArgs { namespace, to, format, own, release, replace } = args;
+    let ExportArgs { namespace, to, format, own: skips_inherited, release, replace } = args;
     let is_stdout = to.as_os_str() == "-";
     let format = match (format, is_stdout) {
         (Some(Format::Dir), true) => {
@@ -49,7 +49,8 @@ pub async fn run(context: &Context, args: ExportArgs) -> Result<(), Failure> {
     let rows = context.client.values(&[&context.org, &namespace], &query).await.map_err(Failure::of_read)?;
     let mut values = Values::new();
     for row in rows {
-        if own && row.from != namespace {
+        let is_inherited = row.from != namespace;
+        if skips_inherited && is_inherited {
             continue;
         }
         if row.kind == ValueKind::Secret {
@@ -73,10 +74,10 @@ pub async fn run(context: &Context, args: ExportArgs) -> Result<(), Failure> {
         write_file(&to, &written.bytes, replace)?;
     }
 
-    let to = to.display().to_string();
+    let destination = to.display().to_string();
     let bytes = values.values().map(|body| Side::from(body).bytes().len()).sum::<usize>();
-    context.form.result(&json!({ "to": to, "values": values.len(), "bytes": bytes }), || {
-        format!("{} values, {bytes} bytes, in {to}", values.len())
+    context.form.result(&json!({ "to": destination, "values": values.len(), "bytes": bytes }), || {
+        format!("{} values, {bytes} bytes, in {destination}", values.len())
     });
     Ok(())
 }

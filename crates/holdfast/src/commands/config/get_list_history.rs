@@ -81,7 +81,7 @@ pub struct DiffArgs {
     pub to: Option<u32>,
 }
 
-/// Prints one value. A pipe or a file gets exactly its bytes, and a terminal gets its lines.
+/// Prints one value. A pipe or a file gets the exact bytes of the value, while a terminal gets it line by line.
 pub async fn get(context: &Context, args: GetArgs) -> Result<(), Failure> {
     let GetArgs { namespace, key, version, event, client, default, reveal } = args;
     if reveal {
@@ -93,11 +93,12 @@ pub async fn get(context: &Context, args: GetArgs) -> Result<(), Failure> {
     let row = match context.read_with(routes::VALUE, &[&context.org, &namespace, &key], &query).await {
         Ok(row) => row,
         Err(failure) => {
-            let is_missing = failure.problem.code == Code::NotFound;
+            let is_not_found = failure.problem.code == Code::NotFound;
             let mut failure = explain_missing(context, failure, &namespace, "list").await;
 
-            // A failure without a hint means that the namespace is missing, and not only the key.
-            let is_key_missing = is_missing && failure.problem.hint.is_some();
+            // `--default` applies to a missing key, but not to a missing namespace. `explain_missing` adds a hint only
+            // if the namespace exists, so the hint tells the two cases apart.
+            let is_key_missing = is_not_found && failure.problem.hint.is_some();
             if !is_key_missing {
                 return Err(failure);
             }

@@ -75,6 +75,7 @@ pub fn has_started(done: &Executed) -> bool {
 
 /// Runs a subcommand of `config rollout`.
 pub async fn run(context: &Context, verb: RolloutVerb) -> Result<(), Failure> {
+    // `show` and `stages` return here. The other subcommands act on the current rollout, and share the code below.
     let (namespace, act, why) = match verb {
         RolloutVerb::Show { namespace } => return show(context, &namespace).await,
         RolloutVerb::Stages { namespace, stages: None, inherit: false } => {
@@ -90,7 +91,8 @@ pub async fn run(context: &Context, verb: RolloutVerb) -> Result<(), Failure> {
             return write_progress::print_receipt(context, done).await;
         }
         RolloutVerb::Promote { namespace, all } => {
-            (namespace, if all { RolloutAct::Finish } else { RolloutAct::Promote }, String::new())
+            let act = if all { RolloutAct::Finish } else { RolloutAct::Promote };
+            (namespace, act, String::new())
         }
         RolloutVerb::Pause { namespace, reason } => (namespace, RolloutAct::Pause, reason),
         RolloutVerb::Resume { namespace } => (namespace, RolloutAct::Resume, String::new()),
@@ -102,7 +104,7 @@ pub async fn run(context: &Context, verb: RolloutVerb) -> Result<(), Failure> {
         return Err(Failure::new(Code::NotFound, what, format!("holdfast config history {namespace}")));
     };
 
-    // The server refuses if the rollout has changed meanwhile.
+    // Name the release and the stage that were just read, so that the server refuses if the rollout has moved on.
     let request = RolloutRequest { act, release: rollout.release, stage: Some(rollout.stage), why };
     let done = context.write(routes::CONFIG_ROLLOUT_STEP, &[&context.org, &namespace], &request).await?;
     write_progress::print_receipt(context, done).await

@@ -3,7 +3,7 @@
 use super::edits;
 use crate::{
     args::declarations::{Enables, Mode, Uses},
-    commands::confirm::{self, Action, OptionalReasonArgs, Resolve, quoted},
+    commands::confirm::{self, Action, OptionalReasonArgs, quoted},
     context::Context,
     failure::Failure,
     output::{self, Form},
@@ -43,7 +43,7 @@ pub async fn run(context: &Context, args: SchemaArgs) -> Result<(), Failure> {
 
     let path = routes::NAMESPACE_SCHEMA.filled(&[context.org.as_str(), namespace.as_str()]);
     let command = format!("config schema {namespace} {flag} --org {}", context.org);
-    let mut action = Action::new(&command, path, Resolve::Request, None, &why.reason);
+    let mut action = Action::for_request(&command, path, &why.reason);
     action.body["schema"] = schema;
     confirm::run(context, action, why.confirm).await
 }

@@ -90,17 +90,18 @@ fn draft_command(namespace: &NamespacePath, words: &str, note: &str) -> String {
     format!("holdfast config draft {namespace} {words}{title}")
 }
 
-/// Writes edits directly, in stages if any are given. `draft` is the command that is suggested if the namespace
-/// requires a review.
+/// Writes the edits of `request` without a review. If `stages` are given, the edits are rolled out in those stages.
+///
+/// If the namespace requires a review, the error suggests `draft_command`.
 async fn send(
     context: &Context,
     namespace: &NamespacePath,
     request: WriteRequest,
     stages: Option<Stages>,
-    draft: String,
+    draft_command: String,
 ) -> Result<(), Failure> {
     let keys: Vec<_> = request.edits.iter().map(|edit| edit.key.clone()).collect();
-    let sent = match stages {
+    let response = match stages {
         None => context.write(routes::VALUES_WRITE, &[&context.org, namespace], &request).await,
         Some(stages) => {
             let WriteRequest { edits, note, only_if } = request;
@@ -109,14 +110,14 @@ async fn send(
         }
     };
 
-    let done = sent.map_err(|failure| {
+    let done = response.map_err(|failure| {
         let hint = match (failure.problem.code, keys.as_slice()) {
-            (Code::ReviewRequired, _) => draft,
+            (Code::ReviewRequired, _) => draft_command,
             (Code::TooMany, _) => raise_limits(namespace),
             (Code::SchemaViolated, _) => format!("holdfast config schema {namespace}"),
             (Code::VersionConflict, [key]) => format!("holdfast config history {namespace} {key}"),
             (Code::VersionConflict, _) => format!("holdfast config list {namespace}"),
-            // A rollout is not finished.
+            // A conflict without a hint means that an earlier rollout is still in progress.
             (Code::Conflict, _) if failure.problem.hint.is_none() => {
                 format!("holdfast config rollout show {namespace}")
             }
@@ -137,7 +138,7 @@ async fn print_release(context: &Context, namespace: &NamespacePath, done: Execu
     Ok(())
 }
 
-/// Shows what a rollback to an earlier release changes, and makes it after a confirmation.
+/// Rolls a namespace back to an earlier release, after showing the changes and asking for a confirmation.
 pub async fn rollback(
     context: &Context,
     namespace: &NamespacePath,
@@ -161,11 +162,11 @@ pub async fn rollback(
     }
     confirm(yes, &format!("roll {namespace} back to release {release}?"))?;
 
-    // A rollback in steps is repeated until a step finds no difference, and so makes no release.
+    // With `--in-steps`, repeat the request until it creates no release, which means that no difference is left.
     let done = loop {
         let done = context.write(routes::CONFIG_ROLLBACK, &[&context.org, namespace], &request).await?;
         match done.receipt.result.config_release {
-            Some(step) if request.in_steps => context.form.note(&format!("release {step}")),
+            Some(new_release) if request.in_steps => context.form.note(&format!("release {new_release}")),
             _ => break done,
         }
     };

@@ -126,6 +126,8 @@ impl Subscription {
         output::init_logging(context.form, LOG_FILTER);
 
         let cache = create_cache_dir(context, args);
+
+        // A service keeps sending heartbeats, and sends the first one only after it has run for a while.
         let is_service = kind == Kind::Service;
         let settings = Settings {
             prefix: args.prefix.clone(),
@@ -138,7 +140,8 @@ impl Subscription {
             ..Settings::new(context.org.clone(), args.namespace.clone())
         };
 
-        // Among several named servers the subscription chooses by itself.
+        // If the user has named several servers, the subscription switches between them itself. The first client must
+        // then not fail over on its own.
         let first = if context.others.is_empty() {
             context.client.clone()
         } else {
@@ -146,7 +149,7 @@ impl Subscription {
         };
         let clients = std::iter::once(first).chain(context.others.iter().cloned());
         let servers = Remote::each(clients, &context.org, &args.namespace);
-        let names: BTreeSet<String> = servers.iter().map(|server| server.name()).collect();
+        let distinct_servers: BTreeSet<String> = servers.iter().map(|server| server.name()).collect();
 
         let (client, config) = Client::open(settings, servers, Platform::default()).map_err(|error| {
             Failure::usage(error.to_string(), "holdfast config render --help describes the bootstrap file")
@@ -157,32 +160,39 @@ impl Subscription {
 
         let stop = CancellationToken::new();
         let task = holdfast_rt::spawn(client.run(stop.clone()));
+        // This task is detached by dropping its handle.
         drop(holdfast_rt::spawn(report_refusals(config.clone(), args.namespace.clone())));
-        Ok(Self { config, servers: names.len(), _stop_on_drop: stop.clone().drop_guard(), task, stop })
+        Ok(Self {
+            config,
+            servers: distinct_servers.len(),
+            _stop_on_drop: stop.clone().drop_guard(),
+            task,
+            stop,
+        })
     }
 
-    /// Waits for the first values, until the deadline if there is one. They come from a server if one answers soon, and
-    /// otherwise from the local copy.
-    ///
-    /// A server that has just started may not know the namespace yet. So refusals end the wait early only if all
-    /// servers refuse, and later if all reachable ones do.
+    /// Waits for the first values of the namespace, at most until `deadline`. The values come from a server if one
+    /// answers soon, and otherwise from the local copy.
     pub async fn first(&self, deadline: Option<Instant>) -> Result<Snapshot, Failure> {
+        // First wait briefly for live values. A server that has just started may not know the namespace yet, so give up
+        // early only if every server refuses.
         let mut refusals = Refusals::default();
         let first_answer = self.config.wait_until(|snapshot| {
             refusals.record(snapshot.trouble.as_ref());
             snapshot.source == Source::Live || refusals.by_all(self.servers)
         });
-        let _late = timeout(limits::CONFIG_STARTUP_TIMEOUT.into(), first_answer).await;
+        let _may_time_out = timeout(limits::CONFIG_STARTUP_TIMEOUT.into(), first_answer).await;
 
+        // Then accept values from any source, and give up if every reachable server refuses.
         if !is_settled(&self.config.snapshot(), &mut refusals) {
             output::note("note: no server answers, and there is no local copy yet; waiting for a server");
         }
         let settled = self.config.wait_until(|snapshot| is_settled(snapshot, &mut refusals));
-        let snapshot = match deadline {
+        let settled_snapshot = match deadline {
             None => settled.await,
             Some(deadline) => timeout_at(deadline, settled).await.ok().flatten(),
         };
-        let snapshot = snapshot.unwrap_or_else(|| self.config.snapshot());
+        let snapshot = settled_snapshot.unwrap_or_else(|| self.config.snapshot());
 
         match snapshot.source {
             Source::Nothing => return Err(no_values(&snapshot)),

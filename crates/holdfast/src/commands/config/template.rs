@@ -82,10 +82,10 @@ impl Text {
         old.fields == new.fields
     }
 
-    /// Generates the text.
+    /// Renders the values in `document`, either in a file format or with a template.
     ///
     /// # Errors
-    /// The error, with the line of the template.
+    /// The values cannot be rendered. For a template, the message names the line that has failed.
     pub fn render(&self, document: &Document) -> Result<String, String> {
         match self {
             Self::Form(format, keys) => {
@@ -102,12 +102,14 @@ impl Text {
                 let event = document.event;
                 let release = document.release;
 
-                // Secrets are not `none` but undefined: a file must not have `none` as a password.
+                // Clients do not get the values of secrets. Remove their keys, so that a template which uses a secret
+                // fails instead of writing `none` as a password.
                 let mut values = render::json(document);
                 let mut has_secrets = false;
                 for (key, row) in &document.values {
                     if row.kind == ValueKind::Secret {
-                        has_secrets |= values.remove(key.as_str()).is_some();
+                        let was_removed = values.remove(key.as_str()).is_some();
+                        has_secrets |= was_removed;
                     }
                 }
 

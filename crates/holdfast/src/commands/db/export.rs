@@ -25,7 +25,7 @@ pub struct ExportArgs {
     arguments: Vec<String>,
 }
 
-/// Writes a dump of a database to standard output or to a file, in the format that the name of the file suggests.
+/// Writes a dump of a database to standard output or to a file. The extension of the file selects the format.
 pub(super) async fn run(context: &Context, args: ExportArgs) -> Result<(), Failure> {
     let (name, _) = args.database.find(context).await?;
     let extension = match &args.output {
@@ -37,7 +37,10 @@ pub(super) async fn run(context: &Context, args: ExportArgs) -> Result<(), Failu
         Some("gz") => "--compress=gzip",
         _ => "--format=custom",
     };
-    if format != "--format=custom" && args.arguments.is_empty() {
+
+    // An SQL dump lacks the settings of the database, unless the user's own arguments for `pg_dump` include them.
+    let is_sql = format != "--format=custom";
+    if is_sql && args.arguments.is_empty() {
         warn_of_settings(context, &name).await?;
     }
 
@@ -51,7 +54,7 @@ pub(super) async fn run(context: &Context, args: ExportArgs) -> Result<(), Failu
         return Err(Failure::usage(what, "name a file, or leave out --output"));
     }
 
-    // An earlier dump of this name stays until the new one is whole.
+    // Write to a temporary file and rename it, so that a failed dump does not overwrite an earlier one.
     let temporary = NamedTempFile::new_in(files::parent(path)).map_err(|error| unwritable(path, &error))?;
     let file = temporary.reopen().map_err(|error| unwritable(path, &error))?;
     dump(context, &name, command, File::from(file)).await?;

@@ -54,19 +54,21 @@ pub(super) async fn url(context: &Context, name: &Name, form: UrlForm) -> Result
     Ok(())
 }
 
-/// Gives the unused role a new password, moves the app to that role, and then locks the other one. The app can log in
-/// wherever this is interrupted.
+/// Rotates the password with which the app logs in to the database `name`.
+///
+/// The database has two login roles. This gives the unused role a new password, moves the app to that role, and then
+/// locks the old role. So the app can still log in if the command is interrupted at any step.
 pub(super) async fn rotate(context: &Context, name: &Name) -> Result<(), Failure> {
     let env = context.environment()?;
     let [user_key, password_key] = login_secrets(name);
 
-    // An instance that predates the last rotation uses the role whose password is about to be replaced.
+    // Refuse while an instance from before the last rotation runs. It uses the role whose password would be replaced.
     let status = context.client.read(routes::SECRETS, &env.names()).await.map_err(Failure::of_read)?;
-    let last_rotation = status.secrets.iter().find(|row| row.name == user_key).map(|row| row.version);
-    let outdated = status
-        .instances
-        .iter()
-        .find(|instance| instance.version.is_some() && instance.version < last_rotation);
+    let rotated_in_version = status.secrets.iter().find(|row| row.name == user_key).map(|row| row.version);
+    let outdated = status.instances.iter().find(|instance| match (instance.version, rotated_in_version) {
+        (Some(version), Some(rotated_in_version)) => version < rotated_in_version,
+        _ => false,
+    });
     if let Some(instance) = outdated {
         let process = &instance.process;
         let what = format!("an instance of {process} may still use the login from before the last rotation");
@@ -98,6 +100,7 @@ pub(super) async fn rotate(context: &Context, name: &Name) -> Result<(), Failure
         return Err(Failure::new(Code::Conflict, what, "the same command again"));
     }
 
+    // An empty password locks the role.
     set_password(context, name, &old_role, "").await?;
     context.form.note("✓ The old password no longer works. Open sessions last until the database restarts.");
     Ok(())

@@ -121,12 +121,13 @@ async fn databases(context: &Context, app: Name) -> Result<Vec<VolumeRow>, Failu
 const HOW_TO_ADD: &str = "add [databases.db] with engine = \"postgres\" and version = 18 to holdfast.toml";
 
 impl DatabaseArg {
-    /// Finds the name and the volume of the database that is named, or else of the only one that is in use.
+    /// Returns the name and the volume of the database that the user has named. Without a name, the environment must
+    /// have only one database, or only one that is attached.
     async fn find(&self, context: &Context) -> Result<(Name, VolumeRow), Failure> {
         let env = context.environment()?;
         let all = databases(context, env.app.clone()).await?;
         if all.is_empty() {
-            // The list is also empty for a user who may not see the environment.
+            // The list is also empty if the user may not see the environment. In that case this read fails and says so.
             context.read(routes::ENV, &env.names()).await?;
         }
 
@@ -141,6 +142,7 @@ impl DatabaseArg {
             return Ok((name, row.clone()));
         }
 
+        // No single database matches, so explain why.
         if all.is_empty() {
             return Err(Failure::new(Code::NotFound, format!("{env} has no database"), HOW_TO_ADD));
         }

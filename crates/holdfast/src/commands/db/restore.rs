@@ -4,7 +4,7 @@ use super::DatabaseArg;
 use crate::{
     args::{declarations::Enables, time_spec::When},
     commands::{
-        confirm::{self, Action, OptionalReasonArgs, Resolve, quoted},
+        confirm::{self, Action, OptionalReasonArgs, quoted},
         volumes::Target,
         write_progress,
     },
@@ -43,14 +43,15 @@ pub struct RestoreArgs {
     why: OptionalReasonArgs,
 }
 
-/// Restores a database to an earlier time: as a copy in another environment or, after a confirmation, in place.
+/// Restores a database to an earlier time. By default this creates a copy in another environment. With `--in-place` it
+/// replaces the database, after a confirmation.
 pub(super) async fn run(context: &Context, args: RestoreArgs) -> Result<(), Failure> {
     let RestoreArgs { database, at, before_release, backup, into, in_place, to, why } = args;
-    let (name, row) = database.find(context).await?;
+    let (name, volume) = database.find(context).await?;
     let at = match (at, before_release) {
         (Some(When::At(time)), _) => Some(time),
         (Some(When::Span(ago)), _) => Some(context.client.time().minus(ago)),
-        (None, Some(release)) => Some(restore_point(&row, release)?),
+        (None, Some(release)) => Some(restore_point(&volume, release)?),
         (None, None) => None,
     };
     let env = context.environment()?;
@@ -65,6 +66,7 @@ pub(super) async fn run(context: &Context, args: RestoreArgs) -> Result<(), Fail
         return restore_as_copy(context, &target, &name, request).await;
     }
 
+    // Rebuild the command line, which a script repeats with a token to confirm the restore.
     let mut command = format!("db restore {name} --in-place");
     if let Some(at) = at {
         command += &format!(" --at {at}");
@@ -78,9 +80,10 @@ pub(super) async fn run(context: &Context, args: RestoreArgs) -> Result<(), Fail
     command += &env.flags();
 
     let path = routes::VOLUME_RESTORE.filled(&target.path());
-    let mut action = Action::new(&command, path, Resolve::Request, None, &why.reason).named(&name);
+    let mut action = Action::for_request(&command, path, &why.reason).named(&name);
     let replay_wal = backup.is_some();
-    let request = VolumeRestoreRequest { at, backup, replay_wal, to, reason: why.reason, ..<_>::default() };
+    let request =
+        VolumeRestoreRequest { at, backup, replay_wal, to, reason: why.reason, ..Default::default() };
     action.body = serde_json::json!(request);
 
     let Some(event) = confirm::act(context, action, why.confirm).await? else { return Ok(()) };
@@ -115,7 +118,7 @@ fn restore_point(row: &VolumeRow, release: u32) -> Result<Timestamp, Failure> {
     Err(Failure::new(Code::NotFound, what, "name a time with --at"))
 }
 
-/// Restores a database into a new environment, and waits until the copy answers.
+/// Restores a database into a new environment, and waits until the copy accepts connections.
 async fn restore_as_copy(
     context: &Context,
     source: &Target<'_>,
@@ -132,10 +135,10 @@ async fn restore_as_copy(
 
     let env = EnvironmentName { env: request.into, ..context.environment()? };
     let copy = Target::in_env(context, env.clone(), name.to_string());
-    let delete = format!("holdfast envs delete {} --org {} --app {}", env.env, env.org, env.app);
+    let delete_command = format!("holdfast envs delete {} --org {} --app {}", env.env, env.org, env.app);
     copy.wait_created(done.receipt.event).await.map_err(|failure| match failure.problem.code {
         Code::VolumeFailed => {
-            failure.with_hint(format!("its host tries again until you delete the copy: {delete}"))
+            failure.with_hint(format!("its host tries again until you delete the copy: {delete_command}"))
         }
         _ => failure,
     })?;
@@ -147,6 +150,6 @@ async fn restore_as_copy(
         format!("✓ {env} has a copy of {name} as of {time}. Your app's database is unchanged.")
     });
     context.form.note(&format!("  To look at it: holdfast db shell{}", env.flags()));
-    context.form.note(&format!("  To delete it: {delete}"));
+    context.form.note(&format!("  To delete it: {delete_command}"));
     Ok(())
 }

@@ -3,7 +3,7 @@
 use super::{DatabaseArg, databases};
 use crate::{
     commands::{
-        confirm::{self, Action, ConfirmArgs, OptionalReasonArgs, Resolve, quoted},
+        confirm::{self, Action, ConfirmArgs, OptionalReasonArgs, quoted},
         volumes::Target,
     },
     context::{Context, EnvironmentName},
@@ -74,7 +74,7 @@ async fn upgrade(
     let image = request.image.as_ref().map(|image| format!(" --image {}", quoted(image))).unwrap_or_default();
     let command = format!("db upgrade {name} --to {}{image}{}", request.version, env.flags());
     let path = routes::DATABASE_UPGRADE.filled(&target.path());
-    let mut action = Action::new(&command, path, Resolve::Request, None, &request.reason).named(name);
+    let mut action = Action::for_request(&command, path, &request.reason).named(name);
     action.body = serde_json::json!(request);
 
     let Some(event) = confirm::act(context, action, args).await? else { return Ok(false) };

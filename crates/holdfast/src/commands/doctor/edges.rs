@@ -22,7 +22,7 @@ pub(super) async fn check(context: &Context, resolver: Option<SocketAddr>) -> Ve
     let server_check = async { context.client.read(routes::DNS_CHECK, &[&context.org]).await };
     let (at_server, ()) = tokio::join!(server_check, check_from_here(&mut here, resolver));
 
-    let mut findings = judge(&here, at_server.as_ref().ok());
+    let mut findings = collect_findings(&here, at_server.as_ref().ok());
     if let Err(error) = at_server {
         let why = match error.code() {
             Some(Code::Forbidden) => "this token has no permission to check from the server".to_owned(),
@@ -48,18 +48,19 @@ async fn look_up(name: &mut DnsName, resolver: Option<SocketAddr>) {
     }
 }
 
-/// Turns the checks of edges and hosts, from this machine and from the server, into findings.
-fn judge(here: &DnsStatus, at_server: Option<&DnsStatus>) -> Vec<Finding> {
+/// Returns the findings about the edges and the DNS names. `here` has the results of the checks from this machine, and
+/// `at_server` has the results of the same checks from the server.
+fn collect_findings(here: &DnsStatus, at_server: Option<&DnsStatus>) -> Vec<Finding> {
     let server_edges = at_server.map(|status| status.edges.as_slice()).unwrap_or_default();
     let server_names = at_server.map(|status| status.names.as_slice()).unwrap_or_default();
     let mut findings = Vec::from_iter(different_proxies(here));
 
     for edge in here.edges.iter().filter(|edge| edge.online) {
-        let server_edge = server_edges.iter().find(|server_edge| server_edge.node == edge.node);
-        let server_connections = server_edge.map(|edge| edge.connections.as_slice()).unwrap_or_default();
+        let edge_at_server = server_edges.iter().find(|other| other.node == edge.node);
+        let server_connections = edge_at_server.map(|other| other.connections.as_slice()).unwrap_or_default();
         for from_here in &edge.connections {
-            let from_server = server_connections.iter().find(|from_server| from_server.to == from_here.to);
-            findings.push(connection(edge, from_here, from_server));
+            let from_server = server_connections.iter().find(|other| other.to == from_here.to);
+            findings.push(check_connection(edge, from_here, from_server));
         }
 
         if edge.addresses.is_empty() && !here.names.is_empty() {
@@ -69,14 +70,15 @@ fn judge(here: &DnsStatus, at_server: Option<&DnsStatus>) -> Vec<Finding> {
     }
 
     for name in &here.names {
-        match server_names.iter().find(|server_name| server_name.name == name.name) {
+        // If this machine and the server get different answers from DNS, check both answers.
+        match server_names.iter().find(|other| other.name == name.name) {
             Some(server_name) if server_name.resolved != name.resolved => {
-                findings.extend(records(here, name, " (seen from here)"));
-                findings.extend(records(here, server_name, " (seen from the server)"));
+                findings.extend(check_records(here, name, " (seen from here)"));
+                findings.extend(check_records(here, server_name, " (seen from the server)"));
             }
-            _ => findings.extend(records(here, name, "")),
+            _ => findings.extend(check_records(here, name, "")),
         }
-        findings.extend(families(here, name));
+        findings.extend(check_ip_versions(here, name));
     }
     findings
 }
@@ -122,8 +124,12 @@ impl<'a> ServerTest<'a> {
     }
 }
 
-/// Judges one address of an edge by the test connections from this machine and from the server.
-fn connection(edge: &DnsEdge, from_here: &TestConnection, from_server: Option<&TestConnection>) -> Finding {
+/// Checks whether one address of `edge` is reachable, given the test connections from this machine and from the server.
+fn check_connection(
+    edge: &DnsEdge,
+    from_here: &TestConnection,
+    from_server: Option<&TestConnection>,
+) -> Finding {
     let address = from_here.to;
     let family = family(address.ip());
     let target = format!("edge {} at {address}", edge.node);
@@ -140,6 +146,7 @@ fn connection(edge: &DnsEdge, from_here: &TestConnection, from_server: Option<&T
         return Finding::ok("edges", what);
     };
 
+    // The connection from this machine has failed. Choose the advice that fits the edge's settings.
     let mut next = match edge.listen {
         Some(listen) if listen.is_ipv4() && address.is_ipv6() => LISTEN_ON_BOTH.to_owned(),
         _ => {
@@ -171,8 +178,10 @@ fn connection(edge: &DnsEdge, from_here: &TestConnection, from_server: Option<&T
     Finding::attention("edges", format!("{family} clients cannot connect through {target}: {why}"), next)
 }
 
-/// Compares the addresses that DNS gives for a name with those that it should give. `viewpoint` says who has asked DNS.
-fn records(status: &DnsStatus, name: &DnsName, viewpoint: &str) -> Vec<Finding> {
+/// Compares the addresses that `name` resolves to with the addresses that it should have.
+///
+/// `viewpoint` is appended to the name in each finding, and says where the lookup was made.
+fn check_records(status: &DnsStatus, name: &DnsName, viewpoint: &str) -> Vec<Finding> {
     let host = format!("{}{viewpoint}", name.name);
     let wanted = status.wanted(name);
 
@@ -187,6 +196,7 @@ fn records(status: &DnsStatus, name: &DnsName, viewpoint: &str) -> Vec<Finding> 
         return vec![Finding::ok("dns", format!("{host} resolves to a trusted proxy"))];
     }
 
+    // Report the records that should not exist.
     let mut findings = Vec::new();
     for address in resolved.iter().filter(|address| !wanted.contains(address)) {
         let effect = format!("{} clients that try it cannot connect", family(*address));
@@ -195,11 +205,13 @@ fn records(status: &DnsStatus, name: &DnsName, viewpoint: &str) -> Vec<Finding> 
             Some(edge) if !edge.online => {
                 format!("resolves to {address} of edge {}, which is offline: {effect}", edge.node)
             }
+            // The address of an online edge is unwanted only if the name has IPv4 turned off.
             Some(_) => format!("has an A record for {address}, although its environment sets ipv4 = false"),
         };
         findings.push(wrong_records(&host, &what));
     }
 
+    // Report the records that are missing.
     for address in wanted.iter().filter(|address| !resolved.contains(address)) {
         let has_record_of_family = resolved.iter().any(|other| other.is_ipv4() == address.is_ipv4());
         let effect = if has_record_of_family {
@@ -232,30 +244,30 @@ fn is_trusted_proxy(status: &DnsStatus, address: IpAddr) -> bool {
     edge_at(status, address).is_none() && networks.any(|network| network.contains(address))
 }
 
-/// Reports the clients that cannot connect even with correct records, because no edge serves their IP version.
-fn families(status: &DnsStatus, name: &DnsName) -> Option<Finding> {
+/// Checks which IP versions the edges serve for `name`, and reports the clients that therefore cannot connect. Returns
+/// `None` if both IPv4 and IPv6 clients can connect.
+fn check_ip_versions(status: &DnsStatus, name: &DnsName) -> Option<Finding> {
     let wanted = status.wanted(name);
     let has_ipv4 = wanted.iter().any(IpAddr::is_ipv4);
     let has_ipv6 = wanted.iter().any(IpAddr::is_ipv6);
 
-    let (what, remedy) = match (name.ipv4, has_ipv4, has_ipv6) {
-        (true, true, true) => return None,
-        (true, true, false) => {
-            ("is IPv4 only, since no edge serves an IPv6 address: IPv6-only clients cannot connect", None)
+    let (what, remedy) = if name.ipv4 {
+        match (has_ipv4, has_ipv6) {
+            (true, true) => return None,
+            (true, false) => {
+                ("is IPv4 only, since no edge serves an IPv6 address: IPv6-only clients cannot connect", None)
+            }
+            (false, true) => {
+                ("needs IPv4, which no edge has: IPv4-only clients cannot connect", Some(SET_ADDRESS))
+            }
+            (false, false) => {
+                ("has no edge with an address: no client can connect", Some("holdfast nodes list"))
+            }
         }
-        (true, false, true) => {
-            ("needs IPv4, which no edge has: IPv4-only clients cannot connect", Some(SET_ADDRESS))
-        }
-        (true, false, false) => {
-            ("has no edge with an address: no client can connect", Some("holdfast nodes list"))
-        }
-        (false, _, true) => {
-            ("is IPv6 only, because its manifest sets ipv4 = false: IPv4-only clients cannot connect", None)
-        }
-        (false, _, false) => (
-            "has ipv4 = false, and no edge serves an IPv6 address: no client can connect",
-            Some(LISTEN_ON_BOTH),
-        ),
+    } else if has_ipv6 {
+        ("is IPv6 only, because its manifest sets ipv4 = false: IPv4-only clients cannot connect", None)
+    } else {
+        ("has ipv4 = false, and no edge serves an IPv6 address: no client can connect", Some(LISTEN_ON_BOTH))
     };
 
     let text = format!("{} {what}", name.name);
@@ -293,7 +305,8 @@ mod tests {
         let open = tried(None, false);
         let refused = tried(Some("refused"), false);
         let lacking = tried(Some("none"), true);
-        let verdict = |outside, inside| connection(&edge("2001:db8::1", true), outside, Some(inside)).verdict;
+        let verdict =
+            |outside, inside| check_connection(&edge("2001:db8::1", true), outside, Some(inside)).verdict;
         assert_eq!(verdict(&lacking, &open), Verdict::Skipped);
         assert_eq!(verdict(&lacking, &lacking), Verdict::Skipped);
         assert_eq!(verdict(&lacking, &refused), Verdict::Attention);
@@ -311,7 +324,7 @@ mod tests {
         let edges = vec![DnsEdge { trusted_proxies, ..edge("192.0.2.1", true) }];
         let resolved = Some(vec![IpAddr::from([198, 51, 100, 7])]);
         let name = DnsName { name: "shop.example".parse().expect("a host"), ipv4: true, resolved };
-        assert_eq!(records(&DnsStatus { edges, names: Vec::new() }, &name, "")[0].verdict, Verdict::Ok);
+        assert_eq!(check_records(&DnsStatus { edges, names: Vec::new() }, &name, "")[0].verdict, Verdict::Ok);
     }
 
     #[test]
@@ -332,7 +345,7 @@ mod tests {
         let resolved = Some(status.edges.iter().map(|edge| edge.addresses[0]).collect());
         let name = DnsName { name: "*.shop.example".parse().expect("a host"), ipv4: true, resolved };
         assert_eq!(name.sample().expect("a host").as_str(), "holdfast-check.shop.example");
-        let [finding] = &records(&status, &name, "")[..] else { panic!("one finding") };
+        let [finding] = &check_records(&status, &name, "")[..] else { panic!("one finding") };
         assert_wording!("record of an offline edge", finding.what);
         assert!(finding.what.contains("192.0.2.1") && finding.what.contains("e1"), "{}", finding.what);
     }

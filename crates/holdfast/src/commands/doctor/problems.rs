@@ -26,9 +26,10 @@ fn operation(org: Option<&(dyn Display + Sync)>) -> Operation<(), ProblemList> {
     if org.is_some() { routes::PROBLEMS } else { routes::CLUSTER_PROBLEMS }
 }
 
-/// Turns the server's list of problems into findings, in the order of their checks.
-pub(super) fn findings(list: Result<ProblemList, ClientError>) -> Vec<Finding> {
-    let list = match list {
+/// Converts the server's list of problems into findings, sorted by the check that each finding belongs to.
+pub(super) fn findings(response: Result<ProblemList, ClientError>) -> Vec<Finding> {
+    // If the list cannot be read, report that as a single finding under the check of the members.
+    let list = match response {
         Ok(list) => list,
         Err(error) if error.code() == Some(Code::Forbidden) => {
             return vec![Finding::skipped(Check::Members.as_str(), NO_PERMISSION)];
@@ -44,7 +45,7 @@ pub(super) fn findings(list: Result<ProblemList, ClientError>) -> Vec<Finding> {
         by_check.push((row.fault.check(), finding(&row.fault)));
     }
     for passed in &list.passed {
-        by_check.push((passed.check(), of_passed(passed)));
+        by_check.push((passed.check(), passed_finding(passed)));
     }
     for check in &list.forbidden {
         by_check.push((*check, Finding::skipped(check.as_str(), NO_PERMISSION)));
@@ -67,7 +68,7 @@ pub(super) fn finding(fault: &Fault) -> Finding {
     )
 }
 
-fn of_passed(passed: &Passed) -> Finding {
+fn passed_finding(passed: &Passed) -> Finding {
     let check = passed.check().as_str();
     match passed {
         // Most clusters need no microVMs.

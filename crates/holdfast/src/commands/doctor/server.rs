@@ -20,7 +20,7 @@ pub(super) async fn check(context: &Context, resolver: Option<SocketAddr>) -> Ve
     let began = holdfast_rt::SystemClock.now();
     let response = client.read(routes::VERSION, &[]).await;
 
-    // The name is read after the request, which may have failed over to another server.
+    // Get the server's address only now, because the request may have failed over to another server.
     let server = client.server();
     let version = match response {
         Ok(version) => version,
@@ -37,7 +37,7 @@ pub(super) async fn check(context: &Context, resolver: Option<SocketAddr>) -> Ve
     }
     findings.push(readiness(context).await);
 
-    // The expiry of the token is a time on the server's clock.
+    // Prefer the server's clock, because the token expires by that clock.
     let now = version.at.unwrap_or(ended);
     match client.read(routes::WHOAMI, &[]).await {
         Ok(identity) => findings.push(token(&identity, now)),
@@ -48,13 +48,14 @@ pub(super) async fn check(context: &Context, resolver: Option<SocketAddr>) -> Ve
     }
 
     match problems::read(context, Some(&context.org)).await {
+        // The org does not exist for this user, so check only the cluster.
         Err(error) if error.code() == Some(Code::NotFound) => {
             findings.extend(problems::findings(problems::read(context, None).await));
             let what = format!("you have no org {}; name one with --org", context.org);
             findings.push(Finding::skipped("routes", what));
         }
-        list => {
-            findings.extend(problems::findings(list));
+        response => {
+            findings.extend(problems::findings(response));
             findings.extend(edges::check(context, resolver).await);
         }
     }

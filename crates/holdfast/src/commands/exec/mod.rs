@@ -68,7 +68,7 @@ pub struct RunArgs {
     command: Vec<String>,
 }
 
-/// Starts a one-off command in a new instance and, unless it is detached, connects the standard streams to it.
+/// Starts a one-off command in a new instance. Without `--detach`, connects this process's standard streams to it.
 pub async fn run(context: &Context, args: RunArgs) -> Result<(), Failure> {
     let env = context.environment()?;
     let RunArgs { process, detach, no_tty, with_volumes, without_volumes, command } = args;
@@ -97,10 +97,12 @@ pub async fn run(context: &Context, args: RunArgs) -> Result<(), Failure> {
         return Ok(());
     }
 
+    // The run has started, so an interrupt must no longer report the outcome of the request as unknown.
     interrupt::clear_failure();
     let target = ShellArgs { process: None, instance: Some(IdArg::Whole(run)), no_tty };
     let result = tokio::select! {
         result = attach(context, target, Action::Attach) => result,
+        // This future only prints a note if the run is slow to start. It never completes.
         never = super::tasks::report_if_pending(context, &env, run) => never,
     };
 

@@ -56,12 +56,13 @@ fn ports(text: &str) -> Result<(u16, u16), &'static str> {
     }
 }
 
-/// Forwards connections until it is interrupted, the token is no longer valid, or the process or the named instance is gone.
+/// Forwards a local port to a port of an instance. Runs until the user interrupts it, the token becomes invalid, or the
+/// process or the named instance is gone.
 pub async fn run(context: &Context, args: PortForwardArgs) -> Result<(), Failure> {
-    let PortForwardArgs { process, ports: (wanted_port, remote_port), instance } = args;
+    let PortForwardArgs { process, ports: (requested_port, remote_port), instance } = args;
     let named_instance = short_ids::instance(context, instance).await?;
 
-    // A dry run chooses the instance, and fails before the port is opened if the server would refuse connections.
+    // Start with a dry run. It chooses the instance, and reports a refusal before the local port is opened.
     let action = Action::Port(remote_port);
     let request =
         Request { process: Some(process), instance: named_instance, action, terminal: None, dry_run: true };
@@ -69,9 +70,9 @@ pub async fn run(context: &Context, args: PortForwardArgs) -> Result<(), Failure
     let destination =
         Destination { request: Request { dry_run: false, ..request }, instance: Cell::new(instance) };
 
-    let (local_port, listeners) = listen(wanted_port).await.map_err(|error| {
+    let (local_port, listeners) = listen(requested_port).await.map_err(|error| {
         let hint = format!("choose another local port: holdfast port-forward {process} 0:{remote_port}");
-        local(&format!("listen on port {wanted_port}"), &error).with_hint(hint)
+        local(&format!("listen on port {requested_port}"), &error).with_hint(hint)
     })?;
     let address = format!("{}:{local_port}", Ipv4Addr::LOCALHOST);
     context.form.result(&json!({ "address": address, "instance": instance, "port": remote_port }), || {
@@ -87,6 +88,7 @@ pub async fn run(context: &Context, args: PortForwardArgs) -> Result<(), Failure
                 connections.push(forward(context, &destination, stream));
             }
             Some(ended) = connections.next() => {
+                // A failed connection is only a warning, unless no later connection can succeed either.
                 let Err(failure) = ended else { continue };
                 if destination.is_lost(failure.problem.code) {
                     return Err(failure);

@@ -10,7 +10,7 @@ use holdfast_rt::RealDisk;
 use holdfast_server::{Journal, JournalError};
 use std::path::Path;
 
-/// Verifies the journal in a data directory without a server.
+/// Verifies the audit journal in `data_dir` without a server, and prints the result. Fails if the journal is damaged.
 pub fn verify(data_dir: &Path, form: Form) -> Result<(), Failure> {
     crate::prerelease_data::check(data_dir)?;
     if !data_dir.join("audit").is_dir() {
@@ -33,6 +33,7 @@ pub fn verify(data_dir: &Path, form: Form) -> Result<(), Failure> {
             verified.first = Some(journal.first);
             verified.last = Some(journal.entries);
             verified.head = Some(journal.head());
+            // A journal with an intact chain still fails the check if lines are missing from it.
             verified.differs = journal.lacks();
             if journal.torn > 0 {
                 output::note(&format!(

@@ -15,7 +15,9 @@ use holdfast_types::Epoch;
 use serde_json::json;
 use std::{path::Path, sync::Arc};
 
-/// Fences a stopped server after a confirmation, records that in its audit journal, and prints where its log ends.
+/// Fences a stopped server, so that it accepts no writes until it learns of a higher epoch.
+///
+/// The user must confirm this. The action is recorded in the server's audit journal.
 pub fn run(args: FenceArgs, form: Form) -> Result<(), Failure> {
     let data_dir = args.data_dir.as_deref().unwrap_or(Path::new("."));
     crate::prerelease_data::check(data_dir)?;
@@ -29,7 +31,7 @@ pub fn run(args: FenceArgs, form: Form) -> Result<(), Failure> {
         return Ok(());
     }
 
-    let explained = explained(&shown_position);
+    let explained = explain(&shown_position);
     let mut command =
         format!("holdfast cluster fence --data-dir {}", quoted(&data_dir.display().to_string()));
     if !args.why.reason.is_empty() {
@@ -39,26 +41,27 @@ pub fn run(args: FenceArgs, form: Form) -> Result<(), Failure> {
         return Ok(());
     }
 
-    // Opening the journal locks the directory. A server may have used it until now, so the position is checked again.
+    // Opening the journal locks the directory. A server may have written to the log before that, so check that the log
+    // still ends where it did when the user confirmed.
     let (journal, _) = Journal::open(&disk, data_dir).map_err(|error| journal_failure(&error))?;
     let locked_position = wal::position(&disk, &log_dir).map_err(|error| log_failure(&error))?;
     check_token(&explained.token, &token(&locked_position))?;
 
     let audit = AuditTrail { journal, data_dir, explained: &explained, position: &locked_position };
     audit.record(Ended::Confirmed, args.why.reason.clone())?;
-    let fenced = match wal::fence(&disk, &log_dir) {
-        Ok(fenced) => fenced,
+    let fenced_position = match wal::fence(&disk, &log_dir) {
+        Ok(position) => position,
         Err(error) => {
-            let _reported_below = audit.record(Ended::Failed, error.to_string());
+            let _best_effort = audit.record(Ended::Failed, error.to_string());
             return Err(log_failure(&error));
         }
     };
 
-    let epoch = fenced.fenced.unwrap_or(fenced.committed.epoch);
-    print(form, &fenced, epoch, "is fenced");
+    let epoch = fenced_position.fenced.unwrap_or(fenced_position.committed.epoch);
+    print(form, &fenced_position, epoch, "is fenced");
 
-    // A failure to record the end is only a note: the server stays fenced, and the journal has the confirmation.
-    if let Err(failure) = audit.record(Ended::Executed, position(&fenced.tail)) {
+    // The server is fenced and the journal has the confirmation, so a failure to record the success is not an error.
+    if let Err(failure) = audit.record(Ended::Executed, position(&fenced_position.tail)) {
         output::note(&format!("note: {}", failure.problem.detail));
     }
     Ok(())
@@ -86,7 +89,7 @@ impl AuditTrail<'_> {
     }
 }
 
-fn explained(log: &Position) -> Explained {
+fn explain(log: &Position) -> Explained {
     Explained {
         act: format!("cluster fence {}", log.node),
         will: vec![

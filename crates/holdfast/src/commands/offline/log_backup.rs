@@ -90,12 +90,12 @@ impl KeyArgs {
 pub async fn backup(args: BackupArgs, form: Form) -> Result<(), Failure> {
     let to = args.to.as_deref().expect("without a destination the server makes the backup");
     if args.list && !args.key.is_given() {
-        return list(&existing(to)?, form).await;
+        return list(&open_existing(to)?, form).await;
     }
     let key = args.key.read().await?;
     match args.verify {
-        _ if args.list => list_with_owners(&existing(to)?, &key, form).await,
-        Some(id) => verify(&existing(to)?, &key, id, form).await,
+        _ if args.list => list_with_owners(&open_existing(to)?, &key, form).await,
+        Some(id) => verify(&open_existing(to)?, &key, id, form).await,
         None => create(&open(to)?, &key, &args, form).await,
     }
 }
@@ -110,6 +110,7 @@ async fn create(store: &Store, key: &Key, args: &BackupArgs, form: Form) -> Resu
         return Err(Failure::new(Code::NotFound, what, "name it with --data-dir DIR"));
     }
 
+    // Only committed entries are backed up, so give a running server time to mark its last entries as committed.
     let uncommitted_tail = wait_until_committed(&log_dir).await?;
     let source = Arc::new(Directory::new(Arc::new(RealDisk), &log_dir));
     let reuse = if args.whole { Reuse::Nothing } else { Reuse::Objects };
@@ -271,7 +272,7 @@ async fn verify(store: &Store, key: &Key, id: Option<Id>, form: Form) -> Result<
 
 /// Runs `holdfast cluster restore`: restores a backup into an empty directory, as the log of a new cluster.
 pub async fn restore(args: RestoreArgs, form: Form) -> Result<(), Failure> {
-    let store = existing(&args.from)?;
+    let store = open_existing(&args.from)?;
     let key = args.key.read().await?;
     let to = match (args.to_event, args.to_time) {
         (Some(event), _) => To::Event(event),
@@ -293,7 +294,7 @@ pub async fn restore(args: RestoreArgs, form: Form) -> Result<(), Failure> {
     let restored = match result {
         Ok(restored) => restored,
         Err(error) => {
-            // The directory was empty, so all that it has now is an incomplete log.
+            // Remove the incomplete log. This is safe because the directory was empty before.
             let _best_effort = fs::remove_dir_all(&log);
             if !dir_existed {
                 let _best_effort = fs::remove_dir(&dir);
@@ -302,7 +303,7 @@ pub async fn restore(args: RestoreArgs, form: Form) -> Result<(), Failure> {
         }
     };
 
-    // Replaying the log shows whether all its events can be applied, and whether they need the newer format.
+    // Replay the log to check that all its events can be applied. If it has events of the newer format, mark it so.
     let mut fold = Fold::default();
     each_event(&log, EventId::ZERO, |id, epoch, bytes| fold.add(id, epoch, bytes))?;
     if fold.has_newer_events
@@ -320,6 +321,8 @@ pub async fn restore(args: RestoreArgs, form: Form) -> Result<(), Failure> {
             "the requested event is inside a batch that ends with event {last}: the log ends before that batch"
         ));
     }
+
+    // Fail only now if the replay has found an error, so that the user still sees what was restored.
     fold.check()
 }
 
@@ -355,10 +358,11 @@ fn print_restored(form: Form, into: &Path, identity: &NewIdentity, restored: &Re
 
 /// Restores a backup in a scratch directory and replays it, to prove that it can be used.
 pub async fn drill(args: DrillArgs, form: Form) -> Result<(), Failure> {
-    let store = existing(&args.from)?;
+    let store = open_existing(&args.from)?;
     let key = args.key.read().await?;
     let scratch = args.scratch.unwrap_or_else(std::env::temp_dir);
 
+    // Apply each restored event to an empty state, as a server would.
     let mut fold = Fold::default();
     let drilled = holdfast_backup::drill(
         &store,
@@ -408,7 +412,7 @@ fn open(location: &str) -> Result<Store, Failure> {
 }
 
 /// Opens an existing destination, so that a typing error does not create a directory.
-pub fn existing(location: &str) -> Result<Store, Failure> {
+pub fn open_existing(location: &str) -> Result<Store, Failure> {
     if location.contains("://") || Path::new(location).is_dir() {
         return open(location);
     }

@@ -290,7 +290,7 @@ fn export(dir: &Path, to: &Path, form: Form) -> Result<(), Failure> {
     let file = std::fs::OpenOptions::new().write(true).create_new(true).open(to);
     let mut out = BufWriter::new(file.map_err(|error| unwritable(to, &error))?);
 
-    // A scan cannot be stopped, so the events after a failure are skipped.
+    // The callback cannot stop the scan, so it remembers the first failure and skips all later events.
     let mut count = 0_u64;
     let mut failure = None;
     each_event(dir, EventId::ZERO, |id, epoch, bytes| {

@@ -60,10 +60,12 @@ pub struct RecoverArgs {
     pub database: DatabaseArgs,
 }
 
-/// Makes this server the only one of a new cluster, after the user has confirmed the explanation.
+/// Recovers from a lost quorum by turning this server into a new cluster with one member. The user must confirm this.
 pub async fn run(args: RecoverArgs, form: Form) -> Result<(), Failure> {
     let RecoverArgs { data_dir, mut why, database } = args;
     crate::prerelease_data::check(&data_dir)?;
+
+    // A recovery needs a reason, unless it is only explained.
     why.complete(form)?;
     check_reason(&why.reason, "holdfast cluster recover --help")?;
     if why.reason.trim().is_empty() && !why.confirm.explain {
@@ -71,7 +73,7 @@ pub async fn run(args: RecoverArgs, form: Form) -> Result<(), Failure> {
         return Err(Failure::usage(what, "holdfast cluster recover --data-dir DIR --reason TEXT"));
     }
 
-    // An interrupted recovery is completed first, so that the directory is in a known state.
+    // Finish an interrupted recovery first, so that the directory is in a known state.
     let disk: Arc<dyn Disk> = Arc::new(RealDisk);
     finish(&data_dir)?;
     let earlier_recovery = plan_of(&data_dir, &data_dir.join(DONE))?;
@@ -82,17 +84,19 @@ pub async fn run(args: RecoverArgs, form: Form) -> Result<(), Failure> {
         return from_database(&disk, &data_dir, target, earlier_recovery, why, form).await;
     }
 
-    // A command that is repeated with the same token only prints the result again.
-    let is_repeated = earlier_recovery.is_some_and(|plan| Some(plan.token) == why.confirm.confirm);
+    // If the command is repeated with the token of the earlier recovery, only print the result again.
+    let given_token = why.confirm.confirm.as_ref();
+    let is_repeated = earlier_recovery.is_some_and(|plan| given_token == Some(&plan.token));
     if !is_repeated {
-        let explained = explained(&log_position(&disk, &data_dir)?);
+        let explained = explain(&log_position(&disk, &data_dir)?);
         let dir = quoted(&data_dir.display().to_string());
         let reason = quoted(&why.reason);
         let command = format!("holdfast cluster recover --data-dir {dir} --reason {reason}");
         if !confirm_with_risks(form, &explained, &why, &command)? {
             return Ok(());
         }
-        recover(&disk, &data_dir, &explained.token, why.reason, None)?;
+        let database_target = None;
+        recover(&disk, &data_dir, &explained.token, why.reason, database_target)?;
     }
 
     print(form, &data_dir, &log_position(&disk, &data_dir)?);
@@ -119,8 +123,11 @@ fn confirm_with_risks(
     Ok(true)
 }
 
-/// Replaces the log by the one in a database, recovers it, and continues it there under the new id. Meanwhile the
-/// database is closed to all servers. An `earlier_recovery` of this directory may lack only that last step.
+/// Recovers a cluster from the log in the PostgreSQL database `target`.
+///
+/// This copies the log from the database into `data_dir`, recovers the copy under a new cluster id, and writes the
+/// result back to the database. No server can use the database in the meantime. If `earlier_recovery` is the same
+/// recovery, only the last step is repeated.
 async fn from_database(
     disk: &Arc<dyn Disk>,
     data_dir: &Path,
@@ -129,7 +136,11 @@ async fn from_database(
     why: ReasonArgs,
     form: Form,
 ) -> Result<(), Failure> {
-    let Some(stored) = postgres::check(&target, None, false).await.map_err(database::failure)? else {
+    let expected_cluster = None;
+    let needs_write_access = false;
+    let Some(stored) =
+        postgres::check(&target, expected_cluster, needs_write_access).await.map_err(database::failure)?
+    else {
         return Err(Failure::usage("this database holds no log", "--log URL"));
     };
     let own_log = log_position(disk, data_dir).ok();
@@ -152,7 +163,7 @@ async fn from_database(
             return Err(Failure::new(Code::Conflict, what, hint));
         }
 
-        let explained = explained_for_database(&stored, own_log.as_ref());
+        let explained = explain_for_database(&stored, own_log.as_ref());
         let command = database_command(data_dir, &target, &why.reason);
         if !confirm_with_risks(form, &explained, &why, &command)? {
             return Ok(());
@@ -163,6 +174,7 @@ async fn from_database(
         recover(disk, data_dir, &token(&copied_log), why.reason, Some(&target))?;
     }
 
+    // Write the recovered log back to the database.
     holdfast_server::cluster::copy_log(data_dir, Some(target)).await.map_err(database::failure)?;
     crate::roles::server::warn_without_master_key(data_dir);
     print(form, data_dir, &log_position(disk, data_dir)?);
@@ -216,12 +228,16 @@ fn database_token(cluster: &str, end: EventId) -> String {
     format!("rec_{cluster}_{end}")
 }
 
-/// Explains a recovery from the log in a database. `own` is this server's copy of that log, if it has one.
-fn explained_for_database(stored: &Stored, own: Option<&Position>) -> Explained {
+/// Describes the effects of a recovery from a database, for the user to confirm. `own` is the position of this server's
+/// copy of the log, if it has a copy.
+fn explain_for_database(stored: &Stored, own: Option<&Position>) -> Explained {
     let Stored { cluster, end } = stored;
-    let lost = own.map_or("this server has no copy that shows which".to_owned(), |own| {
-        format!("this server's copy ends at event {}, and is kept as log-before-…", own.tail.event)
-    });
+    let local_copy = match own {
+        Some(own) => {
+            format!("this server's copy ends at event {}, and is kept as log-before-…", own.tail.event)
+        }
+        None => "this server has no copy that shows which".to_owned(),
+    };
     Explained {
         act: format!("cluster recover {cluster} from its database"),
         will: vec![
@@ -235,7 +251,7 @@ fn explained_for_database(stored: &Stored, own: Option<&Position>) -> Explained 
         ],
         touches: vec!["This changes the database and this data directory.".to_owned()],
         irreversible: vec![
-            format!("Acknowledged writes that the database lacks are lost; {lost}."),
+            format!("Acknowledged writes that the database lacks are lost; {local_copy}."),
             format!(
                 "Servers of cluster {cluster} cannot use the database any more. They must join again, empty."
             ),
@@ -254,8 +270,9 @@ fn overrides() -> Vec<Override> {
         .into()
 }
 
-/// Records the confirmation in the audit journal, and runs the recovery. With a `target`, the log continues in that
-/// database.
+/// Records the user's confirmation in the audit journal, and runs the recovery.
+///
+/// If `target` is given, the new cluster keeps its log in that database.
 fn recover(
     disk: &Arc<dyn Disk>,
     data_dir: &Path,
@@ -263,7 +280,8 @@ fn recover(
     reason: String,
     target: Option<&Target>,
 ) -> Result<(), Failure> {
-    // Opening the journal locks the directory. A server may have used it until now, so the position is checked again.
+    // Opening the journal locks the directory. A server may have written to the log before that, so check that the log
+    // still ends where it did when the user confirmed.
     let (journal, _) = Journal::open(disk, data_dir).map_err(|error| journal_failure(&error))?;
     let old_log = log_position(disk, data_dir)?;
     check_token(confirmed_token, &token(&old_log))?;
@@ -271,7 +289,7 @@ fn recover(
     let mut settings = settings(data_dir)?;
     let now = SystemClock.now();
     if let Some(target) = target {
-        // The database is stored first, so that a server never continues an interrupted recovery on the embedded log.
+        // Save the database setting first. After an interruption, a server must not start on its embedded log.
         settings.postgres = Some(target.clone());
         settings.save(data_dir).map_err(database::failure)?;
     }
@@ -293,13 +311,15 @@ fn recover(
             at: now,
         },
     };
+
+    // Record the confirmation before the log is changed, and the outcome afterwards.
     note(&journal, data_dir, &plan, &old_log.tail, Ended::Confirmed, plan.why.reason.clone())?;
 
     let result = stage(data_dir, &plan).and_then(|()| execute(disk, data_dir, &plan, &settings));
     match result {
         Ok(new_log) => executed(&journal, data_dir, &plan, &new_log),
         Err(why) => {
-            let _reported_below = note(&journal, data_dir, &plan, &old_log.tail, Ended::Failed, why.clone());
+            let _best_effort = note(&journal, data_dir, &plan, &old_log.tail, Ended::Failed, why.clone());
             remove_stage_without_plan(data_dir);
             return Err(failed(data_dir, &why));
         }
@@ -316,16 +336,16 @@ fn remove_stage_without_plan(data_dir: &Path) {
     }
 }
 
-/// Explains a recovery from this server's own log.
-fn explained(log: &Position) -> Explained {
+/// Describes the effects of a recovery from this server's own log, for the user to confirm.
+fn explain(log: &Position) -> Explained {
     let Position { cluster, node, tail, committed, .. } = log;
-    let unsure = tail.index.get() - committed.index.get();
+    let unconfirmed_entries = tail.index.get() - committed.index.get();
     Explained {
         act: format!("cluster recover {node}"),
         will: vec![
             format!("This creates a new cluster with one server from this log, up to {}.", position(tail)),
             format!(
-                "The whole log counts as committed, although that is unknown for the last {unsure} entries."
+                "The whole log counts as committed, although that is unknown for the last {unconfirmed_entries} entries."
             ),
             "A new certificate authority and certificate are created, and the old ones are kept.".to_owned(),
             "The next epoch opens, which lifts a fence.".to_owned(),

@@ -103,7 +103,7 @@ impl StoreArgs {
         let url = if self.url.contains("://") {
             self.url.clone()
         } else {
-            fs::canonicalize(&self.url).map_err(about(Path::new(&self.url)))?.display().to_string()
+            fs::canonicalize(&self.url).map_err(io_failure(Path::new(&self.url)))?.display().to_string()
         };
         let opened = Recovery::new(&url, &String::from_utf8_lossy(&text), backup_store::variables(&url));
         opened.map_err(|problem| Failure::usage(problem.detail.clone(), hint))
@@ -121,12 +121,14 @@ async fn list(args: &StoreArgs, form: Form) -> Result<(), Failure> {
     Ok(())
 }
 
-/// Restores the cluster from its backups into a folder of the data directory, and then moves it into place.
+/// Restores a cluster from its backups into the data directory.
+///
+/// The files are restored into a staging directory, and are moved into place only when they are complete.
 async fn recover(args: RecoverArgs, form: Form) -> Result<(), Failure> {
     let recovery = args.store.open().await?;
     let dir = process::data_dir(&args.data_dir)?;
 
-    // Neither `holdfast up` nor a server may run here until the recovery has ended.
+    // Take the locks of `holdfast up` and of a server, so that neither can start here during the recovery.
     let _up_lock = RealDisk
         .lock(&dir.join(LOCK_FILE), "holdfast backups recover")
         .map_err(|error| in_use(&dir, &error))?;
@@ -138,11 +140,12 @@ async fn recover(args: RecoverArgs, form: Form) -> Result<(), Failure> {
     };
     check_unused(&dir)?;
 
+    // An interrupted attempt may have left its staging directory behind.
     let stage = dir.join(STAGE);
     if stage.exists() {
-        fs::remove_dir_all(&stage).map_err(about(&stage))?;
+        fs::remove_dir_all(&stage).map_err(io_failure(&stage))?;
     }
-    fs::create_dir(&stage).map_err(about(&stage))?;
+    fs::create_dir(&stage).map_err(io_failure(&stage))?;
 
     let host = if args.keep_nodes { None } else { Some(this_host(&args)) };
     form.note("restoring the log and the pushed images");
@@ -156,7 +159,7 @@ async fn recover(args: RecoverArgs, form: Form) -> Result<(), Failure> {
     if let Some(enrolled) = recovered.node.clone() {
         write_identity(&stage, enrolled)?;
     }
-    install(&dir).map_err(about(&dir))?;
+    install(&dir).map_err(io_failure(&dir))?;
 
     form.result(&recovered, || text(&recovered));
     let role = if args.keep_nodes { "server" } else { "up" };
@@ -197,7 +200,7 @@ fn write_identity(stage: &Path, enrolled: Enrolled) -> Result<(), Failure> {
         roles: vec![NodeRole::Agent, NodeRole::Edge],
     };
     let text = toml::to_string(&identity).expect("an identity is plain data");
-    files::replace_private(&stage.join(IDENTITY_FILE), &text).map_err(about(stage))
+    files::replace_private(&stage.join(IDENTITY_FILE), &text).map_err(io_failure(stage))
 }
 
 /// Refuses a directory that has anything but an interrupted recovery or a cluster that was never used.
@@ -214,7 +217,7 @@ fn check_unused(dir: &Path) -> Result<(), Failure> {
         let is_alone = state.nodes.len() <= 1 && state.members.len() <= 1;
         is_read && is_alone && state.apps.is_empty() && state.config.owners.is_empty()
     } else {
-        dir.join(STAGE).exists() || entries(dir).map_err(about(dir))?.is_empty()
+        dir.join(STAGE).exists() || entries(dir).map_err(io_failure(dir))?.is_empty()
     };
     if is_unused {
         return Ok(());
@@ -263,7 +266,7 @@ fn text(recovered: &Recovered) -> String {
     lines.join("\n")
 }
 
-fn about(path: &Path) -> impl FnOnce(io::Error) -> Failure {
+fn io_failure(path: &Path) -> impl FnOnce(io::Error) -> Failure {
     move |error| Failure::local(format!("{}: {error}", path.display()))
 }
 

@@ -4,7 +4,7 @@
 
 use super::{
     guarded::confirm,
-    log_backup::{existing, failed, verify_failure},
+    log_backup::{failed, open_existing, verify_failure},
 };
 use crate::{
     args::KeyArgs,
@@ -31,9 +31,10 @@ pub struct RepairBackupsArgs {
     pub confirm: ConfirmArgs,
 }
 
-/// Shows the backups of each cluster at a destination, and separates them after a confirmation.
+/// Repairs a destination that holds the backups of several clusters. After a confirmation, the backups of one cluster
+/// stay, and those of each other cluster move to a separate path.
 pub async fn run(args: RepairBackupsArgs, form: Form) -> Result<(), Failure> {
-    let store = existing(&args.to)?;
+    let store = open_existing(&args.to)?;
     let key = args.key.read().await?;
     let plan = holdfast_backup::plan_repair(&store, &key, args.owner.as_deref())
         .await
@@ -48,13 +49,13 @@ pub async fn run(args: RepairBackupsArgs, form: Form) -> Result<(), Failure> {
         return Ok(());
     }
 
-    if !confirm(form, &explained(to, &plan), &args.confirm, &command_line(&args))? {
+    if !confirm(form, &explain(to, &plan), &args.confirm, &command_line(&args))? {
         return Ok(());
     }
     let copied =
         holdfast_backup::repair(&store, &key, &plan).await.map_err(|error| repair_failure(&error))?;
 
-    let paths: Vec<String> = plan.others.iter().map(|share| join_path(to, &share.to)).collect();
+    let paths: Vec<String> = plan.others.iter().map(|group| join_path(to, &group.to)).collect();
     let json = json!({ "cluster": owner, "others": paths, "copied_bytes": copied.bytes });
     form.result(&json, || format!("{to} has only backups of cluster {owner} again"));
     for path in &paths {
@@ -89,32 +90,32 @@ fn fact_row(origin: &Origin, backups: &[Id], destination: &str) -> serde_json::V
     json!({ "name": origin.to_string(), "backups": backups.len(), "first": first, "last": last, "to": destination })
 }
 
-/// Explains which backups stay at the destination `to`, and where the others are moved.
-fn explained(to: &str, plan: &RepairPlan) -> Explained {
-    let RepairPlan { owner, backups, marked, others } = plan;
-    let present_owner = match marked {
+/// Describes which backups stay at the destination `to` and where the others will be moved, for the user to confirm.
+fn explain(to: &str, plan: &RepairPlan) -> Explained {
+    let RepairPlan { owner, backups, marked: owner_mark, others } = plan;
+    let present_owner = match owner_mark {
         Some(mark) => format!("cluster {} (since {})", mark.cluster, mark.since),
         None => "none".to_owned(),
     };
 
     let mut rows = vec![fact_row(&Origin::Cluster(owner.clone()), backups, "stay")];
-    let mut will = vec![
+    let mut effects = vec![
         format!("This verifies the latest backup of cluster {owner}, and changes nothing if it is damaged."),
         format!("It assigns {to} to cluster {owner}; now it belongs to {present_owner}."),
     ];
-    for share in others {
-        rows.push(fact_row(&share.of, &share.backups, &share.to));
-        let count = share.backups.len();
-        let path = join_path(to, &share.to);
-        will.push(format!(
-            "It will move {count} backups {} to {path}, where they can still be used.",
-            share.of
-        ));
+    for group in others {
+        let origin = &group.of;
+        rows.push(fact_row(origin, &group.backups, &group.to));
+
+        let count = group.backups.len();
+        let path = join_path(to, &group.to);
+        effects
+            .push(format!("It will move {count} backups {origin} to {path}, where they can still be used."));
     }
 
     Explained {
         act: format!("cluster repair-backups {to}"),
-        will,
+        will: effects,
         touches: vec!["No server is affected. A server of this cluster continues its backups there.".into()],
         irreversible: Vec::new(),
         invariants: vec![InvariantProof {

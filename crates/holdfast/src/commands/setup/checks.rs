@@ -100,16 +100,16 @@ fn major_and_minor(version: &str) -> [u32; 2] {
     [major, minor]
 }
 
-/// Lists the problems of the operating system and its kernel.
+/// Lists the reasons why Holdfast cannot run on the machine's operating system or kernel.
 fn system(facts: &StepOutput) -> Vec<String> {
     let mut problems = Vec::new();
     if !is_supported_system(facts) {
         let title = facts.get("title").unwrap_or("an unknown system");
         problems.push(format!("It runs {title}. Install Debian 12 or later, or Ubuntu 24.04 or later."));
-    } else if let Some(other) = facts.get("architecture")
-        && !ARCHITECTURES.contains(&other)
+    } else if let Some(architecture) = facts.get("architecture")
+        && !ARCHITECTURES.contains(&architecture)
     {
-        problems.push(format!("Its architecture is {other}. Holdfast runs on amd64 and arm64."));
+        problems.push(format!("Its architecture is {architecture}. Holdfast runs on amd64 and arm64."));
     }
 
     if let Some(kernel) = facts.get("kernel")
@@ -126,7 +126,9 @@ fn system(facts: &StepOutput) -> Vec<String> {
             .push("Its control groups cannot limit memory. Boot it with cgroup_enable=memory.".to_owned());
     }
 
-    if !facts.has("containers") {
+    let can_run_containers = facts.has("containers");
+    if !can_run_containers {
+        // The usual cause is that the machine is itself a container.
         problems.push(match facts.get("container") {
             Some(kind) => {
                 format!(

@@ -59,7 +59,7 @@ pub async fn run(setup: &Setup<'_>, global: &Global) -> Result<(), Failure> {
     setup.install()?;
     let server = start(setup, address, console_host.as_deref())?;
 
-    // From here on the work goes through the API, with the login that was just saved.
+    // Log in, and use the saved login for the API calls that follow. It replaces any server or token given as a flag.
     let context_name = log_in(setup, &server).await?;
     let global = Global { context: Some(context_name.clone()), server: None, token: None, ..global.clone() };
     let context = Context::new(&global)?;
@@ -68,12 +68,12 @@ pub async fn run(setup: &Setup<'_>, global: &Global) -> Result<(), Failure> {
         context.write(routes::DOMAIN_SET, &[], &AppDomain { domain }).await?;
     }
 
-    let console = console_host.unwrap_or_else(|| SocketAddr::new(address, API_PORT).to_string());
+    let console_address = console_host.unwrap_or_else(|| SocketAddr::new(address, API_PORT).to_string());
     let app_domain = context.read(routes::DOMAIN, &[]).await?.domain;
     let mut summary = Summary {
         context: context_name,
         server: server.url,
-        console: format!("https://{console}/"),
+        console: format!("https://{console_address}/"),
         domain: app_domain,
         user: None,
         password: None,
@@ -141,10 +141,12 @@ fn planned_changes(
 
 const FIRST_COMMAND: &str = "To deploy an app, run this in its folder: holdfast apply";
 
-/// Formats the summary for people: how to reach the console, how to log in, and which names the apps get.
+/// Formats the result of the setup as text: how to reach the console, how to log in, and which names the apps get.
 fn text(summary: &Summary, machine: &str, address: IpAddr) -> String {
     let Summary { context, console, domain, .. } = summary;
     let mut lines = vec![format!("✓ Holdfast runs on {machine}, and you are logged in (context {context}).")];
+
+    // On the API port the console has the cluster's own certificate, which browsers do not trust.
     let warning = if console.ends_with(&format!(":{API_PORT}/")) {
         " (your browser will warn about its certificate)"
     } else {
@@ -167,6 +169,7 @@ fn text(summary: &Summary, machine: &str, address: IpAddr) -> String {
         );
     } else {
         lines.push(format!("  Apps:     https://APP.{domain}"));
+        // A public DNS service resolves the wildcard domain. Any other domain needs a record.
         if *domain != wildcard_domain(address) {
             lines.push(format!("  DNS:      point *.{domain} at {address}"));
         }
@@ -184,7 +187,7 @@ fn wildcard_domain(address: IpAddr) -> HostName {
         .expect("it has only digits, letters and hyphens")
 }
 
-/// Takes the domain of the apps from the options, or asks for it. Returns `None` if the domain stays as it is.
+/// Returns the domain for the apps, from the flags or by asking the user. Returns `None` to keep the current domain.
 fn choose_domain(setup: &Setup<'_>, address: IpAddr) -> Result<Option<HostName>, Failure> {
     let wildcard = wildcard_domain(address);
     if let Some(domain) = &setup.args.domain {
@@ -197,11 +200,12 @@ fn choose_domain(setup: &Setup<'_>, address: IpAddr) -> Result<Option<HostName>,
         return Ok(None);
     }
 
+    // Ask until the answer is a valid domain or empty. A machine that already has data keeps its domain by default.
     let has_cluster = setup.facts.has("data");
-    let otherwise = if has_cluster { "to change nothing" } else { "if you have none" };
+    let when_to_skip = if has_cluster { "to change nothing" } else { "if you have none" };
     loop {
         let answer =
-            prompt::ask(&format!("A domain for your apps, as in apps.example.com (Enter {otherwise}): "))?;
+            prompt::ask(&format!("A domain for your apps, as in apps.example.com (Enter {when_to_skip}): "))?;
         if answer.is_empty() {
             break;
         }
@@ -214,6 +218,7 @@ fn choose_domain(setup: &Setup<'_>, address: IpAddr) -> Result<Option<HostName>,
         return Ok(None);
     }
 
+    // The user has no domain, so offer the wildcard domain.
     output::note(&format!(
         "Apps can have names such as shop.{wildcard}. A public DNS service resolves those, and sees each lookup."
     ));
@@ -221,7 +226,7 @@ fn choose_domain(setup: &Setup<'_>, address: IpAddr) -> Result<Option<HostName>,
     if matches!(answer.as_str(), "y" | "yes") { Ok(Some(wildcard)) } else { Ok(None) }
 }
 
-/// Takes the store for backups from `--backups`, or asks for it. Returns `None` if the user wants no backups.
+/// Returns the store for backups, from `--backups` or by asking the user. Returns `None` if no store is chosen.
 fn choose_backups(setup: &Setup<'_>) -> Result<Option<BackupStoreRequest>, Failure> {
     let url = match &setup.args.backups {
         Some(url) => url.clone(),
@@ -241,7 +246,8 @@ fn choose_backups(setup: &Setup<'_>) -> Result<Option<BackupStoreRequest>, Failu
         ));
     }
 
-    let mut request = backup_store::request(&url, None)?;
+    let key_file = None;
+    let mut request = backup_store::request(&url, key_file)?;
     let lacks_credentials =
         url.starts_with("s3://") && !request.credentials.contains_key("AWS_ACCESS_KEY_ID");
     if lacks_credentials && setup.is_interactive() {

@@ -107,14 +107,16 @@ impl Setup<'_> {
         })
     }
 
-    /// The settings that `up` and `join` share, by the names of their flags.
+    /// Returns the settings that both `holdfast up` and `holdfast join` take, as pairs of a flag's name and its value.
     pub fn settings(&self) -> Result<Vec<(&'static str, String)>, Failure> {
         let mut settings = Vec::new();
         let address = self.address()?;
 
-        // Behind NAT the machine does not know this address, and behind a proxy the edge does not listen on it.
-        let is_hidden = self.args.behind_proxy || !self.own_addresses().any(|own| own == address);
-        if self.args.public_address.is_some() || (is_hidden && !self.facts.has("public_address")) {
+        // The machine cannot detect its public address behind NAT or a proxy. Set the address in those cases, unless
+        // the machine's settings already have one. An address that the user has given is always set.
+        let is_undetectable = self.args.behind_proxy || !self.own_addresses().any(|own| own == address);
+        let lacks_address = is_undetectable && !self.facts.has("public_address");
+        if self.args.public_address.is_some() || lacks_address {
             settings.push(("public-address", address.to_string()));
         }
         if self.args.behind_proxy {
@@ -129,7 +131,7 @@ impl Setup<'_> {
             settings.push(("name", name.to_string()));
         }
 
-        // The URL that is built in is not saved, because it may change with a later release.
+        // Save only a custom release URL. The built-in URL may change with a later release.
         if let Some(url) = &self.source.release_url
             && Some(url.as_str()) != release::URL
         {
@@ -150,10 +152,10 @@ impl Setup<'_> {
         is_wanted.then_some(installed)
     }
 
-    /// Says what will be installed, to follow the words "This will".
+    /// Describes which packages will be installed, as a phrase that completes the sentence "This will …".
     ///
     /// # Errors
-    /// There are no packages, or nothing to check them with.
+    /// There is no suitable package to install, or no key to verify the release with.
     pub fn describe_packages(&self) -> Result<String, Failure> {
         if let Some(version) = self.kept_version() {
             return Ok(format!("keep Holdfast {version}, which is installed"));

@@ -56,12 +56,14 @@ impl Cluster {
     }
 }
 
-/// Installs Holdfast on a machine, and joins that to the cluster with a new token.
+/// Installs Holdfast on a machine, and adds the machine to `cluster` with a new join token.
 pub async fn run(setup: &Setup<'_>, cluster: &Cluster) -> Result<(), Failure> {
     let context = &cluster.context;
     let roles = &setup.args.roles;
     let role_names: Vec<&str> = roles.iter().map(|role| role.name()).collect();
     let role_list = if roles.is_empty() { "agent,edge".to_owned() } else { role_names.join(",") };
+
+    // The address of a server may end with `#` and the fingerprint of its certificate.
     let pinned_server = context.client.server();
     let server = pinned_server.split('#').next().unwrap_or_default();
     let mut settings = setup.settings()?;
@@ -77,9 +79,10 @@ pub async fn run(setup: &Setup<'_>, cluster: &Cluster) -> Result<(), Failure> {
 
     let token = create_token(context, roles).await?;
 
-    // The user may reach the cluster through a tunnel or the console's name, which are of no use to a node.
-    let is_direct = context.client.server().contains('#')
-        && join_token::url_for_others(server, None).as_deref() == Some(server);
+    // The user may reach the cluster through a tunnel or through the console's name, and a node can use neither. So
+    // use the leader's own URL, unless the user's URL is pinned to a certificate and works for other machines too.
+    let is_pinned = context.client.server().contains('#');
+    let is_direct = is_pinned && join_token::url_for_others(server, None).as_deref() == Some(server);
     let leader_url = if is_direct { None } else { join_token::leader_url(context).await };
     let join_url = leader_url.as_deref().unwrap_or(server);
 
@@ -92,6 +95,7 @@ pub async fn run(setup: &Setup<'_>, cluster: &Cluster) -> Result<(), Failure> {
         settings.push(("trusted-proxies", proxies));
     }
 
+    // Run the installer's `join_cluster` step on the machine.
     let oldest_version = cluster.versions.oldest.map(|version| version.to_string()).unwrap_or_default();
     let flags: Vec<String> = settings.iter().map(|(flag, value)| format!("--{flag}={value}")).collect();
     let mut call = vec!["join_cluster", &token, &oldest_version, join_url];

@@ -116,7 +116,8 @@ impl Drop for Ssh {
 }
 
 impl Machine {
-    /// Logs in, and finds out how to become root. Changes nothing.
+    /// Connects to the machine over SSH, or uses this machine if `args` name no destination. Also finds out whether
+    /// commands need `sudo`. This changes nothing on the machine.
     pub fn connect(args: &SetupArgs) -> Result<Self, Failure> {
         let destination = args.destination.as_deref();
         let ssh = match destination.map(|destination| Ssh::new(destination, args)) {
@@ -126,6 +127,8 @@ impl Machine {
             }
             None => None,
         };
+
+        // Name the machine by the host part of `user@host`.
         let name = destination.and_then(|text| text.rsplit('@').next()).unwrap_or("this machine").to_owned();
         let mut machine = Self { name, ssh, sudo: Sudo::Unused };
 
@@ -137,13 +140,14 @@ impl Machine {
 
         let login = StepOutput(String::from_utf8_lossy(&output.stdout).into_owned());
         match login.get("uid") {
+            // The user is root already.
             Some("0") => {}
             Some(_) => machine.use_sudo(&login)?,
-            // The images of some clouds only tell root which user to log in as.
+            // The script did not run. Some cloud images answer a login as root only with the name of the user to use.
             None => {
                 let what = format!("{} runs no commands for this user", machine.name);
-                let words = login.0 + &String::from_utf8_lossy(&output.stderr);
-                return Err(failure(Code::Forbidden, &what, &words, "log in as another user"));
+                let remote_output = login.0 + &String::from_utf8_lossy(&output.stderr);
+                return Err(failure(Code::Forbidden, &what, &remote_output, "log in as another user"));
             }
         }
         Ok(machine)

@@ -24,12 +24,14 @@ use install::{Setup, Source};
 use machine::{Machine, StepOutput};
 use serde_json::json;
 
-/// Checks a machine, and then sets it up as the first of a new cluster or, with `--join`, as part of the context's
-/// cluster.
+/// Checks that Holdfast can run on a machine, and installs it there as a new cluster. With `--join`, the machine is
+/// added to the cluster of `context` instead.
 pub async fn run(context: &Context, global: &Global, args: &SetupArgs) -> Result<(), Failure> {
     let form = context.form;
     let mut source = Source::of(args)?;
     let cluster = if args.join { Some(join::Cluster::of(context.clone()).await?) } else { None };
+
+    // A machine that joins gets the version of its cluster.
     if let Some(cluster) = &cluster {
         source.version = cluster.version();
         source.release_url = source.release_url.or(cluster.versions.release_url.clone());
@@ -40,18 +42,18 @@ pub async fn run(context: &Context, global: &Global, args: &SetupArgs) -> Result
     let warnings = checks::warnings(&facts);
     warnings.iter().for_each(|warning| form.note(&format!("warning: {warning}")));
 
-    let [system, architecture] = ["title", "architecture"].map(|name| facts.get(name).unwrap_or_default());
+    let system = facts.get("title").unwrap_or_default();
+    let architecture = facts.get("architecture").unwrap_or_default();
     let verdict = format!("Holdfast can run on {} ({system}, {architecture}).", machine.name);
     if args.check {
-        form.result(&json!({ "system": system, "architecture": architecture, "warnings": warnings }), || {
-            verdict
-        });
+        let json = json!({ "system": system, "architecture": architecture, "warnings": warnings });
+        form.result(&json, || verdict);
         return Ok(());
     }
     form.note(&verdict);
 
     let setup = Setup { args, form, machine, facts, source };
-    // A missing package is reported before any question is asked.
+    // The description is not needed yet. This call only reports a missing package before the user is asked anything.
     setup.describe_packages()?;
     match &cluster {
         Some(cluster) => join::run(&setup, cluster).await,

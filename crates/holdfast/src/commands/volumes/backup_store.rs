@@ -4,7 +4,7 @@ use crate::{
     args::declarations::{Enables, Uses},
     commands::{
         backups,
-        confirm::{self, Action, OptionalReasonArgs, Resolve, quoted},
+        confirm::{self, Action, OptionalReasonArgs, quoted},
         write_progress,
     },
     context::Context,
@@ -87,7 +87,7 @@ async fn show(context: &Context) -> Result<(), Failure> {
     Ok(())
 }
 
-/// Sets the store of the org's volumes. Replacing a store is a guarded action, which must be confirmed.
+/// Sets the store to which the org's volumes are backed up. Replacing an existing store must be confirmed.
 async fn set(context: &Context, args: SetArgs) -> Result<(), Failure> {
     let SetArgs { url, password_file, replace, node, skip_check, why } = args;
     let request = BackupStoreRequest { node, skip_check, ..request(&url, password_file.as_deref())? };
@@ -102,7 +102,7 @@ async fn set(context: &Context, args: SetArgs) -> Result<(), Failure> {
         let command =
             format!("volumes store set {}{file_flag}{skip_flag} --replace --org {org}", quoted(&url));
         let path = routes::BACKUP_STORE_REPLACE.filled(&[org]);
-        let mut action = Action::new(&command, path, Resolve::Request, None, &why.reason);
+        let mut action = Action::for_request(&command, path, &why.reason);
         action.body["store"] = json!(request);
         return confirm::run(context, action, why.confirm).await;
     }
@@ -113,6 +113,7 @@ async fn set(context: &Context, args: SetArgs) -> Result<(), Failure> {
             "The password is shown only now. Keep it outside the cluster, because every restore needs it.",
         );
     } else if request.password.is_none() && done.is_recovered {
+        // The response was lost, and it may have contained a password that the server has generated.
         output::note(
             "the answer was lost; if it had a new password, set one of your own with --password-file",
         );

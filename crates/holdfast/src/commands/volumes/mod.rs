@@ -7,7 +7,7 @@ mod show;
 mod snapshot_backup_verify;
 
 use super::{
-    confirm::{self, Action, OptionalReasonArgs, Resolve, quoted},
+    confirm::{self, Action, OptionalReasonArgs, quoted},
     short_ids::IdArg,
     write_progress,
 };
@@ -24,7 +24,6 @@ use holdfast_api::{
 };
 use holdfast_types::{ByteSize, EventId, Name, VolumeId, limits, volume::Task};
 use std::fmt::Display;
-use tokio::time::Instant;
 
 #[derive(Debug, Subcommand)]
 pub enum VolumesVerb {
@@ -201,7 +200,8 @@ pub async fn run(context: &Context, verb: Option<VolumesVerb>) -> Result<(), Fai
         }
         VolumesVerb::Trust { volume, why } => {
             let target = volume.resolve(context).await?;
-            let action = target.action("trust", "", routes::VOLUME_TRUST, &why);
+            let flags = "";
+            let action = target.action("trust", flags, routes::VOLUME_TRUST, &why);
             confirm::run(context, action, why.confirm).await
         }
     }
@@ -264,7 +264,7 @@ impl<'a> Target<'a> {
 
     fn action<I>(&self, verb: &str, flags: &str, operation: Act<I>, why: &OptionalReasonArgs) -> Action {
         let command = format!("{}{flags}", self.words(verb));
-        Action::new(&command, operation.filled(&self.path()), Resolve::Request, None, &why.reason)
+        Action::for_request(&command, operation.filled(&self.path()), &why.reason)
             .named(output::id(&self.name))
     }
 
@@ -290,7 +290,7 @@ impl<'a> Target<'a> {
                 return Ok(result);
             }
 
-            if Instant::now() + limits::WAIT_POLL.into() > deadline {
+            if write_progress::is_out_of_time(deadline) {
                 break activity;
             }
             progress.show(&activity);

@@ -37,7 +37,7 @@ pub struct RestoreArgs {
     why: OptionalReasonArgs,
 }
 
-/// Restores a volume after a confirmation, and waits until the new volume is filled.
+/// Restores a volume from a snapshot or a backup after a confirmation, and waits until the data is restored.
 pub(super) async fn run(context: &Context, args: RestoreArgs) -> Result<(), Failure> {
     let flags = args.flags();
     let RestoreArgs { volume, snapshot, backup, repository, foreign, to, size, why } = args;
@@ -63,13 +63,16 @@ pub(super) async fn run(context: &Context, args: RestoreArgs) -> Result<(), Fail
         return Ok(());
     }
 
-    // The wait goes by the name, because an id may be that of a fenced or deleted volume.
+    // Look up the volume's name, and wait for the volume with that name. If the user has given an id, that id keeps
+    // pointing at the old volume, which is fenced or deleted.
     let name = target.until(event, |row| Some(row.name)).await?;
     let by_name = Target::new(context, name)?;
     by_name.wait_replaced(event).await?;
 
-    let wait = context.advice(&by_name.env.wait_converged());
-    context.form.note(&format!("A process that uses it may still be starting. To wait for it, run: {wait}"));
+    let wait_command = context.advice(&by_name.env.wait_converged());
+    context
+        .form
+        .note(&format!("A process that uses it may still be starting. To wait for it, run: {wait_command}"));
     Ok(())
 }
 

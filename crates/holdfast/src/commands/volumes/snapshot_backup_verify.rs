@@ -19,20 +19,22 @@ pub(super) async fn run(target: &Target<'_>, task: Task) -> Result<(), Failure> 
         return Err(executed(Code::StillGoing, what, target.command("show")));
     };
 
-    // The wait goes by the id, because a restore can give the name to another volume meanwhile.
+    // Prefer the id of the volume, because a restore can give its name to another volume during the wait.
     let by_id = match done.receipt.result.volume {
         Some(id) => Target::new(context, id.to_string())?,
         None => Target::new(context, target.name.clone())?,
     };
+
+    // The task has finished when it is no longer in the volume's list of tasks.
     let row = by_id
         .until(done.receipt.event, |row| if row.tasks.contains_key(&task_number) { None } else { Some(row) })
         .await?;
 
     let (mut json, text) = match row.results.get(&task_number) {
         Some(TaskResult::Snapshot(number)) => {
-            (json!({ "snapshot": number }), of_snapshot(&row, task, *number))
+            (json!({ "snapshot": number }), describe_snapshot(&row, task, *number))
         }
-        Some(TaskResult::Backup(id)) => (json!({ "backup": id }), of_backup(target, &row, task, id)),
+        Some(TaskResult::Backup(id)) => (json!({ "backup": id }), describe_backup(target, &row, task, id)),
         Some(TaskResult::Failed(why)) => return Err(task_failure(target, &row, why)),
         None => {
             let why = format!("the task has no result; the volume is {}", row.state);
@@ -49,7 +51,7 @@ fn task_failure(target: &Target<'_>, row: &VolumeRow, why: &str) -> Failure {
     executed(Code::VolumeFailed, format!("volume {}: {why}", row.name), target.command("show"))
 }
 
-fn of_snapshot(row: &VolumeRow, task: Task, number: u32) -> String {
+fn describe_snapshot(row: &VolumeRow, task: Task, number: u32) -> String {
     let pause = match row.snapshots.iter().find(|snapshot| snapshot.number == number) {
         Some(snapshot) => format!("; writers waited {}", rounded_duration(snapshot.pause)),
         None => String::new(),
@@ -58,7 +60,7 @@ fn of_snapshot(row: &VolumeRow, task: Task, number: u32) -> String {
     format!("snapshot {number} of {} {what}{pause}", row.name)
 }
 
-fn of_backup(target: &Target<'_>, row: &VolumeRow, task: Task, id: &str) -> String {
+fn describe_backup(target: &Target<'_>, row: &VolumeRow, task: Task, id: &str) -> String {
     let subject = format!("backup {} of {}", id.get(..8).unwrap_or(id), row.name);
     let untested = format!("This backup is not tested yet. To test it, run: {}", target.command("verify"));
     match row.backups.iter().find(|backup| backup.id == id) {

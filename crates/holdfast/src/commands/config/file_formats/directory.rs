@@ -90,12 +90,17 @@ fn invalid_about(path: &Path, why: &str) -> Failure {
     Failure::new(Code::InvalidValue, format!("{}: {why}", path.display()), hint)
 }
 
-/// Exports to a directory that is new or empty or, with `replace`, has an earlier export. Deletes only files of
-/// that export.
+/// Exports `values` to `dir`, with one file for each key.
+///
+/// The directory must be new or empty. With `replace`, it may hold an earlier export instead. Only files of the
+/// earlier export are ever deleted.
 pub fn write(dir: &Path, values: &Values, replace: bool) -> Result<(), Failure> {
-    if let Some(long) = values.keys().find(|key| key.as_str().split('/').any(|part| part.len() > 255)) {
-        let what = format!("{long} is too long for a file name");
-        return Err(Failure::usage(what, "--format json or yaml"));
+    const FILE_NAME_BYTES_MAX: usize = 255;
+    for key in values.keys() {
+        if key.as_str().split('/').any(|part| part.len() > FILE_NAME_BYTES_MAX) {
+            let what = format!("{key} is too long for a file name");
+            return Err(Failure::usage(what, "--format json or yaml"));
+        }
     }
 
     let has_files = fs::read_dir(dir).is_ok_and(|mut entries| entries.next().is_some());
@@ -112,7 +117,7 @@ pub fn write(dir: &Path, values: &Values, replace: bool) -> Result<(), Failure> 
         return Err(Failure::usage(what, "the same command with --replace"));
     }
 
-    // Old files go first, because a new directory may need the name of one.
+    // Remove the outdated files first, because a new subdirectory may have the same name as an old file.
     let new_paths = paths(values);
     let old_values = earlier_export.unwrap_or_default().values;
     for old_path in paths(&old_values).into_keys() {
@@ -121,6 +126,7 @@ pub fn write(dir: &Path, values: &Values, replace: bool) -> Result<(), Failure> 
         }
     }
 
+    // Write the values, and collect their types, descriptions and tags for the metadata file.
     let mut about = About { holdfast_config: VERSION, values: BTreeMap::new() };
     for (path, key) in new_paths {
         let value = &values[key];
@@ -163,8 +169,9 @@ struct Reading<'d> {
 }
 
 impl Reading<'_> {
-    /// Imports the directory at `dir_path` and its subdirectories. `ancestors` are the ids of its parents, because a
-    /// link may form a loop.
+    /// Imports the entries `names` of the directory at `dir_path`, and descends into subdirectories.
+    ///
+    /// `ancestors` holds the device and inode numbers of the directories above, to detect loops of symbolic links.
     fn add_all(
         &mut self,
         dir_path: &str,
@@ -184,13 +191,17 @@ impl Reading<'_> {
                 continue;
             };
             let path = if dir_path.is_empty() { name.to_owned() } else { format!("{dir_path}/{name}") };
+
+            // Skip the metadata file, and dot files that an export has not written.
             let is_hidden = name.starts_with('.') && !is_exported(&self.about, &path);
             if path == ABOUT || is_hidden {
                 continue;
             }
 
+            // A key that is also the prefix of other keys is a directory, and has its own value in `VALUE_FILE`.
             let key = if name == VALUE_FILE { dir_path } else { &path };
             match self.folder.entry(Path::new(&path)) {
+                // Do not follow a link back to a parent directory.
                 Ok(Entry::Directory(id, _)) if ancestors.contains(&id) => {}
                 Ok(Entry::Directory(id, names)) => {
                     ancestors.push(id);

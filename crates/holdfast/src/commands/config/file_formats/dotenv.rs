@@ -7,12 +7,12 @@ use holdfast_api::env_var_names::variable;
 use holdfast_formats::{Fault, Format, Unwritable, dotenv};
 use holdfast_types::ValueKind;
 
-/// Writes values as a dotenv file, with a message about each thing that the format cannot represent.
+/// Formats `values` as a dotenv file. The result also lists the information that this format cannot represent.
 pub fn write(values: &Values) -> Result<Written, Unwritable> {
     let mut fields = holdfast_formats::Fields::new();
     let mut lost = Vec::new();
-    let mut renamed = 0;
-    let mut unannotated = 0;
+    let mut renamed_keys = 0;
+    let mut annotated_values = 0;
 
     for (key, value) in values {
         match kind(value) {
@@ -26,23 +26,23 @@ pub fn write(values: &Values) -> Result<Written, Unwritable> {
         }
 
         if variable(key.as_str()) != key.as_str() {
-            renamed += 1;
+            renamed_keys += 1;
         }
         let has_description = value.description.as_ref().is_some_and(|text| !text.is_empty());
         let has_tags = value.tags.as_ref().is_some_and(|tags| !tags.is_empty());
         if has_description || has_tags {
-            unannotated += 1;
+            annotated_values += 1;
         }
         fields.insert(key.to_string(), dotenv::value(kind(value), &value.value));
     }
 
     let written = holdfast_formats::write(Format::Env, &fields)?;
     lost.extend(written.lost());
-    if renamed > 0 {
-        lost.push(format!("{renamed} keys are renamed, as db/pool to DB_POOL"));
+    if renamed_keys > 0 {
+        lost.push(format!("{renamed_keys} keys are renamed, as db/pool to DB_POOL"));
     }
-    if unannotated > 0 {
-        lost.push(format!("descriptions and tags of {unannotated} values are left out"));
+    if annotated_values > 0 {
+        lost.push(format!("descriptions and tags of {annotated_values} values are left out"));
     }
     Ok(Written { bytes: written.text.into_bytes(), lost })
 }

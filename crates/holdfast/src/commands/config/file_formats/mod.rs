@@ -160,7 +160,7 @@ pub fn format_of(path: &Path) -> Option<Format> {
     }
 }
 
-/// Reads the values in a file or a directory. Without a `format`, the name of the file decides it.
+/// Reads the values in a file or a directory. If `format` is `None`, the format is detected from `path`.
 pub fn read(path: &Path, format: Option<Format>, keys: Keys) -> Result<Source, Failure> {
     let Some(format) = format.or_else(|| format_of(path)) else {
         let what = format!("cannot detect the format of {} from its name", path.display());
@@ -174,6 +174,7 @@ pub fn read(path: &Path, format: Option<Format>, keys: Keys) -> Result<Source, F
         return directory::read(path);
     }
 
+    // A file is larger than the values in it, so allow twice the size of a namespace.
     let bytes = edits::read_file(path, 2 * limits::CONFIG_BYTES.bytes())?;
     let file_name =
         if path.as_os_str() == "-" { "standard input".to_owned() } else { path.display().to_string() };
@@ -185,7 +186,7 @@ pub fn read(path: &Path, format: Option<Format>, keys: Keys) -> Result<Source, F
     // Some editors begin a file with a byte order mark.
     let text = text.trim_start_matches('\u{feff}');
     let source = match document_of(format) {
-        Some(format) => document::read(format, text, keys),
+        Some(document_format) => document::read(document_format, text, keys),
         None => dotenv::read(text),
     };
     source.map_err(|fault| {

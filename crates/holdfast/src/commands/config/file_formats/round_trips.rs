@@ -85,17 +85,20 @@ fn values_round_trip_through_every_format() {
     let all = values();
     let dir = tempfile::tempdir().expect("a directory");
     assert!(all.len() >= 100);
-    for (name, format, written) in [
+    for (name, format, render_format) in [
         ("a.json", Format::Json, holdfast_formats::Format::Json),
         ("a.yaml", Format::Yaml, holdfast_formats::Format::Yaml),
         ("a.toml", Format::Toml, holdfast_formats::Format::Toml),
     ] {
-        let mut values = all.clone();
         // TOML has no `null`, and no whole number above 63 bits.
-        let is_known = |value: &Json| toml::Value::try_from(value).is_ok();
-        values.retain(|_, body| format != Format::Toml || is_known(&body.value));
+        let mut values = all.clone();
+        if format == Format::Toml {
+            values.retain(|_, body| toml::Value::try_from(&body.value).is_ok());
+        }
+
         let exported = write(&values, format).expect("it holds them").bytes;
-        let rendered = render::write(&document(&values), written, Keys::Whole).expect("it holds them").text;
+        let rendered =
+            render::write(&document(&values), render_format, Keys::Whole).expect("it holds them").text;
         for (out, text) in [("export", exported), ("render", rendered.into_bytes())] {
             let path = dir.path().join(name);
             std::fs::write(&path, text).expect("written");
@@ -105,20 +108,22 @@ fn values_round_trip_through_every_format() {
                 (Vec::new(), Vec::<String>::new()),
                 "{out} to {name}"
             );
-            // What `render` writes for programs does not say that an object is none of those that tell of a value.
-            let is_clear = |key: &ConfigKey| {
-                out == "export"
-                    || Annotated::read(all[key].value.clone())
-                        .is_ok_and(|annotated| annotated.value == all[key].value)
-            };
-            let mut values = values.clone();
-            values.retain(|key, _| is_clear(key));
-            let clear = |mut found: TypedValues| {
-                found.retain(|key, _| values.contains_key(key.as_str()));
-                found
-            };
-            same(&format!("{out}, {name}, import"), &clear(of(&source.values)), &of(&values));
-            same(&format!("{out}, {name}, bootstrap"), &clear(bootstrapped(&path)), &of(&values));
+
+            // `render` does not escape an object that looks like an annotated value, so it cannot be read back.
+            let mut expected = values.clone();
+            if out == "render" {
+                expected.retain(|_, body| {
+                    Annotated::read(body.value.clone()).is_ok_and(|annotated| annotated.value == body.value)
+                });
+            }
+
+            let mut imported = of(&source.values);
+            imported.retain(|key, _| expected.contains_key(key.as_str()));
+            same(&format!("{out}, {name}, import"), &imported, &of(&expected));
+
+            let mut from_bootstrap = bootstrapped(&path);
+            from_bootstrap.retain(|key, _| expected.contains_key(key.as_str()));
+            same(&format!("{out}, {name}, bootstrap"), &from_bootstrap, &of(&expected));
         }
     }
 }
@@ -127,25 +132,33 @@ fn values_round_trip_through_every_format() {
 fn exported_variables_map_back_to_original_values() {
     let mut all = values();
     let dir = tempfile::tempdir().expect("a directory");
+
+    // `export` and `render` write the same file.
     let exported = write(&all, Format::Dotenv).expect("it holds them").bytes;
     let rendered =
         render::write(&document(&all), holdfast_formats::Format::Env, Keys::Whole).expect("it holds them");
     assert_eq!(exported, rendered.text.as_bytes());
+
     let path = dir.path().join("a.env");
     std::fs::write(&path, exported).expect("written");
     let source = map_variables(read(&path, None, Keys::Whole).expect("lines"), &rows(&all));
+
+    // `exec` passes every value unchanged.
     let variables = render::variables(&document(&all)).expect("variables");
     for (key, body) in &all {
         let given = variables[&holdfast_api::env_var_names::variable(key.as_str())].as_bytes();
         assert_eq!(given, &*Side::from(body).bytes(), "exec: {key}");
     }
+
+    // An import knows the keys that the file cannot hold, and restores the values of all other keys.
     assert!(
         !rendered.left_out.is_empty() && all.keys().all(|key| source.has(key)),
         "--delete would take it away"
     );
     all.retain(|key, _| !rendered.left_out.contains(&holdfast_api::env_var_names::variable(key.as_str())));
     same("dotenv, import", &of(&source.values), &of(&all));
-    // A single line is read without its line end.
+
+    // `set` strips the line end from a single line, so such values are left out of the comparison.
     all.retain(|_, body| match &body.value {
         Json::String(text) => without_line_end(text.as_bytes()) == text.as_bytes(),
         _ => true,

@@ -15,15 +15,18 @@ use holdfast_types::{ConfigKey, ValueKind};
 use serde_json::Value as Json;
 use std::collections::BTreeMap;
 
-/// Maps names of variables to the keys of the namespace, and converts the values to their types. If several keys have the
-/// same variable, the one with exactly that name is used; without one the variable is rejected. The others are unchanged.
+/// Renames the environment variables in `source` to the keys in `rows` that they stand for, such as `DB_POOL` to
+/// `db/pool`, and converts each value to the type of its key. A variable that matches no key keeps its name.
+///
+/// If a variable matches several keys, the key with exactly its name is used. If there is no such key, the variable is
+/// rejected.
 pub fn map_variables(source: Source, rows: &[ValueRow]) -> Source {
     let mut rows_by_variable: BTreeMap<String, Vec<&ValueRow>> = BTreeMap::new();
     for row in rows {
         rows_by_variable.entry(variable(row.key.as_str())).or_default().push(row);
     }
 
-    // Each key whose variable the source has may have a value, so the import must not delete it.
+    // Mark every key that matches a variable of the source as uncertain, so that `--delete` does not remove it.
     let mut mapped = Source { rejected: source.rejected, notes: source.notes, ..Source::default() };
     for name in source.uncertain.iter().chain(source.values.keys()) {
         let candidates = rows_with_variable(&rows_by_variable, name);
@@ -34,9 +37,10 @@ pub fn map_variables(source: Source, rows: &[ValueRow]) -> Source {
         let row = match rows_with_variable(&rows_by_variable, &name) {
             [] => None,
             [row] => Some(*row),
-            rows => {
-                let Some(row) = rows.iter().find(|row| row.key == name) else {
-                    let why = format!("{} and {} both have this variable", rows[0].key, rows[1].key);
+            candidates => {
+                let Some(row) = candidates.iter().find(|row| row.key == name) else {
+                    let why =
+                        format!("{} and {} both have this variable", candidates[0].key, candidates[1].key);
                     mapped.rejected.push(InvalidEntry { at: name.to_string(), why });
                     continue;
                 };
@@ -44,9 +48,9 @@ pub fn map_variables(source: Source, rows: &[ValueRow]) -> Source {
             }
         };
         let key = row.map_or(&name, |row| &row.key).clone();
-        let converted = row.and_then(|row| of_kind(row.kind, &body));
+        let converted = row.and_then(|row| convert_to_kind(row.kind, &body));
 
-        // A guessed type is not kept.
+        // Drop a type that was only guessed from the text.
         if source.guessed.contains(&name) {
             body.kind = None;
         }
@@ -67,7 +71,7 @@ fn rows_with_variable<'a>(
 }
 
 /// Converts the text of a variable to a type, if that is possible.
-fn of_kind(kind: ValueKind, body: &ValueBody) -> Option<ValueBody> {
+fn convert_to_kind(kind: ValueKind, body: &ValueBody) -> Option<ValueBody> {
     let bytes = match kind {
         // Written as base64.
         ValueKind::Binary => config_display::decoded(&body.value)?,
@@ -156,15 +160,21 @@ impl<'r> Reading<'r> {
     }
 }
 
-/// Converts texts inside a value back to the numbers and booleans that they were in the source, and returns those. With
-/// a previous value `before`, a text is converted only if it had that type there, or if another item of its list has
-/// it. Without a previous value, every such text is converted.
-fn restore_types<'r>(value: &mut Json, before: Option<&Json>, all: &'r [Respelled]) -> Vec<&'r Respelled> {
+/// Converts strings inside `value` back to the numbers and booleans that they were in the source file, and returns the
+/// entries of `respellings` that were used.
+///
+/// If the key has a previous value `before`, a string is converted only to the type that it had there. In a list, the
+/// type of another item takes precedence. If `before` is `None`, every string in `respellings` is converted.
+fn restore_types<'r>(
+    value: &mut Json,
+    before: Option<&Json>,
+    respellings: &'r [Respelled],
+) -> Vec<&'r Respelled> {
     let mut converted = Vec::new();
     match value {
         Json::String(text) => {
             let wanted_kind = before.map(holdfast_formats::kind);
-            let mut same_spelling = all.iter().filter(|respelled| respelled.spelled == *text);
+            let mut same_spelling = respellings.iter().filter(|respelled| respelled.spelled == *text);
             let original = same_spelling.find(|respelled| {
                 wanted_kind.is_none_or(|kind| kind == holdfast_formats::kind(&respelled.value))
             });
@@ -176,14 +186,14 @@ fn restore_types<'r>(value: &mut Json, before: Option<&Json>, all: &'r [Respelle
         Json::Array(items) => {
             let typed_sibling = items.iter().find(|item| item.is_number() || item.is_boolean()).cloned();
             for (index, item) in items.iter_mut().enumerate() {
-                let model = before.map(|before| typed_sibling.as_ref().unwrap_or(&before[index]));
-                converted.extend(restore_types(item, model, all));
+                let type_example = before.map(|before| typed_sibling.as_ref().unwrap_or(&before[index]));
+                converted.extend(restore_types(item, type_example, respellings));
             }
         }
         Json::Object(fields) => {
             for (name, item) in fields {
-                let model = before.map(|before| &before[name]);
-                converted.extend(restore_types(item, model, all));
+                let type_example = before.map(|before| &before[name]);
+                converted.extend(restore_types(item, type_example, respellings));
             }
         }
         _ => {}

@@ -53,27 +53,27 @@ struct Etcd {
     token: Option<String>,
 }
 
-/// Reads all keys with a prefix.
+/// Reads all keys that begin with `prefix` from the etcd server at `url`, page by page.
 pub async fn read(url: &str, prefix: &str) -> Result<Source, Failure> {
     let etcd = Etcd::new(url).await?;
-    let end = after(prefix.as_bytes());
+    let range_end = prefix_range_end(prefix.as_bytes());
 
-    // An empty key means the first one there is.
-    let mut from = if prefix.is_empty() { vec![0] } else { prefix.as_bytes().to_vec() };
+    // etcd does not accept an empty key. A single zero byte sorts before every other key.
+    let mut range_start = if prefix.is_empty() { vec![0] } else { prefix.as_bytes().to_vec() };
     let mut source = Source::default();
     let mut revision = None::<String>;
     let mut page_size = ETCD_PAGE;
 
     loop {
         let request = json!({
-            "key": STANDARD.encode(&from),
-            "range_end": STANDARD.encode(&end),
+            "key": STANDARD.encode(&range_start),
+            "range_end": STANDARD.encode(&range_end),
             "limit": page_size.to_string(),
             "revision": revision.as_deref().unwrap_or("0"),
         });
         let page: Range = match etcd.call("/v3/kv/range", &request).await {
             Ok(page) => page,
-            // The size of a page is its number of keys, and answers are limited in bytes.
+            // The response had too many bytes, so try again with fewer keys per page.
             Err(Refused::TooLarge) if page_size > 1 => {
                 page_size /= 2;
                 continue;
@@ -92,20 +92,20 @@ pub async fn read(url: &str, prefix: &str) -> Result<Source, Failure> {
                 return Err(etcd.failure(Refused::Other("its keys are not in base64".to_owned())));
             };
             source.add_untyped(&String::from_utf8_lossy(&key), strip_prefix(&key, prefix), &value);
-            from = key;
+            range_start = key;
         }
         if !page.more || page.kvs.is_empty() {
             return Ok(source);
         }
 
-        // The next page begins right after the last key, and is read at the revision of the first page.
-        from.push(0);
+        // Append a zero byte to start right after the last key. Read all later pages at the revision of the first.
+        range_start.push(0);
         revision.get_or_insert(page.header.revision);
     }
 }
 
 /// The first key after a prefix; a zero byte means the last key.
-fn after(prefix: &[u8]) -> Vec<u8> {
+fn prefix_range_end(prefix: &[u8]) -> Vec<u8> {
     let mut end = prefix.to_vec();
     while let Some(last) = end.pop() {
         if last < u8::MAX {
@@ -175,11 +175,11 @@ impl Etcd {
         let response = request.send().await.map_err(Refused::transport)?;
         let status = response.status();
 
-        let mut pieces = response.bytes_stream();
+        let mut chunks = response.bytes_stream();
         let mut body = Vec::new();
-        while let Some(piece) = pieces.next().await {
-            let piece = piece.map_err(Refused::transport)?;
-            body.extend_from_slice(&piece);
+        while let Some(chunk) = chunks.next().await {
+            let chunk = chunk.map_err(Refused::transport)?;
+            body.extend_from_slice(&chunk);
             if body.len() > limits::CLIENT_RESPONSE_BYTES {
                 return Err(Refused::TooLarge);
             }
@@ -189,6 +189,8 @@ impl Etcd {
             return serde_json::from_slice(&body)
                 .map_err(|error| Refused::Other(format!("unexpected answer: {error}")));
         }
+
+        // Keep only the start of the error text. It also shows whether etcd has hit its own size limit.
         let text = String::from_utf8_lossy(&body[..body.len().min(500)]).into_owned();
         if text.contains("larger than max") {
             Err(Refused::TooLarge)
@@ -257,10 +259,10 @@ mod tests {
 
     #[test]
     fn computes_prefix_range_end() {
-        assert_eq!(after(b"/shop/"), b"/shop0");
-        assert_eq!(after(&[1, 255]), [2]);
-        assert_eq!(after(&[255]), [0]);
-        assert_eq!(after(b""), [0]);
+        assert_eq!(prefix_range_end(b"/shop/"), b"/shop0");
+        assert_eq!(prefix_range_end(&[1, 255]), [2]);
+        assert_eq!(prefix_range_end(&[255]), [0]);
+        assert_eq!(prefix_range_end(b""), [0]);
     }
 
     #[test]

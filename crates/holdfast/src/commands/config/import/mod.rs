@@ -157,12 +157,13 @@ async fn read(args: &ImportArgs) -> Result<(Source, String), Failure> {
     }
 }
 
-/// Compares a source with a namespace, shows the difference, and writes it after a confirmation.
+/// Imports values into a namespace. Shows how the source differs, and writes the edits after a confirmation.
 pub async fn run(context: &Context, args: ImportArgs) -> Result<(), Failure> {
-    let (mut source, name) = read(&args).await?;
+    let (mut source, source_name) = read(&args).await?;
     let namespace = &args.namespace;
     if args.delete && source.values.is_empty() {
-        let what = format!("{name} has no values, and --delete would empty {namespace}; nothing was sent");
+        let what =
+            format!("{source_name} has no values, and --delete would empty {namespace}; nothing was sent");
         let hint = format!("check the path or prefix; holdfast config unset {namespace} KEY deletes values");
         return Err(Failure::usage(what, hint));
     }
@@ -170,9 +171,9 @@ pub async fn run(context: &Context, args: ImportArgs) -> Result<(), Failure> {
     let path: PathParams<'_> = &[&context.org, namespace];
     let settings = context.read(routes::NAMESPACE, path).await?.effective;
     let rows = context.client.values(path, &ValuesQuery::default()).await.map_err(Failure::of_read)?;
-    let own_sizes = preflight::own(namespace, &rows);
+    let own_sizes = preflight::own_sizes(namespace, &rows);
 
-    // Most sources cannot say which type a value has, so the namespace and its schema decide.
+    // Most formats do not record types, so take them from the existing values and from the schema.
     if source.is_of_variables {
         source = map_variables(source, &rows);
     }
@@ -184,16 +185,18 @@ pub async fn run(context: &Context, args: ImportArgs) -> Result<(), Failure> {
     }
 
     let mut steps = compare(namespace, &source, rows, args.delete);
-    let unchanged = source.values.len() - steps.iter().filter(|step| is_set(&step.edit)).count();
+    let changed = steps.iter().filter(|step| is_set(&step.edit)).count();
+    let unchanged = source.values.len() - changed;
 
     // Edits that the server would refuse are rejected now, so that they cannot fail a later write.
     if let Some(rules) = rules {
         source.rejected.extend(rules.remove_invalid(&mut steps));
     }
-    let note = args.note.clone().unwrap_or_else(|| format!("import of {name}"));
+    let note = args.note.clone().unwrap_or_else(|| format!("import of {source_name}"));
     let max_bytes = max_edit_bytes(&note);
     source.rejected.extend(preflight::remove_oversized(&mut steps, max_bytes));
 
+    // If changes need a review, skip the edits that an open change already proposes.
     let is_reviewed = settings.direct != Some(true);
     let valid_count = steps.len();
     let mut drafts = Vec::new();
@@ -225,7 +228,7 @@ pub async fn run(context: &Context, args: ImportArgs) -> Result<(), Failure> {
 
     // A dry run makes these checks too, so that it fails where the import would.
     let batches = batches(&steps, max_bytes);
-    one_request(context, batches.len() + drafts.len())?;
+    check_request_id(context, batches.len() + drafts.len())?;
     if !is_reviewed && batches.len() > 1 {
         preflight::check_limits(namespace, &settings, &own_sizes, &batches)?;
         preflight::require_no_stages(context, namespace).await?;
@@ -271,22 +274,27 @@ fn is_set(edit: &EditBody) -> bool {
     matches!(edit.put, PutBody::Set(_))
 }
 
-/// Lists the edits that bring a namespace to the values of a source. Types, descriptions and tags that the source does
-/// not have stay unchanged.
+/// Lists the edits that give `namespace` the values of `source`. `rows` are its current values.
+///
+/// A key keeps its type, description and tags unless the source specifies them. With `deletes`, keys that the source
+/// lacks are removed.
 fn compare(namespace: &NamespacePath, source: &Source, rows: Vec<ValueRow>, deletes: bool) -> Vec<Step> {
     let mut stored: BTreeMap<ConfigKey, ValueRow> =
         rows.into_iter().map(|row| (row.key.clone(), row)).collect();
     let mut steps = Vec::new();
     for (key, body) in &source.values {
         let row = stored.remove(key);
-        if row.as_ref().is_some_and(|row| Side::from(row).has(body.into())) {
+        let is_unchanged = row.as_ref().is_some_and(|row| Side::from(row).has(body.into()));
+        if is_unchanged {
             continue;
         }
 
-        // The version of an inherited value is not one of this namespace.
+        // The write must fail if the key has changed since it was read.
         let expect = match &row {
             Some(row) if row.from == *namespace => Some(row.version),
+            // The value is inherited, so its version belongs to another namespace.
             Some(_) => None,
+            // Version zero means that the key must still have no value.
             None => Some(0),
         };
         let shown = config_display::preview(key, row.as_ref().map(Side::from), Some(body.into()));
@@ -297,9 +305,10 @@ fn compare(namespace: &NamespacePath, source: &Source, rows: Vec<ValueRow>, dele
         return steps;
     }
 
+    // Delete the keys that the source lacks. Secrets stay, because an export never contains them.
     for row in stored.into_values() {
-        // Exports have no secrets, so a missing secret is not deleted.
-        if row.from != *namespace || row.kind == ValueKind::Secret || source.has(&row.key) {
+        let is_inherited = row.from != *namespace;
+        if is_inherited || row.kind == ValueKind::Secret || source.has(&row.key) {
             continue;
         }
         let shown = config_display::preview(&row.key, Some(Side::from(&row)), None);
@@ -309,8 +318,9 @@ fn compare(namespace: &NamespacePath, source: &Source, rows: Vec<ValueRow>, dele
     steps
 }
 
-/// Removes the edits that an open change proposes already, so that a repeated import drafts only the rest. Returns the
-/// drafts that consist only of such edits and still have to be submitted.
+/// Removes from `steps` the edits that an open change already proposes, so that a repeated import drafts only the rest.
+///
+/// With `--submit`, returns the user's drafts that consist only of edits of this import. The caller submits them.
 async fn skip_proposed(
     context: &Context,
     args: &ImportArgs,
@@ -318,14 +328,14 @@ async fn skip_proposed(
 ) -> Result<Vec<ChangeId>, Failure> {
     let query =
         ChangesQuery { namespace: Some(args.namespace.clone()), open: true, ..ChangesQuery::default() };
-    let open = context.rows_with(routes::CHANGES, &[&context.org], &query).await?;
+    let open_changes = context.rows_with(routes::CHANGES, &[&context.org], &query).await?;
     let user = context.read(routes::WHOAMI, &[]).await?;
 
     let mut drafts = Vec::new();
-    for change in open {
+    for change in open_changes {
         let is_proposed = match change.stage {
             ChangeStage::Rejected => false,
-            // Drafts of other users may be incomplete.
+            // With `--submit`, a draft of another user does not count: it may be incomplete, so it is not submitted.
             ChangeStage::Draft => !args.submit || is_author(&change.author, &user),
             _ => true,
         };
@@ -334,9 +344,9 @@ async fn skip_proposed(
         }
 
         let view = context.client.change(&context.org, change.id).await.map_err(Failure::of_read)?;
-        let before = steps.len();
+        let steps_before = steps.len();
         steps.retain(|step| !has_edit(&view, &step.edit));
-        let count = before - steps.len();
+        let count = steps_before - steps.len();
         if count == 0 {
             continue;
         }
@@ -347,7 +357,9 @@ async fn skip_proposed(
             let title = &change.title;
             output::note(&format!("{count} keys are already in change {id}, {stage}: {title}"));
         }
-        if args.submit && change.stage == ChangeStage::Draft && count == view.edits.len() {
+
+        let has_only_imported_edits = count == view.edits.len();
+        if args.submit && change.stage == ChangeStage::Draft && has_only_imported_edits {
             drafts.push(change.id);
         }
     }
@@ -424,7 +436,7 @@ fn require_valid(source: &Source, args: &ImportArgs) -> Result<(), Failure> {
     Err(Failure::new(Code::InvalidValue, what, "the same command with --skip ignores them"))
 }
 
-fn one_request(context: &Context, steps: usize) -> Result<(), Failure> {
+fn check_request_id(context: &Context, steps: usize) -> Result<(), Failure> {
     if steps < 2 || !context.names_request() {
         return Ok(());
     }

@@ -70,24 +70,27 @@ pub fn remove_oversized(steps: &mut Vec<Step>, max_bytes: usize) -> Vec<InvalidE
     left
 }
 
-/// Checks the limits of the namespace after each write.
+/// Checks that the namespace stays within its limits after each of the `batches` is written.
+///
+/// `own_sizes` has the size of each value that the namespace does not inherit, sorted by key.
 ///
 /// # Errors
-/// A write would exceed them.
+/// A batch would exceed the limit on the number of values or on their total size.
 pub fn check_limits(
     namespace: &NamespacePath,
     settings: &NamespaceSettings,
-    own: &[(ConfigKey, u64)],
+    own_sizes: &[(ConfigKey, u64)],
     batches: &[&[Step]],
 ) -> Result<(), Failure> {
-    let mut values = own.len();
-    let mut bytes: u64 = own.iter().map(|(_, size)| size).sum();
+    let mut values = own_sizes.len();
+    let mut bytes: u64 = own_sizes.iter().map(|(_, size)| size).sum();
     for batch in batches {
         let values_before = values;
         let bytes_before = bytes;
         for step in *batch {
-            if let Ok(index) = own.binary_search_by(|(key, _)| key.cmp(&step.edit.key)) {
-                let (_, old_size) = own[index];
+            // An edit removes the old value of its key, and may add a new value.
+            if let Ok(index) = own_sizes.binary_search_by(|(key, _)| key.cmp(&step.edit.key)) {
+                let (_, old_size) = own_sizes[index];
                 values -= 1;
                 bytes -= old_size;
             }
@@ -97,13 +100,15 @@ pub fn check_limits(
             }
         }
 
-        // A write may reduce a namespace that is above its limits.
+        // Only growth is refused, so that a namespace which is already above a limit can still shrink.
         let excess = if let Some(limit) = settings.entries
-            && values > values_before.max(limit as usize)
+            && values > limit as usize
+            && values > values_before
         {
             format!("{values} values, and the limit is {limit}")
         } else if let Some(limit) = settings.bytes
-            && bytes > bytes_before.max(limit.bytes())
+            && bytes > limit.bytes()
+            && bytes > bytes_before
         {
             format!("{bytes} bytes of values, and the limit is {limit}")
         } else {
@@ -116,7 +121,7 @@ pub fn check_limits(
 }
 
 /// The sizes of the namespace's own values.
-pub fn own(namespace: &NamespacePath, rows: &[ValueRow]) -> Vec<(ConfigKey, u64)> {
+pub fn own_sizes(namespace: &NamespacePath, rows: &[ValueRow]) -> Vec<(ConfigKey, u64)> {
     let own = rows.iter().filter(|row| row.from == *namespace);
     let mut own: Vec<_> = own.map(|row| (row.key.clone(), Side::from(row).bytes().len() as u64)).collect();
     own.sort();

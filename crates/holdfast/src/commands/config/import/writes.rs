@@ -70,7 +70,7 @@ pub struct Writes<'a> {
 }
 
 impl Writes<'_> {
-    /// Writes the values, or drafts them if changes are reviewed.
+    /// Sends one request for each batch, and returns the receipts. If a review is needed, each batch becomes a draft.
     pub async fn run(&self) -> Result<Vec<Receipt>, Failure> {
         let total = self.batches.len();
         let path: PathParams<'_> = &[&self.context.org, self.namespace];
@@ -82,13 +82,13 @@ impl Writes<'_> {
             let edits = batch.iter().map(Step::request).collect();
             let note =
                 if total == 1 { self.note.clone() } else { format!("{} ({number} of {total})", self.note) };
-            let sent = if self.is_reviewed {
+            let response = if self.is_reviewed {
                 self.context.write(routes::DRAFT, path, &DraftRequest { title: note, edits }).await
             } else {
                 let request = WriteRequest { edits, note, only_if: Vec::new() };
                 self.context.write(routes::VALUES_WRITE, path, &request).await
             };
-            let receipt = sent.map_err(|failure| self.explain(index, failure))?.receipt;
+            let receipt = response.map_err(|failure| self.explain(index, failure))?.receipt;
 
             keys += batch.len();
             if self.context.form.is_text() && total > 1 {
@@ -98,6 +98,7 @@ impl Writes<'_> {
             if self.is_reviewed
                 && let Some(change) = receipt.result.change
             {
+                // The draft exists by now, so this batch counts as done even if it cannot be submitted.
                 self.submit(change).await.map_err(|failure| self.explain(number, failure))?;
             }
             receipts.push(receipt);
