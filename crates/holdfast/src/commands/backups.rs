@@ -1,11 +1,16 @@
 //! `backups`: one store for the log, pushed images and volumes. `list` and `recover` work without a server.
 
 use super::{
-    confirm::{self, Action, OptionalReasonArgs, Resolve, quoted},
+    confirm::{self, Action, OptionalReasonArgs, quoted},
     volumes::backup_store,
     write_progress,
 };
-use crate::{context::Context, failure::Failure, output};
+use crate::{
+    args::declarations::{Enables, Uses},
+    context::Context,
+    failure::Failure,
+    output,
+};
 use clap::{Args, Subcommand};
 use holdfast_api::{BackupStoreRequest, StoredVolume, routes};
 use serde_json::json;
@@ -14,8 +19,10 @@ use std::path::PathBuf;
 #[derive(Debug, Subcommand)]
 pub enum BackupsVerb {
     /// Show the store, and what the loss of a machine would cost
+    #[command(add = Uses::READ)]
     Show,
     /// Back up the log, secrets, pushed images and volumes to one store, and print its recovery key once
+    #[command(add = Uses::WRITE)]
     Enable(EnableArgs),
     #[cfg(feature = "roles")]
     #[command(flatten)]
@@ -31,6 +38,7 @@ pub struct EnableArgs {
     key_file: Option<PathBuf>,
     /// Change the URL or the recovery key
     #[arg(long)]
+    #[arg(add = Enables::Confirmation)]
     replace: bool,
     /// Give the access key to this node alone; its backups then go below URL/volumes/NODE_ID
     #[arg(long, value_name = "NODE", conflicts_with = "replace")]
@@ -47,6 +55,7 @@ pub async fn run(context: &Context, verb: Option<BackupsVerb>) -> Result<(), Fai
     if let Some(BackupsVerb::Enable(args)) = verb {
         return enable(context, args).await;
     }
+
     let status = context.read(routes::BACKUPS, &[]).await?;
     context.form.print(&status, || {
         output::line(&format!("store: {}", status.store.as_deref().unwrap_or("none")));
@@ -59,20 +68,26 @@ pub async fn run(context: &Context, verb: Option<BackupsVerb>) -> Result<(), Fai
     Ok(())
 }
 
+/// Sets the store for all backups of the cluster. If the server generates a recovery key, prints that key.
 async fn enable(context: &Context, args: EnableArgs) -> Result<(), Failure> {
     let EnableArgs { url, key_file, replace, node, skip_check, why } = args;
     let request =
         BackupStoreRequest { node, skip_check, ..backup_store::request(&url, key_file.as_deref())? };
+
+    // Replacing a store is a guarded action, which must be confirmed.
     if replace {
-        let file = key_file.map(|file| format!(" --key-file {}", quoted(&file.to_string_lossy())));
-        let file = file.unwrap_or_default();
-        let skip = if skip_check { " --skip-check" } else { "" };
-        let command = format!("backups enable {}{file}{skip} --replace", quoted(&url));
+        let key_flag = match key_file {
+            Some(file) => format!(" --key-file {}", quoted(&file.to_string_lossy())),
+            None => String::new(),
+        };
+        let skip_flag = if skip_check { " --skip-check" } else { "" };
+        let command = format!("backups enable {}{key_flag}{skip_flag} --replace", quoted(&url));
         let path = routes::BACKUPS_REPLACE.path().to_owned();
-        let mut action = Action::new(&command, path, Resolve::Request, None, &why.reason);
+        let mut action = Action::for_request(&command, path, &why.reason);
         action.body["store"] = json!(request);
         return confirm::run(context, action, why.confirm).await;
     }
+
     let done = context.write(routes::BACKUPS_SET, &[], &request).await?;
     if done.receipt.result.secret.is_some() {
         context.form.note(
@@ -83,11 +98,14 @@ async fn enable(context: &Context, args: EnableArgs) -> Result<(), Failure> {
         let summary = format!("{summary}\nYour recovery key is:");
         return write_progress::finish_with(context, None, done, &summary).await;
     }
-    if request.password.is_none() && done.is_recovered {
+
+    // The response has no new key. Unless the user has supplied a key, explain how to set one.
+    let has_supplied_key = request.password.is_some();
+    if !has_supplied_key && done.is_recovered {
         output::note(
             "the answer was lost; if it had a new key, set one of your own with --key-file and --replace",
         );
-    } else if request.password.is_none() {
+    } else if !has_supplied_key {
         context.form.note(
             "the recovery key is unchanged; if you have lost it, set a new one with --key-file and --replace",
         );
@@ -100,19 +118,23 @@ pub fn volume_table(rows: &mut [StoredVolume]) -> String {
     if rows.is_empty() {
         return "no backups of volumes\n".to_owned();
     }
-    rows.sort_by(|one, other| (&one.label, one.newest).cmp(&(&other.label, other.newest)));
-    let cells = |row: &StoredVolume| {
-        vec![
-            output::or_dash(Some(&row.label).filter(|label| !label.is_empty())),
-            output::or_dash(row.size),
-            row.backups.to_string(),
-            output::or_dash(row.newest.map(output::time)),
-            output::or_dash(row.proven.map(output::time)),
-            row.error
-                .as_ref()
-                .map_or_else(|| row.repository.clone(), |why| format!("{}: {why}", row.repository)),
-        ]
-    };
-    let rows: Vec<Vec<String>> = rows.iter().map(cells).collect();
+    rows.sort_by(|left, right| (&left.label, left.newest).cmp(&(&right.label, right.newest)));
+    let rows: Vec<Vec<String>> = rows.iter().map(volume_cells).collect();
     output::columns(&["VOLUME", "SIZE", "BACKUPS", "NEWEST", "NEWEST PROVEN", "REPOSITORY"], &rows)
+}
+
+fn volume_cells(volume: &StoredVolume) -> Vec<String> {
+    let label = if volume.label.is_empty() { None } else { Some(&volume.label) };
+    let repository = match &volume.error {
+        Some(why) => format!("{}: {why}", volume.repository),
+        None => volume.repository.clone(),
+    };
+    vec![
+        output::or_dash(label),
+        output::or_dash(volume.size),
+        volume.backups.to_string(),
+        output::or_dash(volume.newest.map(output::time)),
+        output::or_dash(volume.proven.map(output::time)),
+        repository,
+    ]
 }

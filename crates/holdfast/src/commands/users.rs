@@ -1,7 +1,12 @@
 //! `users`
 
 use super::{role_scopes::ScopeArgs, second_factor, write_progress};
-use crate::{args::Global, context::Context, failure::Failure, password};
+use crate::{
+    args::{Global, declarations::Uses},
+    context::Context,
+    failure::Failure,
+    password,
+};
 use clap::Subcommand;
 use holdfast_api::{GrantRequest, PasswordChange, PersonChange, PersonIdentity, PersonRequest, routes};
 use holdfast_types::Name;
@@ -9,11 +14,13 @@ use holdfast_types::Name;
 #[derive(Debug, Subcommand)]
 pub enum UsersVerb {
     /// List users
+    #[command(add = Uses::READ)]
     List,
     /// Create a user; the password is prompted for, or read as one line from standard input
     ///
     /// Its role is on what --org, --app, --env, --namespace and --cluster name. Without them it is on your org and, in the
     /// first org, on the cluster.
+    #[command(add = Uses::WRITE | Uses::ENV)]
     Create {
         /// The name of the user
         name: Name,
@@ -30,6 +37,7 @@ pub enum UsersVerb {
     ///
     /// A password, link or token of the user ends if it was set by someone who could not give this role. The command says
     /// what has ended, and how the user logs in again.
+    #[command(add = Uses::WRITE | Uses::ENV)]
     Grant {
         /// The name of the user
         name: Name,
@@ -40,6 +48,7 @@ pub enum UsersVerb {
         on: ScopeArgs,
     },
     /// Take away a user's role on an org, an app, an environment, a namespace or the cluster
+    #[command(add = Uses::WRITE | Uses::ENV)]
     Revoke {
         /// The name of the user
         name: Name,
@@ -47,6 +56,7 @@ pub enum UsersVerb {
         on: ScopeArgs,
     },
     /// Link a user to an identity of a login provider
+    #[command(add = Uses::WRITE)]
     Link {
         /// The name of the user
         name: Name,
@@ -58,11 +68,13 @@ pub enum UsersVerb {
         subject: String,
     },
     /// Unlink a user from its login provider; the sessions opened through it and their tokens end
+    #[command(add = Uses::WRITE)]
     Unlink {
         /// The name of the user
         name: Name,
     },
     /// Change the role or password of a user; sessions and tokens of the old password end
+    #[command(add = Uses::WRITE)]
     Set {
         /// The name of the user
         name: Name,
@@ -74,12 +86,14 @@ pub enum UsersVerb {
         password: bool,
     },
     /// Delete a user with its sessions and tokens
+    #[command(add = Uses::WRITE)]
     Delete {
         /// The name of the user
         name: Name,
     },
     /// Change your own password; your sessions and tokens end. Both passwords are prompted for, or read as two lines
     /// from standard input
+    #[command(add = Uses::WRITE)]
     Password,
     /// Manage second factors; to set up your own, run `holdfast login NAME --enrol`
     SecondFactor {
@@ -88,26 +102,29 @@ pub enum UsersVerb {
     },
 }
 
-/// Lists, adds, changes, removes.
+/// Runs a subcommand of `users`.
 pub async fn run(context: &Context, global: &Global, verb: Option<UsersVerb>) -> Result<(), Failure> {
     let done = match verb.unwrap_or(UsersVerb::List) {
         UsersVerb::List => return context.list(routes::MEMBERS, &[]).await,
-        UsersVerb::Create { name, role, on, no_password } => {
-            let on = on.typed(context, global).await?;
-            let prompted = (!no_password).then(|| password::ask_new(&format!("password of {name}: ")));
-            let password = prompted.transpose()?;
-            let request = PersonRequest { name, role, on, password };
+        UsersVerb::Create { name, role, on: scope_args, no_password } => {
+            let scopes = scope_args.typed(context, global).await?;
+            let password =
+                if no_password { None } else { Some(password::ask_new(&format!("password of {name}: "))?) };
+            let request = PersonRequest { name, role, on: scopes, password };
             context.write(routes::MEMBER_ADD, &[], &request).await?
         }
-        UsersVerb::Set { name, role, password } => {
-            if role.is_none() && !password {
+        UsersVerb::Set { name, role, password: sets_password } => {
+            if role.is_none() && !sets_password {
                 let what = "nothing to change: pass --role or --password";
                 return Err(Failure::usage(what, format!("holdfast users set {name} --password")));
             }
-            let prompted = password.then(|| password::ask_new(&format!("new password of {name}: ")));
-            let change = PersonChange { role, password: prompted.transpose()? };
+            let mut change = PersonChange { role, password: None };
+            if sets_password {
+                change.password = Some(password::ask_new(&format!("new password of {name}: "))?);
+            }
             context.write(routes::MEMBER_SET, &[&name], &change).await?
         }
+
         UsersVerb::Grant { name, role, on } => {
             let request = GrantRequest { role: Some(role), on: on.required(context, global).await? };
             let done = context.write(routes::MEMBER_GRANT, &[&name], &request).await?;
@@ -117,10 +134,12 @@ pub async fn run(context: &Context, global: &Global, verb: Option<UsersVerb>) ->
             done
         }
         UsersVerb::Revoke { name, on } => {
+            // Granting no role removes the role that the user has in these scopes.
             let request = GrantRequest { role: None, on: on.required(context, global).await? };
             context.write(routes::MEMBER_GRANT, &[&name], &request).await?
         }
         UsersVerb::Delete { name } => context.write(routes::MEMBER_REMOVE, &[&name], &()).await?,
+
         UsersVerb::Link { name, issuer, subject } => {
             let identity = PersonIdentity { issuer, subject };
             context.write(routes::MEMBER_LINK, &[&name], &identity).await?

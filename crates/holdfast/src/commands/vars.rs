@@ -1,7 +1,7 @@
 //! `vars`: variables that are no secrets. They are stored and rolled out together with the secrets of their environment.
 
 use super::secrets::{self, ProcessArgs, SecretArgument};
-use crate::{context::Context, failure::Failure, output};
+use crate::{args::declarations::Uses, context::Context, failure::Failure, output};
 use clap::Subcommand;
 use holdfast_api::{SecretText, SecretsRequest, VariableOptions, routes};
 use holdfast_types::SecretKey;
@@ -10,8 +10,10 @@ use std::{collections::BTreeMap, path::PathBuf};
 #[derive(Debug, Subcommand)]
 pub enum VarsVerb {
     /// List the variables that were set with this command or as secrets, and the processes that get them
+    #[command(add = Uses::READ | Uses::ENV)]
     List,
     /// Set variables, and replace the instances that get them; they override the manifest
+    #[command(add = Uses::WRITE | Uses::ENV | Uses::WAIT)]
     Set {
         /// The variables, as in LOG_LEVEL=debug. Everyone who may read the environment sees their values
         #[arg(value_name = "NAME=VALUE", required_unless_present = "from")]
@@ -23,6 +25,7 @@ pub enum VarsVerb {
         processes: ProcessArgs,
     },
     /// Remove variables; the values of the manifest apply again
+    #[command(add = Uses::WRITE | Uses::ENV | Uses::WAIT)]
     Unset {
         /// The names of the variables
         #[arg(required = true, value_name = "NAME")]
@@ -30,20 +33,21 @@ pub enum VarsVerb {
     },
 }
 
-/// Lists, sets or removes variables.
+/// Lists, sets or removes the environment variables of an app. They are stored with its secrets, but marked as plain.
 pub async fn run(context: &Context, verb: Option<VarsVerb>) -> Result<(), Failure> {
     let env = context.environment()?;
     match verb.unwrap_or(VarsVerb::List) {
         VarsVerb::List => {
             let status = context.read(routes::SECRETS, &env.names()).await?;
-            context
-                .form
-                .print(&status.variables, || output::table_of(&status.variables, context.client.time()));
+            let variables = &status.variables;
+            context.form.print(variables, || output::table_of(variables, context.client.time()));
             Ok(())
         }
         VarsVerb::Set { pairs, from, processes } => {
-            let values =
-                if from.is_some() { secrets::given(Vec::new(), None, from)? } else { values_of(pairs)? };
+            let values = match from {
+                Some(path) => secrets::read_dotenv(&path)?,
+                None => values_of(pairs)?,
+            };
             let options = VariableOptions {
                 plain: true,
                 processes: processes.process.into_iter().collect(),

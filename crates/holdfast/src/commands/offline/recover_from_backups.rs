@@ -5,7 +5,10 @@
 
 use super::log_inspect::each_event;
 use crate::{
-    args::KeyArgs,
+    args::{
+        KeyArgs,
+        declarations::{GlobalFlag, Uses},
+    },
     commands::{backups::volume_table, volumes::backup_store},
     context::DEFAULT_SERVER,
     failure::Failure,
@@ -39,8 +42,10 @@ const ASIDE: &str = "unused-";
 #[derive(Debug, Subcommand)]
 pub enum RecoveryVerb {
     /// List the clusters and volumes in a store. This needs no server
+    #[command(add = Uses::LOCAL | GlobalFlag::Wide)]
     List(StoreArgs),
     /// Bring a lost cluster back on this machine, with its secrets, pushed images and volumes
+    #[command(add = Uses::LOCAL)]
     Recover(RecoverArgs),
 }
 
@@ -98,7 +103,7 @@ impl StoreArgs {
         let url = if self.url.contains("://") {
             self.url.clone()
         } else {
-            fs::canonicalize(&self.url).map_err(about(Path::new(&self.url)))?.display().to_string()
+            fs::canonicalize(&self.url).map_err(io_failure(Path::new(&self.url)))?.display().to_string()
         };
         let opened = Recovery::new(&url, &String::from_utf8_lossy(&text), backup_store::variables(&url));
         opened.map_err(|problem| Failure::usage(problem.detail.clone(), hint))
@@ -116,55 +121,46 @@ async fn list(args: &StoreArgs, form: Form) -> Result<(), Failure> {
     Ok(())
 }
 
+/// Restores a cluster from its backups into the data directory.
+///
+/// The files are restored into a staging directory, and are moved into place only when they are complete.
 async fn recover(args: RecoverArgs, form: Form) -> Result<(), Failure> {
     let recovery = args.store.open().await?;
     let dir = process::data_dir(&args.data_dir)?;
-    let running = |error: &dyn std::error::Error| {
-        let what = format!("{} is in use: {}", dir.display(), error_chain(error));
-        Failure::new(
-            Code::Conflict,
-            what,
-            "stop it (with the package: systemctl stop holdfast), then the same command",
-        )
-    };
-    let _up =
-        RealDisk.lock(&dir.join(LOCK_FILE), "holdfast backups recover").map_err(|error| running(&error))?;
+
+    // Take the locks of `holdfast up` and of a server, so that neither can start here during the recovery.
+    let _up_lock = RealDisk
+        .lock(&dir.join(LOCK_FILE), "holdfast backups recover")
+        .map_err(|error| in_use(&dir, &error))?;
     let log = dir.join("log");
-    let stage = dir.join(STAGE);
-    let server = log.is_dir().then(|| holdfast_log::wal::lock(&RealDisk, &log));
-    let _server = server.transpose().map_err(|error| running(&error))?;
+    let _log_lock = if log.is_dir() {
+        Some(holdfast_log::wal::lock(&RealDisk, &log).map_err(|error| in_use(&dir, &error))?)
+    } else {
+        None
+    };
     check_unused(&dir)?;
+
+    // An interrupted attempt may have left its staging directory behind.
+    let stage = dir.join(STAGE);
     if stage.exists() {
-        fs::remove_dir_all(&stage).map_err(about(&stage))?;
+        fs::remove_dir_all(&stage).map_err(io_failure(&stage))?;
     }
-    fs::create_dir(&stage).map_err(about(&stage))?;
-    let host = (!args.keep_nodes).then(|| Host {
-        name: args.name.clone().unwrap_or_else(host_name),
-        capacity: holdfast_agent::capacity(),
-        networks: host_networks(None),
-        allow_empty: args.allow_empty,
-        is_rehearsal: args.rehearse,
-    });
+    fs::create_dir(&stage).map_err(io_failure(&stage))?;
+
+    let host = if args.keep_nodes { None } else { Some(this_host(&args)) };
     form.note("restoring the log and the pushed images");
-    let recovered = recovery.run(args.cluster.as_deref(), host, &stage).await.map_err(|problem| {
-        let _best_effort = fs::remove_dir_all(&stage);
-        Failure::from(*problem)
-    })?;
-    if let Some(Enrolled { node, credential, cluster, prefix }) = recovered.node.clone() {
-        let roles = vec![NodeRole::Agent, NodeRole::Edge];
-        let identity = Identity {
-            format: crate::roles::identity::IDENTITY_FORMAT,
-            server: DEFAULT_SERVER.to_owned(),
-            node,
-            cluster,
-            prefix,
-            credential,
-            roles,
-        };
-        let text = toml::to_string(&identity).expect("an identity is plain data");
-        files::replace_private(&stage.join(IDENTITY_FILE), &text).map_err(about(&stage))?;
+    let recovered = match recovery.run(args.cluster.as_deref(), host, &stage).await {
+        Ok(recovered) => recovered,
+        Err(problem) => {
+            let _best_effort = fs::remove_dir_all(&stage);
+            return Err(Failure::from(*problem));
+        }
+    };
+    if let Some(enrolled) = recovered.node.clone() {
+        write_identity(&stage, enrolled)?;
     }
-    install(&dir).map_err(about(&dir))?;
+    install(&dir).map_err(io_failure(&dir))?;
+
     form.result(&recovered, || text(&recovered));
     let role = if args.keep_nodes { "server" } else { "up" };
     form.note(&format!(
@@ -172,6 +168,39 @@ async fn recover(args: RecoverArgs, form: Form) -> Result<(), Failure> {
         dir.display()
     ));
     Ok(())
+}
+
+fn in_use(dir: &Path, error: &dyn std::error::Error) -> Failure {
+    let what = format!("{} is in use: {}", dir.display(), error_chain(error));
+    let next = "stop it (with the package: systemctl stop holdfast), then the same command";
+    Failure::new(Code::Conflict, what, next)
+}
+
+/// This machine, as the host that takes over the apps of the recovered cluster.
+fn this_host(args: &RecoverArgs) -> Host {
+    Host {
+        name: args.name.clone().unwrap_or_else(host_name),
+        capacity: holdfast_agent::capacity(),
+        networks: host_networks(None),
+        allow_empty: args.allow_empty,
+        is_rehearsal: args.rehearse,
+    }
+}
+
+/// Saves the credential with which the agent and the edge of this machine reach the recovered server.
+fn write_identity(stage: &Path, enrolled: Enrolled) -> Result<(), Failure> {
+    let Enrolled { node, credential, cluster, prefix } = enrolled;
+    let identity = Identity {
+        format: crate::roles::identity::IDENTITY_FORMAT,
+        server: DEFAULT_SERVER.to_owned(),
+        node,
+        cluster,
+        prefix,
+        credential,
+        roles: vec![NodeRole::Agent, NodeRole::Edge],
+    };
+    let text = toml::to_string(&identity).expect("an identity is plain data");
+    files::replace_private(&stage.join(IDENTITY_FILE), &text).map_err(io_failure(stage))
 }
 
 /// Refuses a directory that has anything but an interrupted recovery or a cluster that was never used.
@@ -188,7 +217,7 @@ fn check_unused(dir: &Path) -> Result<(), Failure> {
         let is_alone = state.nodes.len() <= 1 && state.members.len() <= 1;
         is_read && is_alone && state.apps.is_empty() && state.config.owners.is_empty()
     } else {
-        dir.join(STAGE).exists() || entries(dir).map_err(about(dir))?.is_empty()
+        dir.join(STAGE).exists() || entries(dir).map_err(io_failure(dir))?.is_empty()
     };
     if is_unused {
         return Ok(());
@@ -199,12 +228,14 @@ fn check_unused(dir: &Path) -> Result<(), Failure> {
 
 /// The names in a directory that a recovery moves, `log` last.
 fn entries(dir: &Path) -> io::Result<Vec<String>> {
-    let name =
-        |entry: io::Result<fs::DirEntry>| entry.map(|it| it.file_name().to_string_lossy().into_owned());
-    let mut names = fs::read_dir(dir)?.map(name).collect::<io::Result<Vec<String>>>()?;
-    names.retain(|name| {
-        ![STAGE, LOCK_FILE, "lost+found"].contains(&name.as_str()) && !name.starts_with(ASIDE)
-    });
+    let mut names = Vec::new();
+    for entry in fs::read_dir(dir)? {
+        let name = entry?.file_name().to_string_lossy().into_owned();
+        let stays = [STAGE, LOCK_FILE, "lost+found"].contains(&name.as_str()) || name.starts_with(ASIDE);
+        if !stays {
+            names.push(name);
+        }
+    }
     names.sort_by_key(|name| name == "log");
     Ok(names)
 }
@@ -235,7 +266,7 @@ fn text(recovered: &Recovered) -> String {
     lines.join("\n")
 }
 
-fn about(path: &Path) -> impl FnOnce(io::Error) -> Failure {
+fn io_failure(path: &Path) -> impl FnOnce(io::Error) -> Failure {
     move |error| Failure::local(format!("{}: {error}", path.display()))
 }
 

@@ -1,9 +1,10 @@
 //! `volumes store`: where the volumes of an org are backed up to.
 
 use crate::{
+    args::declarations::{Enables, Uses},
     commands::{
         backups,
-        confirm::{self, Action, OptionalReasonArgs, Resolve, quoted},
+        confirm::{self, Action, OptionalReasonArgs, quoted},
         write_progress,
     },
     context::Context,
@@ -24,10 +25,13 @@ use std::{
 #[derive(Debug, Subcommand)]
 pub enum StoreVerb {
     /// Show the backup store
+    #[command(add = Uses::READ | Uses::ORG)]
     Show,
     /// List what the store holds by app and volume, also backups that this cluster has no record of
+    #[command(add = Uses::READ | Uses::ORG)]
     List,
     /// Set the backup store; endpoint, region and credentials of S3 are taken from the AWS_… variables
+    #[command(add = Uses::WRITE | Uses::ORG)]
     Set(SetArgs),
 }
 
@@ -40,6 +44,7 @@ pub struct SetArgs {
     password_file: Option<PathBuf>,
     /// Change the URL or the password although the store holds backups
     #[arg(long)]
+    #[arg(add = Enables::Confirmation)]
     replace: bool,
     /// Give the access key to this node alone; its backups then go below URL/NODE_ID
     #[arg(long, value_name = "NODE", conflicts_with = "replace")]
@@ -53,47 +58,62 @@ pub struct SetArgs {
 
 /// Runs `volumes store`.
 pub(super) async fn run(context: &Context, verb: Option<StoreVerb>) -> Result<(), Failure> {
-    if matches!(verb, Some(StoreVerb::List)) {
-        let mut rows = context.rows(routes::BACKUP_STORE_VOLUMES, &[&context.org]).await?;
-        let table = backups::volume_table(&mut rows);
-        context.form.print(&rows, || output::raw(table.as_bytes()));
-        return Ok(());
+    match verb.unwrap_or(StoreVerb::Show) {
+        StoreVerb::Show => show(context).await,
+        StoreVerb::List => list(context).await,
+        StoreVerb::Set(args) => set(context, args).await,
     }
-    let Some(StoreVerb::Set(args)) = verb else {
-        let store = context.read(routes::BACKUP_STORE, &[&context.org]).await?;
-        context.form.print(&store, || {
-            let url = &store.url;
-            let backups = store.backups;
-            let at = output::time(store.at);
-            output::line(&format!("{url}  backups: {backups}  set by {} at {at}", store.by));
-            for problem in &store.problems {
-                output::line(&problem.what);
-                output::line(&format!("  next: {}", problem.hint));
-            }
-        });
-        return Ok(());
-    };
+}
+
+async fn list(context: &Context) -> Result<(), Failure> {
+    let mut rows = context.rows(routes::BACKUP_STORE_VOLUMES, &[&context.org]).await?;
+    let table = backups::volume_table(&mut rows);
+    context.form.print(&rows, || output::raw(table.as_bytes()));
+    Ok(())
+}
+
+async fn show(context: &Context) -> Result<(), Failure> {
+    let store = context.read(routes::BACKUP_STORE, &[&context.org]).await?;
+    context.form.print(&store, || {
+        let url = &store.url;
+        let backups = store.backups;
+        let time = output::time(store.at);
+        output::line(&format!("{url}  backups: {backups}  set by {} at {time}", store.by));
+        for problem in &store.problems {
+            output::line(&problem.what);
+            output::line(&format!("  next: {}", problem.hint));
+        }
+    });
+    Ok(())
+}
+
+/// Sets the store to which the org's volumes are backed up. Replacing an existing store must be confirmed.
+async fn set(context: &Context, args: SetArgs) -> Result<(), Failure> {
     let SetArgs { url, password_file, replace, node, skip_check, why } = args;
     let request = BackupStoreRequest { node, skip_check, ..request(&url, password_file.as_deref())? };
+
     if replace {
-        let file = password_file.map(|file| format!(" --password-file {}", quoted(&file.to_string_lossy())));
         let org = &context.org;
-        let file = file.unwrap_or_default();
-        let skip = if skip_check { " --skip-check" } else { "" };
-        let command = format!("volumes store set {}{file}{skip} --replace --org {org}", quoted(&url));
+        let file_flag = match password_file {
+            Some(file) => format!(" --password-file {}", quoted(&file.to_string_lossy())),
+            None => String::new(),
+        };
+        let skip_flag = if skip_check { " --skip-check" } else { "" };
+        let command =
+            format!("volumes store set {}{file_flag}{skip_flag} --replace --org {org}", quoted(&url));
         let path = routes::BACKUP_STORE_REPLACE.filled(&[org]);
-        let mut action = Action::new(&command, path, Resolve::Request, None, &why.reason);
+        let mut action = Action::for_request(&command, path, &why.reason);
         action.body["store"] = json!(request);
         return confirm::run(context, action, why.confirm).await;
     }
+
     let done = context.write(routes::BACKUP_STORE_SET, &[&context.org], &request).await?;
     if done.receipt.result.secret.is_some() {
         context.form.note(
             "The password is shown only now. Keep it outside the cluster, because every restore needs it.",
         );
-    }
-    let is_lost = done.receipt.result.secret.is_none() && request.password.is_none() && done.is_recovered;
-    if is_lost {
+    } else if request.password.is_none() && done.is_recovered {
+        // The response was lost, and it may have contained a password that the server has generated.
         output::note(
             "the answer was lost; if it had a new password, set one of your own with --password-file",
         );
@@ -103,8 +123,17 @@ pub(super) async fn run(context: &Context, verb: Option<StoreVerb>) -> Result<()
 
 /// The `AWS_…` variables of this process, if the URL is that of a bucket.
 pub fn variables(url: &str) -> BTreeMap<String, String> {
-    let names = holdfast_api::BACKUP_STORE_VARIABLES.iter().filter(|_| url.starts_with("s3://"));
-    names.filter_map(|name| Some(((*name).to_owned(), std::env::var(name).ok()?))).collect()
+    if !url.starts_with("s3://") {
+        return BTreeMap::new();
+    }
+
+    let mut variables = BTreeMap::new();
+    for name in holdfast_api::BACKUP_STORE_VARIABLES.iter() {
+        if let Ok(value) = std::env::var(name) {
+            variables.insert((*name).to_owned(), value);
+        }
+    }
+    variables
 }
 
 /// The request to set a store with those variables.
