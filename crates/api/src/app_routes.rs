@@ -178,11 +178,16 @@ impl RouteRow {
         Some(format!("holdfast secrets show {secret} --app {} --env {}", self.app, self.env))
     }
 
-    /// How it shares its host with other environments; empty if it does not.
+    /// Describes how the route shares its host with other environments; empty if it does not.
     pub fn sharing(&self) -> String {
-        let given =
-            self.grants.iter().map(|grant| format!("{} to {}/{}", grant.route(), grant.app, grant.env));
-        self.granted.then(|| "by grant".to_owned()).into_iter().chain(given).collect::<Vec<_>>().join(", ")
+        let mut parts = Vec::new();
+        if self.granted {
+            parts.push("by grant".to_owned());
+        }
+        for grant in &self.grants {
+            parts.push(format!("{} to {}/{}", grant.route(), grant.app, grant.env));
+        }
+        parts.join(", ")
     }
 }
 

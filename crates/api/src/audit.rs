@@ -59,8 +59,10 @@ impl AuditType {
 impl std::str::FromStr for AuditType {
     type Err = UnknownAuditType;
     fn from_str(text: &str) -> Result<Self, UnknownAuditType> {
-        let found = Self::ALL.into_iter().find(|kind| kind.as_str() == text);
-        found.ok_or_else(|| UnknownAuditType(text.to_owned()))
+        Self::ALL
+            .into_iter()
+            .find(|kind| kind.as_str() == text)
+            .ok_or_else(|| UnknownAuditType(text.to_owned()))
     }
 }
 

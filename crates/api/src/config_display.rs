@@ -152,13 +152,13 @@ impl<'a> Side<'a> {
             _ => {
                 let text = String::from_utf8_lossy(&bytes);
                 let mut lines = text.lines();
-                let first = lines.next().unwrap_or_default();
-                let more = lines.count();
-                let line = match (first.char_indices().nth(SHOWN), more) {
-                    (Some((end, _)), 0) => format!("{}…", &first[..end]),
-                    (Some((end, _)), more) => format!("{}… (+{more} lines)", &first[..end]),
-                    (None, 0) => first.to_owned(),
-                    (None, more) => format!("{first} … (+{more} lines)"),
+                let first_line = lines.next().unwrap_or_default();
+                let more_lines = lines.count();
+                let line = match (first_line.char_indices().nth(SHOWN), more_lines) {
+                    (Some((end, _)), 0) => format!("{}…", &first_line[..end]),
+                    (Some((end, _)), more_lines) => format!("{}… (+{more_lines} lines)", &first_line[..end]),
+                    (None, 0) => first_line.to_owned(),
+                    (None, more_lines) => format!("{first_line} … (+{more_lines} lines)"),
                 };
                 visible(&line)
             }
@@ -194,100 +194,119 @@ impl<'a> Side<'a> {
 
 /// The difference of a key between two values, either of which can be missing.
 pub fn lines(key: &ConfigKey, before: Option<Side<'_>>, after: Option<Side<'_>>) -> Vec<String> {
-    let whole = |sign: char, side: Side<'_>| {
-        let mut text = vec![format!("  {sign} {key} ({})", side.kind)];
-        text.extend(side.lines().iter().map(|line| format!("      {sign} {}", visible(line))));
-        text
-    };
     let mut text = match (before, after) {
         (None, None) => vec![format!("    {key}")],
         (None, Some(after)) if after.is_short() => vec![format!("  + {key} = {}", after.short())],
         (Some(before), None) if before.is_short() => vec![format!("  - {key} = {}", before.short())],
-        (None, Some(after)) => whole('+', after),
-        (Some(before), None) => whole('-', before),
+        (None, Some(after)) => whole_value(key, '+', after),
+        (Some(before), None) => whole_value(key, '-', before),
         (Some(before), Some(after)) => replaced(key, before, after),
     };
-    text.extend(after.into_iter().flat_map(|after| notes(before, after)));
+    if let Some(after) = after {
+        text.extend(notes(before, after));
+    }
     text
 }
 
-/// The same of a key that has a value before and after.
+/// Shows every line of a value that is added or removed.
+fn whole_value(key: &ConfigKey, sign: char, side: Side<'_>) -> Vec<String> {
+    let mut text = vec![format!("  {sign} {key} ({})", side.kind)];
+    text.extend(side.lines().iter().map(|line| format!("      {sign} {}", visible(line))));
+    text
+}
+
+/// Shows the difference of a key that has a value before and after.
 fn replaced(key: &ConfigKey, before: Side<'_>, after: Side<'_>) -> Vec<String> {
-    let kinds = if before.kind == after.kind {
+    let kind_change = if before.kind == after.kind {
         String::new()
     } else {
         format!("  ({}, was {})", after.kind, before.kind)
     };
+
     if before.is_short() && after.is_short() {
-        // Do not reveal whether a secret has changed.
-        let stays =
-            after.kind != ValueKind::Secret && (before.kind, before.value) == (after.kind, after.value);
-        return vec![if stays {
-            format!("  ~ {key} = {}", after.short())
-        } else {
-            format!("  ~ {key} = {} → {}{kinds}", before.short(), after.short())
-        }];
+        // A secret is always shown as changed, so that the text does not reveal whether it has.
+        let is_unchanged = before.kind == after.kind && before.value == after.value;
+        if is_unchanged && after.kind != ValueKind::Secret {
+            return vec![format!("  ~ {key} = {}", after.short())];
+        }
+        return vec![format!("  ~ {key} = {} → {}{kind_change}", before.short(), after.short())];
     }
-    let mut text = vec![format!("  ~ {key}{kinds}")];
+
+    let mut text = vec![format!("  ~ {key}{kind_change}")];
     text.extend(changed(&before.lines(), &after.lines()));
-    text.extend(match (before.is_ended(), after.is_ended()) {
-        (true, false) => Some("      ! trailing newline removed".to_owned()),
-        (false, true) => Some("      ! trailing newline added".to_owned()),
-        _ => None,
-    });
+    match (before.is_ended(), after.is_ended()) {
+        (true, false) => text.push("      ! trailing newline removed".to_owned()),
+        (false, true) => text.push("      ! trailing newline added".to_owned()),
+        _ => {}
+    }
     text
 }
 
 /// Changes of the description and the tags.
 pub fn notes(before: Option<Side<'_>>, after: Side<'_>) -> Vec<String> {
-    let tags = |side: Side<'_>| -> Option<String> {
-        let names: Vec<&str> = side.tags?.iter().map(Name::as_str).collect();
-        Some(names.join(" "))
-    };
-    let annotations = |side: Side<'_>| [side.description.map(str::to_owned), tags(side)];
-    let then = before.map(annotations).unwrap_or_default();
-    let each = ["description", "tags"].into_iter().zip(then).zip(annotations(after));
-    each.filter_map(|((name, then), now)| {
-        let then = then.unwrap_or_default();
-        let now = now?;
-        match before {
-            _ if then == now => None,
-            None => Some(format!("      {name}: {now:?}")),
-            Some(_) => Some(format!("      {name}: {then:?} → {now:?}")),
-        }
-    })
-    .collect()
+    let mut text = Vec::new();
+    if let Some(description) = after.description {
+        let old = before.map(|before| before.description.unwrap_or_default());
+        text.extend(note("description", old, description));
+    }
+    if let Some(tags) = joined_tags(after) {
+        let old = before.map(|before| joined_tags(before).unwrap_or_default());
+        text.extend(note("tags", old.as_deref(), &tags));
+    }
+    text
 }
 
-/// The same, limited to the first lines.
+fn joined_tags(side: Side<'_>) -> Option<String> {
+    let names: Vec<&str> = side.tags?.iter().map(Name::as_str).collect();
+    Some(names.join(" "))
+}
+
+/// The line for a changed annotation. `old` is `None` if the key had no value.
+fn note(name: &str, old: Option<&str>, new: &str) -> Option<String> {
+    if old.unwrap_or_default() == new {
+        return None;
+    }
+    Some(match old {
+        Some(old) => format!("      {name}: {old:?} → {new:?}"),
+        None => format!("      {name}: {new:?}"),
+    })
+}
+
+/// The first lines of what [`lines`] returns, and how many were left out.
 pub fn preview(key: &ConfigKey, before: Option<Side<'_>>, after: Option<Side<'_>>) -> Vec<String> {
     let mut text = lines(key, before, after);
-    let more = text.len().saturating_sub(LINES + 1);
-    text.truncate(LINES + 1);
-    text.extend((more > 0).then(|| format!("      … {more} more lines")));
+    let hidden = text.len().saturating_sub(LINES + 1);
+    if hidden > 0 {
+        text.truncate(LINES + 1);
+        text.push(format!("      … {hidden} more lines"));
+    }
     text
 }
 
 /// Changed lines with their context.
 fn changed(before: &[String], after: &[String]) -> Vec<String> {
     let script = diff::between(before, after);
-    let is_near = |at: usize| {
-        let around = &script[at.saturating_sub(AROUND)..script.len().min(at + AROUND + 1)];
-        around.iter().any(|(sign, _)| *sign != ' ')
-    };
-    let as_before = |lines: usize| (lines > 0).then(|| format!("      … {lines} unchanged lines"));
+
     let mut text = Vec::new();
-    let mut left_out = 0;
-    for (at, (sign, line)) in script.iter().enumerate() {
-        if is_near(at) {
-            text.extend(as_before(std::mem::take(&mut left_out)));
-            text.push(format!("      {sign} {}", visible(line)));
-        } else {
-            left_out += 1;
+    let mut unchanged = 0;
+    for (index, (sign, line)) in script.iter().enumerate() {
+        let context = &script[index.saturating_sub(AROUND)..script.len().min(index + AROUND + 1)];
+        if context.iter().all(|(sign, _)| *sign == ' ') {
+            unchanged += 1;
+            continue;
         }
+        push_unchanged(&mut text, unchanged);
+        unchanged = 0;
+        text.push(format!("      {sign} {}", visible(line)));
     }
-    text.extend(as_before(left_out));
+    push_unchanged(&mut text, unchanged);
     text
+}
+
+fn push_unchanged(text: &mut Vec<String>, count: usize) {
+    if count > 0 {
+        text.push(format!("      … {count} unchanged lines"));
+    }
 }
 
 /// The difference that a change makes, or has made if it is published.
@@ -295,34 +314,43 @@ pub fn difference(view: &ChangeView) -> Vec<String> {
     view.edits.iter().flat_map(|row| three_way(&view.change, row)).collect()
 }
 
-/// The difference of one key: the current value against the proposed one, and what was published since the draft.
+/// Shows how a change affects one key, and warns if another version was published since it was drafted.
 fn three_way(change: &ChangeRow, row: &ThreeWayRow) -> Vec<String> {
+    // A published change is compared with its base: the current value is already its result, or that of a later one.
     let is_published = change.stage == ChangeStage::Published;
-    let (now, now_version) = if is_published {
-        // The current value is the result of this change or of a later one.
-        (row.base.as_ref(), row.base_version)
-    } else {
-        (row.now.as_ref(), row.now_version)
-    };
-    let (after, why) = match (&row.proposed, &row.inherited) {
-        (PutBody::Set(body), _) => (Some(Side::from(body)), None),
-        // The inherited value may have changed since.
-        (PutBody::Inherit, _) if is_published => (None, Some("the inherited value applies again".to_owned())),
-        (PutBody::Inherit, Some(above)) => {
-            (Some(Side::from(above)), Some(format!("the value from {} applies again", above.from)))
+    let before = if is_published { row.base.as_ref() } else { row.now.as_ref() };
+
+    let mut after = None;
+    let mut explanation = None;
+    match (&row.proposed, &row.inherited) {
+        (PutBody::Set(body), _) => after = Some(Side::from(body)),
+        // The inherited value is not shown, since it may have changed after the publication.
+        (PutBody::Inherit, _) if is_published => {
+            explanation = Some("the inherited value applies again".to_owned())
         }
-        (PutBody::Delete | PutBody::Inherit, _) => (None, Some("there is no inherited value".to_owned())),
-    };
-    let mut text = lines(&row.key, now.map(Side::from), after);
-    text.extend(why.map(|why| format!("      {why}")));
-    if let Some(row) = now.filter(|row| row.from != change.namespace) {
-        text.push(format!("      now inherited from {}", row.from));
+        (PutBody::Inherit, Some(inherited)) => {
+            after = Some(Side::from(inherited));
+            explanation = Some(format!("the value from {} applies again", inherited.from));
+        }
+        (PutBody::Delete | PutBody::Inherit, _) => {
+            explanation = Some("there is no inherited value".to_owned())
+        }
     }
-    if row.base_version != now_version {
+
+    let mut text = lines(&row.key, before.map(Side::from), after);
+    if let Some(explanation) = explanation {
+        text.push(format!("      {explanation}"));
+    }
+    if let Some(before) = before
+        && before.from != change.namespace
+    {
+        text.push(format!("      now inherited from {}", before.from));
+    }
+    if !is_published && row.base_version != row.now_version {
+        let base = based(row.base_version, row.base.as_ref());
         text.push(format!(
-            "      ! drafted on {}; {} has been published since",
-            based(row.base_version, row.base.as_ref()),
-            version(now_version),
+            "      ! drafted on {base}; {} has been published since",
+            version(row.now_version)
         ));
     }
     text

@@ -24,9 +24,9 @@ pub(crate) fn between<'a>(before: &'a [String], after: &'a [String]) -> Vec<(cha
 
     let is_long = old_lines.len() + new_lines.len() > UNTIMED_LINES_MAX;
     let deadline = if is_long { Some(Instant::now() + SEARCH_TIMEOUT) } else { None };
-    let mut found = Capture::new();
+    let mut capture = Capture::new();
     let Ok(()) = myers::diff_deadline_raw(
-        &mut found,
+        &mut capture,
         &old_lines,
         0..old_lines.len(),
         &new_lines,
@@ -37,7 +37,7 @@ pub(crate) fn between<'a>(before: &'a [String], after: &'a [String]) -> Vec<(cha
     let mut script = Vec::new();
     let mut old_end = 0;
     let mut new_end = 0;
-    for operation in found.into_ops() {
+    for operation in capture.into_ops() {
         let DiffOp::Equal { old_index, new_index, len } = operation else { continue };
         for offset in 0..len {
             let old_position = old_positions[old_index + offset];

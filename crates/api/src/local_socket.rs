@@ -89,29 +89,43 @@ pub fn listen(address: SocketAddr) -> io::Result<LocalSocket> {
     Ok(LocalSocket { listener, path })
 }
 
+/// Why a socket may not be that of a server that root has started.
+#[derive(Debug, thiserror::Error)]
+pub(crate) enum UntrustedSocket {
+    #[error("{}: {error}", path.display())]
+    Unreadable { path: PathBuf, error: std::io::Error },
+    #[error("{} is not a socket owned by root", .0.display())]
+    NotOwnedByRoot(PathBuf),
+    #[error("{} is writable by users other than root", .0.display())]
+    WritableDirectory(PathBuf),
+}
+
 /// Checks that only root can have made a socket.
 ///
 /// # Errors
 /// There is none, or another user could have made or replaced it.
-pub(crate) fn check(socket: &Path) -> Result<(), String> {
+pub(crate) fn check(socket: &Path) -> Result<(), UntrustedSocket> {
     let metadata = stat(socket)?;
     if metadata.uid() != 0 || !metadata.file_type().is_socket() {
-        return Err(format!("{} is not a socket owned by root", socket.display()));
+        return Err(UntrustedSocket::NotOwnedByRoot(socket.to_owned()));
     }
-    socket.parent().map_or(Ok(()), check_directories)
+    match socket.parent() {
+        Some(dir) => check_directories(dir),
+        None => Ok(()),
+    }
 }
 
 /// The directories protect a socket from being replaced; the socket itself is writable by all users.
-fn check_directories(dir: &Path) -> Result<(), String> {
+fn check_directories(dir: &Path) -> Result<(), UntrustedSocket> {
     for dir in dir.ancestors() {
         let metadata = stat(dir)?;
         if metadata.uid() != 0 || metadata.mode() & 0o022 != 0 {
-            return Err(format!("{} is writable by users other than root", dir.display()));
+            return Err(UntrustedSocket::WritableDirectory(dir.to_owned()));
         }
     }
     Ok(())
 }
 
-fn stat(path: &Path) -> Result<Metadata, String> {
-    fs::symlink_metadata(path).map_err(|error| format!("{}: {error}", path.display()))
+fn stat(path: &Path) -> Result<Metadata, UntrustedSocket> {
+    fs::symlink_metadata(path).map_err(|error| UntrustedSocket::Unreadable { path: path.to_owned(), error })
 }

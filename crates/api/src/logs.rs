@@ -172,27 +172,36 @@ impl LogLine {
 pub fn log_lines<E: Send + 'static>(
     bytes: BoxStream<'static, Result<Bytes, E>>,
 ) -> BoxStream<'static, Result<LogLine, E>> {
-    let read = |line: &[u8]| {
-        serde_json::from_slice(line).unwrap_or_else(|_| LogLine::of(0, LogStream::Stdout, line, true))
-    };
-    let ended = stream::once(async { Ok(Bytes::from_static(b"\n")) });
+    // A final newline ends the last line, if the log has not.
+    let final_newline = stream::once(async { Ok(Bytes::from_static(b"\n")) });
     let mut buffer = Vec::new();
-    let lines = bytes.chain(ended).flat_map(move |piece| {
-        let piece = match piece {
-            Ok(piece) => piece,
-            Err(error) => return stream::iter(vec![Err(error)]),
+    let lines = bytes.chain(final_newline).flat_map(move |chunk| {
+        let lines = match chunk {
+            Ok(chunk) => take_lines(&mut buffer, &chunk).into_iter().map(Ok).collect(),
+            Err(error) => vec![Err(error)],
         };
-        let end = piece.iter().rposition(|byte| *byte == b'\n').map(|index| buffer.len() + index + 1);
-        buffer.extend_from_slice(&piece);
-        let Some(end) = end.or((buffer.len() > LINE_JSON_BYTES).then_some(buffer.len())) else {
-            return stream::iter(Vec::new());
-        };
-        let rest = buffer.split_off(end);
-        let whole = std::mem::replace(&mut buffer, rest);
-        let lines = whole.split(|byte| *byte == b'\n').filter(|line| !line.is_empty());
-        stream::iter(lines.map(|line| Ok(read(line))).collect::<Vec<_>>())
+        stream::iter(lines)
     });
     lines.boxed()
+}
+
+/// Adds a chunk to the buffer, and takes out the complete lines. A line that is too long is taken as it is.
+fn take_lines(buffer: &mut Vec<u8>, chunk: &[u8]) -> Vec<LogLine> {
+    let chunk_start = buffer.len();
+    buffer.extend_from_slice(chunk);
+    let end = match chunk.iter().rposition(|byte| *byte == b'\n') {
+        Some(last_newline) => chunk_start + last_newline + 1,
+        None if buffer.len() > LINE_JSON_BYTES => buffer.len(),
+        None => return Vec::new(),
+    };
+
+    let rest = buffer.split_off(end);
+    let complete = std::mem::replace(buffer, rest);
+    complete.split(|byte| *byte == b'\n').filter(|line| !line.is_empty()).map(parse_line).collect()
+}
+
+fn parse_line(line: &[u8]) -> LogLine {
+    serde_json::from_slice(line).unwrap_or_else(|_| LogLine::of(0, LogStream::Stdout, line, true))
 }
 
 /// The log of an instance that a node has.

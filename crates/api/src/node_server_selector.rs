@@ -71,19 +71,22 @@ fn timeout_after(pause: Duration) -> Duration {
 impl Servers {
     /// Parses a list of URLs separated by commas.
     pub(crate) fn new(servers: &str, credential: &str) -> Result<Self, ClientError> {
-        let mut each = servers.split(',').map(str::trim).filter(|server| !server.is_empty());
-        let first = each.next().unwrap_or_default();
-        let home = Wire::new(first, Some(credential.to_owned()), limits::CLIENT_RESPONSE_TIMEOUT.into())?
+        let mut urls = servers.split(',').map(str::trim).filter(|server| !server.is_empty());
+        let first_url = urls.next().unwrap_or_default();
+        let home = Wire::new(first_url, Some(credential.to_owned()), limits::CLIENT_RESPONSE_TIMEOUT.into())?
             .with_keep_alive()?;
         let now = Instant::now();
-        let named = each.map(|server| match server.parse::<ServerAddress>() {
-            Ok(address) => Ok(address.to_string()),
-            Err(why) => Err(ClientError::not_sent(server, why)),
-        });
-        let named = named.collect::<Result<_, _>>()?;
+
+        let mut other_urls = Vec::new();
+        for url in urls {
+            let address = url.parse::<ServerAddress>().map_err(|why| ClientError::not_sent(url, why))?;
+            other_urls.push(address.to_string());
+        }
+
+        // Each node begins at another of the announced servers.
         let spread = Sha256::digest(credential.as_bytes())[0];
         Ok(Self {
-            known: KnownServers::new(home.pinned_url(), named, Vec::new(), spread.into()),
+            known: KnownServers::new(home.pinned_url(), other_urls, Vec::new(), spread.into()),
             moved: watch::Sender::new(None),
             selection: watch::Sender::new(Selection {
                 wire: home.clone(),
@@ -129,25 +132,23 @@ impl Servers {
             return;
         }
         let guesses = self.guesses(hosts);
-        if let Some(found) = self.home.first_ready(&guesses, NODE_PROBE_TIMEOUT.into()).await {
-            self.record_moved(found.pinned_url());
+        if let Some(wire) = self.home.first_ready(&guesses, NODE_PROBE_TIMEOUT.into()).await {
+            self.record_moved(wire.pinned_url());
         }
     }
 
-    /// The URLs that the known servers would have on these hosts. Only servers with a fingerprint are looked for: it
-    /// proves that what answers there belongs to the cluster, before that gets the node's credential.
+    /// The URLs that the known servers would have on these hosts. Only servers with a fingerprint are included: it proves
+    /// that a server belongs to the cluster, before the node sends its credential.
     fn guesses(&self, hosts: &[IpAddr]) -> Vec<String> {
-        let known = self.known.all();
+        let known_urls = self.known.all();
         let mut guesses = Vec::new();
-        for server in known.iter().filter_map(|server| server.parse::<ServerAddress>().ok()) {
-            let Some(port) = server.port().filter(|_| server.pin.is_some()) else { continue };
+        for server in known_urls.iter().filter_map(|server| server.parse::<ServerAddress>().ok()) {
+            let (Some(port), Some(_)) = (server.port(), server.pin) else { continue };
             for host in hosts {
                 let url = format!("https://{}", SocketAddr::new(*host, port));
                 let guess = ServerAddress { url, pin: server.pin }.to_string();
-                if guesses.len() < MOVED_SERVER_GUESSES
-                    && !known.contains(&guess)
-                    && !guesses.contains(&guess)
-                {
+                let is_new = !known_urls.contains(&guess) && !guesses.contains(&guess);
+                if is_new && guesses.len() < MOVED_SERVER_GUESSES {
                     guesses.push(guess);
                 }
             }
@@ -191,21 +192,24 @@ impl Servers {
     /// Switches to the next server, if there is one.
     fn switch_to_next(&self, selection: &mut Selection) -> bool {
         selection.refused = 0;
-        let all = self.known.all();
-        let last = selection.wire.pinned_url();
-        let after = all.iter().position(|server| *server == last).map_or(0, |at| at + 1);
-        let mut others = all.iter().cycle().skip(after).take(all.len()).filter(|server| **server != last);
-        let wire = |server: &String| {
-            Wire::new(server, self.home.secret.clone(), limits::CLIENT_RESPONSE_TIMEOUT.into())
-                .ok()?
-                .with_keep_alive()
-                .ok()
-        };
-        let Some(next) = others.find_map(wire) else { return false };
+
+        // The servers are tried in a circle, beginning after the current one.
+        let mut servers = self.known.all();
+        let current = selection.wire.pinned_url();
+        if let Some(position) = servers.iter().position(|server| *server == current) {
+            servers.remove(position);
+            servers.rotate_left(position);
+        }
+        let Some(next) = servers.iter().find_map(|server| self.connect(server).ok()) else { return false };
+
         selection.wire = next;
         selection.failback_at = Instant::now() + self.failback_delay();
         selection.switches += 1;
         true
+    }
+
+    fn connect(&self, server: &str) -> Result<Wire, ClientError> {
+        Wire::new(server, self.home.secret.clone(), limits::CLIENT_RESPONSE_TIMEOUT.into())?.with_keep_alive()
     }
 
     /// After a switch from `failed`, goes on to a server that is ready. The next address may be out of this node's reach,
@@ -218,8 +222,10 @@ impl Servers {
         if selected == failed || others.len() < 2 {
             return;
         }
-        let found = self.home.first_ready(&others, NODE_PROBE_TIMEOUT.into()).await;
-        if let Some(Ok(wire)) = found.filter(|wire| wire.pinned_url() != selected).map(Wire::with_keep_alive)
+
+        if let Some(ready) = self.home.first_ready(&others, NODE_PROBE_TIMEOUT.into()).await
+            && ready.pinned_url() != selected
+            && let Ok(wire) = ready.with_keep_alive()
         {
             self.selection.send_modify(|selection| selection.wire = wire);
         }

@@ -421,11 +421,11 @@ impl Listed for NodeRow {
             None => Cell::text(if node.is_ready() { "ready" } else { "no" }),
         }),
         ("Roles", |node, _| {
-            let role = |role: &NodeRole| match role {
+            let names = node.roles.iter().map(|role| match role {
                 NodeRole::Agent => "agent",
                 NodeRole::Edge => "edge",
-            };
-            Cell::text(node.roles.iter().map(role).collect::<Vec<_>>().join(","))
+            });
+            Cell::text(names.collect::<Vec<_>>().join(","))
         }),
         ("Memory", |node, _| Cell::text(format!("{}/{}", node.used.memory, node.capacity.memory))),
         ("CPU", |node, _| Cell::text(format!("{}/{}", node.used.cpu, node.capacity.cpu))),

@@ -33,8 +33,9 @@ pub struct QuotaRow {
 
 impl QuotaRow {
     fn cell(&self, resource: Resource) -> Cell {
-        let text = |amounts: &Amounts| amounts.get(&resource).map(|amount| resource.text(*amount));
-        match (text(&self.used), text(&self.limits)) {
+        let used = self.used.get(&resource).map(|amount| resource.text(*amount));
+        let limit = self.limits.get(&resource).map(|amount| resource.text(*amount));
+        match (used, limit) {
             (Some(used), Some(limit)) => Cell::Text(format!("{used} of {limit}")),
             (used, limit) => Cell::maybe(used.or(limit)),
         }

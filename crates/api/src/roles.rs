@@ -18,9 +18,11 @@ pub struct RoleRow {
 impl RoleRow {
     /// The scopes of these roles as a cell. Roles other than `main` are named.
     pub(crate) fn scopes(roles: &[Self], main: TokenRole) -> Cell {
-        let text =
-            |Self { role, on }: &Self| if *role == main { on.to_string() } else { format!("{on} ({role})") };
-        Cell::text(roles.iter().map(text).collect::<Vec<_>>().join(", "))
+        let mut scopes = Vec::new();
+        for Self { role, on } in roles {
+            scopes.push(if *role == main { on.to_string() } else { format!("{on} ({role})") });
+        }
+        Cell::text(scopes.join(", "))
     }
 }
 
@@ -70,7 +72,7 @@ impl FromStr for TokenRole {
     type Err = String;
 
     fn from_str(text: &str) -> Result<Self, String> {
-        let known = Self::ALL.map(Self::as_str).join(", ");
-        Self::ALL.into_iter().find(|role| role.as_str() == text).ok_or(format!("expected one of {known}"))
+        let names = Self::ALL.map(Self::as_str).join(", ");
+        Self::ALL.into_iter().find(|role| role.as_str() == text).ok_or(format!("expected one of {names}"))
     }
 }

@@ -237,12 +237,12 @@ pub struct SecretsChange {
 impl SecretsChange {
     /// The rows for versions that are ordered newest first.
     pub fn of(versions: &[SecretsVersionRow]) -> Vec<Self> {
-        let older = versions.iter().skip(1).map(Some).chain([None]);
-        versions
-            .iter()
-            .zip(older)
-            .map(|(row, older)| Self { version: row.clone(), what: what(row, older) })
-            .collect()
+        let mut changes = Vec::new();
+        for (index, version) in versions.iter().enumerate() {
+            let older = versions.get(index + 1);
+            changes.push(Self { version: version.clone(), what: what(version, older) });
+        }
+        changes
     }
 }
 

@@ -57,20 +57,24 @@ impl fmt::Debug for Fingerprint {
     }
 }
 
+fn parse_fingerprint(text: &str) -> Option<Fingerprint> {
+    let digits = text.strip_prefix(KIND)?;
+    if digits.len() != 64 || !digits.bytes().all(|byte| byte.is_ascii_hexdigit()) {
+        return None;
+    }
+
+    let mut bytes = [0; 32];
+    for (index, byte) in bytes.iter_mut().enumerate() {
+        *byte = u8::from_str_radix(&digits[2 * index..2 * index + 2], 16).ok()?;
+    }
+    Some(Fingerprint(bytes))
+}
+
 impl FromStr for Fingerprint {
     type Err = String;
 
     fn from_str(text: &str) -> Result<Self, String> {
-        let form = || format!("a fingerprint is {KIND} and 64 hexadecimal digits");
-        let digits = text.strip_prefix(KIND).ok_or_else(form)?;
-        if digits.len() != 64 || !digits.bytes().all(|byte| byte.is_ascii_hexdigit()) {
-            return Err(form());
-        }
-        let mut bytes = [0; 32];
-        for (at, byte) in bytes.iter_mut().enumerate() {
-            *byte = u8::from_str_radix(&digits[2 * at..2 * at + 2], 16).map_err(|_| form())?;
-        }
-        Ok(Self(bytes))
+        parse_fingerprint(text).ok_or_else(|| format!("a fingerprint is {KIND} and 64 hexadecimal digits"))
     }
 }
 
@@ -101,16 +105,23 @@ impl FromStr for ServerAddress {
             None => (text, None),
         };
         let url = url.trim_end_matches('/').to_owned();
-        let parsed = reqwest::Url::parse(&url);
-        let host = parsed.as_ref().ok().and_then(|parsed| parsed.host_str());
-        let Some(host) = host.filter(|_| url.starts_with("http://") || url.starts_with("https://")) else {
-            return Err("the server's URL must begin with http:// or https://, and name a host".to_owned());
+
+        let is_plain = url.starts_with("http://");
+        let has_scheme = is_plain || url.starts_with("https://");
+        let parsed = reqwest::Url::parse(&url).ok();
+        let host = match parsed.as_ref().and_then(reqwest::Url::host_str) {
+            Some(host) if has_scheme => host,
+            _ => {
+                return Err(
+                    "the server's URL must begin with http:// or https://, and name a host".to_owned()
+                );
+            }
         };
-        let plain = url.starts_with("http://");
-        if plain && pin.is_some() {
+
+        if is_plain && pin.is_some() {
             return Err("a certificate fingerprint cannot be used with http://: use https://".to_owned());
         }
-        if plain && !is_loopback(host) {
+        if is_plain && !is_loopback(host) {
             return Err(format!(
                 "http:// would send tokens to {host} unencrypted: use https://, or a loopback address"
             ));
@@ -142,8 +153,11 @@ impl ServerAddress {
 
     /// Whether both have the same address, ignoring fingerprints.
     pub fn is_at(&self, other: &Self) -> bool {
-        let at = |address: &Self| address.url.split_once("://").map(|(_, at)| at.to_owned());
-        at(self) == at(other)
+        self.without_scheme() == other.without_scheme()
+    }
+
+    fn without_scheme(&self) -> Option<&str> {
+        self.url.split_once("://").map(|(_, rest)| rest)
     }
 }
 

@@ -2,9 +2,9 @@
 
 /// Quotes a word for POSIX shells and zsh if necessary.
 pub fn quoted(word: &str) -> String {
-    let plain = |byte: u8| byte.is_ascii_alphanumeric() || b"-_=.:/@+,%".contains(&byte);
+    let is_plain = word.bytes().all(|byte| byte.is_ascii_alphanumeric() || b"-_=.:/@+,%".contains(&byte));
     // zsh expands words that begin with `=`.
-    if !word.is_empty() && !word.starts_with('=') && word.bytes().all(plain) {
+    if is_plain && !word.is_empty() && !word.starts_with('=') {
         return word.to_owned();
     }
     format!("'{}'", word.replace('\'', r"'\''"))

@@ -83,18 +83,20 @@ impl Subject<'_> {
     fn into_group(mut self) -> Option<PlanGroup> {
         let mark = self.mark();
         let defaults = self.defaults();
-        // A digest is news only if the reference stays, which means that a tag has moved.
+
+        // A changed digest is shown only if the reference is unchanged, which means that a tag has moved.
         let has_reference =
             self.fields.iter().any(|field| self.image_role(field) == Some(ImageRole::Reference));
-        let fields: Vec<Field<'_>> = std::mem::take(&mut self.fields)
-            .into_iter()
-            .filter(|field| !field.is_default(&defaults))
-            .filter(|field| !has_reference || self.image_role(field) != Some(ImageRole::Digest))
-            .collect();
+        let mut fields = std::mem::take(&mut self.fields);
+        fields.retain(|field| !field.is_default(&defaults));
+        if has_reference {
+            fields.retain(|field| self.image_role(field) != Some(ImageRole::Digest));
+        }
+
         let details: Vec<String> = match (mark, self.kind) {
             (_, Kind::Table) if fields.is_empty() => return None,
             ('~', _) | (_, Kind::Table) => fields.iter().map(|field| self.detail(field)).collect(),
-            // Only the servers know whether it is renamed or detached, and a warning says that.
+            // Only the servers know whether a removed volume is renamed or detached. Their warning says which.
             ('-', Kind::Volume) => vec!["its files are kept".to_owned()],
             ('-', Kind::Route) => fields.iter().filter_map(Field::lost_protection).collect(),
             ('-', _) => Vec::new(),
@@ -159,10 +161,12 @@ impl Subject<'_> {
         }
     }
 
-    /// One line with the essentials of a new subject, and then a line for each other setting.
+    /// Describes a new subject: one line with its essentials, and then a line for each other setting.
     fn describe_new(&self, mut fields: Vec<Field<'_>>) -> Vec<String> {
-        fields.sort_by_key(|field| !matches!(field.key, "image" | "size"));
+        // The image or the size comes first.
+        fields.sort_by_key(|field| if matches!(field.key, "image" | "size") { 0 } else { 1 });
         let is_database = fields.iter().any(|field| field.key == "database.version");
+
         let mut essentials = Vec::new();
         let mut details = Vec::new();
         for field in &fields {
@@ -184,6 +188,7 @@ impl Subject<'_> {
                 _ => details.push(self.detail(field)),
             }
         }
+
         if !essentials.is_empty() {
             details.insert(0, essentials.join(", "));
         }
@@ -197,23 +202,24 @@ impl Subject<'_> {
             _ if is_image => "image",
             key => key,
         };
-        let short = |value: &str| {
-            if is_image || key.starts_with("folders.") { short_image(value) } else { short_hash(value) }
-        };
+        let may_name_image = is_image || key.starts_with("folders.");
+        let shorten = if may_name_image { short_image } else { short_hash };
+
         let text = match (field.before, field.after) {
             // This is no setting: the plan repeats a release after a failed deploy.
             (Some(_), Some(_)) if self.kind == Kind::Table && self.name == "deploy" && key.is_empty() => {
                 "the last one failed, so this release is deployed again".to_owned()
             }
-            (Some(before), Some(after)) if short(before) == short(after) => {
+            // Shortening would hide the difference.
+            (Some(before), Some(after)) if shorten(before) == shorten(after) => {
                 format!("{key} {before} → {after}")
             }
-            (Some(before), Some(after)) => format!("{key} {} → {}", short(before), short(after)),
-            // An element of a list that has no other keys than those that identify it.
+            (Some(before), Some(after)) => format!("{key} {} → {}", shorten(before), shorten(after)),
+            // An element of a list has this value if it has no other keys than those that identify it.
             (None, Some("declared")) if !key.starts_with("env.") => format!("{key} is added"),
-            (None, Some(after)) if key.is_empty() => short(after),
-            (None, Some(after)) => format!("{key} = {}", short(after)),
-            (Some(before), None) if key.is_empty() => short(before),
+            (None, Some(after)) if key.is_empty() => shorten(after),
+            (None, Some(after)) => format!("{key} = {}", shorten(after)),
+            (Some(before), None) if key.is_empty() => shorten(before),
             (_, None) => format!("{key} is removed"),
         };
         text.trim_start().to_owned()

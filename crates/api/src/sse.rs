@@ -94,6 +94,7 @@ impl SseParser {
         if text.is_empty() {
             return Ok(self.end_message());
         }
+
         let (field, value) = text.split_once(':').unwrap_or((text, ""));
         let value = value.strip_prefix(' ').unwrap_or(value);
         match field {

@@ -126,21 +126,8 @@ pub async fn next_frame<E: Display>(
     buffer: &mut BytesMut,
 ) -> Result<Frame, String> {
     loop {
-        if let Some(&[kind, a, b, c, d]) = buffer.first_chunk() {
-            let length = u32::from_be_bytes([a, b, c, d]) as usize;
-            if kind > 3 || length > VOLUME_COPY_CHUNK_BYTES {
-                return Err("invalid frame in the copy stream".into());
-            }
-            if buffer.len() >= 5 + length {
-                let content = buffer.split_to(5 + length).freeze().slice(5..);
-                let text = || String::from_utf8_lossy(&content).into_owned();
-                return Ok(match kind {
-                    0 => Frame::Data(content),
-                    1 => Frame::End,
-                    2 => Frame::Failed(text()),
-                    _ => Frame::Refused(text()),
-                });
-            }
+        if let Some(frame) = take_frame(buffer)? {
+            return Ok(frame);
         }
         match timeout(VOLUME_COPY_STALL.into(), bytes.next()).await {
             Ok(Some(piece)) => buffer.extend_from_slice(&piece.map_err(|error| error.to_string())?),
@@ -148,6 +135,29 @@ pub async fn next_frame<E: Display>(
             Err(_) => return Err(format!("no data received for {VOLUME_COPY_STALL}")),
         }
     }
+}
+
+/// Takes the first frame out of the buffer, if all of it is there.
+fn take_frame(buffer: &mut BytesMut) -> Result<Option<Frame>, &'static str> {
+    /// One byte for the kind, and four for the length.
+    const HEADER: usize = 5;
+
+    let Some(&[kind, length_bytes @ ..]) = buffer.first_chunk::<HEADER>() else { return Ok(None) };
+    let length = u32::from_be_bytes(length_bytes) as usize;
+    if kind > 3 || length > VOLUME_COPY_CHUNK_BYTES {
+        return Err("invalid frame in the copy stream");
+    }
+    if buffer.len() < HEADER + length {
+        return Ok(None);
+    }
+
+    let content = buffer.split_to(HEADER + length).freeze().slice(HEADER..);
+    Ok(Some(match kind {
+        0 => Frame::Data(content),
+        1 => Frame::End,
+        2 => Frame::Failed(String::from_utf8_lossy(&content).into_owned()),
+        _ => Frame::Refused(String::from_utf8_lossy(&content).into_owned()),
+    }))
 }
 
 /// The frames of what `write` writes on a thread of its own. Its writes fail once the stream is dropped.
@@ -191,24 +201,30 @@ pub async fn consume<E: Display>(
     let (sender, pieces) = mpsc::channel(limits::AGENT_BUFFERED_CHUNKS_MAX);
     let reading = tokio::task::spawn_blocking(move || {
         let mut reader = Receiving { pieces, piece: Bytes::new() };
-        read(&mut reader).and_then(|()| io::copy(&mut reader, &mut io::sink()))
+        read(&mut reader)?;
+        // The rest of the stream is read too, so that a late failure of its sender is seen.
+        io::copy(&mut reader, &mut io::sink())
     });
+
     let mut bytes = pin!(bytes);
     let mut buffer = BytesMut::new();
     let received = loop {
         match next_frame(&mut bytes, &mut buffer).await {
-            Ok(Frame::Data(piece)) => match sender.send(piece).await {
-                Ok(()) => {}
-                // `read` has failed.
-                Err(_) => break Ok(()),
-            },
+            Ok(Frame::Data(piece)) => {
+                // Sending fails only if `read` has failed, whose error is returned below.
+                if sender.send(piece).await.is_err() {
+                    break Ok(());
+                }
+            }
             Ok(Frame::End) => break Ok(()),
             Ok(Frame::Failed(why) | Frame::Refused(why)) | Err(why) => break Err(why),
         }
     };
     drop(sender);
-    let read = reading.await.map_err(|error| error.to_string())?;
-    received.and(read.map(drop).map_err(|error| error.to_string()))
+
+    let read_result = reading.await.map_err(|error| error.to_string())?;
+    received?;
+    read_result.map(drop).map_err(|error| error.to_string())
 }
 
 struct Receiving {

@@ -425,64 +425,72 @@ impl VolumeRow {
         [&self.earlier_backups[..], &self.backups[..]].concat()
     }
 
-    /// What is known of it, as labels and texts for people.
+    /// Describes the volume for people, as labels and texts.
     pub fn facts(&self, now: Timestamp) -> Vec<(&'static str, String)> {
-        let growth = self.growth_per_day.map(|growth| match self.full_at {
-            Some(at) => format!("{} a day; full on {:.10}", rounded_size(growth), at.to_string()),
-            None => format!("{} a day", rounded_size(growth)),
-        });
-        let attached =
-            self.attachment.as_ref().map(|VolumeAttachment { process, path, instance, mounts }| {
-                if !mounts.is_empty() {
-                    let each = mounts.iter().map(|mount| {
-                        let subdir =
-                            mount.subdir.as_ref().map_or(String::new(), |subdir| format!("{subdir} at "));
-                        let access = if mount.read_only { " (read-only)" } else { "" };
-                        format!("{subdir}{} in {}{access}", mount.path, mount.process)
-                    });
-                    return format!("shared: {}", each.collect::<Vec<_>>().join(", "));
-                }
-                let instance = instance.map_or(String::new(), |instance| format!(" ({instance})"));
-                format!("{path} in {process}{instance}")
-            });
-        let policy = self.policy.as_ref().map_or("not scheduled".to_owned(), |policy| {
-            format!(
-                "every {}, verified every {}; keeps {}",
-                policy.every,
-                policy.verify_interval(),
-                policy.retention()
-            )
-        });
-        let handover = self.handover.map(|Handover { at, gap, .. }| {
-            format!("{} ago, with a gap of {}", rounded_duration(now.since(at)), rounded_duration(gap))
-        });
-        let microvm = match (self.is_trusted, self.is_guest_written) {
-            (true, _) => Some("trusted by an operator: a container may get it"),
-            (false, true) => Some("written by a microVM; no container gets it until an operator trusts it"),
-            (false, false) => None,
-        };
-        let inodes = self.inodes_used.zip(self.inodes_free);
-        let facts = [
+        let optional_facts = [
             ("Id", Some(self.id.to_string())),
             ("State", Some(self.state.to_string())),
             ("Activity", self.activity.clone()),
             ("Node", Some(self.node.clone())),
-            ("Attached", attached),
-            ("MicroVM", microvm.map(str::to_owned)),
+            ("Attached", self.attachment.as_ref().map(attachment_text)),
+            ("MicroVM", self.microvm_text().map(str::to_owned)),
             ("Size", Some(self.size.to_string())),
             ("Used", self.usage()),
-            ("Inodes", inodes.map(|(used, free)| format!("{used} ({} %)", percent(used, free)))),
-            ("Growth", growth),
-            ("Hand-over", handover),
-            ("Backups", Some(policy)),
+            ("Inodes", self.inodes_text()),
+            ("Growth", self.growth_text()),
+            ("Hand-over", self.handover_text(now)),
+            ("Backups", Some(self.policy_text())),
             ("Newest", self.newest_copy.as_ref().map(|point| point.description.clone())),
             ("Damaged", self.damaged_backups()),
         ];
+
+        let mut facts = Vec::new();
+        for (label, text) in optional_facts {
+            if let Some(text) = text {
+                facts.push((label, text));
+            }
+        }
+        facts.extend(self.database_facts(now));
         facts
-            .into_iter()
-            .filter_map(|(label, text)| Some((label, text?)))
-            .chain(self.database_facts(now))
-            .collect()
+    }
+
+    fn microvm_text(&self) -> Option<&'static str> {
+        if self.is_trusted {
+            Some("trusted by an operator: a container may get it")
+        } else if self.is_guest_written {
+            Some("written by a microVM; no container gets it until an operator trusts it")
+        } else {
+            None
+        }
+    }
+
+    fn inodes_text(&self) -> Option<String> {
+        let used = self.inodes_used?;
+        Some(format!("{used} ({} %)", percent(used, self.inodes_free?)))
+    }
+
+    fn growth_text(&self) -> Option<String> {
+        let growth = rounded_size(self.growth_per_day?);
+        Some(match self.full_at {
+            // The first ten characters of a timestamp are its date.
+            Some(full_at) => format!("{growth} a day; full on {:.10}", full_at.to_string()),
+            None => format!("{growth} a day"),
+        })
+    }
+
+    fn handover_text(&self, now: Timestamp) -> Option<String> {
+        let Handover { at, gap, .. } = self.handover?;
+        Some(format!("{} ago, with a gap of {}", rounded_duration(now.since(at)), rounded_duration(gap)))
+    }
+
+    fn policy_text(&self) -> String {
+        let Some(policy) = &self.policy else { return "not scheduled".to_owned() };
+        format!(
+            "every {}, verified every {}; keeps {}",
+            policy.every,
+            policy.verify_interval(),
+            policy.retention()
+        )
     }
 
     /// The short ids of the backups that were found damaged, as a list for people.
@@ -496,16 +504,21 @@ impl VolumeRow {
         if ids.is_empty() { None } else { Some(ids.join(", ")) }
     }
 
-    /// What is known of its database, as labels and texts for people; empty for another volume.
+    /// Describes the volume's database for people, as labels and texts; empty if it has none.
     pub fn database_facts(&self, now: Timestamp) -> Vec<(&'static str, String)> {
         let (Some(database), Some([state, restorable])) = (&self.database, self.database_summary(now)) else {
             return Vec::new();
         };
-        let earlier = database.restorable.iter().rev().skip(1).map(|range| range.seconds());
-        let earlier = earlier
-            .filter(|[from, to]| from <= to)
-            .map(|[from, to]| ("Earlier", format!("from {from} to {to}")));
-        [("Database", state), ("Recovery", restorable)].into_iter().chain(earlier).collect()
+
+        let mut facts = vec![("Database", state), ("Recovery", restorable)];
+        // The summary covers the newest range.
+        for range in database.restorable.iter().rev().skip(1) {
+            let [from, to] = range.seconds();
+            if from <= to {
+                facts.push(("Earlier", format!("from {from} to {to}")));
+            }
+        }
+        facts
     }
 
     /// `PostgreSQL 18, 1.2 GiB, 4 of 100 connections` and `restorable from … to 4 s ago, proven 6 h ago`.
@@ -523,7 +536,7 @@ impl VolumeRow {
         ])
     }
 
-    /// What a recovery of its database would bring back, and what the proof of that copy has said.
+    /// Says to which time the database can be restored, and whether that copy was proven.
     fn restorable_text(&self, database: &crate::VolumeDatabase, now: Timestamp) -> String {
         let Some(newest) = &self.newest_copy else {
             let why = match (self.backup_count, &self.policy) {
@@ -583,6 +596,27 @@ pub fn rounded_size(size: ByteSize) -> String {
     format!("{}.{} {unit}", tenths / 10, tenths % 10)
 }
 
+fn attachment_text(attachment: &VolumeAttachment) -> String {
+    let VolumeAttachment { process, path, instance, mounts } = attachment;
+    if mounts.is_empty() {
+        return match instance {
+            Some(instance) => format!("{path} in {process} ({instance})"),
+            None => format!("{path} in {process}"),
+        };
+    }
+
+    let mut mount_texts = Vec::new();
+    for mount in mounts {
+        let subdir = match &mount.subdir {
+            Some(subdir) => format!("{subdir} at "),
+            None => String::new(),
+        };
+        let access = if mount.read_only { " (read-only)" } else { "" };
+        mount_texts.push(format!("{subdir}{} in {}{access}", mount.path, mount.process));
+    }
+    format!("shared: {}", mount_texts.join(", "))
+}
+
 impl Listed for VolumeRow {
     const EMPTY: &'static str =
         "no volumes; add [[volumes]] to a manifest, or: holdfast volumes create NAME --size SIZE";
@@ -604,7 +638,7 @@ impl Listed for VolumeRow {
 
     fn wide_columns(rows: &[Self]) -> &'static [&'static str] {
         // These volumes may share their name with another one, so commands need their ids.
-        let needs_id = |row: &Self| {
+        let needs_ids = rows.iter().any(|row| {
             matches!(
                 row.state,
                 VolumeState::Fenced
@@ -613,8 +647,8 @@ impl Listed for VolumeRow {
                     | VolumeState::Restoring
                     | VolumeState::Failed
             )
-        };
-        if rows.iter().any(needs_id) { &[] } else { &["Id"] }
+        });
+        if needs_ids { &[] } else { &["Id"] }
     }
 }
 

@@ -47,8 +47,8 @@ pub enum WriteResult<T> {
 }
 
 impl WriteAttempt<'_> {
-    /// Sends the write and finds out its outcome. Calls `doubt` if the answer was lost, before other servers are
-    /// asked.
+    /// Sends the write and finds out its outcome. If the response is lost, it calls `on_lost_response` and then asks
+    /// all servers.
     ///
     /// # Errors
     /// It was not executed, or the outcome is unknown: see the problem's outcome and exit code.
@@ -64,16 +64,19 @@ impl WriteAttempt<'_> {
         if let Some(problem) = not_executed(&error) {
             return Err(Box::new(Problem { request_id: problem.request_id.or(Some(self.id)), ..problem }));
         }
+
         on_lost_response(&error);
         let mut servers = vec![self.to.without_failover()];
         for other in self.others.iter().cloned().chain(self.to.alternatives()) {
-            if servers.iter().all(|known| known.server() != other.server()) {
+            if servers.iter().all(|server| server.server() != other.server()) {
                 servers.push(other);
             }
         }
+
         match tokio::time::timeout(self.lookup_timeout, self.ask(&servers)).await {
             Ok((state, by)) => {
-                executed(state).map(|state| WriteResult::Recovered { state: Box::new(state), by: by.clone() })
+                let state = executed(state)?;
+                Ok(WriteResult::Recovered { state: Box::new(state), by: by.clone() })
             }
             Err(_) => Err(Box::new(unknown(self.id, &error, self.next))),
         }
@@ -145,15 +148,15 @@ fn unknown(id: RequestId, error: &ClientError, next: &str) -> Problem {
 fn executed(state: RequestState) -> Result<RequestState, Box<Problem>> {
     let id = state.request_id;
     let reason = state.reason.as_deref().unwrap_or("no reason is recorded");
-    let refused = |code: Code, what: String| {
-        Err(Box::new(Problem::new(code, what).with_request(id).with_outcome(Outcome::NotExecuted)))
-    };
     match state.state {
         RequestVerdict::Executed => Ok(state),
         RequestVerdict::Refused => {
-            refused(state.code.unwrap_or(Code::Conflict), format!("the request was refused: {reason}"))
+            let code = state.code.unwrap_or(Code::Conflict);
+            Err(rejection(id, code, format!("the request was refused: {reason}")))
         }
-        RequestVerdict::Voided => refused(Code::RequestVoided, format!("the request was voided: {reason}")),
+        RequestVerdict::Voided => {
+            Err(rejection(id, Code::RequestVoided, format!("the request was voided: {reason}")))
+        }
         RequestVerdict::Expired | RequestVerdict::NotSeen => {
             let what =
                 format!("request {id} is older than the log's horizon, so its outcome is no longer known");
@@ -161,4 +164,8 @@ fn executed(state: RequestState) -> Result<RequestState, Box<Problem>> {
             Err(Box::new(problem.with_hint("holdfast status")))
         }
     }
+}
+
+fn rejection(id: RequestId, code: Code, detail: String) -> Box<Problem> {
+    Box::new(Problem::new(code, detail).with_request(id).with_outcome(Outcome::NotExecuted))
 }

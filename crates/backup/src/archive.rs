@@ -70,6 +70,15 @@ pub struct Archiver {
     entries: Option<Entries>,
 }
 
+/// A part of the log that is ready to be uploaded.
+struct SealedPart {
+    name: String,
+    bytes: bytes::Bytes,
+    end: Head,
+    /// Positioned after the part. It is used again only if the upload succeeds.
+    reader: Entries,
+}
+
 impl Archiver {
     /// Continues after the last backup and the parts archived since.
     ///
@@ -104,51 +113,68 @@ impl Archiver {
     /// See [`ArchiveError`]; call it again.
     pub async fn step(&mut self) -> Result<Step, ArchiveError> {
         self.store.is_of(&self.key, &self.cluster).await?;
-        let source = Arc::clone(&self.source);
-        let archived = self.archived;
-        let head = blocking(move || {
-            let head = source.head()?;
-            if head.index >= archived.index {
-                return Ok(head);
-            }
-            Ok(reach(source.entries()?, head, archived)?.0)
-        });
-        let head = head.await?;
+        let head = self.head_of_log().await?;
         if head.index < self.archived.index {
             return Err(ArchiveError::Behind { log: head.index, archived: self.archived.index });
         }
+
         let mut sent = Sum::default();
         while self.archived.index < head.index {
-            let source = Arc::clone(&self.source);
-            let archived = self.archived;
-            let entries = self.entries.take();
-            let key = self.key.clone();
-            let cluster = self.cluster.clone();
-            let cut = blocking(move || {
-                let mut entries = match entries {
-                    Some(entries) => entries,
-                    None => {
-                        let mut entries = source.entries()?;
-                        entries.seek(&archived)?;
-                        entries
-                    }
-                };
-                let part = Part::cut(&mut entries, head.index, |_| Ok(()))?;
-                Ok((part.map(|part| (seal(&key, &cluster, &part), part.end)), entries))
-            });
-            let (part, entries) = cut.await?;
-            let Some(((name, bytes), end)) = part else { break };
+            let Some(SealedPart { name, bytes, end, reader }) = self.seal_next_part(head.index).await? else {
+                break;
+            };
             sent.add(bytes.len() as u64);
             self.store.put_verified(&name, bytes).await?;
             self.archived = end;
-            self.entries = Some(entries);
+            self.entries = Some(reader);
         }
+
+        // The owner is checked again: if the disk of the directory was unmounted meanwhile, the parts were written to
+        // the empty mount point.
         if sent.objects > 0 {
-            // If the disk of the directory was unmounted meanwhile, the parts were written to the empty mount
-            // point.
             self.store.is_of(&self.key, &self.cluster).await?;
         }
         Ok(Step { head: self.archived, sent })
+    }
+
+    /// Returns the committed head of the log. The source may report an older head than the archive has, although the
+    /// log has those entries; then they are read.
+    async fn head_of_log(&self) -> Result<Head, ArchiveError> {
+        let source = Arc::clone(&self.source);
+        let archived = self.archived;
+        let reading = blocking(move || {
+            let reported_head = source.head()?;
+            if reported_head.index >= archived.index {
+                return Ok(reported_head);
+            }
+            let (head, _) = reach(source.entries()?, reported_head, archived)?;
+            Ok(head)
+        });
+        Ok(reading.await?)
+    }
+
+    /// Reads and encrypts one part of the entries between the end of the archive and `until`.
+    async fn seal_next_part(&mut self, until: Index) -> Result<Option<SealedPart>, ArchiveError> {
+        let source = Arc::clone(&self.source);
+        let archived = self.archived;
+        let open_reader = self.entries.take();
+        let key = self.key.clone();
+        let cluster = self.cluster.clone();
+
+        let sealing = blocking(move || {
+            let mut reader = match open_reader {
+                Some(reader) => reader,
+                None => {
+                    let mut reader = source.entries()?;
+                    reader.seek(&archived)?;
+                    reader
+                }
+            };
+            let Some(part) = Part::cut(&mut reader, until, |_| Ok(()))? else { return Ok(None) };
+            let (name, bytes) = seal(&key, &cluster, &part);
+            Ok(Some(SealedPart { name, bytes, end: part.end, reader }))
+        });
+        Ok(sealing.await?)
     }
 
     /// Runs a step every `every`, and a last one when `stop` is set or dropped. `on_step` receives each result.
@@ -179,8 +205,9 @@ fn seal(key: &Key, cluster: &str, part: &Part) -> (String, bytes::Bytes) {
 /// The entry before an archived part, and its last entry.
 pub(crate) fn span(name: &str) -> Option<(Index, Index)> {
     let mut parts = name.strip_prefix(LOG)?.strip_prefix('/')?.split('-');
-    let mut number = || parts.next()?.parse::<u64>().ok().map(Index::new);
-    Some((number()?, number()?))
+    let before = parts.next()?.parse().ok()?;
+    let last = parts.next()?.parse().ok()?;
+    Some((Index::new(before), Index::new(last)))
 }
 
 /// The archived parts after a backup, in order.
@@ -213,10 +240,10 @@ impl ArchiveCursor {
 
     /// The parts that contain the entry after this one, longest first.
     fn after(&self, index: Index) -> Vec<&(Index, Index, String)> {
-        let mut found: Vec<_> =
+        let mut parts: Vec<_> =
             self.all.iter().filter(|(before, last, _)| *before <= index && index < *last).collect();
-        found.sort_by_key(|(_, last, _)| std::cmp::Reverse(*last));
-        found
+        parts.sort_by_key(|(_, last, _)| std::cmp::Reverse(*last));
+        parts
     }
 
     /// Whether the next entry is missing but later ones exist. After an older backup they may have been

@@ -47,7 +47,7 @@ const PAGE: usize = 4096;
 /// removed first. [`DRILL_MIN_FREE_BYTES`] of the disk stay free.
 ///
 /// # Errors
-/// It cannot be restored; so this backup is worth nothing.
+/// The backup cannot be restored, or the restored log does not read back as it was written.
 pub async fn drill(
     store: &Store,
     key: &Key,
@@ -58,13 +58,16 @@ pub async fn drill(
 ) -> Result<Drilled, RestoreError> {
     let started = clock.now();
     disk.create_dir(scratch)?;
-    let _one_at_a_time = disk.lock(&scratch.join(LOCK), "a drill")?;
+    let _lock = disk.lock(&scratch.join(LOCK), "a drill")?;
     let dir = Scratch::make(scratch.join(DRILL))?;
+
     let node = NodeId::from_u128(1);
     let cluster = format!("a drill at {started}");
     let identity = NewIdentity { cluster, node };
     let destination = Destination { disk: Arc::clone(&disk), dir: &dir.0, leaves: DRILL_MIN_FREE_BYTES };
     let restored = restore_into(store, key, None, destination, To::Last, &identity, |_| None).await?;
+
+    // The restored log is opened and read as a server would do it.
     let (wal, _) = Wal::open(disk, &dir.0, Options::default())?;
     let mut read_back = Fingerprinter::default();
     let mut cursor = EventId::ZERO;
@@ -78,11 +81,13 @@ pub async fn drill(
         }
         holdfast_rt::yield_now().await;
     }
+
     drop(wal);
     let fingerprint = read_back.finish();
     if fingerprint != restored.fingerprint || cursor != restored.head.event {
         return Err(RestoreError::Differs);
     }
+
     dir.clear()?;
     let took = clock.now().since(started);
     let Restored { from, head, read, .. } = restored;

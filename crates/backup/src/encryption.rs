@@ -80,19 +80,21 @@ pub(crate) fn seal(key: &Key, binding: Binding<'_>, content: &[u8]) -> Bytes {
     let mut salt = [0; 32];
     SystemRandom::new().fill(&mut salt).expect("Linux gives random bytes once it has started");
     let cipher = cipher(key, &salt);
+
     let chunks = packed.len() / CHUNK + 1;
     let mut out = Vec::with_capacity(HEADER + packed.len() + chunks * TAG);
     out.extend_from_slice(MAGIC);
     out.extend_from_slice(&key.id().0);
     out.extend_from_slice(&salt);
+
     for chunk in 0..chunks {
-        let last = chunk + 1 == chunks;
+        let is_last = chunk + 1 == chunks;
         let plain = &packed[chunk * CHUNK..packed.len().min((chunk + 1) * CHUNK)];
         let start = out.len();
         out.extend_from_slice(plain);
         let number = chunk as u64;
-        let aad = Aad::from(binding.aad(number, last));
-        let tag = cipher.seal_in_place_separate_tag(nonce(number, last), aad, &mut out[start..]);
+        let aad = Aad::from(binding.aad(number, is_last));
+        let tag = cipher.seal_in_place_separate_tag(nonce(number, is_last), aad, &mut out[start..]);
         out.extend_from_slice(tag.expect("a chunk is not too long").as_ref());
     }
     out.into()
@@ -121,47 +123,57 @@ pub(crate) fn peek(key: &Key, sealed: &[u8], limit: usize) -> Result<Bytes, Open
 
 /// The key of a sealed object; `None` if it is not one.
 pub(crate) fn key_of(sealed: &[u8]) -> Option<KeyId> {
-    let is_one = sealed.len() >= MIN_SEALED_BYTES && sealed[..8] == *MAGIC;
-    is_one.then(|| KeyId(sealed[8..16].try_into().expect("a range of eight bytes")))
+    if sealed.len() < MIN_SEALED_BYTES || sealed[..8] != *MAGIC {
+        return None;
+    }
+    Some(KeyId(sealed[8..16].try_into().expect("a range of eight bytes")))
 }
 
-/// Passes each chunk with its number and position to `each`, which decrypts it in place and returns its
-/// length, and decompresses the result.
+/// Checks the header of an object, decrypts its chunks, and decompresses the result.
+///
+/// `decrypt` gets each chunk with its number and whether it is the last. It decrypts in place, and returns the length
+/// of the plain text.
 fn unseal(
     key: &Key,
     sealed: &[u8],
     limit: usize,
-    each: impl Fn(&LessSafeKey, u64, bool, &mut [u8]) -> Option<usize>,
+    decrypt: impl Fn(&LessSafeKey, u64, bool, &mut [u8]) -> Option<usize>,
 ) -> Result<Bytes, OpenError> {
-    let damaged = |offset: usize, why| Err(OpenError::Damaged { offset: offset as u64, why });
     if sealed.len() < MIN_SEALED_BYTES {
-        return damaged(sealed.len(), "it is truncated");
+        return Err(damaged(sealed.len(), "it is truncated"));
     }
     match key_of(sealed) {
         None if sealed.starts_with(PRERELEASE_MAGIC) => return Err(OpenError::Prerelease),
-        None => return damaged(0, "not an encrypted backup object"),
-        Some(found) if found != key.id() => return Err(OpenError::OtherKey(found)),
+        None => return Err(damaged(0, "not an encrypted backup object")),
+        Some(key_id) if key_id != key.id() => return Err(OpenError::OtherKey(key_id)),
         Some(_) => {}
     }
+
     let cipher = cipher(key, &sealed[16..HEADER]);
     let body = &sealed[HEADER..];
     let chunks = body.len().div_ceil(CHUNK + TAG);
     let mut packed = Vec::with_capacity(body.len());
-    for (chunk, sealed) in body.chunks(CHUNK + TAG).enumerate() {
+
+    for (chunk, encrypted) in body.chunks(CHUNK + TAG).enumerate() {
         let offset = HEADER + chunk * (CHUNK + TAG);
         let number = chunk as u64;
-        let last = chunk + 1 == chunks;
+        let is_last = chunk + 1 == chunks;
         let start = packed.len();
-        packed.extend_from_slice(sealed);
-        let Some(plain) = each(&cipher, number, last, &mut packed[start..]) else {
-            return damaged(offset, "decryption failed: the data is modified or incomplete");
+        packed.extend_from_slice(encrypted);
+        let Some(plain_length) = decrypt(&cipher, number, is_last, &mut packed[start..]) else {
+            return Err(damaged(offset, "decryption failed: the data is modified or incomplete"));
         };
-        packed.truncate(start + plain);
+        packed.truncate(start + plain_length);
     }
+
     match zstd::bulk::decompress(&packed, limit) {
         Ok(content) => Ok(content.into()),
-        Err(_) => damaged(0, "decompression failed"),
+        Err(_) => Err(damaged(0, "decompression failed")),
     }
+}
+
+fn damaged(offset: usize, why: &'static str) -> OpenError {
+    OpenError::Damaged { offset: offset as u64, why }
 }
 
 #[cfg(test)]

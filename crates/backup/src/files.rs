@@ -35,7 +35,8 @@ impl Files {
     /// It has none, as when its disk is not mounted, or it fails.
     pub async fn open(store: Store, key: Key) -> Result<Self, ObjectError> {
         let cluster = store.owner().await?.cluster;
-        let objects = store.list(FILES).await?.into_iter().map(|it| (it.name, it.written)).collect();
+        let objects =
+            store.list(FILES).await?.into_iter().map(|object| (object.name, object.written)).collect();
         Ok(Self { store, key, cluster, objects })
     }
 
@@ -110,15 +111,17 @@ pub async fn store_master_keys(
 /// The store fails. Objects that do not open are left out.
 pub async fn master_keys(store: &Store, key: &Key, cluster: &str) -> Result<Vec<String>, ObjectError> {
     let mut objects = store.list(KEYS).await?;
-    let mut keys = Vec::<String>::new();
     objects.sort_by_key(|object| object.written);
+
+    let mut keys = Vec::<String>::new();
     for object in objects.iter().rev() {
         let text = match get(store, key, Binding { cluster, name: &object.name }).await {
+            Ok(text) => text,
             Err(ObjectError::Damaged { .. } | ObjectError::OtherKey { .. }) => continue,
-            text => text?,
+            Err(error) => return Err(error),
         };
         for line in String::from_utf8_lossy(&text).lines() {
-            if keys.iter().all(|known| known != line) {
+            if !keys.iter().any(|earlier| earlier == line) {
                 keys.push(line.to_owned());
             }
         }

@@ -84,6 +84,30 @@ impl fmt::Debug for Key {
     }
 }
 
+fn unreadable(path: &Path, source: io::Error) -> KeyError {
+    KeyError::File { path: path.into(), source }
+}
+
+/// Returns the output of a command. An error continues the sentence that names the command.
+async fn run_command(program: &str, arguments: &[String]) -> Result<Vec<u8>, String> {
+    let mut command = tokio::process::Command::new(program);
+    command.args(arguments).stdin(Stdio::null()).stdout(Stdio::piped()).kill_on_drop(true);
+    let mut child = command.spawn().map_err(|error| format!("cannot be started: {error}"))?;
+    let stdout = child.stdout.take().expect("it was asked for");
+
+    let mut text = Vec::new();
+    let finished = async {
+        stdout.take(KEY_TEXT_BYTES as u64).read_to_end(&mut text).await?;
+        child.wait().await
+    };
+    match tokio::time::timeout(KEY_COMMAND_TIMEOUT.into(), finished).await {
+        Ok(Ok(status)) if status.success() => Ok(text),
+        Ok(Ok(status)) => Err(format!("failed: {status}")),
+        Ok(Err(error)) => Err(format!("failed while its output was read: {error}")),
+        Err(_) => Err(format!("timed out after {}", KEY_COMMAND_TIMEOUT)),
+    }
+}
+
 impl Key {
     /// The key of these bytes.
     pub fn new(master: [u8; 32]) -> Self {
@@ -136,13 +160,15 @@ impl Key {
 /// # Errors
 /// The file cannot be read, or is open to others.
 pub fn text_of_file(path: &Path) -> Result<Vec<u8>, KeyError> {
-    let failed = |source| KeyError::File { path: path.into(), source };
-    let file = std::fs::File::open(path).map_err(failed)?;
-    if file.metadata().map_err(failed)?.permissions().mode() & 0o077 != 0 {
+    let file = std::fs::File::open(path).map_err(|error| unreadable(path, error))?;
+    let mode = file.metadata().map_err(|error| unreadable(path, error))?.permissions().mode();
+    if mode & 0o077 != 0 {
         return Err(KeyError::Open { path: path.into() });
     }
+
     let mut text = Vec::new();
-    io::Read::read_to_end(&mut io::Read::take(file, KEY_TEXT_BYTES as u64), &mut text).map_err(failed)?;
+    let mut limited = io::Read::take(file, KEY_TEXT_BYTES as u64);
+    io::Read::read_to_end(&mut limited, &mut text).map_err(|error| unreadable(path, error))?;
     Ok(text)
 }
 
@@ -151,22 +177,7 @@ pub fn text_of_file(path: &Path) -> Result<Vec<u8>, KeyError> {
 /// # Errors
 /// It does not run, fails, or takes longer than [`KEY_COMMAND_TIMEOUT`].
 pub async fn text_of_command(program: &str, arguments: &[String]) -> Result<Vec<u8>, KeyError> {
-    let failed = |why: String| KeyError::Command { command: program.into(), why };
-    let mut command = tokio::process::Command::new(program);
-    command.args(arguments).stdin(Stdio::null()).stdout(Stdio::piped()).kill_on_drop(true);
-    let mut child = command.spawn().map_err(|error| failed(format!("cannot be started: {error}")))?;
-    let output = child.stdout.take().expect("it was asked for");
-    let run = async {
-        let mut text = Vec::new();
-        output.take(KEY_TEXT_BYTES as u64).read_to_end(&mut text).await?;
-        Ok::<_, io::Error>((text, child.wait().await?))
-    };
-    match tokio::time::timeout(KEY_COMMAND_TIMEOUT.into(), run).await {
-        Err(_) => Err(failed(format!("timed out after {}", KEY_COMMAND_TIMEOUT))),
-        Ok(Err(error)) => Err(failed(format!("failed while its output was read: {error}"))),
-        Ok(Ok((_, status))) if !status.success() => Err(failed(format!("failed: {status}"))),
-        Ok(Ok((text, _))) => Ok(text),
-    }
+    run_command(program, arguments).await.map_err(|why| KeyError::Command { command: program.into(), why })
 }
 
 /// Decodes 32 bytes from base64.

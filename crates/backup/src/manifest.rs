@@ -75,20 +75,21 @@ pub struct IdError(String);
 impl FromStr for Id {
     type Err = IdError;
     fn from_str(text: &str) -> Result<Self, IdError> {
-        let parse = || {
-            let mut parts = text.split('-');
-            let mut number = || parts.next()?.parse::<u64>().ok();
-            let index = number()?;
-            let event = number()?;
-            let time = number()?;
-            let nonce = u32::from_str_radix(parts.next()?, 16).ok()?;
-            let index = Index::new(index);
-            let event = EventId::new(event);
-            let id = Self { index, event, time: Timestamp::from_ms(time), nonce };
-            (id.to_string() == text).then_some(id)
-        };
-        parse().ok_or_else(|| IdError(text.into()))
+        // Only the canonical spelling is accepted, so that an id names exactly one object.
+        match parse_id(text) {
+            Some(id) if id.to_string() == text => Ok(id),
+            _ => Err(IdError(text.into())),
+        }
     }
+}
+
+fn parse_id(text: &str) -> Option<Id> {
+    let mut parts = text.split('-');
+    let index = Index::new(parts.next()?.parse().ok()?);
+    let event = EventId::new(parts.next()?.parse().ok()?);
+    let time = Timestamp::from_ms(parts.next()?.parse().ok()?);
+    let nonce = u32::from_str_radix(parts.next()?, 16).ok()?;
+    Some(Id { index, event, time, nonce })
 }
 
 impl Serialize for Id {
@@ -125,18 +126,22 @@ impl Serialize for Digest {
     }
 }
 
+fn parse_digest(text: &str) -> Option<Digest> {
+    if text.len() != 64 || !text.is_ascii() {
+        return None;
+    }
+
+    let mut bytes = [0; 32];
+    for (index, byte) in bytes.iter_mut().enumerate() {
+        *byte = u8::from_str_radix(&text[2 * index..2 * index + 2], 16).ok()?;
+    }
+    Some(Digest(bytes))
+}
+
 impl<'de> Deserialize<'de> for Digest {
     fn deserialize<D: Deserializer<'de>>(from: D) -> Result<Self, D::Error> {
         let text = String::deserialize(from)?;
-        let wrong = || serde::de::Error::custom("expected 32 bytes in hexadecimal");
-        let mut out = [0; 32];
-        if text.len() != 64 || !text.is_ascii() {
-            return Err(wrong());
-        }
-        for (index, byte) in out.iter_mut().enumerate() {
-            *byte = u8::from_str_radix(&text[2 * index..2 * index + 2], 16).map_err(|_| wrong())?;
-        }
-        Ok(Self(out))
+        parse_digest(&text).ok_or_else(|| serde::de::Error::custom("expected 32 bytes in hexadecimal"))
     }
 }
 
@@ -274,31 +279,42 @@ impl Manifest {
         let bytes = store.get(&name, BACKUP_MANIFEST).await?;
         let text = match encryption::open(key, Binding { cluster, name: &name }, &bytes, BACKUP_MANIFEST) {
             Ok(text) => text,
-            Err(error) => match origin_of(key, &name, &bytes) {
-                other @ Origin::Cluster(_) => {
-                    let store = store.to_string();
+            Err(error) => {
+                // The manifest of another cluster does not decrypt either, and is not damaged.
+                let origin = origin_of(key, &name, &bytes);
+                if matches!(origin, Origin::Cluster(_)) {
                     let owner = cluster.to_owned();
-                    return Err(ObjectError::Mixed { store, owner, object: name, other });
+                    return Err(ObjectError::Mixed {
+                        store: store.to_string(),
+                        owner,
+                        object: name,
+                        other: origin,
+                    });
                 }
-                _ => return Err(store.open_error(&name, error, key.id())),
-            },
+                return Err(store.open_error(&name, error, key.id()));
+            }
         };
-        #[derive(Deserialize)]
-        struct Version {
-            version: u32,
-        }
-        let unread = |error: serde_json::Error| store.damaged(&name, 0, format!("invalid manifest: {error}"));
-        let found: Version = serde_json::from_slice(&text).map_err(unread)?;
-        if found.version != VERSION {
-            let why =
-                format!("unsupported manifest version {} (this program supports {VERSION})", found.version);
-            return Err(store.damaged(&name, 0, why));
-        }
-        let manifest: Self = serde_json::from_slice(&text).map_err(unread)?;
+
+        let manifest = Self::parse(&text).map_err(|why| store.damaged(&name, 0, why))?;
         if manifest.id != id || manifest.cluster != cluster {
             return Err(store.damaged(&name, 0, "it is the manifest of another backup"));
         }
         Ok(manifest)
+    }
+
+    fn parse(text: &[u8]) -> Result<Self, String> {
+        #[derive(Deserialize)]
+        struct Version {
+            version: u32,
+        }
+
+        // The version is read first, since another version may have other fields.
+        let Version { version } =
+            serde_json::from_slice(text).map_err(|error| format!("invalid manifest: {error}"))?;
+        if version != VERSION {
+            return Err(format!("unsupported manifest version {version} (this program supports {VERSION})"));
+        }
+        serde_json::from_slice(text).map_err(|error| format!("invalid manifest: {error}"))
     }
 }
 
@@ -368,16 +384,16 @@ pub struct Listed {
 /// The backups in a store, oldest first. Reads only names, so it needs no key.
 ///
 /// # Errors
-/// The store failed, or something lies there that is no backup.
+/// The store failed, or has an object among its manifests that is not named like a backup.
 pub async fn list(store: &Store) -> Result<Vec<Listed>, ObjectError> {
-    let listed = |ObjectInfo { name, bytes, written }: ObjectInfo| {
-        let id = name.strip_prefix(MANIFESTS).and_then(|name| name.strip_prefix('/'));
-        let id = id.and_then(|id| id.parse().ok());
-        let id = id.ok_or_else(|| store.damaged(&name, 0, "invalid backup name"))?;
-        Ok(Listed { id, manifest_bytes: bytes, written })
-    };
-    let mut all: Vec<Listed> =
-        store.list(MANIFESTS).await?.into_iter().map(listed).collect::<Result<_, _>>()?;
-    all.sort_by_key(|listed| listed.id);
-    Ok(all)
+    let mut backups = Vec::new();
+    for ObjectInfo { name, bytes, written } in store.list(MANIFESTS).await? {
+        let file_name = name.strip_prefix(MANIFESTS).and_then(|rest| rest.strip_prefix('/'));
+        let Some(id) = file_name.and_then(|file_name| file_name.parse().ok()) else {
+            return Err(store.damaged(&name, 0, "invalid backup name"));
+        };
+        backups.push(Listed { id, manifest_bytes: bytes, written });
+    }
+    backups.sort_by_key(|backup| backup.id);
+    Ok(backups)
 }

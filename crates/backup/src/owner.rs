@@ -79,15 +79,16 @@ impl Store {
         if owner.cluster == cluster {
             return Ok(());
         }
+
         let store = self.to_string();
         let requested = cluster.to_owned();
         let Owner { cluster: owner, since } = owner;
-        let has_ours = survey(self, key).await.is_ok_and(|all| all.iter().any(|one| one.of.is(cluster)));
-        Err(if has_ours {
-            ObjectError::Overtaken { store, owner, since, requested }
+        let backups = survey(self, key).await.unwrap_or_default();
+        if backups.iter().any(|backup| backup.of.is(cluster)) {
+            Err(ObjectError::Overtaken { store, owner, since, requested })
         } else {
-            ObjectError::OtherCluster { store, owner, since, requested }
-        })
+            Err(ObjectError::OtherCluster { store, owner, since, requested })
+        }
     }
 
     /// Makes this cluster the owner, unless the store belongs to another one. Then nothing is changed.
@@ -113,26 +114,28 @@ impl Store {
     async fn compete(&self, key: &Key, cluster: &str) -> Result<(), ObjectError> {
         let claim = format!("{CLAIMS}/{:032x}", OsRandom.u128());
         self.put(&claim, mark(cluster).into(), Put::Over).await?;
-        let settled = match self.wait_for_rivals(&claim, cluster).await {
-            Err(error) => Some(Err(error)),
-            Ok(()) => match self.is_of(key, cluster).await {
-                Err(ObjectError::Missing { .. }) => None,
-                known => Some(known),
-            },
-        };
-        if let Some(settled) = settled {
+
+        // A rival may win, or may have written the owner's mark meanwhile.
+        if let Err(error) = self.wait_for_rivals(&claim, cluster).await {
             self.withdraw(&claim).await;
-            return settled;
+            return Err(error);
         }
-        // If there is no response, the write may still happen later. Then the claim stays until it expires.
+        let ownership = self.is_of(key, cluster).await;
+        if !matches!(ownership, Err(ObjectError::Missing { .. })) {
+            self.withdraw(&claim).await;
+            return ownership;
+        }
+
         match self.put(CLUSTER, mark(cluster).into(), Put::New).await {
             Ok(()) | Err(ObjectError::Exists { .. }) => {}
-            // Some stores refuse all conditional writes.
+            // Some stores refuse all conditional writes. If a plain write fails too, it may still take effect later, so
+            // the claim stays until it expires.
             Err(_) => self.mark(cluster).await?,
         }
-        let settled = self.is_of(key, cluster).await;
+
+        let ownership = self.is_of(key, cluster).await;
         self.withdraw(&claim).await;
-        settled
+        ownership
     }
 
     /// Waits until no other cluster has a claim.
@@ -140,17 +143,19 @@ impl Store {
         let deadline = tokio::time::Instant::now() + BACKUP_CLAIM_CONFLICT_TIMEOUT.into();
         loop {
             let claims = self.list(CLAIMS).await?;
-            let late = tokio::time::Instant::now() >= deadline;
-            let Some(own) = claims.iter().find(|found| found.name == claim) else {
-                if late {
+            let is_late = tokio::time::Instant::now() >= deadline;
+            let Some(own_claim) = claims.iter().find(|object| object.name == claim) else {
+                if is_late {
                     return Err(self.damaged(claim, 0, "it was written, and the store does not list it"));
                 }
                 tokio::time::sleep(limits::WAIT_POLL.into()).await;
                 continue;
             };
-            match self.rival(&claims, own, cluster).await? {
+
+            match self.rival(&claims, own_claim, cluster).await? {
                 None => return Ok(()),
-                Some((name, rival)) if late || name.as_str() < claim => {
+                // Of two claims, the one with the smaller name wins.
+                Some((name, rival)) if is_late || name.as_str() < claim => {
                     let Owner { cluster: by, since } = rival;
                     return Err(ObjectError::Claimed { store: self.to_string(), by, since });
                 }

@@ -29,6 +29,10 @@ pub(crate) struct Part {
     pub full: bool,
 }
 
+fn head_at(content: &[u8], offset: usize) -> Head {
+    Head::from_bytes(content[offset..offset + Head::BYTES].try_into().expect("a range as long as a head"))
+}
+
 impl Part {
     /// Reads entries up to `until`, until the part is full; `None` if there are none. `each` receives the
     /// head after every entry.
@@ -60,17 +64,15 @@ impl Part {
         if content.len() < HEADER || content[..8] != *MAGIC {
             return Err("not a log part");
         }
-        let head = |at: usize| {
-            Head::from_bytes(content[at..at + Head::BYTES].try_into().expect("a range as long as a head"))
-        };
-        let before = head(8);
-        let end = head(8 + Head::BYTES);
+
+        let before = head_at(&content, 8);
+        let end = head_at(&content, 8 + Head::BYTES);
         let full = content.len() >= BACKUP_PART;
         Ok(Self { before, end, content, full })
     }
 
-    /// Passes each entry after `from` to `each`, verified against the one before it, until `each` stops. An
-    /// error contains the offset in the part.
+    /// Verifies the entries of the part, and passes those after `from` to `each` until it stops. Returns the head
+    /// after the last accepted entry. An error contains the offset in the part.
     pub(crate) fn walk(
         &self,
         from: Head,
@@ -78,25 +80,28 @@ impl Part {
     ) -> Result<Head, (u64, String)> {
         let mut rest = self.content.slice(HEADER..);
         let mut head = self.before;
-        let mut reached = self.before.index >= from.index;
-        if reached && self.before != from {
+        let mut has_reached_from = self.before.index >= from.index;
+        if has_reached_from && self.before != from {
             return Err((0, "it does not begin where the one before it ends".into()));
         }
+
         while !rest.is_empty() {
             let offset = (self.content.len() - rest.len()) as u64;
             let entry = ExportedEntry::take(&mut rest).map_err(|why| (offset, why.to_owned()))?;
             let next = entry.follows(&head).map_err(|why| (offset, why))?;
-            if reached && each(&entry, &next) == Walk::Stop {
+            if has_reached_from && each(&entry, &next) == Walk::Stop {
                 return Ok(head);
             }
             head = next;
-            if !reached && head.index == from.index {
-                reached = true;
+
+            if !has_reached_from && head.index == from.index {
+                has_reached_from = true;
                 if head != from {
                     return Err((offset, "its history does not match the preceding parts".into()));
                 }
             }
         }
+
         if head != self.end {
             return Err((self.content.len() as u64, "it does not end at its declared last entry".into()));
         }
@@ -122,7 +127,9 @@ pub(crate) enum Walk {
 pub(crate) fn pieces(content: Vec<u8>) -> impl Iterator<Item = Bytes> {
     let mut rest = Bytes::from(content);
     std::iter::from_fn(move || {
-        let size = rest.len().min(BACKUP_PART);
-        (size > 0).then(|| rest.split_to(size))
+        if rest.is_empty() {
+            return None;
+        }
+        Some(rest.split_to(rest.len().min(BACKUP_PART)))
     })
 }

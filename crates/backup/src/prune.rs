@@ -26,13 +26,14 @@ pub struct Pruned {
     pub objects: Sum,
 }
 
-/// Keeps the last `keep` backups. Unused objects older than `grace` are removed
-/// ([`holdfast_types::limits::BACKUP_GRACE`], unless nothing else can write to the store), because younger ones may
-/// belong to a backup in progress.
+/// Removes all but the last `keep` backups, and the objects and archived parts that only the others need.
+///
+/// Objects younger than `grace` stay, because they may belong to a backup in progress. Use
+/// [`holdfast_types::limits::BACKUP_GRACE`], unless nothing else can write to the store.
 ///
 /// # Errors
-/// Backups of another cluster lie there too: then nothing is removed. A kept backup cannot be read, so that what it needs
-/// is not known: then no object is removed. Or the store failed; call it again.
+/// Nothing is removed if the store also has backups of another cluster, or if the manifest of a kept backup cannot be
+/// read. If the store fails, the call can be repeated.
 pub async fn prune(
     store: &Store,
     key: &Key,
@@ -41,46 +42,53 @@ pub async fn prune(
     grace: DurationMs,
 ) -> Result<Pruned, ObjectError> {
     let cluster = store.owner().await?.cluster;
-    // List the objects before the manifests, so that new ones are not removed.
+
+    // The objects are listed before the manifests, so that those of a newer backup are not taken for unused.
     let objects = store.list(OBJECTS).await?;
-    let archived = store.list(LOG).await?;
-    let all = survey(store, key).await?;
-    if let Some(share) = shares(&all, &cluster).unwrap_or_default().into_iter().next() {
-        let store = store.to_string();
-        let owner = cluster;
+    let archived_parts = store.list(LOG).await?;
+    let backups = survey(store, key).await?;
+    let foreign_shares = shares(&backups, &cluster).unwrap_or_default();
+    if let Some(share) = foreign_shares.into_iter().next() {
         let object = share.backups[0].object();
-        return Err(ObjectError::Mixed { store, owner, object, other: share.of });
+        return Err(ObjectError::Mixed { store: store.to_string(), owner: cluster, object, other: share.of });
     }
-    let mut removed: Vec<Id> = all.into_iter().map(|one| one.id).collect();
-    let kept = removed.split_off(removed.len().saturating_sub(keep.get()));
-    let mut named = BTreeSet::new();
-    for id in &kept {
+
+    let ids: Vec<Id> = backups.into_iter().map(|backup| backup.id).collect();
+    let (old_ids, kept_ids) = ids.split_at(ids.len().saturating_sub(keep.get()));
+    let mut used_objects = BTreeSet::new();
+    for id in kept_ids {
         let manifest = Manifest::fetch(store, key, &cluster, *id).await?;
-        named.extend(manifest.objects().map(|object| object.name()));
+        used_objects.extend(manifest.objects().map(|object| object.name()));
     }
-    for id in &removed {
+
+    // The manifests are removed first, so that no listed backup lacks an object.
+    for id in old_ids {
         store.remove(&id.object()).await?;
     }
-    let mut gone = Sum::default();
+    let mut freed = Sum::default();
     let now = clock.now();
-    for object in objects.iter().filter(|object| !named.contains(&object.name)) {
-        if object.written.plus(grace) <= now {
+    for object in &objects {
+        if !used_objects.contains(&object.name) && object.written.plus(grace) <= now {
             store.remove(&object.name).await?;
-            gone.add(object.bytes);
+            freed.add(object.bytes);
         }
     }
-    let covered = kept.last().map(Id::index);
-    for part in &archived {
-        if let (Some(covered), Some((_, last))) = (covered, span(&part.name))
-            && last <= covered
-            && part.written.plus(grace.min(ARCHIVE_GRACE)) <= now
-        {
-            store.remove(&part.name).await?;
-            gone.add(part.bytes);
+
+    // An archived part is not needed once the newest backup contains its entries.
+    if let Some(newest) = kept_ids.last() {
+        for part in &archived_parts {
+            let is_in_backup = span(&part.name).is_some_and(|(_, last)| last <= newest.index());
+            if is_in_backup && part.written.plus(grace.min(ARCHIVE_GRACE)) <= now {
+                store.remove(&part.name).await?;
+                freed.add(part.bytes);
+            }
         }
     }
+
     for folder in [OBJECTS, MANIFESTS, LOG] {
-        store.remove_unfinished(folder, now.minus(grace))?.into_iter().for_each(|bytes| gone.add(bytes));
+        for bytes in store.remove_unfinished(folder, now.minus(grace))? {
+            freed.add(bytes);
+        }
     }
-    Ok(Pruned { kept, removed, objects: gone })
+    Ok(Pruned { kept: kept_ids.to_vec(), removed: old_ids.to_vec(), objects: freed })
 }

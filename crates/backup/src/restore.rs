@@ -237,6 +237,7 @@ pub(crate) async fn restore_into(
     if cluster == manifest.cluster {
         return Err(RestoreError::SameCluster { cluster });
     }
+
     let log = NewLog::begin(Arc::clone(&destination.disk), destination.dir, &cluster, node)?;
     let mut filling = Filling {
         store,
@@ -250,29 +251,33 @@ pub(crate) async fn restore_into(
         inside_batch_to: None,
         read: Sum::default(),
     };
-    let filled = match filling.fill().await {
-        Ok(snapshot) => {
-            let head = filling.log.head();
-            filling.finish().map(|fingerprint| (head, snapshot, fingerprint))
-        }
-        Err(error) => Err(error),
-    };
+    let filled = filling.fill_and_finish().await;
     let Filling { log, inside_batch_to, read, .. } = filling;
-    let end = log.head();
-    let (head, snapshot, fingerprint) = match filled {
+    let Filled { head, snapshot, fingerprint } = match filled {
         Ok(filled) => filled,
         Err(error) => {
             log.abandon();
             return Err(error);
         }
     };
+
+    // The new log is opened once, to check that a server can start from it.
+    let end = log.head();
     drop(log);
     let (wal, recovered) = Wal::open(destination.disk, destination.dir, Options::default())?;
     assert!(recovered.head == end, "what was read back ends where it was written to");
     wal.close()?;
-    let from = manifest.id;
-    let of = manifest.cluster;
-    Ok(Restored { from, of, head, end, inside_batch_to, snapshot, fingerprint, read })
+
+    Ok(Restored {
+        from: manifest.id,
+        of: manifest.cluster,
+        head,
+        end,
+        inside_batch_to,
+        snapshot,
+        fingerprint,
+        read,
+    })
 }
 
 /// A log that is being filled.
@@ -289,7 +294,22 @@ struct Filling<'a, F> {
     read: Sum,
 }
 
+/// A new log that has all its entries.
+struct Filled {
+    /// The last restored entry, before the one that opens the new epoch.
+    head: Head,
+    snapshot: Option<EventId>,
+    fingerprint: Digest,
+}
+
 impl<F: Fn(&Record) -> Option<Timestamp>> Filling<'_, F> {
+    async fn fill_and_finish(&mut self) -> Result<Filled, RestoreError> {
+        let snapshot = self.fill().await?;
+        let head = self.log.head();
+        let fingerprint = self.finish()?;
+        Ok(Filled { head, snapshot, fingerprint })
+    }
+
     /// Adds the backup and the archive up to the requested point, and returns the event of the snapshot.
     async fn fill(&mut self) -> Result<Option<EventId>, RestoreError> {
         let stopped = self.take_backup().await? == Walk::Stop || self.take_archive().await? == Walk::Stop;
@@ -350,38 +370,45 @@ impl<F: Fn(&Record) -> Option<Timestamp>> Filling<'_, F> {
 
     fn take(&mut self, part: &Part, name: &str) -> Result<Walk, RestoreError> {
         self.destination.check_space(part.content.len())?;
-        let mut failed = None;
-        let mut stopped = Walk::On;
-        let mut inside = None;
+
+        let mut write_error = None;
+        let mut outcome = Walk::On;
+        let mut inside_batch_to = None;
         let Self { log, to, time_of, fingerprint, .. } = self;
         let walked = part.walk(log.head(), |entry, head| {
             let records = entry.records().expect("the walk has seen that they add up");
-            let later = match *to {
+            let is_past_target = match *to {
                 To::Last => false,
                 To::Event(target) => !records.is_empty() && head.event > target,
                 To::Time(target) => records.iter().filter_map(&*time_of).any(|time| time > target),
             };
-            if later {
-                stopped = Walk::Stop;
-                inside = match *to {
-                    To::Event(target) if entry.header.first <= target => Some(head.event),
-                    _ => None,
-                };
+            if is_past_target {
+                // An entry is restored whole or not at all, also if the target is one of its events.
+                if let To::Event(target) = *to
+                    && entry.header.first <= target
+                {
+                    inside_batch_to = Some(head.event);
+                }
+                outcome = Walk::Stop;
                 return Walk::Stop;
             }
+
             if let Err(error) = log.push(entry) {
-                failed = Some(error);
+                write_error = Some(error);
                 return Walk::Stop;
             }
-            records.iter().for_each(|record| fingerprint.add(record));
+            for record in &records {
+                fingerprint.add(record);
+            }
             Walk::On
         });
-        if let Some(error) = failed {
+
+        if let Some(error) = write_error {
             return Err(error.into());
         }
         walked.map_err(|(offset, why)| self.broken(self.store.damaged(name, offset, why)))?;
-        self.inside_batch_to = inside;
-        Ok(stopped)
+        self.inside_batch_to = inside_batch_to;
+        Ok(outcome)
     }
 
     /// Adds the snapshot of the backup, if it is not newer than the log.
@@ -404,7 +431,7 @@ impl<F: Fn(&Record) -> Option<Timestamp>> Filling<'_, F> {
         let mut read_back = Fingerprinter::default();
         self.log.finish(|record| read_back.add(record))?;
         let written = self.fingerprint.clone().finish();
-        let found = read_back.finish();
-        if written == found { Ok(found) } else { Err(RestoreError::Differs) }
+        let on_disk = read_back.finish();
+        if written == on_disk { Ok(on_disk) } else { Err(RestoreError::Differs) }
     }
 }

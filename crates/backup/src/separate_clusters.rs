@@ -17,7 +17,7 @@ use crate::{
     manifest::{BACKUP_MANIFEST, Id, MANIFESTS, Manifest, OBJECTS, Surveyed, survey},
     origin::Origin,
     owner::Owner,
-    store::{BACKUP_OBJECT_BYTES, ObjectError, ObjectInfo, Store},
+    store::{BACKUP_OBJECT_BYTES, ObjectError, Store},
     sum::Sum,
     verify,
     verify_error::VerifyError,
@@ -100,87 +100,105 @@ pub async fn plan_repair(store: &Store, key: &Key, owner: Option<&str>) -> Resul
         Err(ObjectError::Missing { .. } | ObjectError::Damaged { .. }) => None,
         Err(error) => return Err(error.into()),
     };
-    let all = survey(store, key).await?;
+
+    let surveyed = survey(store, key).await?;
     let owner = match owner {
         Some(owner) => owner.to_owned(),
-        None => only_cluster(store, key, &all)?,
+        None => only_cluster(store, key, &surveyed)?,
     };
-    let Some(others) = shares(&all, &owner) else {
+
+    let Some(others) = shares(&surveyed, &owner) else {
         return Err(RepairError::NotThere { store: store.to_string(), requested: owner });
     };
-    let backups = all.iter().filter(|one| one.of.is(&owner)).map(|one| one.id).collect();
+    let backups = surveyed.iter().filter(|backup| backup.of.is(&owner)).map(|backup| backup.id).collect();
     Ok(RepairPlan { owner, backups, marked, others })
 }
 
-/// The backups of other clusters; `None` if the owner has none.
-pub(crate) fn shares(all: &[Surveyed], owner: &str) -> Option<Vec<Share>> {
-    // In the order of the log.
-    let first = all.iter().find(|one| one.of.is(owner))?;
-    let mut shares: BTreeMap<&Origin, Vec<Id>> = BTreeMap::new();
-    for one in all {
-        // The owner may have used another key before its first backup under this one. Copying a store changes
-        // the time of all objects.
-        let is_older = one.written <= first.written || one.id.time() <= first.id.time();
-        let former = is_older && one.id.index() <= first.id.index();
-        let is_foreign = match &one.of {
-            Origin::Cluster(of) => of != owner,
-            Origin::Key(_) => !former,
+/// Groups the backups of other clusters by their origin; `None` if the owner has no backup.
+///
+/// `backups` must be in the order of the log.
+pub(crate) fn shares(backups: &[Surveyed], owner: &str) -> Option<Vec<Share>> {
+    let first_own = backups.iter().find(|backup| backup.of.is(owner))?;
+
+    let mut ids_by_origin: BTreeMap<&Origin, Vec<Id>> = BTreeMap::new();
+    for backup in backups {
+        let is_foreign = match &backup.of {
+            Origin::Cluster(cluster) => cluster != owner,
+            // The owner may have used another key before its first backup under this one.
+            Origin::Key(_) => !precedes(backup, first_own),
             Origin::Damaged => false,
         };
         if is_foreign {
-            shares.entry(&one.of).or_default().push(one.id);
+            ids_by_origin.entry(&backup.of).or_default().push(backup.id);
         }
     }
-    let share = |(of, backups): (&Origin, _)| {
-        let name = match of {
+
+    let mut shares = Vec::new();
+    for (origin, ids) in ids_by_origin {
+        let folder = match origin {
             Origin::Cluster(cluster) => cluster.clone(),
             Origin::Key(key) => format!("key-{key}"),
             Origin::Damaged => "damaged".to_owned(),
         };
-        Share { of: of.clone(), backups, to: format!("{OTHERS}/{name}") }
-    };
-    Some(shares.into_iter().map(share).collect())
+        shares.push(Share { of: origin.clone(), backups: ids, to: format!("{OTHERS}/{folder}") });
+    }
+    Some(shares)
 }
 
-/// The only cluster that has backups there.
-fn only_cluster(store: &Store, key: &Key, all: &[Surveyed]) -> Result<String, RepairError> {
-    let mut clusters: BTreeMap<&str, Timestamp> = BTreeMap::new();
-    for one in all {
-        if let Origin::Cluster(of) = &one.of {
-            let oldest = clusters.entry(of).or_insert(one.written);
-            *oldest = one.written.min(*oldest);
+/// Whether a backup may be an earlier one of the same log as `other`.
+fn precedes(backup: &Surveyed, other: &Surveyed) -> bool {
+    // Copying a store changes the time of all objects, so the time in the id counts too.
+    let is_older = backup.written <= other.written || backup.id.time() <= other.id.time();
+    is_older && backup.id.index() <= other.id.index()
+}
+
+/// Returns the only cluster that has backups in the store under this key.
+fn only_cluster(store: &Store, key: &Key, backups: &[Surveyed]) -> Result<String, RepairError> {
+    let mut oldest_by_cluster: BTreeMap<&str, Timestamp> = BTreeMap::new();
+    for backup in backups {
+        if let Origin::Cluster(cluster) = &backup.of {
+            let oldest = oldest_by_cluster.entry(cluster).or_insert(backup.written);
+            *oldest = backup.written.min(*oldest);
         }
     }
-    let mut clusters: Vec<_> = clusters.into_iter().collect();
+    let mut clusters: Vec<_> = oldest_by_cluster.into_iter().collect();
     clusters.sort_by_key(|(_, oldest)| *oldest);
-    match (&clusters[..], all.last()) {
-        ([(only, _)], _) => Ok((*only).to_owned()),
-        ([], None) => Err(VerifyError::None { store: store.to_string() }.into()),
-        ([], Some(Surveyed { id, of: Origin::Key(wanted), .. })) => Err(ObjectError::OtherKey {
-            store: store.to_string(),
-            object: id.object(),
-            wanted: *wanted,
-            given: key.id(),
-        }
-        .into()),
-        ([], Some(damaged)) => Err(store.damaged(&damaged.id.object(), 0, "it cannot be decrypted").into()),
-        _ => {
-            let clusters = clusters.into_iter().map(|(of, since)| format!("{of} (since {since})")).collect();
-            Err(RepairError::Several { store: store.to_string(), clusters })
-        }
+
+    if let [(only, _)] = clusters[..] {
+        return Ok(only.to_owned());
     }
+    if clusters.len() > 1 {
+        let clusters =
+            clusters.into_iter().map(|(cluster, since)| format!("{cluster} (since {since})")).collect();
+        return Err(RepairError::Several { store: store.to_string(), clusters });
+    }
+
+    // This key opens no backup. The newest one shows why.
+    let Some(newest) = backups.last() else {
+        return Err(VerifyError::None { store: store.to_string() }.into());
+    };
+    let object = newest.id.object();
+    let error = match newest.of {
+        Origin::Key(wanted) => {
+            ObjectError::OtherKey { store: store.to_string(), object, wanted, given: key.id() }
+        }
+        Origin::Cluster(_) | Origin::Damaged => store.damaged(&object, 0, "it cannot be decrypted"),
+    };
+    Err(error.into())
 }
 
 /// Separates the backups as planned, and returns what was copied. Repeating it continues an interrupted run.
 ///
 /// # Errors
-/// The newest backup of the owner is not right: then nothing was changed. Or the store failed on the way, or
-/// another cluster still uses the place.
+/// The newest backup of the owner fails its verification, and nothing was changed. Or the store failed during the
+/// repair, or another cluster still writes to it.
 pub async fn repair(store: &Store, key: &Key, plan: &RepairPlan) -> Result<Sum, RepairError> {
     let newest = *plan.backups.last().ok_or_else(|| VerifyError::None { store: store.to_string() })?;
     let manifest = Manifest::fetch(store, key, &plan.owner, newest).await?;
     verify::objects(store, key, &manifest).await?;
     store.mark(&plan.owner).await?;
+
+    // Objects and parts are copied first, so that no moved manifest refers to a missing one.
     let mut copied = Sum::default();
     for share in &plan.others {
         for object in objects(store, key, share).await? {
@@ -190,6 +208,7 @@ pub async fn repair(store: &Store, key: &Key, plan: &RepairPlan) -> Result<Sum, 
     if !plan.others.is_empty() {
         parts(store, key, &plan.others, &mut copied).await?;
     }
+
     for share in &plan.others {
         let destination = store.within(&share.to);
         if let Origin::Cluster(cluster) = &share.of {
@@ -200,6 +219,7 @@ pub async fn repair(store: &Store, key: &Key, plan: &RepairPlan) -> Result<Sum, 
             store.remove(&id.object()).await?;
         }
     }
+
     store.is_of(key, &plan.owner).await?;
     Ok(copied)
 }
@@ -212,19 +232,20 @@ async fn objects(store: &Store, key: &Key, share: &Share) -> Result<BTreeSet<Str
             for id in &share.backups {
                 match Manifest::fetch(store, key, cluster, *id).await {
                     Ok(manifest) => names.extend(manifest.objects().map(|object| object.name())),
-                    // Moved before this was killed.
+                    // An earlier, interrupted run has moved this manifest.
                     Err(ObjectError::Missing { .. }) => {}
                     Err(error) => return Err(error),
                 }
             }
         }
-        Origin::Key(other) => {
-            let sealed = |found: &ObjectInfo| found.bytes >= encryption::MIN_SEALED_BYTES as u64;
-            for found in store.list(OBJECTS).await?.into_iter().filter(sealed) {
-                if encryption::key_of(&store.start(&found.name, encryption::MIN_SEALED_BYTES).await?)
-                    == Some(*other)
-                {
-                    names.insert(found.name);
+        Origin::Key(other_key) => {
+            for object in store.list(OBJECTS).await? {
+                if object.bytes < encryption::MIN_SEALED_BYTES as u64 {
+                    continue;
+                }
+                let header = store.start(&object.name, encryption::MIN_SEALED_BYTES).await?;
+                if encryption::key_of(&header) == Some(*other_key) {
+                    names.insert(object.name);
                 }
             }
         }

@@ -262,19 +262,20 @@ impl Store {
         Ok(self.get_dated(name, limit).await?.0)
     }
 
-    /// The same, with the time when it was written, by the clock of the store.
+    /// Reads an object of at most `limit` bytes, with the time when it was written by the clock of the store.
     pub(crate) async fn get_dated(
         &self,
         name: &str,
         limit: usize,
     ) -> Result<(Bytes, Timestamp), ObjectError> {
-        let found = self.inner.get(&self.at(name)).await.map_err(self.failed(name))?;
-        let bytes = found.meta.size;
-        let written = written(&found.meta);
-        if bytes > limit as u64 {
-            return Err(self.damaged(name, limit as u64, format!("object too large: {bytes} bytes")));
+        let object = self.inner.get(&self.at(name)).await.map_err(self.failed(name))?;
+        let size = object.meta.size;
+        let written = written(&object.meta);
+        if size > limit as u64 {
+            return Err(self.damaged(name, limit as u64, format!("object too large: {size} bytes")));
         }
-        let bytes = found.bytes().await.map_err(self.failed(name))?;
+
+        let bytes = object.bytes().await.map_err(self.failed(name))?;
         self.pace(bytes.len()).await;
         Ok((bytes, written))
     }
@@ -290,7 +291,7 @@ impl Store {
     /// The size of an object; `None` if there is no such object.
     pub(crate) async fn size(&self, name: &str) -> Result<Option<u64>, ObjectError> {
         match self.inner.head(&self.at(name)).await {
-            Ok(found) => Ok(Some(found.size)),
+            Ok(meta) => Ok(Some(meta.size)),
             Err(object_store::Error::NotFound { .. }) => Ok(None),
             Err(error) => Err(self.failed(name)(error)),
         }
@@ -326,19 +327,19 @@ impl Store {
 
     /// Lists a folder of the store, by name.
     pub(crate) async fn list(&self, folder: &str) -> Result<Vec<ObjectInfo>, ObjectError> {
-        let mut found = Vec::new();
-        let mut all = self.inner.list(Some(&self.at(folder)));
-        while let Some(meta) = all.try_next().await.map_err(self.failed(folder))? {
-            if found.len() == limits::BACKUP_OBJECTS {
+        let mut objects = Vec::new();
+        let mut listing = self.inner.list(Some(&self.at(folder)));
+        while let Some(meta) = listing.try_next().await.map_err(self.failed(folder))? {
+            if objects.len() == limits::BACKUP_OBJECTS {
                 return Err(ObjectError::TooMany { store: self.shown.clone() });
             }
-            let Some(last) = meta.location.filename() else { continue };
-            let name = format!("{folder}/{last}");
+            let Some(file_name) = meta.location.filename() else { continue };
+            let name = format!("{folder}/{file_name}");
             let written = written(&meta);
-            found.push(ObjectInfo { name, bytes: meta.size, written });
+            objects.push(ObjectInfo { name, bytes: meta.size, written });
         }
-        found.sort_by(|a, b| a.name.cmp(&b.name));
-        Ok(found)
+        objects.sort_by(|a, b| a.name.cmp(&b.name));
+        Ok(objects)
     }
 
     /// Removes unfinished files of an interrupted writer that were last written before `until`, and returns

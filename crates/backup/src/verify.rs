@@ -75,18 +75,21 @@ pub(crate) async fn choose(store: &Store, key: &Key, id: Option<Id>) -> Result<M
 
 async fn newest_of_one(store: &Store, key: &Key) -> Result<(Surveyed, String), VerifyError> {
     let owner = match store.owner().await {
+        Ok(owner) => owner.cluster,
         Err(ObjectError::Missing { store, .. }) => return Err(VerifyError::None { store }),
-        owner => owner?.cluster,
+        Err(error) => return Err(error.into()),
     };
-    let mut all = manifest::survey(store, key).await?;
-    let is_foreign = |one: &&Surveyed| matches!(one.of, Origin::Cluster(_)) && !one.of.is(&owner);
-    if let Some(one) = all.iter().find(is_foreign) {
-        let store = store.to_string();
-        let object = one.id.object();
-        let other = one.of.clone();
-        return Err(ObjectError::Mixed { store, owner, object, other }.into());
+
+    let mut backups = manifest::survey(store, key).await?;
+    for backup in &backups {
+        if matches!(backup.of, Origin::Cluster(_)) && !backup.of.is(&owner) {
+            let object = backup.id.object();
+            let other = backup.of.clone();
+            return Err(ObjectError::Mixed { store: store.to_string(), owner, object, other }.into());
+        }
     }
-    let newest = all.pop().ok_or_else(|| VerifyError::None { store: store.to_string() })?;
+
+    let newest = backups.pop().ok_or_else(|| VerifyError::None { store: store.to_string() })?;
     Ok((newest, owner))
 }
 
@@ -104,10 +107,14 @@ pub(crate) async fn objects(store: &Store, key: &Key, manifest: &Manifest) -> Re
         }
         head = part::check(store, &name, part, head).await?;
     }
-    for piece in manifest.snapshot.iter().flat_map(|snapshot| &snapshot.pieces) {
-        piece.fetch(store, key, &manifest.cluster).await?;
-        read.add(piece.stored);
+
+    if let Some(snapshot) = &manifest.snapshot {
+        for piece in &snapshot.pieces {
+            piece.fetch(store, key, &manifest.cluster).await?;
+            read.add(piece.stored);
+        }
     }
+
     if head != manifest.head.head() {
         let wanted = manifest.head.head().index;
         return Err(VerifyError::Ends { id: manifest.id, wanted, found: head.index });

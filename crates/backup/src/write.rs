@@ -106,17 +106,25 @@ pub async fn backup(
     if head.index == Index::ZERO {
         return Err(BackupError::Empty);
     }
+
     let identity = entries.identity().clone();
     store.claim(key, &identity.cluster).await?;
+
+    // A log that is shorter than the previous backup must not replace it.
     let previous = previous(store, key, &identity.cluster).await?;
     if let Some(previous) = &previous {
-        let log = head.index;
-        let known = previous.head.head();
-        (head, entries) = blocking(move || reach(entries, head, known)).await?;
-        if head.index < known.index {
-            return Err(BackupError::Behind { log, backup: known.index, last: previous.id });
+        let reported_index = head.index;
+        let previous_head = previous.head.head();
+        (head, entries) = blocking(move || reach(entries, head, previous_head)).await?;
+        if head.index < previous_head.index {
+            return Err(BackupError::Behind {
+                log: reported_index,
+                backup: previous_head.index,
+                last: previous.id,
+            });
         }
     }
+
     let mut sender = Sender {
         store,
         key,
@@ -127,8 +135,8 @@ pub async fn backup(
     };
     let (log, entries) = sender.log(entries, head, previous).await?;
     let snapshot = sender.snapshot(entries, head.event).await?;
-    let sent = sender.sent;
-    let reused = sender.reused;
+    let Sender { sent, reused, .. } = sender;
+
     let nonce = OsRandom.u128() as u32;
     let manifest = Manifest {
         version: VERSION,
@@ -141,11 +149,13 @@ pub async fn backup(
         log,
         snapshot,
     };
+
+    // The manifest is written last, when all its objects have been read back.
     verify::objects(store, key, &manifest).await?;
-    let name = manifest.id.object();
     // Another cluster may have taken over the store meanwhile.
     store.is_of(key, &manifest.cluster).await?;
-    store.put_verified(&name, manifest.seal(key)).await?;
+    store.put_verified(&manifest.id.object(), manifest.seal(key)).await?;
+
     let snapshot = manifest.snapshot.as_ref().map(|snapshot| snapshot.event);
     let took = clock.now().since(started);
     Ok(Done { id: manifest.id, head, snapshot, sent, reused, took })
@@ -180,27 +190,32 @@ impl Sender<'_> {
         head: Head,
         previous: Option<Manifest>,
     ) -> Result<(Vec<Run>, Entries), BackupError> {
-        let known = previous.as_ref().map(|manifest| manifest.head.head());
-        let mut log = previous.map(|manifest| manifest.log).unwrap_or_default();
-        let kept = if self.reuse == Reuse::Objects { log.partition_point(|run| run.full) } else { 0 };
-        log.truncate(kept);
-        log.iter().for_each(|run| self.reused.add(run.object.stored));
-        let from = log.last().map_or(Head::NOTHING, |run| run.end.head());
-        entries = blocking(move || entries.seek(&from).map(|()| entries)).await?;
+        let previous_head = previous.as_ref().map(|manifest| manifest.head.head());
+        let mut runs = previous.map(|manifest| manifest.log).unwrap_or_default();
+        let reusable = if self.reuse == Reuse::Objects { runs.partition_point(|run| run.full) } else { 0 };
+        runs.truncate(reusable);
+        for run in &runs {
+            self.reused.add(run.object.stored);
+        }
+
+        // The reader moves into each blocking task, and comes back with its result.
+        let start = runs.last().map_or(Head::NOTHING, |run| run.end.head());
+        entries = blocking(move || entries.seek(&start).map(|()| entries)).await?;
         loop {
             let key = self.key.clone();
             let cluster = self.cluster.to_owned();
-            let cut = blocking(move || {
-                let part = Part::cut(&mut entries, head.index, |passed| same_history(known, passed))?;
-                let sealed =
+            let sealing = blocking(move || {
+                let part = Part::cut(&mut entries, head.index, |passed| same_history(previous_head, passed))?;
+                let sealed_part =
                     part.map(|part| (Object::seal(&key, &cluster, &part.content), part.end, part.full));
-                Ok((sealed, entries))
+                Ok((sealed_part, entries))
             });
-            let (sealed, back) = cut.await?;
-            entries = back;
-            let Some((sealed, end, full)) = sealed else { return Ok((log, entries)) };
+            let (sealed_part, returned_entries) = sealing.await?;
+            entries = returned_entries;
+
+            let Some((sealed, end, full)) = sealed_part else { return Ok((runs, entries)) };
             let object = self.send(sealed.object, sealed.bytes).await?;
-            log.push(Run { object, end: end.into(), full });
+            runs.push(Run { object, end: end.into(), full });
         }
     }
 
@@ -230,10 +245,10 @@ impl Sender<'_> {
     }
 }
 
-fn same_history(known: Option<Head>, passed: &Head) -> Result<(), EntriesError> {
-    match known {
-        Some(known) if known.index == passed.index && known != *passed => {
-            Err(EntriesError::Diverged { dir: "the log".into(), at: known.index })
+fn same_history(previous_head: Option<Head>, passed: &Head) -> Result<(), EntriesError> {
+    match previous_head {
+        Some(previous_head) if previous_head.index == passed.index && previous_head != *passed => {
+            Err(EntriesError::Diverged { dir: "the log".into(), at: previous_head.index })
         }
         _ => Ok(()),
     }

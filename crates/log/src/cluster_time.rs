@@ -32,9 +32,17 @@ pub(crate) struct Reading {
     pub uncertainty: DurationMs,
 }
 
+impl Reading {
+    /// Whether this clock may be within `bound` of `time`, given its uncertainty.
+    fn is_near(&self, time: Timestamp, bound: DurationMs) -> bool {
+        let distance = self.reached.since(time).max(time.since(self.reached));
+        distance.as_ms() <= bound.as_ms() + self.uncertainty.as_ms()
+    }
+}
+
 /// What one member knows of the clocks.
 #[derive(Clone, Debug)]
-pub(crate) struct Known<'a> {
+pub(crate) struct ClockReadings<'a> {
     pub node: NodeId,
     /// Including its own.
     pub all: BTreeMap<NodeId, Reading>,
@@ -51,42 +59,47 @@ impl Clocks {
         Self { own, time: Some(own), members, off, is_off: false, agree: true }
     }
 
-    pub(crate) fn of(known: &Known<'_>) -> Self {
-        let Known { node, all, voters, before } = known;
+    pub(crate) fn of(readings: &ClockReadings<'_>) -> Self {
+        let ClockReadings { node, all, voters, before } = readings;
+        let own = all.get(node).map_or(Timestamp::ZERO, |reading| reading.reached);
+
+        // Cluster time is the latest time that the clocks of a majority have reached.
         let majority = voters.len() / 2 + 1;
         let mut votes: Vec<_> = all.iter().filter(|(id, _)| voters.contains(id)).collect();
         votes.sort_by_key(|(_, reading)| std::cmp::Reverse(reading.reached));
-        let time = votes.get(majority - 1).map(|(_, reading)| reading.reached);
-        let own = all.get(node).map_or(Timestamp::ZERO, |reading| reading.reached);
-        let unknown = Self { time: None, agree: false, ..Self::of_one(own) };
-        let Some(time) = time else { return unknown };
-        let is_near = |reading: &Reading, within: DurationMs| {
-            let apart = reading.reached.since(time).max(time.since(reading.reached));
-            apart.as_ms() <= within.as_ms() + reading.uncertainty.as_ms()
+        let Some((_, majority_reading)) = votes.get(majority - 1) else {
+            return Self { time: None, agree: false, ..Self::of_one(own) };
         };
-        let near: Vec<NodeId> = votes
+        let time = majority_reading.reached;
+
+        let agreeing_voters: Vec<NodeId> = votes
             .iter()
-            .filter(|(_, one)| is_near(one, limits::CLOCK_SKEW_MAX))
+            .filter(|(_, reading)| reading.is_near(time, limits::CLOCK_SKEW_MAX))
             .map(|(id, _)| **id)
             .collect();
-        let is_off = |(id, reading): &(&NodeId, &Reading)| {
-            let within = limits::CLOCK_SKEW_MAX.as_ms() / if before.contains(id) { 2 } else { 1 };
-            // The answers of the other members may be late, so allow for their uncertainty.
-            let late = votes.iter().map(|(_, other)| other.uncertainty).max().unwrap_or_default();
-            let reading = Reading { uncertainty: late.max(reading.uncertainty), ..**reading };
-            near.iter().filter(|other| other != id).count() >= majority
-                && !is_near(&reading, DurationMs::from_ms(within))
-        };
-        let off: BTreeSet<NodeId> = all.iter().filter(is_off).map(|(id, _)| *id).collect();
-        let ahead = |reading: &Reading| reading.reached.as_ms().wrapping_sub(time.as_ms()).cast_signed();
-        Self {
-            time: Some(time),
-            members: all.iter().map(|(id, reading)| (*id, ahead(reading))).collect(),
-            is_off: off.contains(node),
-            off,
-            agree: near.len() >= majority,
-            ..unknown
+
+        // The answers of the other members may be late, so allow for their uncertainty.
+        let voter_uncertainty =
+            votes.iter().map(|(_, reading)| reading.uncertainty).max().unwrap_or_default();
+        let skew_max_ms = limits::CLOCK_SKEW_MAX.as_ms();
+
+        let mut members = BTreeMap::new();
+        let mut off = BTreeSet::new();
+        for (id, reading) in all {
+            let ahead_ms = reading.reached.as_ms().wrapping_sub(time.as_ms()).cast_signed();
+            members.insert(*id, ahead_ms);
+
+            let bound_ms = if before.contains(id) { skew_max_ms / 2 } else { skew_max_ms };
+            let widened = Reading { uncertainty: voter_uncertainty.max(reading.uncertainty), ..*reading };
+            let agreeing_others = agreeing_voters.iter().filter(|other| *other != id).count();
+            if agreeing_others >= majority && !widened.is_near(time, DurationMs::from_ms(bound_ms)) {
+                off.insert(*id);
+            }
         }
+
+        let is_off = off.contains(node);
+        let agree = agreeing_voters.len() >= majority;
+        Self { own, time: Some(time), members, off, is_off, agree }
     }
 }
 
@@ -114,7 +127,7 @@ mod tests {
         let all = clocks.iter().enumerate().map(reading).collect();
         let voters = (0..voters).map(id).collect();
         let before = before.iter().copied().map(id).collect();
-        Clocks::of(&Known { node: id(0), all, voters: &voters, before: &before })
+        Clocks::of(&ClockReadings { node: id(0), all, voters: &voters, before: &before })
     }
 
     fn evaluate(clocks: &[i64], voters: usize) -> Clocks {

@@ -109,16 +109,14 @@ impl EntryHeader {
 
     /// Decodes the fields; `None` for an unknown kind. The hash chain is zero.
     pub(crate) fn from_fields(bytes: &[u8]) -> Option<Self> {
-        let u64_at =
-            |at: usize| u64::from_le_bytes(bytes[at..at + 8].try_into().expect("a range of eight bytes"));
         let leader = bytes[17..33].try_into().expect("a range of sixteen bytes");
         Some(Self {
             kind: Kind::from_code(bytes[0])?,
-            index: Index::new(u64_at(1)),
-            term: Term::new(u64_at(9)),
+            index: Index::new(u64_at(bytes, 1)),
+            term: Term::new(u64_at(bytes, 9)),
             leader: NodeId::from_u128(u128::from_le_bytes(leader)),
-            epoch: Epoch::new(u64_at(33)),
-            first: EventId::new(u64_at(41)),
+            epoch: Epoch::new(u64_at(bytes, 33)),
+            first: EventId::new(u64_at(bytes, 41)),
             count: u32::from_le_bytes(bytes[49..53].try_into().expect("a range of four bytes")),
             chain: [0; 32],
         })
@@ -146,32 +144,42 @@ pub(crate) fn proposal(expected: EventId, epoch: Epoch, events: &[Bytes]) -> Byt
     payload.into()
 }
 
+/// The reason for rejecting a payload whose events do not fill it exactly.
+pub(crate) const LENGTH_MISMATCH: &str = "the lengths of its events do not add up";
+
 /// Decodes the events in a payload, without copying them.
 pub(crate) fn events_in(payload: &Bytes, from: usize) -> Result<Vec<Bytes>, String> {
-    let wrong = || "the lengths of its events do not add up".to_string();
-    let mut events = Vec::new();
-    let mut at = from;
     if payload.len() < from {
-        return Err(wrong());
+        return Err(LENGTH_MISMATCH.into());
     }
-    while at < payload.len() {
-        let start = at + EVENT_OVERHEAD;
-        let length = payload.get(at..start).ok_or_else(wrong)?;
-        let length = u32::from_le_bytes(length.try_into().expect("a range of four bytes")) as usize;
-        let end = start.checked_add(length).filter(|end| *end <= payload.len()).ok_or_else(wrong)?;
+
+    let mut events = Vec::new();
+    let mut offset = from;
+    while offset < payload.len() {
+        let start = offset + EVENT_OVERHEAD;
+        let length_bytes = payload.get(offset..start).ok_or(LENGTH_MISMATCH)?;
+        let length = u32::from_le_bytes(length_bytes.try_into().expect("a range of four bytes")) as usize;
+        let end = start.checked_add(length).filter(|end| *end <= payload.len()).ok_or(LENGTH_MISMATCH)?;
         events.push(payload.slice(start..end));
-        at = end;
+        offset = end;
     }
     Ok(events)
 }
 
 /// Whether a proposal takes effect after this head.
 pub(crate) fn takes_effect(payload: &[u8], before: &Head) -> Result<bool, String> {
-    let number = |at: usize| {
-        let bytes = payload.get(at..at + 8).ok_or("it is shorter than a proposal")?;
-        Ok::<u64, String>(u64::from_le_bytes(bytes.try_into().expect("a range of eight bytes")))
-    };
-    Ok(number(0)? == before.event.get() && number(8)? == before.epoch.get())
+    Ok(proposal_field(payload, 0)? == before.event.get() && proposal_field(payload, 8)? == before.epoch.get())
+}
+
+fn proposal_field(payload: &[u8], offset: usize) -> Result<u64, &'static str> {
+    if payload.len() < offset + 8 {
+        return Err("it is shorter than a proposal");
+    }
+    Ok(u64_at(payload, offset))
+}
+
+fn u64_at(bytes: &[u8], offset: usize) -> u64 {
+    u64::from_le_bytes(bytes[offset..offset + 8].try_into().expect("a range of eight bytes"))
 }
 
 /// The size of the length before each event.

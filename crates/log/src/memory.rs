@@ -78,6 +78,7 @@ impl MemoryLog {
             durable: watch::Sender::new(EventId::ZERO),
             node,
         };
+
         log.open_epoch();
         log
     }
@@ -202,6 +203,7 @@ impl Log for MemoryLog {
         if let Err(error) = check_batch(&batch) {
             return AppendFuture::ready(Err(error));
         }
+
         let mut state = self.lock();
         if state.disk == Behaviour::Stopped {
             return AppendFuture::ready(Err(AppendError::Stopped));
@@ -215,6 +217,7 @@ impl Log for MemoryLog {
         if state.queue.len() >= limits::BATCHES_IN_FLIGHT {
             return AppendFuture::ready(Err(AppendError::Busy { waiting: state.queue.len() }));
         }
+
         let (pending, future) = AppendFuture::pending();
         state.queued = state.queued.plus(batch.events.len() as u64);
         state.queue.push_back((batch, pending));

@@ -30,8 +30,10 @@ pub(crate) async fn create_for_machine(
     }
     let expires = http.core.now().plus(token_lifetime::lifetime(expires_in)?);
     let member = cluster::cluster(&http)?;
-    let peer =
-        member.open_to_others(&http.core, advertise).await.map_err(|why| refused(Code::Conflict, why))?;
+    let peer = member
+        .open_to_others(&http.core, advertise)
+        .await
+        .map_err(|why| refused(Code::Conflict, why.to_string()))?;
     let secret = Secret::make(http.core.random());
     if !server {
         return Ok((for_node(&secret, expires, &roles, labels), with_pin(&http, &secret)));

@@ -160,20 +160,23 @@ mod armed {
         Some((name, times, action.unwrap_or_default()))
     }
 
-    pub(super) fn trigger(at: Failpoint) {
+    pub(super) fn trigger(failpoint: Failpoint) {
         static FILE: OnceLock<Option<PathBuf>> = OnceLock::new();
         // Serializes the counting of failpoints that are reached concurrently.
         static COUNTING: Mutex<()> = Mutex::new(());
         let Some(file) = FILE.get_or_init(|| std::env::var_os("HOLDFAST_KILL_AT").map(PathBuf::from)) else {
             return;
         };
+
         let counting = COUNTING.lock().unwrap_or_else(PoisonError::into_inner);
         let text = fs::read_to_string(file).unwrap_or_default();
-        let Some((name, times, action)) = parse(&text).filter(|(name, ..)| *name == at.name()) else {
+        let Some((name, remaining, action)) = parse(&text).filter(|(name, ..)| *name == failpoint.name())
+        else {
             return;
         };
-        if times > 1 {
-            fs::write(file, format!("{name} {} {action}", times - 1))
+
+        if remaining > 1 {
+            fs::write(file, format!("{name} {} {action}", remaining - 1))
                 .expect("the failpoint file is writable");
             return;
         }
@@ -186,6 +189,7 @@ mod armed {
             }
             return;
         }
+
         let stops = action == "stop";
         tracing::warn!(boundary = name, stops, "a test ends this process here");
         let signal = if stops { Signal::STOP } else { Signal::KILL };

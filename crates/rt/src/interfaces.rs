@@ -21,15 +21,27 @@ pub fn instance_interface(id: InstanceId) -> String {
 
 /// The source addresses of this machine's default routes, IPv4 first. No packet is sent.
 pub fn own_addresses() -> Vec<IpAddr> {
-    let source = |to: IpAddr| {
-        let any =
-            if to.is_ipv4() { IpAddr::from(Ipv4Addr::UNSPECIFIED) } else { Ipv6Addr::UNSPECIFIED.into() };
-        let socket = UdpSocket::bind((any, 0)).ok()?;
-        socket.connect((to, 9)).ok()?;
-        Some(socket.local_addr().ok()?.ip())
+    let mut addresses = Vec::new();
+    for probe in DEFAULT_ROUTE_PROBES {
+        let Some(address) = source_address(probe) else { continue };
+        let is_link_local = matches!(address, IpAddr::V6(v6) if v6.is_unicast_link_local());
+        if !is_link_local {
+            addresses.push(address);
+        }
+    }
+    addresses
+}
+
+/// The address from which the kernel would send to `destination`.
+fn source_address(destination: IpAddr) -> Option<IpAddr> {
+    let wildcard = if destination.is_ipv4() {
+        IpAddr::from(Ipv4Addr::UNSPECIFIED)
+    } else {
+        Ipv6Addr::UNSPECIFIED.into()
     };
-    let is_link_local = |address: &IpAddr| matches!(address, IpAddr::V6(six) if six.is_unicast_link_local());
-    DEFAULT_ROUTE_PROBES.into_iter().filter_map(source).filter(|address| !is_link_local(address)).collect()
+    let socket = UdpSocket::bind((wildcard, 0)).ok()?;
+    socket.connect((destination, 9)).ok()?;
+    Some(socket.local_addr().ok()?.ip())
 }
 
 /// The addresses of all interfaces in the network namespace of this thread, at most [`limits::HOST_ADDRESSES`].

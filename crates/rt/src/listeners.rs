@@ -53,20 +53,21 @@ impl Transport {
 /// # Errors
 /// The process has ended.
 pub fn listeners(pid: Option<i32>, transport: Transport) -> io::Result<Vec<Listener>> {
-    let open = || {
-        let flags = SocketFlags::CLOEXEC | SocketFlags::NONBLOCK;
-        Ok(rustix::net::socket_with(
-            AddressFamily::NETLINK,
-            SocketType::DGRAM,
-            flags,
-            Some(netlink::SOCK_DIAG),
-        )?)
-    };
     let socket = match pid {
-        Some(pid) => in_network_of(&File::open(format!("/proc/{pid}/ns/net"))?, open),
-        None => open(),
+        Some(pid) => in_network_of(&File::open(format!("/proc/{pid}/ns/net"))?, open_diagnostics_socket),
+        None => open_diagnostics_socket(),
     };
-    socket.and_then(|socket| from_netlink(&socket, transport)).or_else(|_| from_proc(pid, transport))
+    if let Ok(socket) = socket
+        && let Ok(listeners) = from_netlink(&socket, transport)
+    {
+        return Ok(listeners);
+    }
+    from_proc(pid, transport)
+}
+
+fn open_diagnostics_socket() -> io::Result<OwnedFd> {
+    let flags = SocketFlags::CLOEXEC | SocketFlags::NONBLOCK;
+    Ok(rustix::net::socket_with(AddressFamily::NETLINK, SocketType::DGRAM, flags, Some(netlink::SOCK_DIAG))?)
 }
 
 /// Creates a socket in another network namespace, where it stays. This takes microseconds.
@@ -74,13 +75,13 @@ pub fn listeners(pid: Option<i32>, transport: Transport) -> io::Result<Vec<Liste
 /// # Errors
 /// The namespace cannot be entered, or `create` fails.
 pub fn in_network_of(namespace: &File, create: impl FnOnce() -> io::Result<OwnedFd>) -> io::Result<OwnedFd> {
-    let enter = |file: &File| move_into_link_name_space(file.as_fd(), Some(LinkNameSpaceType::Network));
     let home = File::open("/proc/thread-self/ns/net")?;
-    // Fails for a process that could leave its namespace but not return.
-    enter(&home)?;
-    enter(namespace)?;
+    // Entering its own namespace first stops a process that could leave it but not return.
+    enter_network(&home)?;
+
+    enter_network(namespace)?;
     let socket = create();
-    if let Err(error) = enter(&home) {
+    if let Err(error) = enter_network(&home) {
         // Other tasks of this thread would open their sockets in a tenant's network.
         tracing::error!(%error, "cannot return to the host's network namespace");
         std::process::abort();
@@ -88,9 +89,13 @@ pub fn in_network_of(namespace: &File, create: impl FnOnce() -> io::Result<Owned
     socket
 }
 
+fn enter_network(namespace: &File) -> rustix::io::Result<()> {
+    move_into_link_name_space(namespace.as_fd(), Some(LinkNameSpaceType::Network))
+}
+
 fn from_netlink(socket: &OwnedFd, transport: Transport) -> io::Result<Vec<Listener>> {
     let (_, protocol, state) = transport.constants();
-    let mut found = Vec::new();
+    let mut listeners = Vec::new();
     let mut buffer = vec![0; DATAGRAM_BYTES];
     for family in [libc::AF_INET, libc::AF_INET6] {
         let mut query = [0; HEADER + QUERY];
@@ -100,14 +105,15 @@ fn from_netlink(socket: &OwnedFd, transport: Transport) -> io::Result<Vec<Listen
         query[HEADER..HEADER + 2].copy_from_slice(&[family as u8, protocol as u8]);
         query[HEADER + 4..HEADER + 8].copy_from_slice(&(1u32 << state).to_ne_bytes());
         rustix::net::send(socket, &query, SendFlags::empty())?;
+
         loop {
             let (length, _) = rustix::net::recv(socket, &mut buffer[..], RecvFlags::empty())?;
-            if add_answers(&buffer[..length], &mut found)? {
+            if add_answers(&buffer[..length], &mut listeners)? {
                 break;
             }
         }
     }
-    Ok(found)
+    Ok(listeners)
 }
 
 /// Adds the sockets in one datagram of the answer. Returns whether it was the last one.
@@ -139,32 +145,44 @@ pub(crate) fn address(bytes: &[u8]) -> Option<IpAddr> {
 fn from_proc(pid: Option<i32>, transport: Transport) -> io::Result<Vec<Listener>> {
     let (table, _, listening) = transport.constants();
     let process = pid.map_or("thread-self".to_owned(), |pid| pid.to_string());
-    let open = |suffix| File::open(format!("/proc/{process}/net/{table}{suffix}"));
-    let mut found = Vec::new();
+    let path = format!("/proc/{process}/net/{table}");
+    let mut files = vec![File::open(&path)?];
     // A kernel may have no IPv6.
-    for file in std::iter::once(open("")?).chain(open("6")) {
+    if let Ok(ipv6_file) = File::open(format!("{path}6")) {
+        files.push(ipv6_file);
+    }
+
+    let mut listeners = Vec::new();
+    for file in files {
         for line in BufReader::new(file).lines().skip(1) {
             match parse_socket_row(&line?) {
-                Some((state, listener)) if state == listening => found.push(listener),
+                Some((state, listener)) if state == listening => listeners.push(listener),
                 // Listeners come first, and there may be thousands of connections.
                 _ if transport == Transport::Tcp => break,
                 _ => {}
             }
         }
     }
-    Ok(found)
+    Ok(listeners)
 }
 
 /// Parses `0: 00000000:1F90 00000000:0000 0A 00000000:00000002 …`: number, local and remote address, state, and the
 /// lengths of both queues. Addresses are groups of four bytes, each in the byte order of this machine.
 pub fn parse_socket_row(line: &str) -> Option<(u8, Listener)> {
     let mut words = line.split_ascii_whitespace().skip(1);
-    let (ip, port) = words.next()?.split_once(':')?;
-    let state = u8::from_str_radix(words.nth(1)?, 16).ok()?;
-    let has_backlog = words.next()?.split_once(':')?.1.bytes().any(|byte| byte != b'0');
-    let four = |at: usize| Some(u32::from_str_radix(ip.get(at..at + 8)?, 16).ok()?.to_ne_bytes());
-    let ip = address(&(0..ip.len()).step_by(8).map(four).collect::<Option<Vec<_>>>()?.concat())?;
-    Some((state, Listener { local: (ip, u16::from_str_radix(port, 16).ok()?).into(), has_backlog }))
+    let (ip_hex, port_hex) = words.next()?.split_once(':')?;
+    let _remote_address = words.next()?;
+    let state = u8::from_str_radix(words.next()?, 16).ok()?;
+    let (_, receive_queue) = words.next()?.split_once(':')?;
+    let has_backlog = receive_queue.bytes().any(|digit| digit != b'0');
+
+    let mut ip_bytes = Vec::new();
+    for start in (0..ip_hex.len()).step_by(8) {
+        let group = u32::from_str_radix(ip_hex.get(start..start + 8)?, 16).ok()?;
+        ip_bytes.extend(group.to_ne_bytes());
+    }
+    let local = SocketAddr::new(address(&ip_bytes)?, u16::from_str_radix(port_hex, 16).ok()?);
+    Some((state, Listener { local, has_backlog }))
 }
 
 #[cfg(test)]

@@ -114,6 +114,11 @@ pub struct Page {
     label: Option<(&'static str, String)>,
 }
 
+fn label_pair(key: &str, value: &str) -> String {
+    let escaped = value.replace('\\', "\\\\").replace('"', "\\\"").replace('\n', "\\n");
+    format!("{key}=\"{escaped}\"")
+}
+
 impl Page {
     /// An empty page. Every metric name starts with the prefix, and every line has the label, if there is one.
     pub fn new(prefix: &'static str, label: Option<(&'static str, String)>) -> Self {
@@ -133,12 +138,12 @@ impl Page {
 
     /// One line of a metric.
     pub fn line(&mut self, name: &str, labels: &[(&str, &str)], value: impl Display) {
-        let common = self.label.iter().map(|(key, value)| (*key, value.as_str()));
-        let labels = labels.iter().copied().chain(common);
-        let escaped = |value: &str| value.replace('\\', "\\\\").replace('"', "\\\"").replace('\n', "\\n");
-        let labels: Vec<String> =
-            labels.map(|(key, value)| format!("{key}=\"{}\"", escaped(value))).collect();
-        let labels = if labels.is_empty() { String::new() } else { format!("{{{}}}", labels.join(",")) };
+        let mut pairs: Vec<String> = labels.iter().map(|(key, value)| label_pair(key, value)).collect();
+        if let Some((key, value)) = &self.label {
+            pairs.push(label_pair(key, value));
+        }
+
+        let labels = if pairs.is_empty() { String::new() } else { format!("{{{}}}", pairs.join(",")) };
         let _infallible = writeln!(self.text, "{}_{name}{labels} {value}", self.prefix);
     }
 
@@ -218,25 +223,25 @@ async fn answer(
 ) -> io::Result<()> {
     let mut request = Vec::with_capacity(512);
     while !request.windows(4).any(|end| end == b"\r\n\r\n") {
-        if request.len() > holdfast_types::limits::METRICS_REQUEST_BYTES
-            || stream.read_buf(&mut request).await? == 0
-        {
+        if request.len() > holdfast_types::limits::METRICS_REQUEST_BYTES {
+            return Ok(());
+        }
+        if stream.read_buf(&mut request).await? == 0 {
             return Ok(());
         }
     }
-    let (status, body) = if request.starts_with(b"GET /metrics ") {
-        match token.audience(&String::from_utf8_lossy(&request)) {
-            Some(audience) => ("200 OK", text(audience)),
-            None => (
-                "401 Unauthorized",
-                format!(
-                    "wrong token: send the content of {TOKEN_FILE} in the data directory of this agent or edge\n"
-                ),
-            ),
-        }
-    } else {
+
+    let (status, body) = if !request.starts_with(b"GET /metrics ") {
         ("404 Not Found", "not found: only GET /metrics is served here\n".to_owned())
+    } else if let Some(audience) = token.audience(&String::from_utf8_lossy(&request)) {
+        ("200 OK", text(audience))
+    } else {
+        let hint = format!(
+            "wrong token: send the content of {TOKEN_FILE} in the data directory of this agent or edge\n"
+        );
+        ("401 Unauthorized", hint)
     };
+
     let length = body.len();
     let head = format!(
         "HTTP/1.1 {status}\r\nContent-Type: {CONTENT_TYPE}\r\nContent-Length: {length}\r\nConnection: close\r\n\r\n"

@@ -86,16 +86,20 @@ impl<P: Plan, E: Default + Serialize + DeserializeOwned> PlanStore<P, E> {
     /// Reads the stored plan, if there is one. Damaged content is moved aside.
     pub fn load(&mut self) -> Result<(), OpenError> {
         let Some(loaded) = self.slot.load()? else { return Ok(()) };
-        let path = || self.slot.path().display().to_string();
-        let content = |source| OpenError::Content { path: path(), source };
-        let found = serde_json::from_slice::<Format>(&loaded.bytes).map_err(content)?.format;
-        if found != FORMAT {
-            return Err(OpenError::Newer { path: path(), found });
+        let Format { format } = self.parse(&loaded.bytes)?;
+        if format != FORMAT {
+            return Err(OpenError::Newer { path: self.slot.path().display().to_string(), found: format });
         }
-        let stored: Stored<P, E> = serde_json::from_slice(&loaded.bytes).map_err(content)?;
+
+        let stored: Stored<P, E> = self.parse(&loaded.bytes)?;
         self.current = Some(Arc::new(stored.plan));
         self.extra = stored.extra;
         Ok(())
+    }
+
+    fn parse<T: DeserializeOwned>(&self, bytes: &[u8]) -> Result<T, OpenError> {
+        serde_json::from_slice(bytes)
+            .map_err(|source| OpenError::Content { path: self.slot.path().display().to_string(), source })
     }
 
     pub fn current(&self) -> Option<&Arc<P>> {

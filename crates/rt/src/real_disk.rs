@@ -59,6 +59,31 @@ fn boxed(file: File, path: &Path) -> Box<dyn DiskFile> {
     Box::new(RealFile { file, path: path.to_path_buf() })
 }
 
+fn sorted_names(dir: &Path) -> io::Result<Vec<String>> {
+    let mut names = Vec::new();
+    for entry in fs::read_dir(dir)? {
+        names.push(entry?.file_name().to_string_lossy().into_owned());
+    }
+    names.sort();
+    Ok(names)
+}
+
+fn lock_file(path: &Path, holder: &str) -> io::Result<File> {
+    // Do not follow a link: the file's content is replaced below.
+    let flags = rustix::fs::OFlags::NOFOLLOW.bits() as i32;
+    let mut file =
+        OpenOptions::new().write(true).create(true).truncate(false).custom_flags(flags).open(path)?;
+    match file.try_lock() {
+        Ok(()) => {}
+        Err(TryLockError::WouldBlock) => return Err(io::ErrorKind::WouldBlock.into()),
+        Err(TryLockError::Error(error)) => return Err(error),
+    }
+
+    // The name of the holder only informs people. The lock is valid without it, for example on a full disk.
+    let _best_effort = file.set_len(0).and_then(|()| file.write_all(holder.as_bytes()));
+    Ok(file)
+}
+
 impl Disk for RealDisk {
     fn open(&self, path: &Path) -> Result<Box<dyn DiskFile>, DiskError> {
         let opened = OpenOptions::new().read(true).write(true).open(path);
@@ -83,15 +108,7 @@ impl Disk for RealDisk {
     }
 
     fn list(&self, dir: &Path) -> Result<Vec<String>, DiskError> {
-        let list = || -> io::Result<Vec<String>> {
-            let mut names = Vec::new();
-            for entry in fs::read_dir(dir)? {
-                names.push(entry?.file_name().to_string_lossy().into_owned());
-            }
-            names.sort();
-            Ok(names)
-        };
-        list().map_err(at(Operation::List, dir))
+        sorted_names(dir).map_err(at(Operation::List, dir))
     }
 
     fn create_dir(&self, dir: &Path) -> Result<(), DiskError> {
@@ -103,21 +120,8 @@ impl Disk for RealDisk {
     }
 
     fn lock(&self, path: &Path, holder: &str) -> Result<Box<dyn DiskLock>, DiskError> {
-        let lock = || -> io::Result<File> {
-            // Do not follow a link: the file's content is replaced below.
-            let flags = rustix::fs::OFlags::NOFOLLOW.bits() as i32;
-            let mut file =
-                OpenOptions::new().write(true).create(true).truncate(false).custom_flags(flags).open(path)?;
-            match file.try_lock() {
-                Ok(()) => {}
-                Err(TryLockError::WouldBlock) => return Err(io::ErrorKind::WouldBlock.into()),
-                Err(TryLockError::Error(error)) => return Err(error),
-            }
-            // Only information for people. The lock is valid without it, for example on a full disk.
-            let _best_effort = file.set_len(0).and_then(|()| file.write_all(holder.as_bytes()));
-            Ok(file)
-        };
-        lock().map(|file| Box::new(RealLock(file)) as Box<dyn DiskLock>).map_err(at(Operation::Lock, path))
+        let file = lock_file(path, holder).map_err(at(Operation::Lock, path))?;
+        Ok(Box::new(RealLock(file)))
     }
 
     fn free_space(&self, dir: &Path) -> Result<u64, DiskError> {

@@ -115,7 +115,7 @@ impl Change {
         }
     }
 
-    /// Applies what a crash leaves of it.
+    /// Applies the part of this change that survives a crash, chosen at random.
     fn apply_torn(&self, content: &mut Vec<u8>, random: &SimRandom) {
         let Self::Write { offset, bytes } = self else {
             if random.percent(50) {
@@ -123,20 +123,23 @@ impl Change {
             }
             return;
         };
+
         let end = offset + bytes.len();
         match random.below(4) {
+            // The whole write is durable.
             0 => self.apply(content),
-            // Lost. The file may have grown anyway, and reads as zeroes there.
+            // The write is lost. The file may have grown anyway, and reads as zeroes there.
             1 => {
                 if random.percent(50) && content.len() < end {
                     content.resize(end, 0);
                 }
             }
+            // Each sector is written or lost on its own.
             2 => {
                 let mut start = *offset;
                 while start < end {
-                    let stop = (start / SECTOR + 1) * SECTOR;
-                    let stop = stop.min(end);
+                    let next_sector = (start / SECTOR + 1) * SECTOR;
+                    let stop = next_sector.min(end);
                     if random.percent(50) {
                         let piece = bytes[start - offset..stop - offset].to_vec();
                         Self::Write { offset: start, bytes: piece }.apply(content);
@@ -144,6 +147,7 @@ impl Change {
                     start = stop;
                 }
             }
+            // Only the beginning or the end of the write is durable.
             _ => {
                 let cut = random.below(bytes.len() as u64 + 1) as usize;
                 let piece = if random.percent(70) {
@@ -193,20 +197,23 @@ impl DiskState {
         path: &Path,
         life: Option<u64>,
     ) -> Result<Option<Fault>, DiskError> {
-        let error = |kind: &'static str| Err(DiskError::new(operation, path, io::Error::other(kind)));
         if !self.powered {
-            return error("the power is off");
+            return Err(DiskError::new(operation, path, io::Error::other("the power is off")));
         }
         if life.is_some_and(|life| life != self.life) {
-            return error("the file was opened before the power went");
+            let error = io::Error::other("the file was opened before the power went");
+            return Err(DiskError::new(operation, path, error));
         }
+
         self.operations += 1;
         let mut fault = self.faults.remove(&self.operations);
         if fault.is_none()
             && let Some(index) = self.next_faults.iter().position(|(next, _)| *next == operation)
         {
-            fault = Some(self.next_faults.remove(index).1);
+            let (_, next_fault) = self.next_faults.remove(index);
+            fault = Some(next_fault);
         }
+
         self.faulted += u64::from(fault.is_some());
         if fault == Some(Fault::Crash) {
             self.powered = false;
@@ -236,6 +243,7 @@ impl DiskState {
             1 => Outcome::Kept,
             _ => Outcome::Mixed,
         };
+
         for file in self.files.values_mut() {
             for change in std::mem::take(&mut file.changes) {
                 match outcome {
@@ -246,19 +254,21 @@ impl DiskState {
             }
             file.current.clone_from(&file.durable);
         }
+
         for change in std::mem::take(&mut self.name_changes) {
-            let keep = match outcome {
+            let survives = match outcome {
                 Outcome::Lost => false,
                 Outcome::Kept => true,
                 Outcome::Mixed => self.random.percent(50),
             };
-            if keep {
+            if survives {
                 change.apply(&mut self.durable_names);
             }
         }
+
         self.names.clone_from(&self.durable_names);
-        let named: BTreeSet<u64> = self.names.values().copied().collect();
-        self.files.retain(|file, _| named.contains(file));
+        let linked_files: BTreeSet<u64> = self.names.values().copied().collect();
+        self.files.retain(|file, _| linked_files.contains(file));
         self.locks.clear();
         self.life += 1;
         self.powered = true;
@@ -490,6 +500,7 @@ impl Disk for SimDisk {
         if !inner.dirs.contains(dir) {
             return Err(DiskError::new(Operation::List, dir, io::ErrorKind::NotFound.into()));
         }
+
         let paths = inner.names.keys().chain(inner.dirs.iter());
         let inside = paths.filter(|path| path.parent() == Some(dir) && path.as_path() != dir);
         let mut names: Vec<String> =
@@ -572,21 +583,25 @@ impl SimFile {
         DiskError::new(operation, &self.path, source)
     }
 
-    /// Does a change or the part of it that a fault leaves.
+    /// Applies a change to the file. If a fault is due or the disk is full, only a part of a write is applied.
     fn change(&self, operation: Operation, grows_to: usize, change: Change) -> Result<(), DiskError> {
         let mut inner = self.disk.inner();
         let mut fault = inner.begin(operation, &self.path, Some(self.life))?;
         let room = inner.room();
         let DiskState { files, random, faulted, .. } = &mut *inner;
         let file = files.get_mut(&self.file).expect("a file lives as long as its handles in this life");
-        if fault.is_none() && (grows_to.saturating_sub(file.current.len())) as u64 > room {
+
+        let growth = grows_to.saturating_sub(file.current.len()) as u64;
+        if fault.is_none() && growth > room {
             fault = Some(Fault::NoSpace);
             *faulted += 1;
         }
+
         let Some(fault) = fault else {
             file.change(change);
             return Ok(());
         };
+
         if let Change::Write { offset, bytes } = change {
             let part = random.below(bytes.len() as u64 + 1).min(room) as usize;
             if part > 0 {

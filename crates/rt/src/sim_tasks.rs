@@ -110,6 +110,14 @@ impl Drop for Inside {
     }
 }
 
+/// A task that was taken out of its slot to be polled.
+struct Chosen {
+    task: u64,
+    process: Process,
+    future: Pin<Box<dyn Future<Output = ()>>>,
+    wake: Arc<WakeOne>,
+}
+
 impl fmt::Debug for SimTasks {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.debug_struct("SimTasks").field("polls", &self.0.polls.get()).finish_non_exhaustive()
@@ -228,12 +236,14 @@ impl SimTasks {
         self.start_task(Process::default(), async move {
             *result.borrow_mut() = Some(main.await);
         });
+
         // Disables tokio's cooperative budget, which would cause needless waits.
         tokio::task::coop::unconstrained(poll_fn(move |context| {
             HERE.set(Some(self.clone()));
             let _inside = Inside;
             let outside = &self.0.inbox.outside;
             *outside.lock().expect("no code panics while it holds this lock") = Some(context.waker().clone());
+
             for _ in 0..POLLS_WITHOUT_TIME {
                 if let Some(result) = done.borrow_mut().take() {
                     return Poll::Ready(result);
@@ -271,18 +281,20 @@ impl SimTasks {
     }
 
     /// Polls one ready task of these processes; false when there is none.
-    fn step(&self, of: impl Fn(Process) -> bool) -> bool {
-        let Some((task, process, mut future, wake)) = self.choose(of) else { return false };
+    fn step(&self, is_runnable: impl Fn(Process) -> bool) -> bool {
+        let Some(Chosen { task, process, mut future, wake }) = self.choose(is_runnable) else { return false };
         self.0.polls.set(self.0.polls.get() + 1);
         self.note(task);
         wake.queued.store(false, Ordering::SeqCst);
         let waker = Waker::from(wake);
-        let before = self.0.current.replace(process);
+
+        let previous_process = self.0.current.replace(process);
         let polled =
             catch_unwind(AssertUnwindSafe(|| future.as_mut().poll(&mut Context::from_waker(&waker))));
+
         match polled {
             Ok(Poll::Pending) => {
-                // Gone if the process was killed meanwhile.
+                // The slot is gone if the process was killed during the poll.
                 if let Some(slot) = self.0.slots.borrow_mut().get_mut(&task) {
                     slot.future = Some(future);
                     future = Box::pin(std::future::ready(()));
@@ -297,36 +309,37 @@ impl SimTasks {
             }
         }
         drop(future);
-        self.0.current.set(before);
+        self.0.current.set(previous_process);
         true
     }
 
-    #[allow(clippy::type_complexity, reason = "the parts of one slot")]
-    fn choose(
-        &self,
-        of: impl Fn(Process) -> bool,
-    ) -> Option<(u64, Process, Pin<Box<dyn Future<Output = ()>>>, Arc<WakeOne>)> {
+    /// Takes a random task out of the ready ones of these processes.
+    fn choose(&self, is_runnable: impl Fn(Process) -> bool) -> Option<Chosen> {
         let mut woken =
             std::mem::take(&mut *self.0.inbox.woken.lock().expect("no code panics while it holds this lock"));
         woken.sort_unstable();
+
         let mut slots = self.0.slots.borrow_mut();
         let mut ready = self.0.ready.borrow_mut();
         ready.extend(woken);
         ready.retain(|task| slots.contains_key(task));
         let stopped = self.0.stopped.borrow();
-        let may = |task: &u64| {
+        let mut eligible = Vec::new();
+        for (index, task) in ready.iter().enumerate() {
             let slot = &slots[task];
-            slot.future.is_some() && of(slot.process) && !stopped.contains(&slot.process)
-        };
-        let eligible: Vec<usize> =
-            ready.iter().enumerate().filter(|(_, task)| may(task)).map(|(index, _)| index).collect();
+            if slot.future.is_some() && is_runnable(slot.process) && !stopped.contains(&slot.process) {
+                eligible.push(index);
+            }
+        }
+
         if eligible.is_empty() {
             return None;
         }
-        let task = ready.remove(eligible[self.0.random.below(eligible.len() as u64) as usize]);
+        let choice = self.0.random.below(eligible.len() as u64) as usize;
+        let task = ready.remove(eligible[choice]);
         let slot = slots.get_mut(&task).expect("ready tasks have a slot");
         let future = slot.future.take().expect("only those with a future were chosen from");
-        Some((task, slot.process, future, Arc::clone(&slot.wake)))
+        Some(Chosen { task, process: slot.process, future, wake: Arc::clone(&slot.wake) })
     }
 }
 

@@ -119,7 +119,8 @@ impl SleepPool {
 
     /// Whether an instance of an environment may get the higher cap that the plan of the last step gives it.
     pub fn may_grow(&self, plan: &SleepPlan, env: EnvId, instance: InstanceId) -> bool {
-        let Some(planned) = plan.envs.get(&env).filter(|it| it.instances.contains_key(&instance)) else {
+        let Some(planned) = plan.envs.get(&env).filter(|planned| planned.instances.contains_key(&instance))
+        else {
             return self.fits(plan);
         };
         self.grant(env).is_some_and(|grant| grant.phase == Phase::Asleep || grant.memory >= planned.memory)
@@ -127,16 +128,22 @@ impl SleepPool {
 
     /// The environments that are asleep.
     pub fn asleep(&self, now: Timestamp) -> BTreeMap<EnvId, SleepState> {
-        let state = |entry: &Entry| match entry.refused_at {
-            Some(at) if entry.grant.is_refused || now < at.plus(REFUSAL_SHOWN) => SleepState::PoolFull,
-            _ => SleepState::Asleep,
-        };
-        let asleep = self.envs.iter().filter(|(_, entry)| entry.grant.phase == Phase::Asleep);
-        asleep.map(|(id, entry)| (*id, state(entry))).collect()
+        let mut states = BTreeMap::new();
+        for (id, entry) in &self.envs {
+            if entry.grant.phase != Phase::Asleep {
+                continue;
+            }
+            let shows_refusal = entry
+                .refused_at
+                .is_some_and(|refused_at| entry.grant.is_refused || now < refused_at.plus(REFUSAL_SHOWN));
+            states.insert(*id, if shows_refusal { SleepState::PoolFull } else { SleepState::Asleep });
+        }
+        states
     }
 
-    /// Decides again, after the plan or an activity has changed. `now` must never run back. Returns when time alone will
-    /// change a decision.
+    /// Decides which environments sleep and wake, after the plan or an activity has changed. `now` must never run back.
+    ///
+    /// Returns the next time at which a decision may change although nothing else has.
     pub fn step(
         &mut self,
         plan: &SleepPlan,
@@ -144,25 +151,28 @@ impl SleepPool {
         now: Timestamp,
     ) -> Option<Timestamp> {
         self.envs.retain(|id, _| plan.envs.contains_key(id));
-        let mut active = BTreeMap::<&Name, Vec<EnvId>>::new();
+
+        let mut active_by_org = BTreeMap::<&Name, Vec<EnvId>>::new();
         for (id, planned) in &plan.envs {
             let entry = self.envs.entry(*id).or_default();
             entry.observe(planned, activity(*id), now);
             if entry.grant.phase != Phase::Asleep || entry.waiting_since.is_some() {
-                active.entry(&planned.org).or_default().push(*id);
+                active_by_org.entry(&planned.org).or_default().push(*id);
             }
         }
-        self.over_since.retain(|org, _| active.contains_key(org));
-        for (org, envs) in &active {
-            let part =
-                Part { plan, org, envs, bytes: plan.parts.get(*org).map_or(0, |part| part.bytes()), now };
+
+        self.over_since.retain(|org, _| active_by_org.contains_key(org));
+        for (org, envs) in &active_by_org {
+            let bytes = plan.parts.get(*org).map_or(0, |size| size.bytes());
+            let part = Part { plan, org, envs, bytes, now };
             self.shrink(&part);
             self.admit(&part);
         }
-        let of_envs = self.envs.iter().flat_map(|(id, entry)| entry.deadlines(&plan.envs[id]));
-        let of_orgs =
-            self.over_since.values().flat_map(|since| [ROOM_WAIT, RETURN_WAIT].map(|wait| since.plus(wait)));
-        of_envs.chain(of_orgs).filter(|at| *at > now).min()
+
+        let env_deadlines = self.envs.iter().flat_map(|(id, entry)| entry.deadlines(&plan.envs[id]));
+        let org_deadlines =
+            self.over_since.values().flat_map(|since| [since.plus(ROOM_WAIT), since.plus(RETURN_WAIT)]);
+        env_deadlines.chain(org_deadlines).filter(|deadline| *deadline > now).min()
     }
 
     /// What the environments of an org take that are in this phase.
@@ -173,23 +183,26 @@ impl SleepPool {
 
     /// The awake environments of an org that `may_stop` accepts: the longest idle first, and then previews in use.
     fn candidates(&self, part: &Part<'_>, may_stop: impl Fn(EnvId, &Entry) -> bool) -> Vec<EnvId> {
-        let mut found = part.envs.to_vec();
-        found.retain(|id| {
+        let mut candidates = part.envs.to_vec();
+        candidates.retain(|id| {
             let entry = &self.envs[id];
             entry.grant.phase == Phase::Awake && !part.plan.envs[id].has_run && may_stop(*id, entry)
         });
-        found.sort_by_key(|id| {
+        candidates.sort_by_key(|id| {
             let entry = &self.envs[id];
             let is_permanent_in_use = entry.idle_since.is_none() && !part.plan.envs[id].is_preview;
             (is_permanent_in_use, entry.activity.is_held, entry.idle_since.is_none(), entry.idle_since)
         });
-        found
+        candidates
     }
 
     /// Stops as many of these environments as it takes to free so many bytes.
     fn stop(&mut self, envs: Vec<EnvId>, mut bytes: u64, now: Timestamp) {
         for id in envs {
-            let Some(entry) = self.envs.get_mut(&id).filter(|_| bytes > 0) else { return };
+            if bytes == 0 {
+                return;
+            }
+            let Some(entry) = self.envs.get_mut(&id) else { return };
             bytes = bytes.saturating_sub(entry.charged());
             entry.stop(now);
         }
@@ -220,61 +233,83 @@ impl SleepPool {
         }
     }
 
-    /// Gives memory to the environments of an org that wait for it, in their order. Previews come last, unless they have
-    /// a run, for which memory is reserved.
+    /// Gives memory to the waiting environments of an org in the order of their queue, and stops others to make room.
     fn admit(&mut self, part: &Part<'_>) {
-        let waiting = part.envs.iter().filter_map(|id| Some((self.envs[id].waiting_since?, *id)));
-        let place = |since: Timestamp, id: EnvId| {
-            let planned = &part.plan.envs[&id];
-            (planned.is_preview && !planned.has_run, since, id)
-        };
-        let queue: BTreeSet<_> = waiting.map(|(since, id)| place(since, id)).collect();
+        let queue: BTreeSet<QueuePosition> =
+            part.envs.iter().filter_map(|id| self.queue_position(part, *id)).collect();
         let is_any_starting = part.envs.iter().any(|id| self.envs[id].activity.is_starting);
-        // The memory that earlier ones in the queue will get when others have stopped.
+
+        // This memory goes to earlier environments in the queue, once others have stopped.
         let mut promised = 0;
-        for (_, since, id) in queue {
+        for position in queue {
+            let id = position.env;
             if self.envs[&id].grant.phase == Phase::Stopping {
                 continue;
             }
             let planned = &part.plan.envs[&id];
-            let more = planned.memory.bytes().saturating_sub(self.envs[&id].charged());
-            let missing = (self.charged(part, Phase::Awake) + promised + more).saturating_sub(part.bytes);
-            let displaces_previews = !planned.is_preview && part.now >= since.plus(ROOM_WAIT);
-            // Two deploys that each wait for more memory would wait for ever, so the later one gives way.
-            let candidates = self.candidates(part, |other, entry| {
-                let is_behind = entry
-                    .waiting_since
-                    .is_some_and(|at| planned.has_run || place(at, other) > place(since, id));
-                let is_displaced = displaces_previews && part.plan.envs[&other].is_preview;
-                other != id
-                    && (entry.idle_since.is_some() || is_displaced || (is_behind && !entry.activity.is_held))
-            });
-            let can_free = candidates.iter().map(|other| self.envs[other].charged()).sum::<u64>() >= missing;
-            if can_free {
-                self.stop(candidates, missing, part.now);
+            let needed = planned.memory.bytes().saturating_sub(self.envs[&id].charged());
+
+            // Other environments are stopped only if that frees enough.
+            let shortfall = (self.charged(part, Phase::Awake) + promised + needed).saturating_sub(part.bytes);
+            let victims = self.victims_for(part, position);
+            let freeable: u64 = victims.iter().map(|victim| self.envs[victim].charged()).sum();
+            let can_make_room = freeable >= shortfall;
+            if can_make_room {
+                self.stop(victims, shortfall, part.now);
             }
+
+            // An environment that is stopping still holds its memory.
             let taken = self.charged(part, Phase::Awake) + self.charged(part, Phase::Stopping) + promised;
-            let fits = taken + more <= part.bytes && self.used().bytes() + more <= size(part.plan);
-            if fits {
+            if taken + needed <= part.bytes && self.used().bytes() + needed <= size(part.plan) {
                 self.envs.entry(id).and_modify(|entry| entry.admit(planned));
                 continue;
             }
+
+            // A permanent environment does not wait long for a preview to stop.
             if !planned.is_preview {
                 self.kill_stopping(part, |other, entry| {
                     other.is_preview && entry.after_stop(RETURN_WAIT) <= Some(part.now)
                 });
             }
+            if can_make_room {
+                promised += needed;
+            }
+
+            // Memory may soon be free if some was promised, or if an environment is starting: that one has usually
+            // answered its requests a moment later.
             let entry = self.envs.get_mut(&id).expect("it is in the queue");
-            promised += if can_free { more } else { 0 };
-            // An environment that is starting has usually answered its requests a moment later.
-            let is_blocked = promised == 0 && !is_any_starting;
-            entry.blocked_since = is_blocked.then(|| entry.blocked_since.unwrap_or(part.now));
-            entry.grant.is_refused =
-                entry.blocked_since.is_some_and(|since| part.now >= since.plus(ROOM_WAIT));
-            if entry.grant.is_refused {
-                entry.refused_at = Some(part.now);
+            if promised > 0 || is_any_starting {
+                entry.unblock();
+            } else {
+                entry.block(part.now);
             }
         }
+    }
+
+    /// The position of an environment in the queue of its org; none if it does not wait.
+    fn queue_position(&self, part: &Part<'_>, env: EnvId) -> Option<QueuePosition> {
+        let waiting_since = self.envs[&env].waiting_since?;
+        let planned = &part.plan.envs[&env];
+        Some(QueuePosition { has_low_priority: planned.is_preview && !planned.has_run, waiting_since, env })
+    }
+
+    /// The environments that may be stopped for the one at this position, in the order in which they would be.
+    fn victims_for(&self, part: &Part<'_>, position: QueuePosition) -> Vec<EnvId> {
+        let planned = &part.plan.envs[&position.env];
+        let displaces_previews = !planned.is_preview && part.now >= position.waiting_since.plus(ROOM_WAIT);
+
+        self.candidates(part, |other, entry| {
+            if other == position.env {
+                return false;
+            }
+            let is_idle = entry.idle_since.is_some();
+            let is_displaced = displaces_previews && part.plan.envs[&other].is_preview;
+            // Two deploys that each wait for more memory would wait for ever, so the later one gives way.
+            let is_behind = self
+                .queue_position(part, other)
+                .is_some_and(|other_position| planned.has_run || other_position > position);
+            is_idle || is_displaced || (is_behind && !entry.activity.is_held)
+        })
     }
 }
 
@@ -292,25 +327,54 @@ fn size(plan: &SleepPlan) -> u64 {
     plan.parts.values().map(|part| part.bytes()).sum()
 }
 
+/// Orders the environments of an org that wait for memory.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+struct QueuePosition {
+    /// Previews come last, unless they have a run, for which memory is reserved.
+    has_low_priority: bool,
+    waiting_since: Timestamp,
+    env: EnvId,
+}
+
 impl Entry {
+    /// Notes that no memory is in sight for it. After [`ROOM_WAIT`] of that, it is refused.
+    fn block(&mut self, now: Timestamp) {
+        let blocked_since = *self.blocked_since.get_or_insert(now);
+        self.grant.is_refused = now >= blocked_since.plus(ROOM_WAIT);
+        if self.grant.is_refused {
+            self.refused_at = Some(now);
+        }
+    }
+
+    fn unblock(&mut self) {
+        self.blocked_since = None;
+        self.grant.is_refused = false;
+    }
+
     const fn charged(&self) -> u64 {
         self.grant.memory.bytes()
     }
 
-    /// Does all that depends on no other environment.
+    /// Records the activity, and makes the decisions that depend on no other environment.
     fn observe(&mut self, planned: &SleepingEnv, activity: Activity, now: Timestamp) {
         self.activity = activity;
         let is_needed = activity.is_held || activity.has_new_instance || planned.after.is_none();
-        self.idle_since = (!is_needed).then(|| self.idle_since.unwrap_or(now));
+        if is_needed {
+            self.idle_since = None;
+        } else {
+            self.idle_since.get_or_insert(now);
+        }
+
         // A plan asks for less only when the node has reported that it uses less.
         self.grant.memory = self.grant.memory.min(planned.memory);
-        let is_due = self.sleeps_at(planned).is_some_and(|at| now >= at);
+        let is_due = self.sleeps_at(planned).is_some_and(|sleeps_at| now >= sleeps_at);
         match self.grant.phase {
             Phase::Awake if is_due && !activity.is_failing && !activity.is_starting => self.stop(now),
             Phase::Awake if self.grant.memory == planned.memory => self.admit(planned),
             Phase::Stopping if !activity.has_processes => self.grant = Grant::default(),
             _ => {}
         }
+
         let is_wanted = is_needed || (activity.is_failing && self.after_stop(FAILING_PAUSE) <= Some(now));
         let waits = match self.grant.phase {
             Phase::Awake => self.grant.memory < planned.memory,
@@ -328,7 +392,10 @@ impl Entry {
     }
 
     fn sleeps_at(&self, planned: &SleepingEnv) -> Option<Timestamp> {
-        Some(self.idle_since?.plus(planned.after?)).filter(|_| !self.activity.might_not_wake)
+        if self.activity.might_not_wake {
+            return None;
+        }
+        Some(self.idle_since?.plus(planned.after?))
     }
 
     fn admit(&mut self, planned: &SleepingEnv) {
@@ -355,11 +422,12 @@ impl Entry {
     }
 
     fn deadlines(&self, planned: &SleepingEnv) -> impl Iterator<Item = Timestamp> + use<> {
-        let sleeps = self.sleeps_at(planned).filter(|_| self.grant.phase == Phase::Awake);
-        let retries = self.after_stop(FAILING_PAUSE).filter(|_| self.activity.is_failing);
-        let waits = [self.waiting_since, self.blocked_since].map(|since| Some(since?.plus(ROOM_WAIT)));
-        let kills = self.after_stop(RETURN_WAIT).filter(|_| self.grant.phase == Phase::Stopping);
-        [sleeps, retries, kills].into_iter().chain(waits).flatten()
+        let sleep = if self.grant.phase == Phase::Awake { self.sleeps_at(planned) } else { None };
+        let retry = if self.activity.is_failing { self.after_stop(FAILING_PAUSE) } else { None };
+        let kill = if self.grant.phase == Phase::Stopping { self.after_stop(RETURN_WAIT) } else { None };
+        let displacement = self.waiting_since.map(|since| since.plus(ROOM_WAIT));
+        let refusal = self.blocked_since.map(|since| since.plus(ROOM_WAIT));
+        [sleep, retry, kill, displacement, refusal].into_iter().flatten()
     }
 }
 

@@ -90,18 +90,23 @@ impl Slot {
 
     /// The content that was stored last; `None` if there is none.
     pub fn load(&self) -> Result<Option<Loaded>, SlotError> {
-        let why = match self.read(&self.path)? {
+        let fallback = match self.read(&self.path)? {
             Content::Good { bytes, .. } => return Ok(Some(Loaded { bytes, fallback: None })),
+            // After a crash between the two renames of a store, only the previous file exists.
             Content::Missing => None,
-            Content::Damaged(why) => Some((self.put_aside(&self.path)?, why)),
+            Content::Damaged(why) => Some(Fallback { damaged: self.put_aside(&self.path)?, why }),
         };
-        match (self.read(&self.previous())?, why) {
-            // A crash between the two renames: the previous content is valid.
-            (Content::Good { bytes, .. }, None) => Ok(Some(Loaded { bytes, fallback: None })),
-            (Content::Good { bytes, .. }, Some((damaged, why))) => {
-                tracing::warn!(file = %self.path.display(), aside = %damaged.display(), why,
-                    "damaged; using the previous version");
-                Ok(Some(Loaded { bytes, fallback: Some(Fallback { damaged, why }) }))
+
+        match (self.read(&self.previous())?, fallback) {
+            (Content::Good { bytes, .. }, fallback) => {
+                if let Some(Fallback { damaged, why }) = &fallback {
+                    tracing::warn!(file = %self.path.display(), aside = %damaged.display(), why,
+                        "damaged; using the previous version");
+                }
+                Ok(Some(Loaded { bytes, fallback }))
+            }
+            (_, Some(Fallback { damaged, why })) => {
+                Err(SlotError::Damaged { path: self.path.clone(), aside: damaged, why })
             }
             (Content::Missing, None) => Ok(None),
             (Content::Damaged(why), None) => {
@@ -109,7 +114,6 @@ impl Slot {
                 let aside = self.put_aside(&path)?;
                 Err(SlotError::Damaged { path, aside, why })
             }
-            (_, Some((aside, why))) => Err(SlotError::Damaged { path: self.path.clone(), aside, why }),
         }
     }
 
@@ -188,26 +192,30 @@ fn checksum(header: &[u8], bytes: &[u8]) -> u32 {
 }
 
 fn decode(content: &[u8]) -> Content {
-    let damaged = |why: String| Content::Damaged(why);
     if content.len() < HEADER {
-        return damaged(format!("it has {} bytes, less than its header", content.len()));
-    }
-    if content[..7] != MAGIC[..7] {
-        return damaged("unrecognized file header".into());
-    }
-    if content[7] != MAGIC[7] {
-        return damaged(format!("its layout is version {}, and this program knows {}", content[7], MAGIC[7]));
+        return Content::Damaged(format!("it has {} bytes, less than its header", content.len()));
     }
     let (header, bytes) = content.split_at(HEADER);
-    let number = |range: std::ops::Range<usize>| {
-        u64::from_le_bytes(header[range].try_into().expect("a range of eight bytes"))
-    };
-    if number(16..24) != bytes.len() as u64 {
-        return damaged(format!("it should hold {} bytes and holds {}", number(16..24), bytes.len()));
+
+    if header[..7] != MAGIC[..7] {
+        return Content::Damaged("unrecognized file header".into());
     }
-    let stored = u32::from_le_bytes(header[24..28].try_into().expect("a range of four bytes"));
-    if stored != checksum(&header[8..24], bytes) {
-        return damaged("checksum mismatch".into());
+    let version = header[7];
+    if version != MAGIC[7] {
+        return Content::Damaged(format!(
+            "its layout is version {version}, and this program knows {}",
+            MAGIC[7]
+        ));
     }
-    Content::Good { counter: number(8..16), bytes: bytes.to_vec() }
+
+    let counter = u64::from_le_bytes(header[8..16].try_into().expect("a range of eight bytes"));
+    let length = u64::from_le_bytes(header[16..24].try_into().expect("a range of eight bytes"));
+    let stored_checksum = u32::from_le_bytes(header[24..28].try_into().expect("a range of four bytes"));
+    if length != bytes.len() as u64 {
+        return Content::Damaged(format!("it should hold {length} bytes and holds {}", bytes.len()));
+    }
+    if stored_checksum != checksum(&header[8..24], bytes) {
+        return Content::Damaged("checksum mismatch".into());
+    }
+    Content::Good { counter, bytes: bytes.to_vec() }
 }

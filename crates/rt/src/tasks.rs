@@ -36,18 +36,21 @@ impl fmt::Display for TaskGone {
 
 impl std::error::Error for TaskGone {}
 
+impl From<tokio::task::JoinError> for TaskGone {
+    fn from(error: tokio::task::JoinError) -> Self {
+        Self { panicked: error.is_panic() }
+    }
+}
+
 impl<T> Future for JoinHandle<T> {
     type Output = Result<T, TaskGone>;
 
     fn poll(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<Self::Output> {
         match &mut self.0 {
-            Kind::Tokio(handle) => {
-                let gone = |error: tokio::task::JoinError| TaskGone { panicked: error.is_panic() };
-                Pin::new(handle).poll(context).map(|result| result.map_err(gone))
+            Kind::Tokio(handle) => Pin::new(handle).poll(context).map_err(TaskGone::from),
+            Kind::Sim(task) => {
+                Pin::new(&mut task.result).poll(context).map_err(|_| TaskGone { panicked: false })
             }
-            Kind::Sim(task) => Pin::new(&mut task.result)
-                .poll(context)
-                .map(|result| result.map_err(|_| TaskGone { panicked: false })),
         }
     }
 }
@@ -109,8 +112,7 @@ pub async fn blocking<T: Send + 'static>(work: impl FnOnce() -> T + Send + 'stat
     if SimTasks::here().is_some() {
         return Ok(work());
     }
-    let gone = |error: tokio::task::JoinError| TaskGone { panicked: error.is_panic() };
-    tokio::task::spawn_blocking(work).await.map_err(gone)
+    Ok(tokio::task::spawn_blocking(work).await?)
 }
 
 /// Yields to other tasks.

@@ -7,24 +7,26 @@ const HINT: &str = "check each machine's clock with `timedatectl`";
 
 /// The problem with the clock of a member.
 pub fn trouble(clocks: &Clocks, node: NodeId) -> Option<String> {
-    let how = how(*clocks.members.get(&node)?)?;
+    let skew = describe_skew(*clocks.members.get(&node)?)?;
     match (clocks.off.contains(&node), clocks.agree) {
-        (true, _) => Some(format!("its clock is {how} the others")),
-        (false, false) => Some(format!("its clock is {how} another, and no majority agrees")),
+        (true, _) => Some(format!("its clock is {skew} the others")),
+        (false, false) => Some(format!("its clock is {skew} another, and no majority agrees")),
         (false, true) => None,
     }
 }
 
 /// The problem with the clock of this server.
 pub fn warning(clocks: &Clocks) -> Option<String> {
-    let apart = || clocks.members.values().any(|ahead| how(*ahead).is_some());
     if clocks.is_off {
-        let own = clocks.time.map(|time| clocks.own.as_ms().wrapping_sub(time.as_ms()).cast_signed());
-        let how = own.and_then(how).unwrap_or_else(|| "out of sync with".to_owned());
-        return Some(format!("the clock of this member is {how} the others, so it cannot lead; {HINT}"));
+        let ahead_ms = clocks.time.map(|time| clocks.own.as_ms().wrapping_sub(time.as_ms()).cast_signed());
+        let skew = ahead_ms.and_then(describe_skew).unwrap_or_else(|| "out of sync with".to_owned());
+        return Some(format!("the clock of this member is {skew} the others, so it cannot lead; {HINT}"));
     }
-    let is_apart = !clocks.agree && apart();
-    is_apart.then(|| format!("the members' clocks differ, and no majority of them agrees; {HINT}"))
+
+    if !clocks.agree && clocks.members.values().any(|ahead_ms| describe_skew(*ahead_ms).is_some()) {
+        return Some(format!("the members' clocks differ, and no majority of them agrees; {HINT}"));
+    }
+    None
 }
 
 /// The warning that the log's time is ahead of the clocks.
@@ -43,10 +45,14 @@ pub fn of(clocks: &Clocks, node: NodeId) -> Timestamp {
 }
 
 /// Describes how far a clock is off; none if the difference is within the limit.
-fn how(ahead: i64) -> Option<String> {
-    let apart = DurationMs::from_ms(ahead.unsigned_abs());
-    let direction = if ahead > 0 { "ahead of" } else { "behind" };
-    (apart > limits::CLOCK_SKEW_MAX).then(|| format!("{} {direction}", apart.roughly()))
+fn describe_skew(ahead_ms: i64) -> Option<String> {
+    let skew = DurationMs::from_ms(ahead_ms.unsigned_abs());
+    if skew <= limits::CLOCK_SKEW_MAX {
+        return None;
+    }
+
+    let direction = if ahead_ms > 0 { "ahead of" } else { "behind" };
+    Some(format!("{} {direction}", skew.roughly()))
 }
 
 #[cfg(test)]

@@ -13,7 +13,7 @@ mod settings;
 pub use member::{
     Cluster, LEADER_TRANSFER_TIMEOUT, Leader, PEER_HEALTH_REPORT_TIMEOUT, Services,
     join::{Invitation, JoinError, Joined, Joiner, ServerToken, join},
-    listen_for_others::{ServeApi, peer_port},
+    listen_for_others::{OpenToOthersError, ServeApi, peer_port},
     open_log::OpenError,
     postgres::{copy_log, use_database},
     repair::RepairProgress,
@@ -22,4 +22,4 @@ pub use member::{
     upgrades::{ReleaseSettings, Versions},
 };
 pub use peer::JoinRefusal;
-pub use settings::{Settings, SettingsError};
+pub use settings::{InvalidSettings, Settings, SettingsError};

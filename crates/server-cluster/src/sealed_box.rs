@@ -37,12 +37,13 @@ impl KeyPair {
 
     /// The key of the message between these two public keys.
     fn agree(self, other: &PublicKey, both: &[&[u8]]) -> Option<LessSafeKey> {
-        let derive = |shared: &[u8]| {
-            let secret = Salt::new(HKDF_SHA256, b"holdfast sealed box 1").extract(shared);
+        let other_key = UnparsedPublicKey::new(&X25519, other);
+        let agreed = agree_ephemeral(self.private, &other_key, |shared_secret| {
+            let secret = Salt::new(HKDF_SHA256, b"holdfast sealed box 1").extract(shared_secret);
             let key = secret.expand(both, &AES_256_GCM).expect("32 bytes are not too many");
             LessSafeKey::new(UnboundKey::from(key))
-        };
-        agree_ephemeral(self.private, &UnparsedPublicKey::new(&X25519, other), derive).ok()
+        });
+        agreed.ok()
     }
 }
 

@@ -8,7 +8,7 @@ use holdfast_log::{
     cluster::{Member, postgres::Target},
     wal::Mistake,
 };
-use holdfast_rt::{Disk, RealDisk};
+use holdfast_rt::{Disk, DiskError, RealDisk};
 use holdfast_types::{HostName, Name};
 use serde::{Deserialize, Serialize};
 use std::{
@@ -106,6 +106,43 @@ pub enum SettingsError {
     },
 }
 
+impl SettingsError {
+    fn content(path: &Path, why: impl ToString) -> Self {
+        Self::Content { path: path.to_owned(), why: why.to_string() }
+    }
+
+    fn disk(path: &Path, error: DiskError) -> Self {
+        Self::File { path: path.to_owned(), source: error.source }
+    }
+}
+
+/// The setting that has an invalid value.
+#[derive(Debug, thiserror::Error)]
+pub enum InvalidSettings {
+    /// The bounds of the election timeout are out of range, or too close.
+    #[error("election_ms = [{min}, {max}]: use values from {} to {}, and a second one at least 1.5 times the first, so that members rarely stand for election at the same time", ELECTION.0, ELECTION.1)]
+    Election {
+        /// The lower bound, in milliseconds.
+        min: u64,
+        /// The upper bound, in milliseconds.
+        max: u64,
+    },
+    /// The name of the member is not a valid name.
+    #[error("name = {name:?}: {error}")]
+    Name {
+        /// The configured name.
+        name: String,
+        /// What is wrong with it.
+        error: <Name as std::str::FromStr>::Err,
+    },
+    /// The peer address has no port.
+    #[error("peer = {0:?} is not HOST:PORT")]
+    Peer(String),
+    /// The address of the API has no scheme.
+    #[error("api = {0:?} is not a URL")]
+    Api(String),
+}
+
 impl Settings {
     /// Loads the settings of a data directory; none if there are none.
     ///
@@ -118,12 +155,15 @@ impl Settings {
             Err(error) if error.kind() == std::io::ErrorKind::NotFound => return Ok(None),
             Err(source) => return Err(SettingsError::File { path, source }),
         };
-        let content = |why: String| SettingsError::Content { path: path.clone(), why };
-        let mut settings: Self = toml::from_str(&text).map_err(|error| content(error.to_string()))?;
-        if let Some(file) = settings.postgres.as_mut().and_then(|target| target.password_file.as_mut()) {
+
+        let mut settings: Self =
+            toml::from_str(&text).map_err(|error| SettingsError::content(&path, error))?;
+        if let Some(target) = &mut settings.postgres
+            && let Some(file) = &mut target.password_file
+        {
             *file = data_dir.join(&file);
         }
-        settings.check().map_err(content)?;
+        settings.check().map_err(|error| SettingsError::content(&path, error))?;
         Ok(Some(settings))
     }
 
@@ -133,47 +173,46 @@ impl Settings {
     /// The settings are invalid, or the disk fails.
     pub fn save(&self, data_dir: &Path) -> Result<(), SettingsError> {
         let path = data_dir.join(FILE);
-        self.check().map_err(|why| SettingsError::Content { path: path.clone(), why })?;
-        let file = |source| SettingsError::File { path: path.clone(), source };
-        RealDisk.create_dir(data_dir).map_err(|error| file(error.source))?;
+        self.check().map_err(|error| SettingsError::content(&path, error))?;
+        RealDisk.create_dir(data_dir).map_err(|error| SettingsError::disk(&path, error))?;
+
         let mut stored = self.clone();
         let password_file = data_dir.join(PASSWORD_FILE);
         if let Some(target) = &mut stored.postgres {
             if let Some(password) = &target.password {
                 let written = holdfast_rt::replace_file(&RealDisk, &password_file, password.as_bytes());
-                written.map_err(|error| file(error.source))?;
+                written.map_err(|error| SettingsError::disk(&path, error))?;
             }
             // Relative, so that the directory can be moved.
             if target.password.is_some() || target.password_file.as_ref() == Some(&password_file) {
                 target.password_file = Some(PASSWORD_FILE.into());
             }
         }
+
         let text = toml::to_string(&stored).expect("settings are plain data");
-        holdfast_rt::replace_file(&RealDisk, &path, text.as_bytes()).map_err(|error| file(error.source))
+        holdfast_rt::replace_file(&RealDisk, &path, text.as_bytes())
+            .map_err(|error| SettingsError::disk(&path, error))
     }
 
     /// Validates the settings.
     ///
     /// # Errors
     /// What is wrong.
-    pub fn check(&self) -> Result<(), String> {
+    pub fn check(&self) -> Result<(), InvalidSettings> {
         let [min, max] = self.election_ms;
         if min < ELECTION.0 || max > ELECTION.1 || max < min + min / 2 {
-            return Err(format!(
-                "election_ms = [{min}, {max}]: use values from {} to {}, and a second one at least 1.5 times the first, so that members rarely stand for election at the same time",
-                ELECTION.0, ELECTION.1
-            ));
+            return Err(InvalidSettings::Election { min, max });
         }
         if !self.name.is_empty()
             && let Err(error) = self.name.parse::<Name>()
         {
-            return Err(format!("name = {:?}: {error}", self.name));
+            return Err(InvalidSettings::Name { name: self.name.clone(), error });
         }
         if !self.peer.is_empty() && !has_port(&self.peer) {
-            return Err(format!("peer = {:?} is not HOST:PORT", self.peer));
+            return Err(InvalidSettings::Peer(self.peer.clone()));
         }
         if !self.api.is_empty() && !self.api.starts_with("http://") && !self.api.starts_with("https://") {
-            return Err(format!("api = {:?} is not a URL", self.api));
+            return Err(InvalidSettings::Api(self.api.clone()));
         }
         Ok(())
     }

@@ -88,16 +88,19 @@ impl Acme {
 
     /// What is known of a name that needs a certificate.
     pub fn wanted(&self, state: &State, org: OrgId, name: &HostPattern) -> Wanted {
-        let all = &state.certificates;
+        let certificates = &state.certificates;
         let key = (org, name.clone());
-        let stored = all.renewals.get(&key);
+        let stored = certificates.renewals.get(&key);
+
+        // A repeated failure is kept only in memory. It applies while the log still has the renewal that it repeats.
         let renewal = match self.repeated.lock().get(name) {
-            Some([before, newer]) if Some(before) == stored => Renewal::clone(newer),
+            Some([repeated, newer]) if Some(repeated) == stored => Renewal::clone(newer),
             _ => stored.map(|stored| Renewal::clone(stored)).unwrap_or_default(),
         };
+
         Wanted {
             name: name.clone(),
-            certificate: all.issued.get(&key).map(|found| found.facts().clone()),
+            certificate: certificates.issued.get(&key).map(|certificate| certificate.facts().clone()),
             renewal,
             owner: state.env_of_http_host(name).map(|env| (org, env)),
             is_approved: state.is_approved_host(name),
@@ -107,22 +110,27 @@ impl Acme {
     /// Works while this server leads, until shutdown.
     pub async fn run(self, core: Core, shutdown: CancellationToken) {
         if let Some(issuer) = &self.issuer {
-            let term = || async {
-                core.wait_for_clocks().await;
-                // A rehearsal has the account and the rate limits of the cluster that it is a copy of.
-                if core.state().volumes.is_rehearsal {
-                    std::future::pending::<()>().await;
-                }
-                let leader = LeaderTerm { core: core.clone(), acme: self.clone(), seen: Mutex::default() };
-                // A new leader has not heard of any edge yet, which is no reason to fail an order.
-                let edge_reported =
-                    leader.until(|state, observed, now| live_edges(state, observed, now).next().is_some());
-                let _late = tokio::time::timeout(limits::LEASE_SUSPECT.into(), edge_reported).await;
-                match issuer.run(Arc::new(leader)).await {}
-            };
-            shutdown.run_until_cancelled(core.while_leading(term, || self.repeated.lock().clear())).await;
+            let leading = core.while_leading(|| self.lead(&core, issuer), || self.repeated.lock().clear());
+            shutdown.run_until_cancelled(leading).await;
         }
         shutdown.cancelled().await;
+    }
+
+    /// Orders and renews certificates for one term as the leader. Never returns.
+    async fn lead(&self, core: &Core, issuer: &Issuer) {
+        core.wait_for_clocks().await;
+        // A rehearsal orders nothing: it shares the account and the rate limits with the cluster that it is a copy of.
+        if core.state().volumes.is_rehearsal {
+            std::future::pending::<()>().await;
+        }
+
+        // A new leader has no reports of edges yet. It waits for one, so that its first orders do not fail.
+        let leader = LeaderTerm { core: core.clone(), acme: self.clone(), seen: Mutex::default() };
+        let edge_reported =
+            leader.until(|state, observed, now| live_edges(state, observed, now).next().is_some());
+        let _late = tokio::time::timeout(limits::LEASE_SUSPECT.into(), edge_reported).await;
+
+        match issuer.run(Arc::new(leader)).await {}
     }
 }
 
@@ -140,17 +148,24 @@ fn live_edges<'a>(
 /// Whether a failure need not be written: it is the stored one again, the CA counts it against no limit, and the number
 /// of failures has not doubled. A name that fails for a year thus costs a few events.
 fn is_repetition(stored: &Renewal, new: &Renewal) -> bool {
-    let rest = |renewal: &Renewal| {
-        let mut rest = Renewal { failures: 0, retry_at: Timestamp::ZERO, ..renewal.clone() };
-        rest.last_try.iter_mut().for_each(|last| last.at = Timestamp::ZERO);
-        rest
-    };
-    let is_free = |cause| matches!(cause, Cause::Setup | Cause::Dns | Cause::Unavailable);
-    new.failure().is_some_and(|failure| is_free(failure.cause))
-        // A user who has asked for this try sees its result on every server.
-        && stored.retry_at != Timestamp::ZERO
-        && new.failures < stored.failures.max(1).saturating_mul(2)
-        && rest(stored) == rest(new)
+    let Some(failure) = new.failure() else { return false };
+    let is_free = matches!(failure.cause, Cause::Setup | Cause::Dns | Cause::Unavailable);
+    // The result of an attempt that a user has requested is always written, so that every server shows it.
+    let was_requested = stored.retry_at == Timestamp::ZERO;
+    let has_doubled = new.failures >= stored.failures.max(1).saturating_mul(2);
+    if !is_free || was_requested || has_doubled {
+        return false;
+    }
+
+    without_count_and_times(stored) == without_count_and_times(new)
+}
+
+fn without_count_and_times(renewal: &Renewal) -> Renewal {
+    let mut stripped = Renewal { failures: 0, retry_at: Timestamp::ZERO, ..renewal.clone() };
+    if let Some(last_try) = &mut stripped.last_try {
+        last_try.at = Timestamp::ZERO;
+    }
+    stripped
 }
 
 /// One term as leader.
@@ -243,26 +258,45 @@ impl holdfast_acme::Host for LeaderTerm {
     fn wanted(&self) -> Vec<Wanted> {
         let state = self.core.state();
         self.acme.repeated.lock().retain(|host, _| state.org_of_host(host).is_some());
-        let reserved = self.core.heartbeats().with_leases(|all| all.server_names.clone());
-        let is_open = |host: &HostPattern| host.exact().is_none_or(|name| !reserved.contains(&name));
-        let hosts = state.https_hosts().filter(|(org, host)| *org == NO_ORG || is_open(host));
-        let hosts = hosts.filter(|(org, host)| state.needs_acme(*org, host));
-        hosts.map(|(org, host)| self.acme.wanted(&state, org, host)).collect()
+        let server_names = self.core.heartbeats().with_leases(|observed| observed.server_names.clone());
+
+        let mut wanted = Vec::new();
+        for (org, host) in state.https_hosts() {
+            // Only the cluster itself gets certificates for the names of its servers.
+            let is_server_name = host.exact().is_some_and(|name| server_names.contains(&name));
+            if is_server_name && org != NO_ORG {
+                continue;
+            }
+            if state.needs_acme(org, host) {
+                wanted.push(self.acme.wanted(&state, org, host));
+            }
+        }
+        wanted
     }
 
     fn edges(&self) -> Edges {
         let state = self.core.state();
         let now = self.core.heartbeat_time();
-        let ports =
-            |observed: &Observed| live_edges(&state, observed, now).map(|edge| edge.ports.clone()).collect();
-        let ports: Vec<_> = self.core.heartbeats().with_leases(ports);
+        let edge_ports: Vec<_> = self.core.heartbeats().with_leases(|observed| {
+            live_edges(&state, observed, now).map(|edge| edge.ports.clone()).collect()
+        });
+
+        // The first edge that has a listener decides its port.
         let mut edges = Edges { addresses: self.acme.public_addresses.clone(), ..Edges::default() };
-        for http in ports.iter().filter_map(|ports| ports.http.as_ref()) {
-            let plain = http.plain.filter(|_| http.plain_error.is_none());
-            edges.addresses.extend([plain, http.tls].iter().flatten().map(SocketAddr::ip));
-            edges.http_port = edges.http_port.or(plain.map(|address| address.port()));
-            edges.tls_port = edges.tls_port.or(http.tls.map(|address| address.port()));
+        for ports in &edge_ports {
+            let Some(http) = &ports.http else { continue };
+            if http.plain_error.is_none()
+                && let Some(plain) = http.plain
+            {
+                edges.addresses.push(plain.ip());
+                edges.http_port.get_or_insert(plain.port());
+            }
+            if let Some(tls) = http.tls {
+                edges.addresses.push(tls.ip());
+                edges.tls_port.get_or_insert(tls.port());
+            }
         }
+
         edges.addresses.sort();
         edges.addresses.dedup();
         edges

@@ -17,21 +17,17 @@ use serde_json::Value as Json;
 
 /// A namespace with its own and its effective settings.
 pub fn namespace(state: &State, id: NamespaceId, namespace: &Namespace) -> NamespaceRow {
-    let path = |id: NamespaceId| state.config.namespaces.get(&id).map(|namespace| namespace.path.clone());
+    let pause = namespace.rollout.as_ref().and_then(|rollout| rollout.paused.as_ref());
     NamespaceRow {
         id,
         path: namespace.path.clone(),
-        inherits: namespace.parent.and_then(path),
+        inherits: namespace.parent.and_then(|parent| namespace_path(state, parent)),
         description: namespace.description.to_string(),
         settings: settings(state, namespace),
         effective: effective(state, &state.config.policy(id)),
-        schema_of: state.config.schema(id).and_then(|(owner, _)| path(owner)),
+        schema_of: state.config.schema(id).and_then(|(owner, _)| namespace_path(state, owner)),
         release: namespace.release,
-        paused: namespace
-            .rollout
-            .as_ref()
-            .and_then(|rollout| rollout.paused.as_ref())
-            .map(ToString::to_string),
+        paused: pause.map(ToString::to_string),
         values: namespace.values,
         bytes: namespace.bytes,
         open_changes: state.config.open_of(id).count() as u32,
@@ -39,15 +35,18 @@ pub fn namespace(state: &State, id: NamespaceId, namespace: &Namespace) -> Names
     }
 }
 
+fn namespace_path(state: &State, id: NamespaceId) -> Option<NamespacePath> {
+    state.config.namespaces.get(&id).map(|namespace| namespace.path.clone())
+}
+
 fn settings(state: &State, namespace: &Namespace) -> NamespaceSettings {
     let own = &namespace.settings;
-    let to_body = |these: &Option<Reviewers>| these.as_ref().map(|these| reviewers(state, these));
     NamespaceSettings {
         direct: own.direct,
         approvals: own.approvals,
         four_eyes: own.four_eyes,
-        reviewers: to_body(&own.reviewers),
-        writers: to_body(&namespace.writers),
+        reviewers: own.reviewers.as_ref().map(|group| reviewers(state, group)),
+        writers: namespace.writers.as_ref().map(|group| reviewers(state, group)),
         entries: own.entries,
         bytes: own.bytes,
     }

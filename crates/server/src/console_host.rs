@@ -28,31 +28,36 @@ pub(crate) async fn run(
     shutdown: CancellationToken,
 ) {
     let configured = configured.map(HostPattern::from);
-    let work = async {
-        let mut served = None;
-        loop {
-            record_name(&core, configured.as_ref()).await;
-            let wanted = wanted(&core);
-            if let Some(tls) = tls.as_ref().filter(|_| wanted != served) {
-                let opened = match &wanted {
-                    Some((_, Some(certificate))) => open(&core, certificate).await.map(Some),
-                    _ => Ok(None),
-                };
-                match opened {
-                    Ok(config) => {
-                        tls.set_console(wanted.as_ref().map(|(host, _)| host.clone()), config);
-                        served = wanted;
-                    }
-                    Err(why) => {
-                        tracing::error!(why, "the certificate of the console cannot be served");
-                        tokio::time::sleep(RETRY).await;
-                    }
+    let _: Option<()> = shutdown.run_until_cancelled(follow(&core, configured.as_ref(), tls.as_ref())).await;
+}
+
+async fn follow(core: &Core, configured: Option<&HostPattern>, tls: Option<&ApiCertificates>) {
+    let mut served = None;
+    loop {
+        record_name(core, configured).await;
+
+        let wanted = wanted(core);
+        if let Some(tls) = tls
+            && wanted != served
+        {
+            let opened = match &wanted {
+                Some((_, Some(certificate))) => open(core, certificate).await.map(Some),
+                _ => Ok(None),
+            };
+            match opened {
+                Ok(config) => {
+                    tls.set_console(wanted.as_ref().map(|(host, _)| host.clone()), config);
+                    served = wanted;
+                }
+                Err(why) => {
+                    tracing::error!(why, "the certificate of the console cannot be served");
+                    tokio::time::sleep(RETRY).await;
                 }
             }
-            holdfast_rt::next_tick(INTERVAL).await;
         }
-    };
-    let _: Option<()> = shutdown.run_until_cancelled(work).await;
+
+        holdfast_rt::next_tick(INTERVAL).await;
+    }
 }
 
 async fn record_name(core: &Core, host: Option<&HostPattern>) {

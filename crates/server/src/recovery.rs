@@ -129,7 +129,8 @@ impl Recovery {
         variables: BTreeMap<String, String>,
     ) -> std::result::Result<Self, Box<Problem>> {
         let store = Store::new(url.trim_end_matches('/').to_owned(), key.trim().to_owned(), variables);
-        let key = catalog::key_of(&store).map_err(|why| Problem::new(Code::InvalidValue, why))?;
+        let key =
+            catalog::key_of(&store).map_err(|error| Problem::new(Code::InvalidValue, error.to_string()))?;
         Ok(Self { store, key })
     }
 
@@ -179,17 +180,20 @@ impl Recovery {
 
     async fn find_clusters(&self) -> Result<Vec<StoredCluster>> {
         let logs = catalog::logs(&self.store).await.map_err(failed)?;
-        let key = self.key.id().to_string();
+        let own_key_id = self.key.id().to_string();
+
         let mut clusters = Vec::new();
-        for (cluster, _) in logs.iter().filter(|(_, id)| *id == key) {
+        for (cluster, _) in logs.iter().filter(|(_, key_id)| *key_id == own_key_id) {
             let listed = holdfast_backup::list(&self.log_of(cluster)?).await;
-            let newest = listed.map_err(|error| self.failure(&error))?.pop();
-            clusters
-                .extend(newest.map(|it| StoredCluster { cluster: cluster.clone(), newest: it.id.time() }));
+            let backups = listed.map_err(|error| self.failure(&error))?;
+            if let Some(newest) = backups.last() {
+                clusters.push(StoredCluster { cluster: cluster.clone(), newest: newest.id.time() });
+            }
         }
-        clusters.sort_by_key(|it| it.newest);
+        clusters.sort_by_key(|cluster| cluster.newest);
+
         let url = &self.store.url;
-        if !logs.is_empty() && logs.iter().all(|(_, id)| *id != key) {
+        if !logs.is_empty() && logs.iter().all(|(_, key_id)| *key_id != own_key_id) {
             let error = refused(Code::InvalidValue, format!("this recovery key opens no backup in {url}"));
             return Err(error.with_hint("give the key that holdfast backups enable printed for this store"));
         }
@@ -200,15 +204,20 @@ impl Recovery {
         Ok(clusters)
     }
 
-    /// The newest is not taken unasked: it may be a copy that has long been turned off.
-    async fn choose(&self, wanted: Option<&str>) -> Result<String> {
-        let all = self.find_clusters().await?;
-        let mut fitting = all.iter().filter(|it| wanted.is_none_or(|prefix| it.cluster.starts_with(prefix)));
-        if let (Some(only), None) = (fitting.next(), fitting.next()) {
+    /// The only cluster whose id has this prefix. Of several, the newest is not chosen automatically: it may be a
+    /// copy that was turned off long ago.
+    async fn choose(&self, prefix: Option<&str>) -> Result<String> {
+        let clusters = self.find_clusters().await?;
+        let prefix = prefix.unwrap_or_default();
+        let matching: Vec<_> = clusters.iter().filter(|stored| stored.cluster.starts_with(prefix)).collect();
+        if let [only] = matching[..] {
             return Ok(only.cluster.clone());
         }
-        let names: Vec<String> =
-            all.iter().map(|it| format!("{} (backed up at {})", it.cluster, it.newest)).collect();
+
+        let names: Vec<String> = clusters
+            .iter()
+            .map(|stored| format!("{} (backed up at {})", stored.cluster, stored.newest))
+            .collect();
         let error =
             refused(Code::Conflict, format!("name one of the clusters in the store: {}", names.join(", ")));
         Err(error.with_hint("the same command with --cluster ID"))
@@ -236,7 +245,7 @@ impl Recovery {
         moved.map_err(|error| self.failure(&error))?
     }
 
-    /// Writes to the restored log what makes it that of this machine.
+    /// Adapts the restored log to this machine: its backup store, images, nodes, volumes and owner token.
     async fn move_in(
         &self,
         core: &Core,
@@ -255,49 +264,72 @@ impl Recovery {
         if host.as_ref().is_some_and(|host| host.is_rehearsal) {
             submit(core, Command::Volume(VolumeCommand::Rehearse { of: recovered.from.clone() })).await?;
         }
+
         // The store may be mounted elsewhere now, or have a new access key.
-        let mut setting =
-            store_setting::decrypt(core, &state, None).await?.unwrap_or_else(|| self.store.clone());
+        let stored_setting = store_setting::decrypt(core, &state, None).await?;
+        let mut setting = stored_setting.unwrap_or_else(|| self.store.clone());
         setting.url = self.store.url.clone();
         setting.variables = self.store.variables.clone();
-        submit(core, backup_store::command(core, None, &setting).await?).await?;
+        let set_store = backup_store::command(core, None, &setting).await?;
+        submit(core, set_store).await?;
+
         let volumes = match &host {
             Some(host) => find_backups(core, host, &mut recovered.warnings).await?,
             None => Vec::new(),
         };
+
         let pushed = PushedImages { store: ImageStore::open(dir.join("registry")), cluster: None };
-        let lost = images::restore(&state, files, &pushed).await;
-        for image in lost.map_err(|why| failed(catalog::redact(&self.store, why)))? {
-            recovered
-                .warnings
-                .push(format!("the store lacks the image {image}; holdfast apply builds it again"));
+        let lost_images = images::restore(&state, files, &pushed)
+            .await
+            .map_err(|error| failed(catalog::redact(&self.store, error.to_string())))?;
+        for image in lost_images {
+            let warning = format!("the store lacks the image {image}; holdfast apply builds it again");
+            recovered.warnings.push(warning);
         }
+
         if let Some(host) = host {
-            let later = later_volumes(core, &recovered.from).await?;
-            recovered.warnings.extend(later);
-            let node = replace_nodes(core, host).await?;
-            for (volume, stored) in volumes {
-                recovered.note_volume(&core.state(), volume, node.node, &stored);
-                let recover =
-                    VolumeCommand::Recover { volume, node: node.node, stored, confirmed: confirmed(core) };
-                submit(core, Command::Volume(recover)).await?;
-            }
-            let after = core.state();
-            let volumes =
-                after.volumes.on_node(node.node).map(|(_, it)| (it.label.clone(), it.source.clone()));
-            recovered.volumes = volumes.collect();
-            recovered.node = Some(node);
+            move_volumes_to(core, host, volumes, &mut recovered).await?;
         }
+
         let (secret, token) = new_token(core, "recovered-owner");
         let org = state.first_org.ok_or_else(|| failed("the log has no org".to_owned()))?;
         submit(core, Command::Token(TokenCommand::Create { org, role: Role::Owner, token })).await?;
         write(dir, OWNER_FILE, secret.reveal())?;
+
         if state.members.values().any(|member| member.is_present()) {
             let settings = Settings { recovered_at: Some(recovered.event.get()), ..Settings::default() };
             settings.save(dir).map_err(|error| self.failure(&error))?;
         }
         Ok(recovered)
     }
+}
+
+/// Makes this machine the only node, and has it restore the volumes from their backups.
+async fn move_volumes_to(
+    core: &Core,
+    host: Host,
+    volumes: Vec<(VolumeId, StoredCopies)>,
+    recovered: &mut Recovered,
+) -> Result<()> {
+    let warnings = later_volumes(core, &recovered.from).await?;
+    recovered.warnings.extend(warnings);
+
+    let enrolled = replace_nodes(core, host).await?;
+    let node = enrolled.node;
+    for (volume, stored) in volumes {
+        recovered.note_volume(&core.state(), volume, node, &stored);
+        let recover = VolumeCommand::Recover { volume, node, stored, confirmed: confirmed(core) };
+        submit(core, Command::Volume(recover)).await?;
+    }
+
+    let state = core.state();
+    recovered.volumes = state
+        .volumes
+        .on_node(node)
+        .map(|(_, volume)| (volume.label.clone(), volume.source.clone()))
+        .collect();
+    recovered.node = Some(enrolled);
+    Ok(())
 }
 
 /// The volumes that can be restored, each with its backups in the store.
@@ -309,24 +341,33 @@ async fn find_backups(
     let state = core.state();
     let mut restorable = Vec::new();
     let mut lost = Vec::new();
+
     for org in state.orgs.keys() {
-        let all = state.volumes.all.iter();
-        let own: Vec<_> = all.filter(|(_, it)| it.org == *org && it.is_current()).collect();
-        let store = store_setting::decrypt(core, &state, Some(*org)).await?;
-        let Some(store) = store.filter(|_| !own.is_empty()) else { continue };
-        let listed = catalog::repositories(&store).await;
-        for (id, volume) in own {
-            let found = match &listed {
-                Ok(listed) => backups_of(&store, listed, *id, volume, warnings).await,
-                Err(why) => Err(why.clone()),
+        let volumes: Vec<_> = state
+            .volumes
+            .all
+            .iter()
+            .filter(|(_, volume)| volume.org == *org && volume.is_current())
+            .collect();
+        let Some(store) = store_setting::decrypt(core, &state, Some(*org)).await? else { continue };
+        if volumes.is_empty() {
+            continue;
+        }
+
+        let repositories = catalog::repositories(&store).await;
+        for (id, volume) in volumes {
+            let copies = match &repositories {
+                Ok(repositories) => backups_of(&store, repositories, *id, volume, warnings).await,
+                Err(error) => Err(error.to_string()),
             };
-            match found {
-                Ok(found) => restorable.push((*id, found)),
+            match copies {
+                Ok(copies) => restorable.push((*id, copies)),
                 Err(_) if state.is_disposable(volume.env, &volume.name) => {}
                 Err(why) => lost.push(format!("volume {}: {why}", volume.label)),
             }
         }
     }
+
     if !lost.is_empty() && !host.allow_empty {
         let error = refused(Code::Conflict, format!("not every volume can be restored: {}", lost.join("; ")));
         return Err(
@@ -337,72 +378,83 @@ async fn find_backups(
     Ok(restorable)
 }
 
-/// The backups in the newest repository of a volume that has any. None if it is still what it was restored from.
+/// The backups in the newest repository of a volume that has any. They may be empty if the volume was restored, and
+/// has made no backup since.
 async fn backups_of(
     store: &Store,
-    listed: &[(RepositoryName, String)],
+    repositories: &[(RepositoryName, String)],
     id: VolumeId,
     volume: &Volume,
     warnings: &mut Vec<String>,
 ) -> std::result::Result<StoredCopies, String> {
-    // Other nodes can write below their own folders.
-    let is_own = |name: &RepositoryName, url: &String| {
-        let own = [format!("{}/{name}", store.url), format!("{}/{}/{name}", store.url, volume.node)];
-        name.volume == id && own.contains(url)
-    };
-    let mut found = StoredCopies::default();
+    let mut copies = StoredCopies::default();
     let mut generation = None;
-    for (name, url) in listed.iter().rev().filter(|(name, url)| is_own(name, url)) {
-        if !found.backups.is_empty() && generation != Some(name.generation) {
+    for (name, url) in repositories.iter().rev() {
+        // Other nodes can write below their own folders, so only these two places are trusted.
+        let trusted_urls = [format!("{}/{name}", store.url), format!("{}/{}/{name}", store.url, volume.node)];
+        if name.volume != id || !trusted_urls.contains(url) {
+            continue;
+        }
+        if !copies.backups.is_empty() && generation != Some(name.generation) {
             break;
         }
+
         let contents = match catalog::contents(store, url).await {
+            Ok(contents) => contents,
             Err(holdfast_restic::Error::NoRepository { .. }) => continue,
-            contents => contents.map_err(|error| catalog::redacted(store, &error))?,
+            Err(error) => return Err(catalog::redacted(store, &error)),
         };
         if contents.damaged > 0 {
             warnings.push(format!("{} snapshots in {url} are damaged, and may be newer", contents.damaged));
         }
         generation = Some(name.generation);
 
-        // A volume whose node got a key of its own has two repositories of one generation. Each has its own order, and only
-        // their times can tell which came first.
-        let is_older =
-            contents.backups.last().map(|newest| newest.at) < found.backups.last().map(|newest| newest.at);
-        let index = if is_older { 0 } else { found.backups.len() };
-        found.backups.splice(index..index, contents.backups);
-        found.damaged.extend(contents.failed);
-        found.wal.extend(contents.wal);
+        // A volume whose node got its own access key has two repositories of one generation. Their backups are joined
+        // so that the repository with the newer last backup comes last.
+        let newest_here = contents.backups.last().map(|backup| backup.at);
+        let newest_so_far = copies.backups.last().map(|backup| backup.at);
+        let index = if newest_here < newest_so_far { 0 } else { copies.backups.len() };
+        copies.backups.splice(index..index, contents.backups);
+        copies.damaged.extend(contents.failed);
+        copies.wal.extend(contents.wal);
     }
 
     let was_restored = volume.source.is_some() || matches!(volume.origin, Origin::Backup { .. });
-    if found.backups.is_empty() && !(was_restored && volume.report.backups.is_empty()) {
+    let may_have_no_backup = was_restored && volume.report.backups.is_empty();
+    if copies.backups.is_empty() && !may_have_no_backup {
         return Err(format!("{} has no backup of it", store.url));
     }
-    Ok(found)
+    Ok(copies)
 }
 
-/// Warns of the volumes that `cluster` created or restored after the end of its log. They are not restored unasked: only
-/// their snapshots say whose they are, and any node can write those.
+/// Warns of the volumes that `cluster` created or restored after the end of its log. They are not restored
+/// automatically: only their snapshots say which app they belong to, and any node can write snapshots.
 async fn later_volumes(core: &Core, cluster: &str) -> Result<Vec<String>> {
     let state = core.state();
-    let mut listed = BTreeSet::new();
+    let mut listed_stores = BTreeSet::new();
     let mut warnings = Vec::new();
+
     for org in state.orgs.keys() {
-        let store = store_setting::decrypt(core, &state, Some(*org)).await?;
-        let Some(store) = store.filter(|it| listed.insert(it.url.clone())) else { continue };
+        let Some(store) = store_setting::decrypt(core, &state, Some(*org)).await? else { continue };
+        if !listed_stores.insert(store.url.clone()) {
+            continue;
+        }
+
         for (name, url) in catalog::repositories(&store).await.unwrap_or_default() {
             if state.volumes.get(name.volume).is_some_and(|volume| !volume.is_pending) {
                 continue;
             }
-            let Ok(found) = catalog::contents(&store, &url).await else { continue };
-            let Some(newest) = found.backups.last().filter(|_| found.cluster == cluster) else { continue };
+            let Ok(contents) = catalog::contents(&store, &url).await else { continue };
+            let Some(newest) = contents.backups.last() else { continue };
+            if contents.cluster != cluster {
+                continue;
+            }
             warnings.push(format!(
                 "volume {:?} was created or restored after the end of the log, so its backup of {} is not restored; \
                  apply its manifest, then: {}",
-                found.label,
+                contents.label,
                 newest.at,
-                restore_command(&found.label, &(url, newest.size))
+                restore_command(&contents.label, &(url, newest.size))
             ));
         }
     }
@@ -417,21 +469,28 @@ async fn replace_nodes(core: &Core, host: Host) -> Result<Enrolled> {
         submit(core, Command::Volume(VolumeCommand::AbandonNode { node, confirmed: confirmed(core) }))
             .await?;
     }
+
     let agents: Vec<_> = state.nodes.values().filter(|node| node.roles.contains(&NodeRole::Agent)).collect();
-    let labels = agents.first().filter(|_| agents.len() == 1).map(|node| node.labels.clone());
+    let labels = match agents[..] {
+        [only_agent] => only_agent.labels.clone(),
+        _ => Default::default(),
+    };
+
     let (_, token) = new_token(core, "join");
-    let join = submit(core, Command::Node(NodeCommand::CreateJoin { token })).await?.token;
+    let created = submit(core, Command::Node(NodeCommand::CreateJoin { token })).await?;
     let credential = Secret::make(core.random());
     let enrol = NodeCommand::Enrol {
-        join: join.expect("a new token is named in its decision"),
+        join: created.token.expect("a new token is named in its decision"),
         name: host.name,
         roles: [NodeRole::Agent, NodeRole::Edge].into(),
         capacity: host.capacity,
-        labels: labels.unwrap_or_default(),
+        labels,
         addressing: Addressing { ranges: Ranges::default(), host_networks: Some(host.networks) },
         credential: credential.hash(),
     };
-    let node = submit(core, Command::Node(enrol)).await?.node.expect("a new node is named in its decision");
+
+    let enrolled = submit(core, Command::Node(enrol)).await?;
+    let node = enrolled.node.expect("a new node is named in its decision");
     let prefix = core.state().nodes[&node].prefix;
     Ok(Enrolled { node, credential: credential.reveal().to_owned(), cluster: core.cluster_id(), prefix })
 }
@@ -467,7 +526,7 @@ fn write(dir: &Path, name: &str, text: &str) -> Result<()> {
         .map_err(|error| failed(holdfast_egress::error_chain(&error)))
 }
 
-fn failed(why: String) -> ApiError {
-    refused(Code::Internal, why)
+fn failed(why: impl ToString) -> ApiError {
+    refused(Code::Internal, why.to_string())
         .with_hint("check the URL, the AWS_… variables and the disk, then the same command")
 }

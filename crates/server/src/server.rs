@@ -82,9 +82,14 @@ pub struct Config {
 impl Config {
     /// [`Self::server_names`], the console's, and the host to which login providers send browsers.
     fn names(&self) -> Vec<HostName> {
-        let of_providers =
-            self.providers.iter().filter_map(|all| HostName::from_wire(host_of(&all.url)).ok());
-        self.server_names.iter().chain(&self.console_host).cloned().chain(of_providers).collect()
+        let mut names = self.server_names.clone();
+        names.extend(self.console_host.clone());
+        if let Some(providers) = &self.providers
+            && let Ok(host) = HostName::from_wire(host_of(&providers.url))
+        {
+            names.push(host);
+        }
+        names
     }
 }
 
@@ -197,41 +202,38 @@ impl Server {
         config: Config,
         stop: CancellationToken,
     ) -> BoxFuture<'static, Result<Self, ServerError>> {
-        Box::pin(async move {
-            // Bound first, so that no log is initialised by a server that cannot be reached.
-            let listen_error = |source| ServerError::Listen { address: config.listen, source };
-            let port = TcpListener::bind(config.listen).await.map_err(listen_error)?;
-            let address = port.local_addr().map_err(listen_error)?;
-            let listener = Arc::new(Listener::with_socket(port).map_err(listen_error)?);
-            let cluster = open(&config, address, Arc::clone(&listener), stop).await?;
-            let peers = listen_for_members(&cluster).await?;
-            let stop_peers = CancellationToken::new();
-            if let Some(peers) = peers {
-                let cluster = cluster.clone();
-                let stop = stop_peers.clone();
-                tokio::spawn(async move { cluster.serve(peers, stop).await });
-            }
-            let begun = match api_tls(&cluster, &config) {
-                Ok(tls) => replay_and_bootstrap(&cluster, &config.org, config.master_key.clone())
-                    .await
-                    .map(|begun| (begun, tls)),
-                Err(error) => Err(error),
-            };
-            match begun {
-                Ok(((core, writer, owner), tls)) => {
-                    let listens = [Some(address), cluster.settings().listen].into_iter().flatten();
-                    let listens = listens.map(|address| address.port()).collect();
-                    core.heartbeats().set_ports(listens, config.route_ports);
-                    cluster.reserve_names(&core, &config.names());
-                    core.heartbeats().set_acme_off(!config.acme.is_on());
-                    Ok(Self { config, core, cluster, address, tls, owner, listener, writer, stop_peers })
-                }
-                Err(error) => {
-                    stop_peers.cancel();
-                    Err(error)
-                }
-            }
-        })
+        Box::pin(Self::bind_and_open(config, stop))
+    }
+
+    async fn bind_and_open(config: Config, stop: CancellationToken) -> Result<Self, ServerError> {
+        // The port is bound first, so that no log is initialised by a server that cannot be reached.
+        let (listener, address) = bind(config.listen)
+            .await
+            .map_err(|source| ServerError::Listen { address: config.listen, source })?;
+        let listener = Arc::new(listener);
+        let cluster = open(&config, address, Arc::clone(&listener), stop).await?;
+
+        let stop_peers = CancellationToken::new();
+        if let Some(peer_listener) = listen_for_members(&cluster).await? {
+            let cluster = cluster.clone();
+            let stop = stop_peers.clone();
+            tokio::spawn(async move { cluster.serve(peer_listener, stop).await });
+        }
+
+        let tls = api_tls(&cluster, &config).inspect_err(|_| stop_peers.cancel())?;
+        let replayed = replay_and_bootstrap(&cluster, &config.org, config.master_key.clone()).await;
+        let Replayed { core, writer, owner } = replayed.inspect_err(|_| stop_peers.cancel())?;
+
+        // Routes must not take the ports and the names of the server itself.
+        let mut own_ports = vec![address.port()];
+        if let Some(peer_address) = cluster.settings().listen {
+            own_ports.push(peer_address.port());
+        }
+        core.heartbeats().set_ports(own_ports.into_iter().collect(), config.route_ports);
+        cluster.reserve_names(&core, &config.names());
+        core.heartbeats().set_acme_off(!config.acme.is_on());
+
+        Ok(Self { config, core, cluster, address, tls, owner, listener, writer, stop_peers })
     }
 
     /// The address of the HTTP API.
@@ -279,90 +281,101 @@ impl Server {
     ///
     /// # Errors
     /// A background task ended unexpectedly; all others are stopped then.
-    pub fn run(mut self, shutdown: CancellationToken) -> BoxFuture<'static, Result<(), ServerError>> {
-        Box::pin(async move {
-            let stop = shutdown.child_token();
-            // The parts are boxed, so that the runtime's code for a task is compiled once for all of them.
-            let mut parts = JoinSet::new();
-            reconciler::spawn_all(&mut parts, &self.core, &stop);
-            let (audit, recording) = record(&self.cluster, &self.core);
-            let (certificates, pin) = self.tls.unzip();
-            let pin = pin.filter(|_| !can_have_socket(self.address));
-            let names = self.config.names();
-            let webhooks = Webhooks::new(self.config.webhooks, self.config.egress.clone());
-            let images = Store::open(self.cluster.data_dir().join("registry"));
-            let graphs = Graphs::new(self.cluster.data_dir().join("graphs"));
-            let options = Options {
-                graphs: graphs.clone(),
-                image_store: Some(images.clone()),
-                cluster: Some(self.cluster.clone()),
-                audit: audit.clone(),
-                pin,
-                ranges: self.config.ranges,
-                providers: self.config.providers,
-                webhooks: webhooks.clone(),
-                acme: self.config.acme.clone(),
-                egress: self.config.egress,
-                registries: self.config.registries,
-                console: self.config.console,
-                ..Options::default()
-            };
-            let core = self.core;
-            let cluster = self.cluster;
-            parts.spawn(webhooks.run(core.clone(), stop.clone()).boxed());
-            parts.spawn(self.config.acme.run(core.clone(), stop.clone()).boxed());
-            let host = self.config.console_host;
-            let tls = certificates.clone();
-            parts.spawn(console_host::run(core.clone(), host, tls, stop.clone()).boxed());
-            let (router, http) = crate::router::with_state(core.clone(), options);
-            parts.spawn(holdfast_resources_apps::git::follow_all(http, stop.clone()).boxed());
-            let backups = self.config.backups.map(Backups::new);
-            if let Some(backups) = backups.clone() {
-                let log = Arc::new(cluster.log().clone());
-                let dir = cluster.data_dir().join("log");
-                parts.spawn(backups.run(core.clone(), log, dir, images.clone(), stop.clone()).boxed());
+    pub fn run(self, shutdown: CancellationToken) -> BoxFuture<'static, Result<(), ServerError>> {
+        Box::pin(self.serve_until(shutdown))
+    }
+
+    async fn serve_until(self, shutdown: CancellationToken) -> Result<(), ServerError> {
+        let Self { config, core, cluster, address, tls, listener, mut writer, stop_peers, owner: _ } = self;
+        let stop = shutdown.child_token();
+
+        // The parts are boxed, so that the runtime's code for a task is compiled once for all of them.
+        let mut parts = JoinSet::new();
+        reconciler::spawn_all(&mut parts, &core, &stop);
+        let (audit, audit_recorder) = record(&cluster, &core);
+
+        let (certificates, fingerprint) = tls.unzip();
+        let pin = if can_have_socket(address) { None } else { fingerprint };
+        let names = config.names();
+        let webhooks = Webhooks::new(config.webhooks, config.egress.clone());
+        let images = Store::open(cluster.data_dir().join("registry"));
+        let graphs = Graphs::new(cluster.data_dir().join("graphs"));
+        let options = Options {
+            graphs: graphs.clone(),
+            image_store: Some(images.clone()),
+            cluster: Some(cluster.clone()),
+            audit: audit.clone(),
+            pin,
+            ranges: config.ranges,
+            providers: config.providers,
+            webhooks: webhooks.clone(),
+            acme: config.acme.clone(),
+            egress: config.egress,
+            registries: config.registries,
+            console: config.console,
+            ..Options::default()
+        };
+
+        // These parts talk to other systems.
+        parts.spawn(webhooks.run(core.clone(), stop.clone()).boxed());
+        parts.spawn(config.acme.run(core.clone(), stop.clone()).boxed());
+        parts.spawn(
+            console_host::run(core.clone(), config.console_host, certificates.clone(), stop.clone()).boxed(),
+        );
+        let (router, http) = crate::router::with_state(core.clone(), options);
+        parts.spawn(holdfast_resources_apps::git::follow_all(http, stop.clone()).boxed());
+
+        // These parts keep backups, images and graphs.
+        let backups = config.backups.map(Backups::new);
+        if let Some(backups) = backups.clone() {
+            let log = Arc::new(cluster.log().clone());
+            let log_dir = cluster.data_dir().join("log");
+            parts.spawn(backups.run(core.clone(), log, log_dir, images.clone(), stop.clone()).boxed());
+        }
+        parts.spawn(backups::preview_backups::run(core.clone(), stop.clone()).boxed());
+        parts.spawn(cluster.pushed_images(images.clone()).run(core.clone(), stop.clone()).boxed());
+        parts.spawn(graphs.clone().run(core.clone(), Arc::new(cluster.clone()), stop.clone()).boxed());
+
+        // These parts serve other members and clients.
+        let services =
+            Services { core: core.clone(), router: router.clone(), audit, backups, images, graphs };
+        let serve_opened_api =
+            certificates.clone().map(|certificates| serve_api(certificates, router.clone()));
+        cluster.spawn_listeners(&mut parts, serve_opened_api, &stop, &stop_peers);
+        cluster.start_services(services);
+        spawn_member(&mut parts, &cluster, &core, names, &stop);
+        parts.spawn(cluster.clone().keep_api_addresses(core.clone(), address, pin, stop.clone()).boxed());
+        let transport = transport(address, certificates);
+        parts.spawn(serve::serve_with(listener, transport, router, stop.clone()).boxed());
+
+        let early_end = tokio::select! {
+            biased;
+            () = shutdown.cancelled() => None,
+            result = &mut writer.handle => Some(("the log writer", result)),
+            Some(result) = parts.join_next() => Some(("a reconciler or the HTTP server", result)),
+        };
+        stop.cancel();
+        join_all(parts).await;
+
+        // The writer and the audit journal stop after HTTP, so that all accepted requests are answered and recorded.
+        // A forwarded request that is refused from here on is recorded by the member that forwarded it.
+        cluster.stop_services().await;
+        writer.end().await;
+        audit_recorder.end().await;
+        stop_peers.cancel();
+
+        // Closing blocks until queued entries are written and, if possible, the leadership is handed over.
+        if let Err(error) = tokio::task::spawn_blocking(move || cluster.log().close()).await {
+            tracing::error!(%error, "closing the log failed");
+        }
+
+        match early_end {
+            None => Ok(()),
+            Some((part, Ok(()))) => {
+                Err(ServerError::Ended { part, why: "no shutdown was requested".to_owned() })
             }
-            parts.spawn(backups::preview_backups::run(core.clone(), stop.clone()).boxed());
-            let pushed = cluster.pushed_images(images.clone());
-            parts.spawn(pushed.run(core.clone(), stop.clone()).boxed());
-            parts.spawn(graphs.clone().run(core.clone(), Arc::new(cluster.clone()), stop.clone()).boxed());
-            let services =
-                Services { core: core.clone(), router: router.clone(), audit, backups, images, graphs };
-            cluster.spawn_listeners(
-                &mut parts,
-                certificates.clone().map(|it| serve_api(it, router.clone())),
-                &stop,
-                &self.stop_peers,
-            );
-            cluster.start_services(services);
-            spawn_member(&mut parts, &cluster, &core, names, &stop);
-            parts.spawn(
-                cluster.clone().keep_api_addresses(core.clone(), self.address, pin, stop.clone()).boxed(),
-            );
-            let transport = transport(self.address, certificates);
-            parts.spawn(serve::serve_with(self.listener, transport, router, stop.clone()).boxed());
-            let ended = tokio::select! {
-                biased;
-                () = shutdown.cancelled() => None,
-                ended = &mut self.writer.handle => Some(("the log writer", ended)),
-                Some(ended) = parts.join_next() => Some(("a reconciler or the HTTP server", ended)),
-            };
-            stop.cancel();
-            join_all(parts).await;
-            // After HTTP, so that all accepted requests are answered and recorded. Forwarded requests that are refused from
-            // here on are recorded by the members that forward them.
-            cluster.stop_services().await;
-            self.writer.end().await;
-            recording.end().await;
-            self.stop_peers.cancel();
-            // Blocks until queued entries are written and, if possible, the leadership is handed over.
-            if let Err(error) = tokio::task::spawn_blocking(move || cluster.log().close()).await {
-                tracing::error!(%error, "closing the log failed");
-            }
-            let Some((part, ended)) = ended else { return Ok(()) };
-            let why = ended.err().map_or("no shutdown was requested".to_owned(), |error| error.to_string());
-            Err(ServerError::Ended { part, why })
-        })
+            Some((part, Err(error))) => Err(ServerError::Ended { part, why: error.to_string() }),
+        }
     }
 }
 
@@ -391,29 +404,20 @@ fn spawn_member(
     parts.spawn(cluster.clone().monitor_health(core.clone(), stop.clone()).boxed());
 }
 
+async fn bind(listen: SocketAddr) -> std::io::Result<(Listener, SocketAddr)> {
+    let socket = TcpListener::bind(listen).await?;
+    let address = socket.local_addr()?;
+    Ok((Listener::with_socket(socket)?, address))
+}
+
 /// The certificate of the API. Required on addresses that other machines can reach, because plain HTTP would expose
 /// tokens.
 fn api_tls(
     cluster: &Cluster,
     config: &Config,
 ) -> Result<Option<(ApiCertificates, Fingerprint)>, ServerError> {
-    let dir = cluster.data_dir();
-    let identity = cluster.identity();
     let address = config.listen;
-    let clock = Arc::new(MajorityClock(cluster.clone()));
-    let of = || {
-        Ok((
-            ApiCertificates::of(
-                dir,
-                cluster.name(),
-                identity,
-                cluster.settings().hosts(&config.names()),
-                clock,
-            )?,
-            Fingerprint(identity.fingerprint()?),
-        ))
-    };
-    match of() {
+    match load_api_certificates(cluster, config) {
         Ok(api_tls) => Ok(Some(api_tls)),
         Err(error) if address.ip().is_loopback() => {
             tracing::warn!(%error, "only plain HTTP is served");
@@ -421,6 +425,21 @@ fn api_tls(
         }
         Err(source) => Err(ServerError::Tls { address, source }),
     }
+}
+
+fn load_api_certificates(
+    cluster: &Cluster,
+    config: &Config,
+) -> Result<(ApiCertificates, Fingerprint), CaError> {
+    let identity = cluster.identity();
+    let hosts = cluster.settings().hosts(&config.names());
+    let clock = Arc::new(MajorityClock(cluster.clone()));
+    let certificates = ApiCertificates::of(cluster.data_dir(), cluster.name(), identity, hosts, clock)?;
+    Ok((certificates, Fingerprint(identity.fingerprint()?)))
+}
+
+fn log_error(dir: &Path, source: impl Into<OpenError>) -> ServerError {
+    ServerError::Log { dir: dir.to_owned(), source: source.into() }
 }
 
 /// Serves the API with TLS on a port that is opened while the server runs.
@@ -494,28 +513,34 @@ async fn open(
     listener: Arc<Listener>,
     stop: CancellationToken,
 ) -> Result<Cluster, ServerError> {
-    // Dropping this future stops the repair.
-    let stop = stop.child_token();
-    let done = CancellationToken::new();
-    let _stops = stop.clone().drop_guard();
-    let _ends = done.clone().drop_guard();
-    let repairing = RepairProgress::new(stop);
+    // Dropping this future stops the repair and the status server.
+    let stop_repair = stop.child_token();
+    let stop_status_server = CancellationToken::new();
+    let _repair_guard = stop_repair.clone().drop_guard();
+    let _status_server_guard = stop_status_server.clone().drop_guard();
+
+    let repairing = RepairProgress::new(stop_repair);
     let transport = transport(config.listen, stored_certificates(config));
-    let status_server =
-        tokio::spawn(repair_mode::serve_meanwhile(listener, transport, repairing.subscribe(), done.clone()));
+    let status_server = tokio::spawn(repair_mode::serve_meanwhile(
+        listener,
+        transport,
+        repairing.subscribe(),
+        stop_status_server.clone(),
+    ));
+
     let dir = config.data_dir.clone();
     let runtime = Handle::current();
-    let opened = tokio::task::spawn_blocking(move || {
+    let opening = tokio::task::spawn_blocking(move || {
         let settings = Settings::load(&dir)?.map(|settings| settings.announcing(address));
         Cluster::open_as(&dir, runtime, settings, Some(&repairing))
     });
-    let opened = opened.await;
-    done.cancel();
+    let opened = opening.await;
+
+    stop_status_server.cancel();
     if let Err(error) = status_server.await {
         tracing::error!(%error, "the status server of the repair failed");
     }
-    let failed = |source| ServerError::Log { dir: config.data_dir.clone(), source };
-    opened.expect("opening does not panic").map_err(failed)
+    opened.expect("opening does not panic").map_err(|error| log_error(&config.data_dir, error))
 }
 
 /// Opens the audit journal and starts the task that writes it.
@@ -552,38 +577,51 @@ pub async fn init(
     settings: &Settings,
     master_key: Option<Source>,
 ) -> Result<Initialised, ServerError> {
-    let failed = |source: OpenError| ServerError::Log { dir: data_dir.to_owned(), source };
-    let known = Settings::load(data_dir).map_err(|error| failed(error.into()))?;
-    let joined = known.as_ref().is_some_and(|known| known.joined);
-    let before = holdfast_log::wal::owner(&RealDisk, &data_dir.join("log"))
-        .map_err(|error| failed(holdfast_log::cluster::OpenClusterError::Log(error).into()))?
-        .is_some();
-    // A member that was never admitted can start its own cluster.
-    let settings = Settings { joined: joined && before, ..settings.clone() };
-    holdfast_server_cluster::use_database(data_dir, &settings).await.map_err(failed)?;
+    let stored_settings = Settings::load(data_dir).map_err(|error| log_error(data_dir, error))?;
+    let log_owner = holdfast_log::wal::owner(&RealDisk, &data_dir.join("log"))
+        .map_err(|error| log_error(data_dir, holdfast_log::cluster::OpenClusterError::Log(error)))?;
+    let had_log = log_owner.is_some();
+
+    // A server that began to join but was never admitted has no log, and can start its own cluster.
+    let joined = had_log && stored_settings.is_some_and(|stored| stored.joined);
+    let settings = Settings { joined, ..settings.clone() };
+    holdfast_server_cluster::use_database(data_dir, &settings)
+        .await
+        .map_err(|error| log_error(data_dir, error))?;
+
     let dir = data_dir.to_owned();
     let runtime = Handle::current();
-    let opened = tokio::task::spawn_blocking(move || {
+    let opening = tokio::task::spawn_blocking(move || -> Result<Cluster, OpenError> {
         let cluster = Cluster::open_as(&dir, runtime, Some(settings.clone()), None)?;
-        // With the lock of the log, so that the settings of a running server are not changed.
-        settings.save(&dir).map(|()| cluster).map_err(OpenError::from)
+        // The log is locked now, so these cannot be the settings of a running server.
+        settings.save(&dir)?;
+        Ok(cluster)
     });
-    let cluster = opened.await.expect("opening does not panic").map_err(failed)?;
-    let begun = replay_and_bootstrap(&cluster, &org, master_key).await;
-    let name = cluster.name().to_owned();
-    let node = cluster.node_id();
-    let pin = cluster.identity().fingerprint().ok().map(Fingerprint);
-    let ended = match begun {
-        Ok((core, writer, owner)) => {
+    let cluster =
+        opening.await.expect("opening does not panic").map_err(|error| log_error(data_dir, error))?;
+
+    let result = match replay_and_bootstrap(&cluster, &org, master_key).await {
+        Ok(Replayed { core, writer, owner }) => {
             writer.end().await;
             drop(core);
-            Ok(Initialised { cluster: name, node, pin, owner, before })
+            let pin = cluster.identity().fingerprint().ok().map(Fingerprint);
+            Ok(Initialised {
+                cluster: cluster.name().to_owned(),
+                node: cluster.node_id(),
+                pin,
+                owner,
+                before: had_log,
+            })
         }
         Err(error) => Err(error),
     };
-    let closed = tokio::task::spawn_blocking(move || cluster.log().close()).await;
-    closed.expect("closing does not panic");
-    ended
+
+    close_log(cluster).await;
+    result
+}
+
+async fn close_log(cluster: Cluster) {
+    tokio::task::spawn_blocking(move || cluster.log().close()).await.expect("closing does not panic");
 }
 
 /// Runs `work` on the log of a stopped server that is its only member. No reconciler runs meanwhile.
@@ -594,19 +632,21 @@ pub(crate) async fn with_core<T>(
     let dir = data_dir.to_owned();
     let runtime = Handle::current();
     let opened = tokio::task::spawn_blocking(move || Cluster::open(&dir, runtime, None)).await;
-    let failed = |source| ServerError::Log { dir: data_dir.to_owned(), source };
-    let cluster = opened.expect("opening does not panic").map_err(failed)?;
-    // The log has its first org already.
-    let ended = match replay_and_bootstrap(&cluster, &"main".parse().expect("a valid name"), None).await {
-        Ok((core, writer, _)) => {
-            let result = work(&core).await;
+    let cluster = opened.expect("opening does not panic").map_err(|error| log_error(data_dir, error))?;
+
+    // The name is not used: the log has its first org already.
+    let first_org = "main".parse().expect("a valid name");
+    let result = match replay_and_bootstrap(&cluster, &first_org, None).await {
+        Ok(Replayed { core, writer, .. }) => {
+            let output = work(&core).await;
             writer.end().await;
-            Ok(result)
+            Ok(output)
         }
         Err(error) => Err(error),
     };
-    tokio::task::spawn_blocking(move || cluster.log().close()).await.expect("closing does not panic");
-    ended
+
+    close_log(cluster).await;
+    result
 }
 
 /// Opens the port for other members, if one is configured.
@@ -615,53 +655,69 @@ async fn listen_for_members(cluster: &Cluster) -> Result<Option<TcpListener>, Se
     TcpListener::bind(address).await.map(Some).map_err(|source| ServerError::Listen { address, source })
 }
 
+/// A core that has replayed its log, and whose writer runs.
+struct Replayed {
+    core: Core,
+    writer: Task,
+    /// The token of the first owner, while the data directory has it.
+    owner: Option<Secret>,
+}
+
 /// Replays the log, starts the writer, and initialises a new log.
 async fn replay_and_bootstrap(
     cluster: &Cluster,
     org: &Name,
     master_key: Option<Source>,
-) -> Result<(Core, Task, Option<Secret>), ServerError> {
+) -> Result<Replayed, ServerError> {
     let dir = cluster.data_dir();
     let status = cluster.log().status();
     let is_alone = status.voters.iter().eq([&status.own]);
-    let mut authority = cluster.log().authority();
-    let mut elected = true;
+
+    // A single member elects itself at once, and then knows that its whole log is committed. If a full disk prevents
+    // that, it still serves reads.
+    let mut has_lost_own_election = false;
     if is_alone {
-        // A single member elects itself at once; then its whole log is known to be committed. A full disk may prevent
-        // that; it serves what it has nevertheless.
+        let mut authority = cluster.log().authority();
         let election = authority.wait_for(Option::is_some);
-        elected = tokio::time::timeout(ELECTION_WAIT.into(), election).await.is_ok();
-        if !elected {
+        has_lost_own_election = tokio::time::timeout(ELECTION_WAIT.into(), election).await.is_err();
+        if has_lost_own_election {
             tracing::error!("this node could not become the leader of its own log yet; it serves reads");
         }
     }
+
     let log: Arc<dyn Log> = Arc::new(cluster.log().clone());
-    let replayed = tokio::task::spawn_blocking(move || {
+    let replaying = tokio::task::spawn_blocking(move || {
         Core::open(log, Arc::new(SystemClock) as Arc<dyn Clock>, Arc::new(OsRandom) as Arc<dyn Random>)
     });
-    let replayed = replayed.await.expect("folding does not panic");
-    let (core, driver) = replayed.map_err(|source| ServerError::Fold { dir: dir.to_owned(), source })?;
+    let opened = replaying.await.expect("folding does not panic");
+    let (core, driver) = opened.map_err(|source| ServerError::Fold { dir: dir.to_owned(), source })?;
     core.set_cluster_id(cluster.name());
-    let source = master_key.unwrap_or_else(|| Source::of(dir));
-    if is_alone && let Err(error) = source.create_if_first(core.random(), &core.state()) {
+
+    // Without the right master key the server runs, but cannot decrypt secrets.
+    let key_source = master_key.unwrap_or_else(|| Source::of(dir));
+    if is_alone && let Err(error) = key_source.create_if_first(core.random(), &core.state()) {
         tracing::error!(%error, "the master key could not be created; secrets cannot be encrypted");
     }
-    core.set_keyring(Keyring::new(source).await);
-    // Without the right master key the server runs, and cannot decrypt secrets.
-    if let Some(closed) = core.keyring().ok().and_then(|keyring| keyring.error(&core.state())) {
-        tracing::error!(why = %closed, "cannot decrypt secrets; see holdfast help secrets_sealed");
+    core.set_keyring(Keyring::new(key_source).await);
+    if let Ok(keyring) = core.keyring()
+        && let Some(error) = keyring.error(&core.state())
+    {
+        tracing::error!(why = %error, "cannot decrypt secrets; see holdfast help secrets_sealed");
     }
+
     let writer = Task::spawn("the log writer", |stop| driver.run(stop));
-    if !elected && core.state().cluster.is_empty() {
+    if has_lost_own_election && core.state().cluster.is_empty() {
         writer.end().await;
         let why = "this node could not become the leader of its own log: is its disk full?";
         return Err(ServerError::Begin(cluster.database_error().unwrap_or_else(|| why.to_owned())));
     }
-    if !is_alone || !elected {
-        return Ok((core, writer, stored_owner_token(dir)));
+
+    // Only a single member that leads can initialise a new log.
+    if !is_alone || has_lost_own_election {
+        return Ok(Replayed { core, writer, owner: stored_owner_token(dir) });
     }
     match begin(&core, dir, org, cluster.name().to_owned()).await {
-        Ok(owner) => Ok((core, writer, owner)),
+        Ok(owner) => Ok(Replayed { core, writer, owner }),
         Err(why) => {
             writer.end().await;
             Err(ServerError::Begin(why))
@@ -678,26 +734,27 @@ fn stored_owner_token(dir: &Path) -> Option<Secret> {
 }
 
 async fn begin(core: &Core, dir: &Path, org: &Name, cluster: String) -> Result<Option<Secret>, String> {
-    let kept = stored_owner_token(dir);
+    let stored_token = stored_owner_token(dir);
     if !core.state().cluster.is_empty() {
-        return Ok(kept);
+        return Ok(stored_token);
     }
-    let secret = kept.unwrap_or_else(|| Secret::make(core.random()));
+
+    let secret = stored_token.unwrap_or_else(|| Secret::make(core.random()));
     holdfast_rt::replace_file(&RealDisk, &dir.join(OWNER_FILE), secret.reveal().as_bytes())
         .map_err(|error| error.to_string())?;
+
     let name = "first-owner".parse().expect("a valid name");
     let owner = NewToken { name, hash: secret.hash(), expires: None };
-    match core
-        .submit(
-            Command::Cluster(ClusterCommand::Bootstrap { cluster, org: org.clone(), owner }),
-            Actor::System,
-            None,
-        )
-        .await
-    {
-        // The existing log has become visible meanwhile.
-        Answer::Refused { .. } if !core.state().cluster.is_empty() => Ok(stored_owner_token(dir)),
-        answer => answer.failure().map_or(Ok(Some(secret)), Err),
+    let bootstrap = Command::Cluster(ClusterCommand::Bootstrap { cluster, org: org.clone(), owner });
+    let answer = core.submit(bootstrap, Actor::System, None).await;
+
+    // The log was not new after all: its events have become visible meanwhile.
+    if matches!(answer, Answer::Refused { .. }) && !core.state().cluster.is_empty() {
+        return Ok(stored_owner_token(dir));
+    }
+    match answer.failure() {
+        Some(why) => Err(why),
+        None => Ok(Some(secret)),
     }
 }
 

@@ -69,6 +69,16 @@ pub struct Location {
     pub dir: Option<PathBuf>,
 }
 
+impl OpenStoreError {
+    fn directory(dir: &Path, source: impl Into<Box<dyn std::error::Error + Send + Sync>>) -> Self {
+        Self::Directory { dir: dir.into(), source: source.into() }
+    }
+
+    fn bucket(url: &str, source: impl Into<object_store::Error>) -> Self {
+        Self::Bucket { url: url.into(), source: Box::new(source.into()) }
+    }
+}
+
 impl Location {
     /// Opens a directory, which is created if necessary, or `s3://BUCKET/PREFIX` with these settings.
     ///
@@ -81,16 +91,15 @@ impl Location {
         }
     }
 
-    /// The same, but a directory must exist. So a mistyped or unmounted path is an error.
+    /// Opens a store as [`Self::open`] does, but creates no directory. So a mistyped or unmounted path is an error.
     ///
     /// # Errors
-    /// As above, and if there is no such directory.
+    /// As for [`Self::open`], and if there is no such directory.
     pub fn existing(url: &str, settings: impl FnOnce() -> AmazonS3Builder) -> Result<Self, OpenStoreError> {
         if let Some(dir) = directory_of(url) {
-            let failed =
-                |error: io::Error| OpenStoreError::Directory { dir: dir.into(), source: error.into() };
-            if !fs::metadata(dir).map_err(failed)?.is_dir() {
-                return Err(failed(io::ErrorKind::NotADirectory.into()));
+            let metadata = fs::metadata(dir).map_err(|error| OpenStoreError::directory(dir, error))?;
+            if !metadata.is_dir() {
+                return Err(OpenStoreError::directory(dir, io::Error::from(io::ErrorKind::NotADirectory)));
             }
         }
         Self::open(url, settings)
@@ -101,9 +110,9 @@ impl Location {
     /// # Errors
     /// It cannot be made.
     pub fn directory(dir: &Path) -> Result<Self, OpenStoreError> {
-        let failed = |source| OpenStoreError::Directory { dir: dir.into(), source };
-        fs::create_dir_all(dir).map_err(|error| failed(error.into()))?;
-        let objects = LocalFileSystem::new_with_prefix(dir).map_err(|error| failed(error.into()))?;
+        fs::create_dir_all(dir).map_err(|error| OpenStoreError::directory(dir, error))?;
+        let objects =
+            LocalFileSystem::new_with_prefix(dir).map_err(|error| OpenStoreError::directory(dir, error))?;
         let objects = Arc::new(objects.with_fsync(true));
         let shown = dir.display().to_string();
         Ok(Self { objects, prefix: Name::default(), shown, dir: Some(dir.into()) })
@@ -112,27 +121,28 @@ impl Location {
     /// Opens a bucket with these settings.
     ///
     /// # Errors
-    /// Something is missing or cannot be.
+    /// The URL is not `s3://BUCKET/PREFIX`, or a setting is missing or invalid.
     pub fn bucket(settings: AmazonS3Builder, url: &str) -> Result<Self, OpenStoreError> {
-        // An error only means that it was installed before.
+        // Installing the provider fails only if one was installed before.
         let _installed_before = rustls::crypto::ring::default_provider().install_default();
-        let failed =
-            |source: object_store::Error| OpenStoreError::Bucket { url: url.into(), source: source.into() };
+
+        let path = url.strip_prefix("s3://").unwrap_or_default();
+        let (bucket, prefix) = path.split_once('/').unwrap_or((path, ""));
+        if bucket.is_empty() {
+            return Err(OpenStoreError::Unknown { url: url.into() });
+        }
+
         let retry = RetryConfig {
             backoff: BackoffConfig::default(),
             max_retries: BACKUP_RETRIES,
             retry_timeout: BACKUP_REQUEST_RETRY_TIMEOUT.into(),
         };
-        let (bucket, prefix) =
-            match url.strip_prefix("s3://").map(|rest| rest.split_once('/').unwrap_or((rest, ""))) {
-                Some((bucket, prefix)) if !bucket.is_empty() => (bucket, prefix),
-                _ => return Err(OpenStoreError::Unknown { url: url.into() }),
-            };
         let allow_http = settings.get_config_value(&AmazonS3ConfigKey::Client(ClientConfigKey::AllowHttp));
         let options = ClientOptions::new()
             .with_timeout(BACKUP_TRANSFER_TIMEOUT.into())
             .with_connect_timeout(limits::CLIENT_CONNECT_TIMEOUT.into())
             .with_allow_http(allow_http.as_deref() == Some("true"));
+
         let objects = settings
             .with_bucket_name(bucket)
             .with_retry(retry)
@@ -142,8 +152,9 @@ impl Location {
             .with_disable_bulk_delete(true)
             .with_http_connector(http::Connector)
             .build()
-            .map_err(failed)?;
-        let prefix = Name::parse(prefix).map_err(|error| failed(error.into()))?;
+            .map_err(|error| OpenStoreError::bucket(url, error))?;
+
+        let prefix = Name::parse(prefix).map_err(|error| OpenStoreError::bucket(url, error))?;
         Ok(Self { objects: Arc::new(objects), prefix, shown: url.into(), dir: None })
     }
 
@@ -153,7 +164,7 @@ impl Location {
     /// The store fails.
     pub async fn folders(&self, folder: &str) -> object_store::Result<Vec<String>> {
         let listed = self.objects.list_with_delimiter(Some(&self.at(folder))).await?;
-        Ok(listed.common_prefixes.iter().filter_map(|it| Some(it.filename()?.to_owned())).collect())
+        Ok(listed.common_prefixes.iter().filter_map(Name::filename).map(str::to_owned).collect())
     }
 
     /// Removes a folder with everything in it. In a directory no symbolic link inside the folder is followed.
@@ -194,10 +205,10 @@ pub fn directory_of(url: &str) -> Option<&Path> {
     }
 }
 
-/// Settings of a bucket from variables that a user gave; the environment of the process is not read.
+/// Builds the settings of a bucket from variables that a user gave. The environment of the process is not read.
 ///
-/// Others than those below are ignored: they could make the client send a file of the host as a token. Without a key
-/// requests are not signed, since the client would otherwise use the role of the host.
+/// Unknown variables are ignored, since they could make the client send a file of the host as a token. Without an access
+/// key, requests are not signed: the client would otherwise use the role of the host.
 pub fn settings_from(variables: &BTreeMap<String, String>) -> AmazonS3Builder {
     use AmazonS3ConfigKey as Key;
     let mut settings = AmazonS3Builder::new();
@@ -224,26 +235,28 @@ pub fn settings_from(variables: &BTreeMap<String, String>) -> AmazonS3Builder {
 /// # Errors
 /// The directory exists, and cannot be read or changed.
 pub fn remove_unfinished(dir: &Path, until: Timestamp) -> io::Result<Vec<u64>> {
-    let remove = || -> io::Result<Vec<u64>> {
-        let mut removed = Vec::new();
-        for entry in fs::read_dir(dir)? {
-            let entry = entry?;
-            // `object_store` uses such names for unfinished files.
-            let name = entry.file_name();
-            let unfinished = name.to_str().and_then(|name| name.rsplit_once('#'));
-            let meta = entry.metadata()?;
-            let written = meta.modified()?.duration_since(UNIX_EPOCH).unwrap_or_default().as_millis();
-            if unfinished.is_some_and(|(_, end)| end.parse::<u32>().is_ok())
-                && written <= u128::from(until.as_ms())
-            {
-                fs::remove_file(entry.path())?;
-                removed.push(meta.len());
-            }
-        }
-        Ok(removed)
-    };
-    match remove() {
+    match remove_unfinished_in(dir, until) {
         Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(Vec::new()),
-        removed => removed,
+        result => result,
     }
+}
+
+fn remove_unfinished_in(dir: &Path, until: Timestamp) -> io::Result<Vec<u64>> {
+    let mut sizes = Vec::new();
+    for entry in fs::read_dir(dir)? {
+        let entry = entry?;
+        let metadata = entry.metadata()?;
+        let written_ms = metadata.modified()?.duration_since(UNIX_EPOCH).unwrap_or_default().as_millis();
+        let is_unfinished = entry.file_name().to_str().is_some_and(is_unfinished_name);
+        if is_unfinished && written_ms <= u128::from(until.as_ms()) {
+            fs::remove_file(entry.path())?;
+            sizes.push(metadata.len());
+        }
+    }
+    Ok(sizes)
+}
+
+/// `object_store` ends the names of unfinished files with `#` and a number.
+fn is_unfinished_name(name: &str) -> bool {
+    name.rsplit_once('#').is_some_and(|(_, suffix)| suffix.parse::<u32>().is_ok())
 }

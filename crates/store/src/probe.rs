@@ -28,21 +28,32 @@ impl Location {
     /// Writes an object that is named after `nonce`, reads a range of it, finds it in a list, and deletes it.
     ///
     /// # Errors
-    /// One of the first three fails, or has a wrong result.
+    /// Writing, reading or listing fails, or has a wrong result.
     pub async fn probe(&self, nonce: u128) -> Result<Deletion, ProbeError> {
         let name = self.at(&format!("probe-{nonce:032x}"));
-        let failed = |step, source| ProbeError { step, url: self.shown.clone(), source };
-        self.objects.put(&name, CONTENT.into()).await.map_err(|error| failed("write to", error.into()))?;
-        let read = self.objects.get_range(&name, 9..14).await;
-        let listed = self.objects.list_with_delimiter(Some(&self.prefix)).await;
-        let deleted = self.objects.delete(&name).await;
-        if read.map_err(|error| failed("read a range from", error.into()))?[..] != CONTENT[9..14] {
-            return Err(failed("read a range from", "it returned other bytes".into()));
+        self.objects.put(&name, CONTENT.into()).await.map_err(|error| self.probe_error("write to", error))?;
+
+        // The results are checked only after the deletion, so that a failure leaves no object behind.
+        let range = self.objects.get_range(&name, 9..14).await;
+        let listing = self.objects.list_with_delimiter(Some(&self.prefix)).await;
+        let deletion = self.objects.delete(&name).await;
+
+        let range = range.map_err(|error| self.probe_error("read a range from", error))?;
+        if range[..] != CONTENT[9..14] {
+            return Err(self.probe_error("read a range from", "it returned other bytes"));
         }
-        if listed.map_err(|error| failed("list", error.into()))?.objects.iter().all(|it| it.location != name)
-        {
-            return Err(failed("list", "an object that was just written is missing".into()));
+        let listing = listing.map_err(|error| self.probe_error("list", error))?;
+        if !listing.objects.iter().any(|object| object.location == name) {
+            return Err(self.probe_error("list", "an object that was just written is missing"));
         }
-        Ok(deleted.map_or(Deletion::Forbidden, |()| Deletion::Allowed))
+        Ok(if deletion.is_ok() { Deletion::Allowed } else { Deletion::Forbidden })
+    }
+
+    fn probe_error(
+        &self,
+        step: &'static str,
+        source: impl Into<Box<dyn std::error::Error + Send + Sync>>,
+    ) -> ProbeError {
+        ProbeError { step, url: self.shown.clone(), source: source.into() }
     }
 }

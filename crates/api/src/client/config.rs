@@ -24,18 +24,19 @@ impl Client {
         let path = routes::VALUES.filled(path);
         let mut query = query.clone();
         let mut rows = Vec::new();
-        let mut first = None;
+        let mut first_page = None;
         loop {
             let response = self.wire.send(self.wire.call(Method::GET, &path).query(&query)).await?;
-            let event = event_of(&response);
             let tag = response.headers().get(ETAG).cloned();
-            let (event, seen) = first.get_or_insert((event, tag.clone()));
-            let is_now = query.release.is_none() && query.event.is_none();
-            if is_now && event.is_some() && *seen != tag {
-                // Values have changed since the first page.
-                query.event = *event;
+            let (first_event, first_tag) = first_page.get_or_insert((event_of(&response), tag.clone()));
+
+            // If values have changed since the first page, this page is requested again as of that page's event.
+            let reads_current_values = query.release.is_none() && query.event.is_none();
+            if reads_current_values && first_event.is_some() && *first_tag != tag {
+                query.event = *first_event;
                 continue;
             }
+
             let page: Page<ValueRow> = self.wire.answer(response).await?;
             rows.extend(page.rows);
             match page.next {

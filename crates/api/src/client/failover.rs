@@ -102,32 +102,37 @@ impl Wire {
         addresses.take(limits::SERVER_ADDRESSES).map(|address| address.to_string()).collect()
     }
 
-    /// The first of these servers that is ready within `wait`, or else the first that answers at all. Each begins when the
-    /// one before has failed or is late; the first has a fifth of the time to itself.
+    /// Probes these servers, and returns the first that is ready within `wait`, or else the first that answers at all.
+    ///
+    /// A probe starts when the one before it has failed or is late. The first has a fifth of the time to itself.
     pub(crate) async fn first_ready(&self, servers: &[String], wait: Duration) -> Option<Self> {
-        let mut waiting = servers.iter();
+        let mut unprobed = servers.iter();
         let mut probes = FuturesUnordered::new();
         let mut deadline = Instant::now() + wait;
-        let mut pause = wait / 5;
-        let mut unready = None;
+        let mut head_start = wait / 5;
+        let mut first_unready = None;
+
         while Instant::now() < deadline {
-            if let Some(wire) = waiting.find_map(|server| self.at(server).ok()) {
+            if let Some(wire) = unprobed.find_map(|server| self.at(server).ok()) {
                 probes.push(wire.probe());
             }
-            let next =
-                if waiting.as_slice().is_empty() { deadline } else { deadline.min(Instant::now() + pause) };
-            pause = wait / 50;
-            match timeout_at(next, probes.next()).await {
+            let has_unprobed = !unprobed.as_slice().is_empty();
+            let wait_until = if has_unprobed { deadline.min(Instant::now() + head_start) } else { deadline };
+            head_start = wait / 50;
+
+            match timeout_at(wait_until, probes.next()).await {
                 Ok(Some((wire, Ok(())))) => return Some(wire),
+                // This server answers but is not ready. The others get only a little more time.
                 Ok(Some((wire, Err(ClientError::Problem(_))))) => {
-                    unready = unready.or(Some(wire));
+                    first_unready.get_or_insert(wire);
                     deadline = deadline.min(Instant::now() + wait / 5);
                 }
-                Ok(Some(_)) | Err(_) => {}
+                Ok(Some((_, Err(_)))) | Err(_) => {}
+                // Every probe has ended.
                 Ok(None) => break,
             }
         }
-        unready
+        first_unready
     }
 
     async fn probe(self) -> (Self, Result<(), ClientError>) {
@@ -152,33 +157,43 @@ impl Wire {
 }
 
 impl Failover {
-    /// Sends a request that was made for `first` to the current server, or else to another.
+    /// Sends a request that was built for the server `first` to the current server. If it cannot be sent there, it is
+    /// sent to another one.
     pub(super) async fn send(&self, first: &Wire, request: RequestBuilder) -> Result<Response, ClientError> {
         let mut request = request.build().map_err(|error| first.failed(&error))?;
         if self.is_learning {
             request.headers_mut().insert(routes::HOLDFAST_SERVERS, HeaderValue::from_static("?"));
         }
-        // A body that is streamed cannot be sent again. Otherwise a server of this machine needs no probe: it fails at once.
-        let spare = request.try_clone();
-        let all = self.known.all();
-        let needs_probe = all.len() > 1 && (spare.is_none() || !first.is_loopback());
-        let is_first = !self.is_reachable.initialized();
-        let check = async { !needs_probe || self.select(first, &all).await };
-        let is_hopeless = !*self.is_reachable.get_or_init(|| check).await && is_first;
+        // A request with a streamed body cannot be copied, and so cannot be sent twice.
+        let retry_request = request.try_clone();
+        let servers = self.known.all();
+
+        // The first request probes the servers. One on this machine needs no probe, since it fails at once if it is down.
+        let fails_fast = retry_request.is_some() && first.is_loopback();
+        let needs_probe = servers.len() > 1 && !fails_fast;
+        let is_first_request = !self.is_reachable.initialized();
+        let probe = async { !needs_probe || self.select(first, &servers).await };
+        let is_reachable = *self.is_reachable.get_or_init(|| probe).await;
+        let has_probe_just_failed = is_first_request && !is_reachable;
+
         let wire = first.current();
-        let mut answer = wire.send_here(wire.redirect(first, request)).await;
-        let may_go_on = !is_hopeless && matches!(answer, Err(ClientError::NotSent { .. }));
-        if let Some(spare) = spare.filter(|_| may_go_on) {
-            let failed = wire.pinned_url();
-            let others: Vec<String> = all.iter().filter(|server| **server != failed).cloned().collect();
+        let mut result = wire.send_here(wire.redirect(first, request)).await;
+        if matches!(result, Err(ClientError::NotSent { .. }))
+            && !has_probe_just_failed
+            && let Some(retry_request) = retry_request
+        {
+            let failed_server = wire.pinned_url();
+            let others: Vec<String> =
+                servers.iter().filter(|server| **server != failed_server).cloned().collect();
             if self.select(first, &others).await {
                 let wire = first.current();
-                answer = wire.send_here(wire.redirect(first, spare)).await;
+                result = wire.send_here(wire.redirect(first, retry_request)).await;
             }
         }
-        let response = answer?;
-        if let Some(announced) = response.headers().get(routes::HOLDFAST_SERVERS)
-            && self.is_learning
+
+        let response = result?;
+        if self.is_learning
+            && let Some(announced) = response.headers().get(routes::HOLDFAST_SERVERS)
         {
             self.known.learn(first.usable(announced.to_str().unwrap_or_default().split(',')));
         }
@@ -188,8 +203,8 @@ impl Failover {
     /// Switches to one of these servers. Returns whether any answers.
     async fn select(&self, first: &Wire, servers: &[String]) -> bool {
         let wait = first.timeout.min(limits::CLIENT_CONNECT_TIMEOUT.into());
-        let Some(found) = first.first_ready(servers, wait).await else { return false };
-        *lock(&self.current) = found;
+        let Some(wire) = first.first_ready(servers, wait).await else { return false };
+        *lock(&self.current) = wire;
         true
     }
 }

@@ -11,6 +11,16 @@ use holdfast_types::{Digest, registry::Repository};
 use reqwest::{Body, Method, header};
 use std::io;
 
+/// The path of the upload that a response names, and the bytes that it has.
+fn upload_of(headers: &header::HeaderMap) -> Option<(String, u64)> {
+    let path = headers.get("location")?.to_str().ok()?;
+    if !path.starts_with("/v2/") {
+        return None;
+    }
+    let offset = headers.get(UPLOAD_OFFSET)?.to_str().ok()?.parse().ok()?;
+    Some((path.to_owned(), offset))
+}
+
 impl Client {
     /// Whether this server has a blob for an app.
     ///
@@ -35,16 +45,15 @@ impl Client {
         digest: &Digest,
         size: u64,
     ) -> Result<(String, u64), ClientError> {
-        let call =
-            self.wire.open(Method::POST, &routes::UPLOAD_START.filled(&[&repository.org, &repository.app]));
-        // The server may still wait for the connection that was cut.
-        let call = call.timeout(3 * std::time::Duration::from(UPLOAD_STALL));
-        let answer =
-            self.wire.send(call.query(&[("resume", digest.to_string()), ("size", size.to_string())])).await?;
-        let text = |name: &str| answer.headers().get(name)?.to_str().ok();
-        let path = text("location").filter(|path| path.starts_with("/v2/")).map(str::to_owned);
-        path.zip(text(UPLOAD_OFFSET).and_then(|offset| offset.parse().ok()))
-            .ok_or_else(|| self.wire.bad(answer.status(), "it names no upload".to_owned()))
+        let path = routes::UPLOAD_START.filled(&[&repository.org, &repository.app]);
+        let query = [("resume", digest.to_string()), ("size", size.to_string())];
+        // The timeout is long because the server may still wait for an earlier connection that was cut.
+        let request =
+            self.wire.open(Method::POST, &path).timeout(3 * std::time::Duration::from(UPLOAD_STALL));
+        let response = self.wire.send(request.query(&query)).await?;
+
+        upload_of(response.headers())
+            .ok_or_else(|| self.wire.bad(response.status(), "it names no upload".to_owned()))
     }
 
     /// Sends the bytes of a blob in `range`, which ends it. There is no timeout.

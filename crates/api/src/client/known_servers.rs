@@ -29,9 +29,9 @@ impl KnownServers {
     /// Replaces the announced servers. An empty list is not authoritative, and changes nothing.
     pub(crate) fn learn(&self, announced: Vec<String>) {
         if !announced.is_empty() {
-            self.learned.send_if_modified(|known| {
-                let is_new = *known != announced;
-                *known = announced;
+            self.learned.send_if_modified(|current| {
+                let is_new = *current != announced;
+                *current = announced;
                 is_new
             });
         }

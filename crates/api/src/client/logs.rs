@@ -7,6 +7,17 @@ use futures_util::{Stream, StreamExt as _};
 use holdfast_types::{InstanceId, Name};
 use reqwest::{Method, StatusCode};
 
+/// Returns the log text in the SSE messages that this chunk completes.
+fn decode_chunk(wire: &super::Wire, parser: &mut SseParser, chunk: &[u8]) -> Result<Bytes, ClientError> {
+    let mut text = Vec::new();
+    for message in parser.push(chunk).map_err(|error| wire.unreadable(&error))? {
+        STANDARD
+            .decode_vec(&message.data, &mut text)
+            .map_err(|error| wire.bad(StatusCode::OK, error.to_string()))?;
+    }
+    Ok(text.into())
+}
+
 impl Client {
     /// The log of an instance, as text.
     pub async fn logs(
@@ -22,21 +33,20 @@ impl Client {
             request = request.header("accept", "text/event-stream, text/plain");
         }
         let response = self.wire.send(request).await?;
-        // A log that is not followed comes as text.
-        let media = response.headers().get("content-type");
-        let is_text = !media.is_some_and(|media| media.as_bytes().starts_with(b"text/event-stream"));
+
+        // A log that is not followed comes as plain text, and otherwise as SSE messages in base64.
+        let content_type = response.headers().get("content-type");
+        let is_sse = content_type.is_some_and(|value| value.as_bytes().starts_with(b"text/event-stream"));
         let wire = self.wire.clone();
+
         let mut parser = SseParser::default();
-        let pieces = self.wire.bytes(response).map(move |piece| {
-            let piece = piece?;
-            if is_text {
-                return Ok(piece);
-            }
-            let messages = parser.push(&piece).map_err(|error| wire.unreadable(&error))?;
-            let pieces = messages.iter().map(|message| STANDARD.decode(&message.data));
-            let pieces = pieces.collect::<Result<Vec<_>, _>>();
-            Ok(pieces.map_err(|error| wire.bad(StatusCode::OK, error.to_string()))?.concat().into())
-        });
-        Ok(pieces.filter(|piece| std::future::ready(!piece.as_ref().is_ok_and(Bytes::is_empty))))
+        let chunks = self
+            .wire
+            .bytes(response)
+            .map(move |chunk| if is_sse { decode_chunk(&wire, &mut parser, &chunk?) } else { chunk });
+        Ok(chunks.filter(|chunk| {
+            let is_empty = chunk.as_ref().is_ok_and(Bytes::is_empty);
+            std::future::ready(!is_empty)
+        }))
     }
 }

@@ -215,19 +215,19 @@ impl std::fmt::Debug for Wire {
 
 impl Wire {
     pub(crate) fn new(server: &str, secret: Option<String>, timeout: Duration) -> Result<Self, ClientError> {
-        let parsed = server.parse::<ServerAddress>();
-        let parsed = parsed.map_err(|why| ClientError::not_sent(server, why))?;
-        let local = parsed.local().map(|address| Arc::new((address, local_socket::path(address))));
-        let ServerAddress { url: server, pin } = parsed;
-        let not_sent = |why: String| ClientError::not_sent(server.clone(), why);
+        let address = server.parse::<ServerAddress>().map_err(|why| ClientError::not_sent(server, why))?;
+        let local = address.local().map(|address| Arc::new((address, local_socket::path(address))));
+        let ServerAddress { url: server, pin } = address;
+
         // Fails only if a provider is installed already.
         let _ = rustls::crypto::ring::default_provider().install_default();
-        let builder = || builder(pin, local.as_deref().map(|(_, socket)| socket)).map_err(&not_sent);
-        let build =
-            |builder: reqwest::ClientBuilder| builder.build().map_err(|error| not_sent(innermost(&error)));
+        let socket = local.as_deref().map(|(_, socket)| socket);
+        let (http, streams) =
+            http_clients(pin, socket).map_err(|why| ClientError::not_sent(server.clone(), why))?;
+
         Ok(Self {
-            http: build(builder()?)?,
-            streams: build(builder()?.read_timeout(limits::STREAM_READ_TIMEOUT.into()))?,
+            http,
+            streams,
             keep_alive: None,
             failover: None,
             server,
@@ -309,48 +309,64 @@ impl Wire {
         if let Some((address, socket)) = self.local.as_deref()
             && let Err(why) = local_socket::check(socket)
         {
-            return Err(self.unproven(*address, why).await);
+            return Err(self.unproven(*address, why.to_string()).await);
         }
-        let response = match (request.send().await, self.local.as_deref()) {
-            (Ok(response), _) => response,
-            // A killed server leaves its socket behind.
-            (Err(error), Some((address, _))) if error.is_connect() => {
-                return Err(self.unproven(*address, innermost(&error)).await);
+
+        let response = match request.send().await {
+            Ok(response) => response,
+            Err(error) => {
+                // A killed server leaves its socket behind, so the check above may pass.
+                if error.is_connect()
+                    && let Some((address, _)) = self.local.as_deref()
+                {
+                    return Err(self.unproven(*address, innermost(&error)).await);
+                }
+                return Err(self.failed(&error));
             }
-            (Err(error), _) => return Err(self.failed(&error)),
         };
+
         let status = response.status();
-        let clocks = self.note_time(&response);
+        let clock_skew = self.note_time(&response);
         if status.is_success() || status == StatusCode::SWITCHING_PROTOCOLS {
-            let age = response.headers().get(crate::routes::HOLDFAST_AGE).and_then(|age| age.to_str().ok());
-            if let Some((aged, age)) = self.aged.as_ref().zip(age) {
-                aged.get_or_init(|| age.to_owned());
-            }
+            self.note_age(&response);
             return Ok(response);
         }
+
         let body = self.body(response).await?;
-        match serde_json::from_slice::<Problem>(&body) {
-            Ok(problem) => Err(ClientError::Problem(Box::new(with_clocks(problem, clocks)))),
-            Err(_) => Err(self.bad(
-                status,
-                format!("status {status} with {:?}", String::from_utf8_lossy(&body[..body.len().min(200)])),
-            )),
+        let Ok(problem) = serde_json::from_slice::<Problem>(&body) else {
+            let excerpt = String::from_utf8_lossy(&body[..body.len().min(200)]);
+            return Err(self.bad(status, format!("status {status} with {excerpt:?}")));
+        };
+        Err(ClientError::Problem(Box::new(with_clocks(problem, clock_skew))))
+    }
+
+    /// Records the age of the first response that has one, if the caller has asked for it.
+    fn note_age(&self, response: &Response) {
+        if let Some(first_age) = &self.aged
+            && let Some(header) = response.headers().get(crate::routes::HOLDFAST_AGE)
+            && let Ok(age) = header.to_str()
+        {
+            first_age.get_or_init(|| age.to_owned());
         }
     }
 
     /// Records the difference to the server's clock, and describes it if it is large.
     fn note_time(&self, response: &Response) -> Option<String> {
         let date = response.headers().get("date")?.to_str().ok()?;
-        let since = httpdate::parse_http_date(date).ok()?.duration_since(UNIX_EPOCH).ok()?;
-        let server = Timestamp::from_ms(since.as_secs() * 1000);
-        let own = now();
-        let ahead = server.since(own);
-        let behind = own.since(server);
-        let differs = ahead.max(behind) > CLOCK_SKEW_THRESHOLD;
-        let noted = if differs { server.as_ms().cast_signed() - own.as_ms().cast_signed() } else { 0 };
-        self.ahead.store(noted, Ordering::Relaxed);
-        let how = if ahead > behind { "behind" } else { "ahead of" };
-        differs.then(|| format!("this machine's clock is {} {how} the server's", ahead.max(behind).roughly()))
+        let since_epoch = httpdate::parse_http_date(date).ok()?.duration_since(UNIX_EPOCH).ok()?;
+        let server_time = Timestamp::from_ms(since_epoch.as_secs() * 1000);
+        let own_time = now();
+
+        let skew = server_time.since(own_time).max(own_time.since(server_time));
+        if skew <= CLOCK_SKEW_THRESHOLD {
+            self.ahead.store(0, Ordering::Relaxed);
+            return None;
+        }
+
+        let server_ahead_ms = server_time.as_ms().cast_signed() - own_time.as_ms().cast_signed();
+        self.ahead.store(server_ahead_ms, Ordering::Relaxed);
+        let direction = if server_time > own_time { "behind" } else { "ahead of" };
+        Some(format!("this machine's clock is {} {direction} the server's", skew.roughly()))
     }
 
     /// Nothing was sent, because there is no server at the socket. Reports whether another program uses its port.
@@ -508,10 +524,21 @@ fn now() -> Timestamp {
     Timestamp::from_ms(u64::try_from(since.as_millis()).unwrap_or(u64::MAX))
 }
 
+/// Builds the client for requests, and the one for streams, which gives up when a stream is silent.
+fn http_clients(
+    pin: Option<Fingerprint>,
+    socket: Option<&PathBuf>,
+) -> Result<(reqwest::Client, reqwest::Client), String> {
+    let for_requests = builder(pin, socket)?.build().map_err(|error| innermost(&error))?;
+    let stream_builder = builder(pin, socket)?.read_timeout(limits::STREAM_READ_TIMEOUT.into());
+    let for_streams = stream_builder.build().map_err(|error| innermost(&error))?;
+    Ok((for_requests, for_streams))
+}
+
 /// A request id contains its time: if it is rejected for that, the clocks may differ.
 fn with_clocks(mut problem: Problem, clocks: Option<String>) -> Problem {
-    let is_of_time = [Code::RequestAhead, Code::RequestExpired].contains(&problem.code);
-    if let Some(clocks) = clocks.filter(|_| is_of_time) {
+    let is_about_time = matches!(problem.code, Code::RequestAhead | Code::RequestExpired);
+    if is_about_time && let Some(clocks) = clocks {
         problem.detail.push_str(&format!("; {clocks}"));
     }
     problem

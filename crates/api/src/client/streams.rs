@@ -42,26 +42,28 @@ struct Reading<S> {
 impl<S: Stream<Item = Result<Bytes, ClientError>>> Reading<S> {
     async fn next(&mut self) -> Option<Result<(Wire, SseMessage), ClientError>> {
         let wire = self.wire.clone()?;
+        match self.next_message(&wire).await {
+            Ok(message) => Some(Ok((wire, message))),
+            Err(error) => {
+                // The stream ends after its first error.
+                self.wire = None;
+                Some(Err(error))
+            }
+        }
+    }
+
+    async fn next_message(&mut self, wire: &Wire) -> Result<SseMessage, ClientError> {
         loop {
             if let Some(message) = self.ready.pop_front() {
-                return Some(Ok((wire, message)));
+                return Ok(message);
             }
-            let error = match self.bytes.next().await {
-                Some(Ok(bytes)) => match self.parser.push(&bytes) {
-                    Ok(messages) => {
-                        self.ready.extend(messages);
-                        continue;
-                    }
-                    Err(error) => wire.unreadable(&error),
-                },
-                Some(Err(error)) => error,
-                None => ClientError::Unknown {
-                    server: wire.server.clone(),
-                    why: "the server ended the stream".to_owned(),
-                },
+
+            let Some(chunk) = self.bytes.next().await else {
+                let why = "the server ended the stream".to_owned();
+                return Err(ClientError::Unknown { server: wire.server.clone(), why });
             };
-            self.wire = None;
-            return Some(Err(error));
+            let messages = self.parser.push(&chunk?).map_err(|error| wire.unreadable(&error))?;
+            self.ready.extend(messages);
         }
     }
 }

@@ -5,7 +5,10 @@
 
 use super::{CHUNK_BYTES, Frame};
 use bytes::{Bytes, BytesMut};
-use futures_util::{SinkExt as _, StreamExt as _};
+use futures_util::{
+    SinkExt as _, StreamExt as _,
+    stream::{SplitSink, SplitStream},
+};
 use holdfast_types::limits;
 use std::{
     io,
@@ -20,7 +23,7 @@ use tokio::{
     sync::{Semaphore, mpsc},
     time::timeout,
 };
-use tokio_websockets::WebSocketStream;
+use tokio_websockets::{Message, WebSocketStream};
 
 /// Frames that an end may send before one is acknowledged.
 const WINDOW: usize = 16;
@@ -45,49 +48,80 @@ pub fn split<S>(socket: WebSocketStream<S>) -> (Sender, Receiver)
 where
     S: AsyncRead + AsyncWrite + Unpin + Send + 'static,
 {
-    // Own frames, and acknowledgements of those of the other end.
+    // The queue has room for this end's frames, and for its acknowledgements of the other end's.
     let (outgoing, mut to_send) = mpsc::channel::<Frame>(2 * WINDOW);
-    // One more for the last frame of a server.
+    // The last frame of a server may arrive when the window is full.
     let (received, incoming) = mpsc::channel(WINDOW + 1);
     let window = Arc::new(Semaphore::new(WINDOW));
     let has_left = Arc::<AtomicBool>::default();
     let sender =
         Sender { frames: outgoing.clone(), window: Arc::clone(&window), has_left: Arc::clone(&has_left) };
+
     tokio::spawn(async move {
         let (mut sink, mut stream) = socket.split();
-        let write = async {
-            while let Some(frame) =
-                timeout(limits::STREAM_PING.into(), to_send.recv()).await.unwrap_or(Some(Frame::Ping))
-                && sink.send(frame.encode()).await.is_ok()
-            {}
-            // What has arrived is still read.
-            std::future::pending::<()>().await;
-        };
-        let read = async {
-            loop {
-                // Longer than the server waits, which says whether the other end has left.
-                let silence = Duration::from(limits::STREAM_READ_TIMEOUT) + limits::STREAM_PING.into();
-                let message = timeout(silence, stream.next()).await;
-                match Frame::decode(message.ok()??.ok()?)? {
-                    Frame::Ping => {}
-                    Frame::Ack if window.available_permits() < WINDOW => window.add_permits(1),
-                    Frame::Ack => return None::<()>,
-                    Frame::Left => {
-                        has_left.store(true, SeqCst);
-                        return None;
-                    }
-                    frame => received.try_send(frame).ok()?,
-                }
-            }
-        };
         tokio::select! {
-            () = write => {}
-            _ = read => {}
+            () = write_frames(&mut sink, &mut to_send) => {}
+            () = read_frames(&mut stream, &received, &window, &has_left) => {}
             () = received.closed() => {}
         }
         window.close();
     });
     (sender, Receiver { frames: incoming, acks: outgoing })
+}
+
+/// Sends the queued frames, and a ping whenever there was none for a while. Never returns.
+async fn write_frames<S>(
+    sink: &mut SplitSink<WebSocketStream<S>, Message>,
+    to_send: &mut mpsc::Receiver<Frame>,
+) where
+    S: AsyncRead + AsyncWrite + Unpin,
+{
+    loop {
+        let frame = match timeout(limits::STREAM_PING.into(), to_send.recv()).await {
+            Ok(Some(frame)) => frame,
+            Ok(None) => break,
+            Err(_) => Frame::Ping,
+        };
+        if sink.send(frame.encode()).await.is_err() {
+            break;
+        }
+    }
+
+    // The session goes on, so that frames that have already arrived are still read.
+    std::future::pending().await
+}
+
+/// Passes frames on to `received`, until the other end leaves, falls silent or breaks the protocol.
+async fn read_frames<S>(
+    stream: &mut SplitStream<WebSocketStream<S>>,
+    received: &mpsc::Sender<Frame>,
+    window: &Semaphore,
+    has_left: &AtomicBool,
+) where
+    S: AsyncRead + AsyncWrite + Unpin,
+{
+    // This is longer than the server waits, so that its word that the other end has left comes first.
+    let silence_max = Duration::from(limits::STREAM_READ_TIMEOUT) + limits::STREAM_PING.into();
+
+    while let Ok(Some(Ok(message))) = timeout(silence_max, stream.next()).await
+        && let Some(frame) = Frame::decode(message)
+    {
+        match frame {
+            Frame::Ping => {}
+            Frame::Ack if window.available_permits() < WINDOW => window.add_permits(1),
+            // The other end has acknowledged more frames than were sent.
+            Frame::Ack => return,
+            Frame::Left => {
+                has_left.store(true, SeqCst);
+                return;
+            }
+            frame => {
+                if received.try_send(frame).is_err() {
+                    return;
+                }
+            }
+        }
+    }
 }
 
 impl Sender {

@@ -142,6 +142,7 @@ impl NodeClient {
         let query = NodeStreamQuery::of(held.into(), false);
         let request = wire.stream(routes::AGENT_STREAM.path());
         let response = wire.send(request.query(&query)).await?;
+
         let messages = wire.messages(response).take_until(self.servers.switched_from(&wire));
         Ok(messages.filter_map(|message| async move {
             let (wire, message) = match message {

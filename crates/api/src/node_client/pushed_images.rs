@@ -7,7 +7,7 @@ use holdfast_types::{Digest, limits, registry::Repository};
 use reqwest::Response;
 
 impl NodeClient {
-    /// A part of an image in this node's plan, without its first `from` bytes, from the first server that has it.
+    /// Downloads a blob of an image in this node's plan, from the offset `from` on. The servers are asked in turn.
     ///
     /// # Errors
     /// As any call; *image not found* only if every server says so.
@@ -19,28 +19,32 @@ impl NodeClient {
     ) -> Result<impl Stream<Item = Result<Bytes, ClientError>> + Send + use<>, ClientError> {
         let path = format!("{}?from={from}", routes::NODE_BLOB.filled(&names(repository, digest.as_str())));
         let mut wire = self.wire();
-        let mut left = self.servers();
-        let mut answer: Result<Response, _> = wire.send(wire.download(&path)).await;
-        for _ in 0..left.len() {
-            let Err(before) = &answer else { break };
-            let is_missing = before.code() == Some(Code::ImageNotFound);
-            let tried = wire.pinned_url();
-            left.retain(|server| *server != tried);
-            let Some(unasked) = left.first().cloned() else { break };
-            // Side by side: many addresses may drop packets.
-            let Some(found) = wire.first_ready(&left, limits::CLIENT_CONNECT_TIMEOUT.into()).await else {
-                if is_missing {
+        let mut untried = self.servers();
+        let mut result: Result<Response, _> = wire.send(wire.download(&path)).await;
+
+        for _ in 0..untried.len() {
+            let Err(error) = &result else { break };
+            let is_missing_so_far = error.code() == Some(Code::ImageNotFound);
+            let last_tried = wire.pinned_url();
+            untried.retain(|server| *server != last_tried);
+            let Some(next_server) = untried.first().cloned() else { break };
+
+            // The servers are probed side by side, since many of their addresses may drop packets.
+            let Some(ready) = wire.first_ready(&untried, limits::CLIENT_CONNECT_TIMEOUT.into()).await else {
+                if is_missing_so_far {
                     let why = "it does not answer, and the servers that do lack the image".to_owned();
-                    answer = Err(ClientError::not_sent(unasked, why));
+                    result = Err(ClientError::not_sent(next_server, why));
                 }
                 break;
             };
-            wire = found;
-            let next = wire.send(wire.download(&path)).await;
-            if next.is_ok() || is_missing {
-                answer = next;
+
+            // Any other error is kept: a server that has failed may have the image.
+            wire = ready;
+            let next_result = wire.send(wire.download(&path)).await;
+            if next_result.is_ok() || is_missing_so_far {
+                result = next_result;
             }
         }
-        Ok(wire.bytes(answer?))
+        Ok(wire.bytes(result?))
     }
 }

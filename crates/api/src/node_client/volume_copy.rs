@@ -13,16 +13,19 @@ use reqwest::Method;
 use tokio::time::timeout;
 
 impl NodeClient {
-    /// The server at which an ask waits, by its URLs. Only known ones get the node's credential.
+    /// Connects to the server at which a request waits, given its URLs separated by commas. Only URLs that this node
+    /// knows are used, since they get its credential.
     pub(crate) fn wire_of(&self, server: Option<&String>) -> Result<Wire, ClientError> {
-        let own = self.wire();
-        let Some(server) = server else { return Ok(own) };
-        let known = self.servers();
+        let current = self.wire();
+        let Some(server) = server else { return Ok(current) };
+
+        let known_urls = self.servers();
         let urls: Vec<String> =
-            server.split(',').map(str::to_owned).filter(|url| known.contains(url)).collect();
-        let unknown = || ClientError::not_sent(server.clone(), "unknown to this node");
-        let (first, others) = urls.split_first().ok_or_else(unknown)?;
-        Ok(own.at(first)?.with_failover(others, None))
+            server.split(',').map(str::to_owned).filter(|url| known_urls.contains(url)).collect();
+        let Some((first, others)) = urls.split_first() else {
+            return Err(ClientError::not_sent(server.clone(), "unknown to this node"));
+        };
+        Ok(current.at(first)?.with_failover(others, None))
     }
 
     /// Answers a request for a copy with frames: the files, or how storing them has ended.
@@ -47,8 +50,13 @@ impl NodeClient {
         ask: &CopyAsk,
     ) -> Result<impl Stream<Item = Result<Bytes, ClientError>> + Send + use<>, ClientError> {
         let wire = self.wire_of(ask.server.as_ref())?;
-        let answer = wire.send(wire.open(Method::GET, &routes::ASK_INPUT.filled(&[ask.ask])));
-        let late = |_| ClientError::Unknown { server: wire.server.clone(), why: "it did not answer".into() };
-        Ok(wire.bytes(timeout(limits::CLIENT_RESPONSE_TIMEOUT.into(), answer).await.map_err(late)??))
+        let request = wire.open(Method::GET, &routes::ASK_INPUT.filled(&[ask.ask]));
+        let Ok(response) = timeout(limits::CLIENT_RESPONSE_TIMEOUT.into(), wire.send(request)).await else {
+            return Err(ClientError::Unknown {
+                server: wire.server.clone(),
+                why: "it did not answer".into(),
+            });
+        };
+        Ok(wire.bytes(response?))
     }
 }

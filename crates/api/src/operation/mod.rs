@@ -344,6 +344,7 @@ impl<I, O> Operation<I, O> {
             Access::May(_) => ServedBy::Any,
             Access::Open | Access::Node => ServedBy::Local,
         };
+
         let declared = Declared {
             method,
             path,

@@ -567,10 +567,6 @@ impl Fault {
 impl NodeRow {
     /// Why the node is not ready, unless an operator has taken it out of service.
     pub fn fault(&self) -> Option<NodeFault> {
-        let silent = self
-            .silent_roles()
-            .next()
-            .filter(|_| self.unknown.is_none() && self.state != NodeState::Disabled);
         match self.state {
             NodeState::Revoked => Some(NodeFault::Revoked),
             NodeState::Lost => Some(NodeFault::Lost),
@@ -578,7 +574,11 @@ impl NodeRow {
                 Some(NodeFault::Offline { hold: self.outdated.as_ref().or(self.held.as_ref()).cloned() })
             }
             NodeState::Suspected => Some(NodeFault::Suspected),
-            _ => self.apart.clone().map(NodeFault::Apart).or(silent.map(NodeFault::Silent)),
+            _ => match &self.apart {
+                Some(detail) => Some(NodeFault::Apart(detail.clone())),
+                None if self.unknown.is_some() || self.state == NodeState::Disabled => None,
+                None => self.silent_roles().next().map(NodeFault::Silent),
+            },
         }
     }
 }

@@ -68,7 +68,7 @@ impl Fault {
                 let text = FaultText::new("no database", "Servers", error.as_deref().unwrap_or(line));
                 text.with_line(line).with_next(CLUSTER_STATUS)
             }
-            Self::Member { name, state } => of_member(name, state),
+            Self::Member { name, state } => member_text(name, state),
             Self::NodesApart { count } => {
                 FaultText::new("apart", "Hosts", format!("{count} nodes hold plans of another log"))
                     .with_next("holdfast cluster adopt --reason \"…\" --explain")
@@ -78,12 +78,15 @@ impl Fault {
                             --log-standby provider (or none)";
                 FaultText::new("at risk", "Database", durability.describe()).named(url).with_next(next)
             }
-            Self::LogBackup { state } => of_log_backup(state),
+            Self::LogBackup { state } => log_backup_text(state),
             Self::Unrecoverable { problem, losses } => {
-                let cost =
-                    losses.as_ref().map(|losses| format!("; {}", loss_text(losses))).unwrap_or_default();
-                let text = FaultText::new("at risk", "Cluster backups", &problem.what);
-                text.with_line(format!("{}{cost}", problem.what)).with_next(&problem.hint)
+                let line = match losses {
+                    Some(losses) => format!("{}; {}", problem.what, loss_text(losses)),
+                    None => problem.what.to_string(),
+                };
+                FaultText::new("at risk", "Cluster backups", &problem.what)
+                    .with_line(line)
+                    .with_next(&problem.hint)
             }
             Self::BackupStore { problem } => {
                 FaultText::new("at risk", "Volume backups", &problem.what).with_next(&problem.hint)
@@ -91,8 +94,8 @@ impl Fault {
             Self::NoHosts { .. } => FaultText::new("no hosts", "Hosts", "apps cannot run until you add one")
                 .with_line("there are none")
                 .with_next("holdfast nodes join-token"),
-            Self::Host { name, state } => of_host(name, state),
-            Self::Version { state } => of_version(state),
+            Self::Host { name, state } => host_text(name, state),
+            Self::Version { state } => version_text(state),
             Self::ViewQuarantined { name, detail } => {
                 FaultText::new("quarantined", format!("View {name}"), detail)
                     .with_line(format!("{name} is quarantined: {detail}"))
@@ -100,20 +103,18 @@ impl Fault {
             }
             Self::RoutesClosed { detail } => FaultText::new("route closed", "Routes", detail)
                 .with_next("ss -ltnp, or the edge's log, on that node"),
-            Self::CertificateCoversOthers { host, env, detail } => FaultText::new(
-                "shared certificate",
-                env.to_string(),
-                format!("tls {host}: {detail}"),
-            )
-            .with_line(format!("tls {host} of {env}: {detail}"))
-            .with_next(
-                "holdfast apply, with mode = \"http\" on this route or a certificate for its host alone",
-            ),
-            Self::Certificate { name, state, error } => of_certificate(name, *state, error.as_deref()),
-            Self::Memory { env, process, state } => of_memory(env, process, state),
-            Self::Git { env, state } => of_git(env, state),
-            Self::Infrastructure { fault } => of_infrastructure(fault),
-            Self::Environment { env, health, fault } => of_environment(env, *health, fault),
+            Self::CertificateCoversOthers { host, env, detail } => {
+                let next =
+                    "holdfast apply, with mode = \"http\" on this route or a certificate for its host alone";
+                FaultText::new("shared certificate", env.to_string(), format!("tls {host}: {detail}"))
+                    .with_line(format!("tls {host} of {env}: {detail}"))
+                    .with_next(next)
+            }
+            Self::Certificate { name, state, error } => certificate_text(name, *state, error.as_deref()),
+            Self::Memory { env, process, state } => memory_text(env, process, state),
+            Self::Git { env, state } => git_text(env, state),
+            Self::Infrastructure { fault } => infrastructure_text(fault),
+            Self::Environment { env, health, fault } => environment_text(env, *health, fault),
         }
     }
 
@@ -137,109 +138,135 @@ pub fn loss_text(losses: &[String]) -> String {
     format!("a lost machine would cost: {losses}")
 }
 
-fn of_member(name: &Name, state: &MemberFault) -> FaultText {
-    let text = |status: &str, reason: &str| FaultText::new(status, format!("Server {name}"), reason);
-    match state {
-        MemberFault::Unhealthy(detail) => text("unhealthy", detail).named(name),
-        MemberFault::WrongClock(detail) => text("unhealthy", detail)
+fn member_text(name: &Name, fault: &MemberFault) -> FaultText {
+    let subject = format!("Server {name}");
+    match fault {
+        MemberFault::Unhealthy(detail) => FaultText::new("unhealthy", subject, detail).named(name),
+        MemberFault::WrongClock(detail) => FaultText::new("unhealthy", subject, detail)
             .named(name)
             .with_next("timedatectl set-ntp true, on the machine whose clock is wrong"),
-        MemberFault::DiskFull => {
-            text("unhealthy", "its disk is full").with_line(format!("{name} is short of disk space"))
+        MemberFault::DiskFull => FaultText::new("unhealthy", subject, "its disk is full")
+            .with_line(format!("{name} is short of disk space")),
+        MemberFault::Fenced => {
+            FaultText::new("unhealthy", subject, "it is fenced").with_line(format!("{name} is fenced"))
         }
-        MemberFault::Fenced => text("unhealthy", "it is fenced").with_line(format!("{name} is fenced")),
-        MemberFault::Standby => text("standby", MemberRow::STANDBY).named(name),
+        MemberFault::Standby => FaultText::new("standby", subject, MemberRow::STANDBY).named(name),
         MemberFault::NoAddress => {
             let reason = "announces no address, so nodes and command lines cannot fail over to it";
-            text("no address", reason)
+            FaultText::new("no address", subject, reason)
                 .with_line(format!("{name} {reason}"))
                 .with_next("restart that server with --listen 0.0.0.0:7070")
         }
     }
 }
 
-fn of_version(state: &VersionFault) -> FaultText {
-    let text = |status: &str, reason: String| FaultText::new(status, "Holdfast", reason);
-    match state {
+fn version_text(fault: &VersionFault) -> FaultText {
+    let subject = "Holdfast";
+    match fault {
         VersionFault::NewRelease(version) => {
-            text("new release", format!("version {version} is available")).with_next("holdfast upgrade")
+            let reason = format!("version {version} is available");
+            FaultText::new("new release", subject, reason).with_next("holdfast upgrade")
         }
         VersionFault::Mixed(version) => {
-            text("mixed versions", format!("only some hosts run version {version}"))
-                .with_next("holdfast upgrade status")
+            let reason = format!("only some hosts run version {version}");
+            FaultText::new("mixed versions", subject, reason).with_next("holdfast upgrade status")
         }
         VersionFault::NotFinalised(version) => {
-            text("not finalised", format!("version {version} is not finalised, so you can still go back"))
-                .with_next("holdfast upgrade finalise")
+            let reason = format!("version {version} is not finalised, so you can still go back");
+            FaultText::new("not finalised", subject, reason).with_next("holdfast upgrade finalise")
         }
         VersionFault::UpgradeStopped(why) => {
-            text("upgrade stopped", format!("the last upgrade has stopped. {why}"))
-                .with_next("holdfast upgrade status")
+            let reason = format!("the last upgrade has stopped. {why}");
+            FaultText::new("upgrade stopped", subject, reason).with_next("holdfast upgrade status")
         }
     }
 }
 
-fn of_log_backup(state: &BackupFault) -> FaultText {
-    let text = |status: &str, reason: &str| FaultText::new(status, "Backups", reason);
-    match state {
-        BackupFault::Disabled => {
-            text("no backups", "there are none").with_next("holdfast backups enable s3://BUCKET/PREFIX")
+fn log_backup_text(fault: &BackupFault) -> FaultText {
+    let subject = "Backups";
+    match fault {
+        BackupFault::Disabled => FaultText::new("no backups", subject, "there are none")
+            .with_next("holdfast backups enable s3://BUCKET/PREFIX"),
+        BackupFault::NoneYet => {
+            FaultText::new("no backups", subject, "there is none yet").with_next("holdfast cluster backup")
         }
-        BackupFault::NoneYet => text("no backups", "there is none yet").with_next("holdfast cluster backup"),
-        BackupFault::Failing { step, detail } => text("backup failed", &format!("{step}: {detail}"))
-            .with_line(format!("{step} fails: {detail}"))
-            .with_next(CLUSTER_STATUS),
+        BackupFault::Failing { step, detail } => {
+            FaultText::new("backup failed", subject, format!("{step}: {detail}"))
+                .with_line(format!("{step} fails: {detail}"))
+                .with_next(CLUSTER_STATUS)
+        }
         BackupFault::Old { event, age } => {
-            text("old backup", &format!("the last backup of the log is {} old", rounded_duration(*age)))
+            let reason = format!("the last backup of the log is {} old", rounded_duration(*age));
+            FaultText::new("old backup", subject, reason)
                 .with_line(Passed::Backups { event: *event, age: *age }.to_string())
                 .with_next("holdfast cluster backup")
         }
         BackupFault::Unproven { within } => {
             let reason =
                 format!("no backup of the log was restored in a drill within {}", rounded_duration(*within));
-            text("unproven", &reason).with_next(CLUSTER_STATUS)
+            FaultText::new("unproven", subject, reason).with_next(CLUSTER_STATUS)
         }
     }
 }
 
-fn of_host(name: &Name, state: &NodeFault) -> FaultText {
-    let text = |status: &str| FaultText::new(status, format!("Host {name}"), state.to_string()).named(name);
-    match state {
-        NodeFault::Revoked => text("revoked"),
-        NodeFault::Lost => text("lost"),
-        NodeFault::Offline { hold } => FaultText { next: hold.clone(), ..text("offline") },
-        NodeFault::Suspected | NodeFault::Apart(_) | NodeFault::Silent(_) => text("unhealthy"),
-        NodeFault::UnderPressure(_) => text("under pressure"),
-        NodeFault::DrainStuck(_) => text("stuck"),
-        NodeFault::UnknownVolumes(detail) => {
-            text("unknown volumes").with_line(detail).with_next("holdfast volumes list")
-        }
+fn host_text(name: &Name, fault: &NodeFault) -> FaultText {
+    let text = FaultText::new(host_status(fault), format!("Host {name}"), fault.to_string()).named(name);
+
+    match fault {
+        NodeFault::Offline { hold } => FaultText { next: hold.clone(), ..text },
+        NodeFault::UnknownVolumes(detail) => text.with_line(detail).with_next("holdfast volumes list"),
         NodeFault::OutsideOverlay | NodeFault::NoOverlay(_) => {
-            text("no overlay").with_line(format!("{name} has no overlay: {state}"))
+            text.with_line(format!("{name} has no overlay: {fault}"))
         }
-        NodeFault::LinkDown { .. } => text("link down").with_line(format!("{name} {state}")),
-        NodeFault::ConnectionsRefused { .. } => text("connections refused")
-            .with_next("holdfast agent --allow-service ADDRESS:PORT, on that node, if the app needs it"),
+        NodeFault::LinkDown { .. } => text.with_line(format!("{name} {fault}")),
+        NodeFault::ConnectionsRefused { .. } => {
+            text.with_next("holdfast agent --allow-service ADDRESS:PORT, on that node, if the app needs it")
+        }
         NodeFault::ConnectionsLimited { .. } => {
-            text("connections refused").with_next("sysctl net.netfilter.nf_conntrack_max, on that node")
+            text.with_next("sysctl net.netfilter.nf_conntrack_max, on that node")
         }
         NodeFault::EmulatesMicrovms => {
-            text("no KVM").with_next("holdfast agent without --emulate-microvms, on a host with KVM")
+            text.with_next("holdfast agent without --emulate-microvms, on a host with KVM")
         }
-        NodeFault::OffersTooMuch { machine, .. } | NodeFault::CouldOfferMore { machine, .. } => text(
-            "memory",
-        )
-        .with_next(format!("holdfast nodes set {name} --memory {}", Capacity::default_memory(*machine))),
+        NodeFault::OffersTooMuch { machine, .. } | NodeFault::CouldOfferMore { machine, .. } => {
+            let memory = Capacity::default_memory(*machine);
+            text.with_next(format!("holdfast nodes set {name} --memory {memory}"))
+        }
         NodeFault::NoUserNamespaces(missing) => {
             let next = "mend that on the host; or, if all its apps are trusted, start Holdfast there with \
                         --allow-without-user-namespaces";
-            let text = text("no user namespaces").with_line(format!("{name} {missing}"));
+            let text = text.with_line(format!("{name} {missing}"));
             if missing.is_allowed { text } else { text.with_next(next) }
         }
+        NodeFault::Revoked
+        | NodeFault::Lost
+        | NodeFault::Suspected
+        | NodeFault::Apart(_)
+        | NodeFault::Silent(_)
+        | NodeFault::UnderPressure(_)
+        | NodeFault::DrainStuck(_) => text,
     }
 }
 
-fn of_certificate(name: &HostPattern, state: CertificateFault, error: Option<&str>) -> FaultText {
+fn host_status(fault: &NodeFault) -> &'static str {
+    match fault {
+        NodeFault::Revoked => "revoked",
+        NodeFault::Lost => "lost",
+        NodeFault::Offline { .. } => "offline",
+        NodeFault::Suspected | NodeFault::Apart(_) | NodeFault::Silent(_) => "unhealthy",
+        NodeFault::UnderPressure(_) => "under pressure",
+        NodeFault::DrainStuck(_) => "stuck",
+        NodeFault::UnknownVolumes(_) => "unknown volumes",
+        NodeFault::OutsideOverlay | NodeFault::NoOverlay(_) => "no overlay",
+        NodeFault::LinkDown { .. } => "link down",
+        NodeFault::ConnectionsRefused { .. } | NodeFault::ConnectionsLimited { .. } => "connections refused",
+        NodeFault::EmulatesMicrovms => "no KVM",
+        NodeFault::OffersTooMuch { .. } | NodeFault::CouldOfferMore { .. } => "memory",
+        NodeFault::NoUserNamespaces(_) => "no user namespaces",
+    }
+}
+
+fn certificate_text(name: &HostPattern, state: CertificateFault, error: Option<&str>) -> FaultText {
     let (status, what) = match state {
         CertificateFault::Missing => ("no certificate", "has no certificate".to_owned()),
         CertificateFault::Expired => ("expired", "has a certificate that has expired".to_owned()),
@@ -254,7 +281,7 @@ fn of_certificate(name: &HostPattern, state: CertificateFault, error: Option<&st
     FaultText::new(status, name.as_str(), &reason).with_line(format!("{name} {reason}"))
 }
 
-fn of_infrastructure(fault: &EnvFault) -> FaultText {
+fn infrastructure_text(fault: &EnvFault) -> FaultText {
     let subject = match (fault, fault.node()) {
         (_, Some(name)) => format!("Host {name}"),
         (EnvFault::LinkDown { nodes: [one, other] }, _) => format!("Link {one} to {other}"),
@@ -265,7 +292,7 @@ fn of_infrastructure(fault: &EnvFault) -> FaultText {
     FaultText { next: fault.next_anywhere(), ..text }
 }
 
-fn of_environment(env: &EnvLabel, health: EnvHealth, fault: &EnvFault) -> FaultText {
+fn environment_text(env: &EnvLabel, health: EnvHealth, fault: &EnvFault) -> FaultText {
     let status = match fault {
         EnvFault::Deploy { state: DeployFault::NeedsSecrets, .. } => "needs secrets".to_owned(),
         _ if health == EnvHealth::Deploying => "still deploying".to_owned(),
@@ -384,7 +411,7 @@ impl Check {
     }
 }
 
-fn of_git(env: &EnvLabel, state: &GitFault) -> FaultText {
+fn git_text(env: &EnvLabel, state: &GitFault) -> FaultText {
     let (status, reason) = match state {
         GitFault::RightsLost(why) => ("paused", format!("deploys from Git are paused: {why}")),
         GitFault::AwaitsApproval(commit) => ("waiting", format!("commit {commit} waits for an approval")),
@@ -393,8 +420,8 @@ fn of_git(env: &EnvLabel, state: &GitFault) -> FaultText {
     FaultText::new(status, env.to_string(), reason).named(env).with_next(next)
 }
 
-fn of_memory(env: &EnvLabel, process: &Name, state: &MemoryFault) -> FaultText {
-    let (status, reason) = match state {
+fn memory_text(env: &EnvLabel, process: &Name, fault: &MemoryFault) -> FaultText {
+    let (status, reason) = match fault {
         MemoryFault::NoRoom { needed, unused } => {
             ("no room", with_unused(format!("no host has {needed} of free memory for {process}"), unused))
         }
@@ -409,7 +436,8 @@ fn of_memory(env: &EnvLabel, process: &Name, state: &MemoryFault) -> FaultText {
             format!("{process} had reached its lowered memory cap, and has its default of {cap} again"),
         ),
     };
-    let next = match state {
+
+    let next = match fault {
         MemoryFault::NoRoom { .. } => "holdfast memory fit".to_owned(),
         MemoryFault::CapReached(_) => {
             format!("holdfast scale {process} --memory SIZE --app {} --env {}", env.app, env.env)

@@ -117,6 +117,7 @@ impl Start {
             Ok(config) => Arc::new(config),
             Err(error) => return refuse_start(started, error),
         };
+
         let machine = self.machine.clone();
         let raft = match Raft::new(node, config, self.network.clone(), storage, machine).await {
             Ok(raft) => raft,
@@ -125,13 +126,16 @@ impl Start {
         if started.send(Ok(Arc::new(raft.clone()))).is_err() {
             return;
         }
+
         let log = Arc::clone(&self.log);
-        let leaves = self.options.failover == Failover::Automatic;
+        let steps_down_on_stop = self.options.failover == Failover::Automatic;
         let gate = Arc::clone(&self.gate);
         let greeting = greet(raft.clone(), self.network.clone(), self.options.election.1);
         let fitness = self.watch_fitness(raft.metrics());
-        let checking = check_others(raft.server_metrics(), |it| it.current_leader, Arc::clone(&self.own));
-        let by_itself = tokio::select! {
+        let checking =
+            check_others(raft.server_metrics(), |metrics| metrics.current_leader, Arc::clone(&self.own));
+
+        let has_failed = tokio::select! {
             biased;
             _stopped_or_gone = stopped => false,
             () = fitness => false,
@@ -139,12 +143,13 @@ impl Start {
             () = checking => false,
             () = self.follow_authority(raft.clone()) => true,
         };
-        if leaves && !by_itself && log.fenced().is_none() {
+
+        if steps_down_on_stop && !has_failed && log.fenced().is_none() {
             let wait = Duration::from(LEADER_TRANSFER_STOP_TIMEOUT);
             let _not_in_time = tokio::time::timeout(wait, step_down(&raft, &gate)).await;
         }
-        let ended = raft.shutdown().await;
-        if let Err(error) = &ended {
+        let shutdown = raft.shutdown().await;
+        if let Err(error) = &shutdown {
             tracing::error!(%error, "consensus shut down with an error");
         }
 
@@ -152,7 +157,7 @@ impl Start {
         let unknown = lock(&gate).answer_unknown();
         unknown.send();
 
-        if by_itself {
+        if has_failed {
             log.fail("consensus stopped unexpectedly");
         }
     }
@@ -180,35 +185,40 @@ impl Start {
         let mut probed_leader = None;
         // The term whose epoch entry is proposed but not committed yet.
         let mut proposed = None;
-        let mut stood = None::<Instant>;
+        let mut last_stood_at = None::<Instant>;
         let pause = self.pause();
         if self.options.wal.mistake == Some(Mistake::LeaderResumes) {
             self.resume_last_epoch().await;
         }
+
         loop {
-            let seen = metrics.borrow_watched().clone();
-            let Some((leads, alone)) = leading(&seen) else {
+            let snapshot = metrics.borrow_watched().clone();
+            let Some((leadership, has_no_leader)) = leading(&snapshot) else {
                 return self.set_authority(None);
             };
             let opened = *epochs.borrow_and_update();
-            let fenced = self.apply_fence(&raft, opened, &mut fence).await;
+            let is_fenced = self.apply_fence(&raft, opened, &mut fence).await;
+
             // A fenced node neither leads nor stands for election.
-            let leads = leads.filter(|_| !fenced);
-            let alone = alone && !fenced;
-            let cut_off = leads.is_some() && is_cut_off(&raft, self.options.election.1 * 3);
+            let leadership = leadership.filter(|_| !is_fenced);
+            let has_no_leader = has_no_leader && !is_fenced;
+            let is_cut_off_now = leadership.is_some() && is_cut_off(&raft, self.options.election.1 * 3);
+
             // Wait for the votes of the last attempt: each new attempt discards them.
-            let due = alone && stood.is_none_or(|at| at.elapsed() >= pause);
-            if due && self.may_stand(opened) {
-                stood = Some(Instant::now());
+            let is_election_due =
+                has_no_leader && last_stood_at.is_none_or(|stood_at| stood_at.elapsed() >= pause);
+            if is_election_due && self.may_stand(opened) {
+                last_stood_at = Some(Instant::now());
                 if raft.trigger().elect(true).await.is_err() {
                     return self.set_authority(None);
                 }
             }
-            match leads {
+
+            match leadership {
                 None => self.set_authority(None),
                 // Another node may lead already: accept nothing new until a majority
                 // answers again.
-                Some(leader) if probed_leader == Some(leader) && cut_off => self.set_authority(None),
+                Some(leader) if probed_leader == Some(leader) && is_cut_off_now => self.set_authority(None),
                 Some(leader)
                     if self.options.wal.mistake == Some(Mistake::EpochNotAwaited)
                         || probed_leader == Some(leader)
@@ -234,17 +244,18 @@ impl Start {
                     }
                 }
             }
+
             tokio::select! {
                 biased;
-                changed = role_changed(&mut metrics, seen) => {
+                changed = role_changed(&mut metrics, snapshot) => {
                     if changed.is_err() { return self.set_authority(None) }
                 }
                 changed = epochs.changed() => if changed.is_err() { return self.set_authority(None) },
                 changed = fence.changed() => if changed.is_err() { return self.set_authority(None) },
-                () = tokio::time::sleep(self.options.election.0), if leads.is_some() => {}
+                () = tokio::time::sleep(self.options.election.0), if leadership.is_some() => {}
                 // Retry an election that was not won: the other voters may have been
                 // unreachable, or the chosen successor did not take over.
-                () = tokio::time::sleep(pause), if alone && self.options.failover == Failover::Operator => {}
+                () = tokio::time::sleep(pause), if has_no_leader && self.options.failover == Failover::Operator => {}
             }
         }
     }
@@ -284,19 +295,20 @@ impl Start {
     /// committed elsewhere, and another node may have sequenced in it.
     fn is_named(&self, opened: Option<EpochEntry>) -> bool {
         let mut named = opened.map(|opened| opened.node);
-        let known = opened.map_or(Index::ZERO, |opened| from_raft_index(opened.id.index));
+        let opened_index = opened.map_or(Index::ZERO, |opened| from_raft_index(opened.id.index));
         let head = self.log.head().index;
+
         // An epoch is reported before the entry after it is committed. So at most the last
         // committed entry can be an unreported epoch, and few entries are read here, however old
         // the epoch is.
-        let mut from = known.next().max(head);
+        let mut from = opened_index.next().max(head);
         let until = self.log.newest().next();
         while from < until {
-            let found = self.log.entries(from, until, EPOCH_SCAN_BYTES);
-            let Ok(found) = found.inspect_err(|error| self.log.note_damage(error)) else { return false };
-            let Some((last, _)) = found.last() else { break };
+            let entries = self.log.entries(from, until, EPOCH_SCAN_BYTES);
+            let Ok(entries) = entries.inspect_err(|error| self.log.note_damage(error)) else { return false };
+            let Some((last, _)) = entries.last() else { break };
             from = last.next();
-            let epochs = found.iter().filter(|(_, entry)| entry.kind == Kind::Epoch);
+            let epochs = entries.iter().filter(|(_, entry)| entry.kind == Kind::Epoch);
             if let Some((_, entry)) = epochs.last() {
                 named = read_epoch(&entry.payload).map(|(node, _)| node);
             }
@@ -374,23 +386,26 @@ impl Start {
         Failpoint::EpochOpening.reached();
         let by_operator = self.options.failover == Failover::Operator && !self.is_named(before);
         let default_reason = if by_operator { REASON_PROMOTION_INTERRUPTED } else { REASON_ELECTED };
+
         // Taken out: an entry with an unknown outcome may carry it, so no other entry may. It is
         // put back if the proposal was refused.
         let reason = lock(&self.reason).take().filter(EpochReason::holds);
         let why = reason.as_ref().map(|reason| &reason.why[..]);
         let payload = epoch_payload(leader.node, why.unwrap_or(default_reason));
         let data = Data { code: Kind::Epoch.code(), payload };
+
         let (sender, reply) = oneshot::channel();
-        let call = Callback(Box::new(move |result: ClientWriteResult<TypeConfig>| {
-            let refused = matches!(result, Err(ClientWriteError::ForwardToLeader(_)));
-            let _gone = sender.send(result.map(|_| ()).map_err(|_| refused));
+        let callback = Callback(Box::new(move |result: ClientWriteResult<TypeConfig>| {
+            let is_refused = matches!(result, Err(ClientWriteError::ForwardToLeader(_)));
+            let _gone = sender.send(result.map(|_| ()).map_err(|_| is_refused));
         }) as Box<dyn FnOnce(_) + Send>);
-        let written = raft.write(data).responder(call).with_leader(leader).await;
+        let written = raft.write(data).responder(callback).with_leader(leader).await;
         // The responder may never be called once this node has lost leadership.
         let reply = match written {
             Ok(()) => tokio::time::timeout(self.options.election.1 * 3, reply).await,
             Err(_) => Ok(Ok(Err(true))),
         };
+
         match reply {
             Ok(Ok(Ok(()))) => Opening::Committed,
             // The entry is in no log.
@@ -480,26 +495,29 @@ impl FitnessMonitor {
     /// Transfers leadership as soon as this leader is unfit and another voter is fit. Never returns.
     async fn run(mut self, own: Arc<OnceLock<Weak<Inner>>>) {
         let mut reported = Unfit::default();
-        let mut tried = Instant::now();
+        let mut last_probe_at = Instant::now();
         loop {
             tokio::time::sleep(FITNESS_CHECK_INTERVAL).await;
-            if tried.elapsed() > DISK_PROBE_INTERVAL.into() && !is_alone(&self.metrics) {
-                tried = Instant::now();
+            if last_probe_at.elapsed() > DISK_PROBE_INTERVAL.into() && !is_alone(&self.metrics) {
+                last_probe_at = Instant::now();
                 self.log.probe();
             }
-            let leads = self.metrics.borrow_watched().state == ServerState::Leader;
-            if !leads && self.log.hangs() {
+
+            let is_leader = self.metrics.borrow_watched().state == ServerState::Leader;
+            if !is_leader && self.log.hangs() {
                 // The outcome of its pending writes is decided by the new leader; this
                 // node learns it when its disk answers.
                 let unknown = lock(&self.gate).answer_unknown();
                 unknown.send();
             }
-            let Some(inner) = own.get().and_then(Weak::upgrade).filter(|_| leads && self.by_itself) else {
+
+            let Some(inner) = own.get().and_then(Weak::upgrade).filter(|_| is_leader && self.by_itself)
+            else {
                 continue;
             };
             let log = ClusterLog::borrowed(inner);
-            let hangs = self.log.busy().is_some_and(|busy| busy > self.disk_timeout);
-            let unfit = log.unfit().set(Unfit::DISK, hangs && !self.ignores_hanging_disk);
+            let is_disk_hanging = self.log.busy().is_some_and(|busy| busy > self.disk_timeout);
+            let unfit = log.unfit().set(Unfit::DISK, is_disk_hanging && !self.ignores_hanging_disk);
             if unfit.is_none() || is_alone(&self.metrics) {
                 reported = Unfit::default();
                 if is_alone(&self.metrics) {
@@ -508,6 +526,7 @@ impl FitnessMonitor {
                 }
                 continue;
             }
+
             if std::mem::replace(&mut reported, unfit) != unfit {
                 tracing::warn!(why = %unfit, "this node is unfit to lead; looking for a new leader");
             }

@@ -10,7 +10,7 @@ use super::{
 };
 use crate::{
     Clocks,
-    cluster_time::{Known, Reading},
+    cluster_time::{ClockReadings, Reading},
     wal::Mistake,
 };
 use futures_util::{StreamExt, stream::FuturesUnordered};
@@ -73,10 +73,10 @@ impl Unfit {
 
 impl fmt::Display for Unfit {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let known = Self::DESCRIPTIONS.into_iter().filter(|(one, _)| self.has(*one));
-        let known: Vec<_> = known.map(|(_, description)| description).collect();
-        f.write_str(if known.is_empty() { "unknown reason" } else { "" })?;
-        f.write_str(&known.join("; "))
+        let descriptions = Self::DESCRIPTIONS.into_iter().filter(|(flag, _)| self.has(*flag));
+        let descriptions: Vec<_> = descriptions.map(|(_, description)| description).collect();
+        f.write_str(if descriptions.is_empty() { "unknown reason" } else { "" })?;
+        f.write_str(&descriptions.join("; "))
     }
 }
 
@@ -137,20 +137,24 @@ impl Monitor {
         if self.mistake == Some(Mistake::OwnTime) {
             return Clocks::of_one(own);
         }
-        let ms = |span: Duration| DurationMs::from_ms(span.as_millis() as u64);
-        let carried = |checked: &Checked| {
+
+        let to_duration_ms = |span: Duration| DurationMs::from_ms(span.as_millis() as u64);
+        let current_reading = |checked: &Checked| {
             // Steady time continues while this machine is suspended, as wall clocks do.
             Reading {
                 reached: checked.health.clock.plus(steady.since(checked.steady)),
-                uncertainty: ms(checked.took),
+                uncertainty: to_duration_ms(checked.took),
             }
         };
+
         let mut all: BTreeMap<_, _> =
-            self.checked.iter().map(|(id, checked)| (*id, carried(checked))).collect();
+            self.checked.iter().map(|(id, checked)| (*id, current_reading(checked))).collect();
         all.insert(node, Reading { reached: own, uncertainty: DurationMs::default() });
+
         let before = &self.off;
-        let mut clocks = Clocks::of(&Known { node, all, voters, before });
+        let mut clocks = Clocks::of(&ClockReadings { node, all, voters, before });
         self.off.clone_from(&clocks.off);
+
         if !voters.contains(&node) {
             self.last_time = None;
         } else if let Some(time) = clocks.time {
@@ -305,14 +309,14 @@ pub(super) async fn check_others<M: Send + Sync>(
     let mut in_flight = BTreeSet::new();
     let mut answers = FuturesUnordered::new();
     loop {
-        let changed = async {
+        let leader_changed = async {
             while leader_in(&metrics.borrow_watched()) == leader {
                 if metrics.changed().await.is_err() {
                     std::future::pending::<()>().await;
                 }
             }
         };
-        let answered = async {
+        let collect_answers = async {
             while let Some(node) = answers.next().await {
                 in_flight.remove(&node);
             }
@@ -320,10 +324,11 @@ pub(super) async fn check_others<M: Send + Sync>(
         };
         tokio::select! {
             biased;
-            () = answered => {}
-            () = changed => {}
+            () = collect_answers => {}
+            () = leader_changed => {}
             () = tokio::time::sleep(limits::MEMBER_HEALTH_CHECK_INTERVAL.into()) => {}
         }
+
         leader = leader_in(&metrics.borrow_watched());
         let Some(inner) = own.get().and_then(Weak::upgrade) else { continue };
         let log = ClusterLog::borrowed(inner);

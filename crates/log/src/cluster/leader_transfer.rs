@@ -154,39 +154,45 @@ impl ClusterLog {
         in_flight: InFlight,
     ) -> Result<HandedOver, HandOverError> {
         let deadline = Instant::now() + timeout;
-        let held = self.authority_to_transfer(in_flight).ok_or(HandOverError::NotPrimary)?;
+        let authority = self.authority_to_transfer(in_flight).ok_or(HandOverError::NotPrimary)?;
         if why.len() > EPOCH_REASON_BYTES {
             return Err(HandOverError::Reason { bytes: why.len() });
         }
+
         let status = self.status();
         let voter = status.members.get(&to).filter(|_| to != status.own && status.voters.contains(&to));
         let member = voter.ok_or(HandOverError::NotAVoter { to })?;
+
         self.follows(to, MAX_LAG_ENTRIES, deadline).await?;
         let announced: Result<(), _> = self.call(to, member, Message::Expect, &why.to_vec()).await;
         announced.map_err(|source| HandOverError::NotTaken { to, source })?;
         Failpoint::HandoverAnnounced.reached();
+
+        // New appends are refused from here on, so that the successor can catch up completely.
         let _pause = self.pause(to)?;
-        let since = Instant::now();
+        let paused_at = Instant::now();
         if in_flight == InFlight::Finish {
             self.drained(deadline).await?;
         }
         Failpoint::HandoverDrained.reached();
         self.follows(to, 0, deadline).await?;
         Failpoint::HandoverCaughtUp.reached();
+
         self.ask_to_lead(to, member).await?;
         Failpoint::HandoverAsked.reached();
-        let taken = async {
+        let new_epoch = async {
             tokio::select! {
-                epoch = self.wait_for_epoch(to, held) => epoch,
-                epoch = self.wait_for_remote_epoch(to, member, held) => epoch,
+                epoch = self.wait_for_epoch(to, authority) => epoch,
+                epoch = self.wait_for_remote_epoch(to, member, authority) => epoch,
             }
         };
-        if let Ok(epoch) = tokio::time::timeout_at(deadline, taken).await {
+        if let Ok(epoch) = tokio::time::timeout_at(deadline, new_epoch).await {
             Failpoint::HandoverTaken.reached();
-            return Ok(HandedOver { epoch, gap: since.elapsed() });
+            return Ok(HandedOver { epoch, gap: paused_at.elapsed() });
         }
-        let leads = self.0.backend.metrics().borrow_watched().current_leader == Some(self.node());
-        Err(if leads { HandOverError::NotWon { to } } else { HandOverError::Unknown })
+
+        let is_still_leader = self.0.backend.metrics().borrow_watched().current_leader == Some(self.node());
+        Err(if is_still_leader { HandOverError::NotWon { to } } else { HandOverError::Unknown })
     }
 
     /// The authority to hand over. A leader that cannot write may never have opened its epoch.

@@ -225,16 +225,18 @@ impl ClusterLog {
         });
         let machine = StateMachine::new(Arc::clone(&log), on_epoch).map_err(OpenError::from)?;
         let members = machine.members();
+
         let reason = Arc::default();
         let own = Arc::new(OnceLock::new());
         let (fence_sender, fence) = watch::channel(log.fenced());
         let rpc_timeout = options.election.1;
         let failover = options.failover;
         let catch_up = options.catch_up;
-        let log_ = Arc::clone(&log);
+        let network_log = Arc::clone(&log);
         let clock = Arc::clone(&options.clock);
         let monitor = Monitor::new(options.wal.mistake);
-        let network = Network { transport: Arc::clone(&transport), log: log_, catch_up };
+        let network = Network { transport: Arc::clone(&transport), log: network_log, catch_up };
+
         let gate = Arc::new(Mutex::new(ProposalQueue::default()));
         let (authority_sender, authority) = watch::channel(None);
         let (started_sender, started) = std::sync::mpsc::sync_channel(1);
@@ -252,9 +254,11 @@ impl ClusterLog {
             fence,
             own: Arc::clone(&own),
         };
+
         let thread = start.begin(spawner, started_sender, stopped).map_err(OpenClusterError::Thread)?;
-        let ended = |_| Err(OpenClusterError::Consensus { why: "its thread ended".into() });
-        let backend = started.recv().unwrap_or_else(ended)?;
+        let thread_ended = |_| Err(OpenClusterError::Consensus { why: "its thread ended".into() });
+        let backend = started.recv().unwrap_or_else(thread_ended)?;
+
         let inner = Inner {
             log,
             backend,
@@ -273,6 +277,7 @@ impl ClusterLog {
             stop: Mutex::new(Some(stop)),
             thread: Mutex::new(Some(thread)),
         };
+
         let inner = Arc::new(inner);
         own.get_or_init(|| Arc::downgrade(&inner));
         let closer = Arc::new(CloseOnDrop(Arc::clone(&inner)));

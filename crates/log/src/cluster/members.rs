@@ -120,11 +120,13 @@ impl ClusterLog {
             stored if stored.nodes().next().is_none() => &self.0.members,
             stored => stored,
         };
+
         let matched = metrics.replication.iter().flatten();
-        let quorum_silent = metrics.last_quorum_acked.map(|at| openraft::Instant::elapsed(&*at));
+        let quorum_silent = metrics.last_quorum_acked.map(|acked_at| openraft::Instant::elapsed(&*acked_at));
         let log = &self.0.log;
         let head = log.head();
-        let leads = metrics.state == ServerState::Leader;
+        let is_leader = metrics.state == ServerState::Leader;
+
         Status {
             own: self.node(),
             leader: metrics.current_leader,
@@ -132,9 +134,11 @@ impl ClusterLog {
             voters: members.voter_ids().collect(),
             stable_voters: intersection(members.get_joint_config()),
             members: members.nodes().map(|(id, member)| (*id, member.clone())).collect(),
-            matched: matched.filter_map(|(id, at)| Some((*id, from_raft_index((*at)?.index)))).collect(),
+            matched: matched
+                .filter_map(|(id, log_id)| Some((*id, from_raft_index((*log_id)?.index))))
+                .collect(),
             quorum_silent,
-            last_contact: if leads { quorum_silent } else { self.since_leader_contact() },
+            last_contact: if is_leader { quorum_silent } else { self.since_leader_contact() },
             epoch: head.epoch,
             committed: head.index,
             event: head.event,

@@ -161,6 +161,7 @@ impl ClusterLog {
         let own = self.position();
         let metrics = self.0.backend.metrics().borrow_watched().clone();
         let members = metrics.membership_config.membership().clone();
+
         let others = members.voter_ids().filter(|id| *id != self.node());
         let requests = others.map(|id| {
             let member = members.get_node(&id).cloned().unwrap_or_default();
@@ -172,6 +173,7 @@ impl ClusterLog {
         });
         let answers: BTreeMap<NodeId, PreVote> =
             futures_util::future::join_all(requests).await.into_iter().collect();
+
         let configs = members.get_joint_config().clone();
         let verdict = match self.postgres() {
             None => judge(self.node(), own, &answers, &configs),
@@ -228,32 +230,35 @@ impl ClusterLog {
         if let Err(denied) = validation.verdict {
             return Promotion::Denied(denied);
         }
+
         let before = self.0.log.head().epoch;
         let mut authority = crate::Log::authority(self);
         let deadline = tokio::time::Instant::now() + ELECTION_TIMEOUT;
         self.set_reason(why, deadline + ELECTION_TIMEOUT);
         let mut guard = ReasonGuard(Some(self));
+
         // Repeated, because openraft does not stand while this node has recently heard the old
         // leader, and does not report whether it stood.
-        let mut requested = false;
+        let mut was_requested = false;
         let won = loop {
             if self.0.backend.elect().await.is_err() {
                 // Consensus has stopped, perhaps after the election.
-                return if requested { Promotion::Unknown } else { Promotion::NotWon };
+                return if was_requested { Promotion::Unknown } else { Promotion::NotWon };
             }
-            requested = true;
-            let again = deadline.min(tokio::time::Instant::now() + self.0.rpc_timeout);
-            let won = authority.wait_for(|held| held.is_some_and(|held| held.epoch > before));
-            let won = tokio::time::timeout_at(again, won).await.map(|won| won.map(|held| *held));
-            if won.is_ok() || again == deadline {
+            was_requested = true;
+            let retry_at = deadline.min(tokio::time::Instant::now() + self.0.rpc_timeout);
+            let won = authority.wait_for(|current| current.is_some_and(|current| current.epoch > before));
+            let won = tokio::time::timeout_at(retry_at, won).await.map(|won| won.map(|current| *current));
+            if won.is_ok() || retry_at == deadline {
                 break won;
             }
         };
+
         let promotion = match won {
-            Ok(Ok(held)) => match held {
-                Some(held) => {
+            Ok(Ok(current)) => match current {
+                Some(current) => {
                     Failpoint::PromotionSucceeded.reached();
-                    Promotion::Succeeded(held.epoch)
+                    Promotion::Succeeded(current.epoch)
                 }
                 None => Promotion::Unknown,
             },
@@ -312,16 +317,18 @@ fn judge(
     if !configs.iter().any(|voters| voters.contains(&node)) {
         return Err(Denied::NotAVoter);
     }
+
     // One sign that the leader is alive is enough to deny, however many would vote.
     for (by, answer) in answers {
         if matches!(answer, PreVote::Leads(_) | PreVote::HearsLeader(_)) {
             return Err(Denied::PrimaryAlive { by: *by });
         }
     }
-    let index = |id: Option<LogId>| id.map_or(Index::ZERO, |id| from_raft_index(id.index));
-    let would = |id: &NodeId| *id == node || matches!(answers.get(id), Some(PreVote::Would(_)));
+
+    let index_of = |id: Option<LogId>| id.map_or(Index::ZERO, |id| from_raft_index(id.index));
+    let would_vote = |id: &NodeId| *id == node || matches!(answers.get(id), Some(PreVote::Would(_)));
     for voters in configs {
-        let promised = voters.iter().filter(|id| would(id)).count();
+        let promised = voters.iter().filter(|id| would_vote(id)).count();
         let needed = voters.len() / 2 + 1;
         if promised >= needed {
             continue;
@@ -329,7 +336,7 @@ fn judge(
         for (by, answer) in answers {
             match answer {
                 PreVote::IsAhead(its) => {
-                    return Err(Denied::Behind { by: *by, its: index(its.last), own: index(own.last) });
+                    return Err(Denied::Behind { by: *by, its: index_of(its.last), own: index_of(own.last) });
                 }
                 PreVote::KnowsLater(_) => return Err(Denied::Later { by: *by }),
                 _ => {}

@@ -158,6 +158,7 @@ impl ProposalQueue {
                 why: format!("leadership is being transferred to node {to}"),
             });
         }
+
         if self.in_flight == 0 {
             self.sent = head();
             self.end = self.sent;
@@ -168,6 +169,7 @@ impl ProposalQueue {
         if self.in_flight >= limits::BATCHES_IN_FLIGHT {
             return Err(AppendError::Busy { waiting: self.in_flight });
         }
+
         let (pending, future) = AppendFuture::pending();
         self.in_flight += 1;
         self.end = expected.plus(batch.events.len() as u64);
@@ -184,6 +186,7 @@ impl ProposalQueue {
         if self.entries >= ENTRIES_IN_FLIGHT || self.queue.is_empty() || !has_company {
             return None;
         }
+
         let mut events = Vec::new();
         let mut parts = Vec::new();
         let mut bytes = PROPOSAL + FRAME;
@@ -196,6 +199,7 @@ impl ProposalQueue {
             parts.push(Part { events: waiting.events.len() as u64, pending: waiting.pending });
             events.extend(waiting.events);
         }
+
         let payload = entry::proposal(self.sent, authority.epoch, &events);
         self.sent = self.sent.plus(events.len() as u64);
         self.entries += 1;
@@ -232,6 +236,7 @@ pub(super) fn hand_over(gate: &Arc<Mutex<ProposalQueue>>, raft: &Raft<TypeConfig
             queue.sending = true;
             begun
         };
+
         let call = Callback(Box::new(move |result| answers.settle(result)) as Box<dyn FnOnce(_) + Send>);
         let data = Data { code: Kind::Proposal.code(), payload: next.payload };
         // The channel to openraft has room for more entries than may be in flight, so this never
@@ -282,6 +287,7 @@ impl<B: Backend> PendingAnswers<B> {
         if std::mem::replace(&mut self.is_settled, true) {
             return;
         }
+
         let (parts, behind) = {
             let mut gate = lock(&self.gate);
             let parts = std::mem::take(&mut *lock(&self.parts));
@@ -297,6 +303,7 @@ impl<B: Backend> PendingAnswers<B> {
             };
             (parts, behind)
         };
+
         let mut answers = Vec::with_capacity(parts.len());
         let mut before = answer.as_ref().map_or(EventId::ZERO, |(before, _)| *before);
         for part in parts {

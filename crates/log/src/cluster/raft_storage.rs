@@ -95,18 +95,18 @@ impl RaftStorage {
 
     async fn entries(&self, from: Index, until: Index, bytes: usize) -> Result<Vec<LogEntry>, io::Error> {
         // Recent entries are in memory; older ones are read from disk.
-        let found = match self.log.hot_entries(from, until, bytes) {
-            Some(found) => found,
+        let entries = match self.log.hot_entries(from, until, bytes) {
+            Some(entries) => entries,
             None => {
                 let log = Arc::clone(&self.log);
-                let found = holdfast_rt::blocking(move || {
+                let entries = holdfast_rt::blocking(move || {
                     // A read error stops consensus, and then the process.
                     log.entries(from, until, bytes).inspect_err(|error| log.note_damage(error))
                 });
-                found.await.map_err(broken)?.map_err(broken)?
+                entries.await.map_err(broken)?.map_err(broken)?
             }
         };
-        found.into_iter().map(|(index, raw)| LogEntry::from_raw(index, raw).map_err(broken)).collect()
+        entries.into_iter().map(|(index, raw)| LogEntry::from_raw(index, raw).map_err(broken)).collect()
     }
 }
 
@@ -198,8 +198,8 @@ impl RaftLogReader<TypeConfig> for RaftStorage {
         let first = from_raft_index(range.start().index);
         let last = from_raft_index(range.end().index);
         let log = Arc::clone(&self.log);
-        let found = holdfast_rt::blocking(move || log.leaders(first, last)).await.map_err(broken)?;
-        let firsts = found.map_err(broken)?;
+        let leaders = holdfast_rt::blocking(move || log.leaders(first, last)).await.map_err(broken)?;
+        let firsts = leaders.map_err(broken)?;
         let next = firsts.iter().skip(1).map(|(index, ..)| *index).chain([last.next()]);
         let lasts = firsts
             .iter()
@@ -230,12 +230,12 @@ impl RaftLogStorage<TypeConfig> for RaftStorage {
         let Candidate { term, node } = vote.leader_id;
         let stored = Vote { term: Term::new(term), voted_for: Some(node) };
         // Whether a vote has won is kept in memory only: a restarted leader needs a new election.
-        let known = self.vote().is_some_and(|known| known.leader_id == vote.leader_id);
-        if !known && node == self.log.node() {
+        let is_same_vote = self.vote().is_some_and(|last| last.leader_id == vote.leader_id);
+        if !is_same_vote && node == self.log.node() {
             Failpoint::VoteOwn.reached();
             done(|on_done| self.log.save_vote(stored, on_done)).await?;
             Failpoint::VoteOwnDurable.reached();
-        } else if !known {
+        } else if !is_same_vote {
             Failpoint::VoteGiven.reached();
             let on_done = |saved: Result<(), LogStopped>| {
                 saved.iter().for_each(|()| Failpoint::VoteGivenDurable.reached())
@@ -260,13 +260,15 @@ impl RaftLogStorage<TypeConfig> for RaftStorage {
             next = next.next();
             raw.push(entry.to_raw().map_err(broken)?);
         }
-        let opens = raw.iter().rfind(|entry: &&RawEntry| entry.kind == Kind::Epoch);
-        let opens = opens.map(|entry| entry.leader == self.log.node());
-        if opens == Some(true) {
+
+        let last_epoch = raw.iter().rfind(|entry: &&RawEntry| entry.kind == Kind::Epoch);
+        let opens_own_epoch = last_epoch.map(|entry| entry.leader == self.log.node());
+        if opens_own_epoch == Some(true) {
             Failpoint::EpochAppended.reached();
         }
+
         let on_done = move |result: Result<(), LogStopped>| {
-            match opens {
+            match opens_own_epoch {
                 Some(true) => Failpoint::EpochDurable.reached(),
                 Some(false) => Failpoint::EpochCopied.reached(),
                 None => {}

@@ -78,7 +78,7 @@ impl ClusterLog {
     /// unknown, as after a start or a suspend. Call it before reading. Cheap enough for every read.
     pub fn current(&self, readable: EventId) -> Option<Instant> {
         let now = Instant::now();
-        let known = self.with_contacts(|contacts| contacts.current(readable));
+        let last_contact = self.with_contacts(|contacts| contacts.current(readable));
         let head = self.0.log.head();
         let metrics = self.0.backend.metrics();
         let metrics = metrics.borrow_watched();
@@ -87,7 +87,7 @@ impl ClusterLog {
         let is_alone = metrics.state == ServerState::Leader
             && metrics.vote.leader_id.term == head.term.get()
             && metrics.membership_config.membership().voter_ids().eq([self.node()]);
-        if is_alone && readable >= head.event { Some(now) } else { known }
+        if is_alone && readable >= head.event { Some(now) } else { last_contact }
     }
 
     /// The time since then; `None` if the machine was suspended in between.

@@ -165,19 +165,22 @@ pub(super) async fn repair_within(
         };
         let what = work.problem().to_string();
         let failed = |source| NotRepaired::Failed { what: what.clone(), source };
+
         let own = work.node();
         let members = work.members().map_err(|error| failed(error.into()))?;
         let members = members.and_then(|members| decode_members(&members).ok());
-        let known = members.iter().flat_map(|members| members.nodes());
+        let nodes = members.iter().flat_map(|members| members.nodes());
         let known: BTreeMap<NodeId, Member> =
-            known.filter(|(node, _)| **node != own).map(|(node, member)| (*node, member.clone())).collect();
+            nodes.filter(|(node, _)| **node != own).map(|(node, member)| (*node, member.clone())).collect();
         if known.is_empty() {
             return Err(NotRepaired::Alone { what });
         }
+
         Failpoint::RepairBegun.reached();
         others.report_status(&what);
         tracing::warn!(%what, members = known.len(),
             "damaged record; fetching the lost entries from other members");
+
         let run = RepairRun { others, known, what: what.clone(), waits: *waits };
         let done = run.restore(work).await?;
         tracing::warn!(%what, first = %done.entries.0, last = %done.entries.1, kept = ?done.kept,
@@ -239,12 +242,14 @@ impl RepairRun<'_> {
             {
                 return work.finish(&end, Some(leader)).map_err(failed);
             }
+
             let awaits_leader = begun.elapsed() < self.waits.leader;
             if let Some(end) = work.target().filter(|_| !(work.is_end() && awaits_leader))
                 && self.by_own_end(&mut work, end, &mut replies).await.map_err(failed)?
             {
                 return work.finish(&end, None).map_err(failed);
             }
+
             if replies.at.elapsed() >= self.waits.alone {
                 return Err(NotRepaired::NoAnswer { what: self.what.clone(), why: replies.text() });
             }
@@ -312,19 +317,19 @@ impl RepairRun<'_> {
             let answer = self.others.ask(*node, member, &Question::Lead);
             async move { (*node, answer.await) }
         });
-        let mut found = None;
+        let mut leader = None;
         for (node, answer) in join_all(requests).await {
             match answer {
                 Ok(Answer::Leads(end)) => {
                     replies.note(node, Ok("it leads"));
                     let end = end.try_into().ok().map(|end| Head::from_bytes(&end));
-                    found = found.or(end.map(|end| (node, end)));
+                    leader = leader.or(end.map(|end| (node, end)));
                 }
                 Ok(_) => replies.note(node, Ok("unexpected response")),
                 Err(error) => replies.note(node, Err(&error)),
             }
         }
-        found
+        leader
     }
 
     async fn fetch(
@@ -339,10 +344,10 @@ impl RepairRun<'_> {
             work.start_over()?;
         }
         loop {
-            let at = work.head();
-            let begun = work.has_begun();
-            if at.index >= target.index {
-                return match (at == *target, begun) {
+            let head = work.head();
+            let has_begun = work.has_begun();
+            if head.index >= target.index {
+                return match (head == *target, has_begun) {
                     (true, _) => Ok(Fetched::All),
                     (false, true) => {
                         work.start_over()?;
@@ -351,7 +356,8 @@ impl RepairRun<'_> {
                     (false, false) => Ok(Fetched::Differs),
                 };
             }
-            let question = Question::Entries { after: at.to_bytes().to_vec(), until: target.index };
+
+            let question = Question::Entries { after: head.to_bytes().to_vec(), until: target.index };
             let answer = self.others.ask(node, member, &question).await;
             replies.note(node, answer.as_ref().map(|_| "it answers"));
             match answer {
@@ -371,7 +377,7 @@ impl RepairRun<'_> {
                     }
                 }
                 // The fetched entries may have been truncated everywhere since.
-                Ok(Answer::Differs) if begun => work.start_over()?,
+                Ok(Answer::Differs) if has_begun => work.start_over()?,
                 Ok(Answer::Differs) => return Ok(Fetched::Differs),
                 Ok(Answer::Short) => return Ok(Fetched::Not("its log is too short".into())),
                 Ok(_) => return Ok(Fetched::Not("unexpected response".into())),
@@ -422,7 +428,7 @@ impl ClusterLog {
         let log = &self.0.log;
         let newest = log.newest();
         let mut durable = log.durable();
-        durable.wait_for(|at| *at >= newest).await.map_err(|_| "its log has stopped".to_owned())?;
+        durable.wait_for(|index| *index >= newest).await.map_err(|_| "its log has stopped".to_owned())?;
         let end = log.tail();
         if end.index < newest { Err("it is no longer the leader".into()) } else { Ok(end) }
     }

@@ -169,24 +169,27 @@ async fn open(log: &Arc<MemberLog>, bytes: &Bytes) -> Result<(u8, NodeId, Bytes)
         }
         None => return refused("empty message".into()),
     }
+
     let Some(header) = bytes.get(..HEADER) else {
         return refused("truncated message header".into());
     };
     let sender = Message::sender(header).expect("it has a header");
-    let number = |at: usize| u64::from_le_bytes(header[at..at + 8].try_into().expect("eight bytes"));
+    let number_at = |at: usize| u64::from_le_bytes(header[at..at + 8].try_into().expect("eight bytes"));
     let nonce = u128::from_le_bytes(header[26..42].try_into().expect("a range of sixteen bytes"));
-    let incarnation = Incarnation { count: number(18), nonce };
-    let heard = match log.incarnations().known(sender, incarnation) {
-        Some(known) => known,
+    let incarnation = Incarnation { count: number_at(18), nonce };
+
+    let admission = match log.incarnations().known(sender, incarnation) {
+        Some(earlier_admission) => earlier_admission,
         None => {
-            let has = DurableState { vote: Term::new(number(42)), entry: Index::new(number(50)) };
+            let has = DurableState { vote: Term::new(number_at(42)), entry: Index::new(number_at(50)) };
             let log = Arc::clone(log);
             let admitted =
                 holdfast_rt::blocking(move || log.incarnations().admit(sender, incarnation, has)).await;
             admitted.map_err(|error| TransportError::Lost(error.to_string()))?
         }
     };
-    match heard {
+
+    match admission {
         Ok(()) => Ok((header[1], sender, bytes.slice(HEADER..))),
         Err(stale) => Err(ReceiveError::Stale(incarnation, stale)),
     }

@@ -157,17 +157,19 @@ impl Wal {
         if disk.exists(&dir.join(FORMAT))? {
             return Err(CreateError::Exists { dir: dir.into() });
         }
-        let found = Inventory::take(&**disk, dir)?;
+
+        let inventory = Inventory::take(&**disk, dir)?;
         let first = segment_path(dir, Index::new(1));
-        if !found.archived.is_empty() || found.segments.iter().any(|index| index.get() != 1) {
+        if !inventory.archived.is_empty() || inventory.segments.iter().any(|index| index.get() != 1) {
             return Err(CreateError::Remains { dir: dir.into() });
         }
-        if !found.segments.is_empty() {
+        if !inventory.segments.is_empty() {
             // Nothing can have been appended without `format`, unless that file was removed.
             if disk.open_read(&first)?.size()? > content.len() as u64 {
                 return Err(CreateError::Remains { dir: dir.into() });
             }
         }
+
         holdfast_rt::replace_file(&**disk, &first, content)?;
         holdfast_rt::replace_file(&**disk, &dir.join(FORMAT), format.encode().as_bytes())?;
         Ok(())
@@ -241,21 +243,23 @@ impl Wal {
         if self.stopped || last >= self.tail().index {
             return Ok(());
         }
+
         let store = Arc::clone(&self.store);
-        let mut damaged = None;
-        let kept = self.spend_reserve(|| match truncated::keep(&store, last) {
+        let mut read_error = None;
+        let saved = self.spend_reserve(|| match truncated::keep(&store, last) {
             Ok(()) => Ok(()),
             Err(TruncatedError::Disk(error) | TruncatedError::Read(ReadError::Disk(error))) => Err(error),
             Err(TruncatedError::Read(error)) => {
-                damaged = Some(error);
+                read_error = Some(error);
                 Ok(())
             }
         });
-        if let Some(error) = damaged {
+
+        if let Some(error) = read_error {
             let source = std::io::Error::other(error.to_string());
             return Err(GroupError::Failed(DiskError::new(Operation::Read, &store.dir, source)));
         }
-        kept.map_err(GroupError::of_small_file)
+        saved.map_err(GroupError::of_small_file)
     }
 
     /// Writes small files. If the disk is full, the reserve is released for them.
@@ -283,8 +287,9 @@ impl Wal {
         if entries.is_empty() {
             return Ok(());
         }
+
         self.buffer.clear();
-        let mut written = Vec::with_capacity(entries.len());
+        let mut encoded = Vec::with_capacity(entries.len());
         let mut tail = self.tail();
         let synced = tail.index;
         for entry in entries {
@@ -293,18 +298,21 @@ impl Wal {
                 out.extend_from_slice(&entry.payload);
             });
             tail = header.head();
-            written.push((Uncommitted::new(&header, &entry.payload, events), self.buffer.len() as u64));
+            encoded.push((Uncommitted::new(&header, &entry.payload, events), self.buffer.len() as u64));
         }
+
         self.make_durable()?;
+
+        // The entries are durable now, and wait in memory for their commit.
         let mut view = self.store.change();
         let view = &mut *view;
         let segment = view.segments.last_mut().expect("a log has a segment");
         let base = segment.used;
         let mut offset = segment.used;
-        for (waiting, end) in written {
-            segment.note(offset, base + end, waiting.end);
+        for (uncommitted, end) in encoded {
+            segment.note(offset, base + end, uncommitted.end);
             offset = base + end;
-            view.replica.wait(waiting);
+            view.replica.wait(uncommitted);
         }
         Ok(())
     }
@@ -469,16 +477,18 @@ impl Wal {
             (segment.before, segment.used, Arc::clone(&segment.file))
         };
         let (head, offset) = find_end(end, used, &file, last).map_err(GroupError::Failed)?;
+
         let snapshots = Inventory::take(disk, &store.dir).map_err(GroupError::Failed)?.snapshots;
         assert!(
-            snapshots.iter().all(|at| *at <= head.event),
+            snapshots.iter().all(|event| *event <= head.event),
             "what a snapshot reflects is committed, and is never cut"
         );
         assert!(store.head().index <= head.index, "what is committed is never cut");
+
         // The mark contains what the next start must find, so it is lowered first. If that fails on a full
         // disk, nothing has changed.
-        let lower = || save_mark(disk, &store.dir, &head);
-        self.spend_reserve(lower).map_err(GroupError::of_small_file)?;
+        let lower_mark = || save_mark(disk, &store.dir, &head);
+        self.spend_reserve(lower_mark).map_err(GroupError::of_small_file)?;
         self.cut_files(head, offset, &file).map_err(GroupError::Failed)
     }
 
@@ -500,8 +510,10 @@ impl Wal {
             disk.remove(&path)?;
             disk.sync_dir(&store.dir)?;
         }
+
         file.set_len(offset)?;
         file.sync_data()?;
+
         let mut view = store.change();
         view.segments.last_mut().expect("a log has a segment").cut(offset, head);
         view.replica.cut(&head);
@@ -529,16 +541,17 @@ fn find_end(
 ) -> Result<(Head, u64), DiskError> {
     let mut reader = Reader::new(Source::File(Arc::clone(file)), SEGMENT_HEADER as u64, used, Check::Full);
     let mut head = before;
-    let mut found = None;
+    let mut end_offset = None;
+
     loop {
         match reader.next()? {
             Step::Frame(offset, _) if head.index == last => {
-                found.get_or_insert(offset);
+                end_offset.get_or_insert(offset);
                 break;
             }
             Step::Frame(_, frame) => head = frame.head(),
             Step::End(offset) => {
-                found.get_or_insert(offset);
+                end_offset.get_or_insert(offset);
                 break;
             }
             Step::Bad(offset, why) => {
@@ -547,7 +560,7 @@ fn find_end(
             }
         }
     }
-    Ok((head, found.unwrap_or(used)))
+    Ok((head, end_offset.unwrap_or(used)))
 }
 
 /// The first segment of a new log, with the entry that opens the first epoch.

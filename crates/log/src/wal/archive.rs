@@ -111,6 +111,7 @@ pub(super) fn seal(store: &Store, at: EventId) -> Result<usize, SealError> {
             candidate.map(|segment| (segment.path.clone(), segment.before, segment.end, segment.used))
         };
         let Some((path, before, end, used)) = next else { return Ok(sealed) };
+
         let archived = pack(store, &path, before, end, used)?;
         {
             let mut view = store.change();

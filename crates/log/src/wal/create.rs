@@ -99,14 +99,17 @@ impl NewLog {
         if !format.is_writable() {
             return Err(NewLogError::Identity);
         }
+
         disk.create_dir(dir)?;
         for found in disk.list(dir)?.into_iter().filter(|name| name != LOST_AND_FOUND) {
             // Left behind by `abandon`.
-            let hollow = [ARCHIVE, SNAPSHOTS].contains(&&*found) && disk.list(&dir.join(&found))?.is_empty();
-            if !hollow {
+            let is_empty_subdir =
+                [ARCHIVE, SNAPSHOTS].contains(&&*found) && disk.list(&dir.join(&found))?.is_empty();
+            if !is_empty_subdir {
                 return Err(NewLogError::NotEmpty { dir: dir.into(), found });
             }
         }
+
         let lock = disk.lock(&dir.join(LOCK), "restoring the log\n")?;
         for part in [ARCHIVE, SNAPSHOTS] {
             disk.create_dir(&dir.join(part))?;
@@ -217,6 +220,7 @@ impl NewLog {
             self.rotate()?;
         }
         self.sync()?;
+
         let disk = Arc::clone(&self.disk);
         let dir = self.dir.clone();
         let Format { mode, cluster, node, .. } = self.format.clone();
@@ -229,6 +233,7 @@ impl NewLog {
         if written.head() != self.head {
             return Err(NewLogError::Differs { wanted: self.head.index, found: written.head().index });
         }
+
         save_mark(&*disk, &dir, &self.head)?;
         for part in [dir.join(ARCHIVE), dir.join(SNAPSHOTS), dir.clone()] {
             disk.sync_dir(&part)?;

@@ -56,26 +56,30 @@ pub(super) fn first_stretch(
         Err(OpenError::Disk(error)) => return Err(error.into()),
         Err(error) => error,
     };
-    let mut seen = check_files(&**disk, dir, format)?;
-    join(&mut seen);
-    let first = seen.iter().position(|seen| seen.problem.is_some());
-    let lacks_first = seen.first().is_some_and(|seen| seen.problem.is_none() && seen.before != Some(NOTHING));
-    let is_short = seen.last().is_none_or(|seen| seen.part.archived)
-        || matches!(refusal, OpenError::Shortened { .. }) && first.is_none();
-    let span = match first {
-        _ if lacks_first => 0..0,
-        Some(first) => {
-            let good = seen[first..].iter().position(|seen| seen.problem.is_none());
-            first..good.map_or(seen.len(), |good| first + good)
+
+    let mut checked = check_files(&**disk, dir, format)?;
+    join(&mut checked);
+
+    let first_damaged = checked.iter().position(|checked| checked.problem.is_some());
+    let lacks_first_file =
+        checked.first().is_some_and(|checked| checked.problem.is_none() && checked.before != Some(NOTHING));
+    let is_short = checked.last().is_none_or(|checked| checked.part.archived)
+        || matches!(refusal, OpenError::Shortened { .. }) && first_damaged.is_none();
+    let span = match first_damaged {
+        _ if lacks_first_file => 0..0,
+        Some(first_damaged) => {
+            let good = checked[first_damaged..].iter().position(|checked| checked.problem.is_none());
+            first_damaged..good.map_or(checked.len(), |good| first_damaged + good)
         }
         // All files are good, but the end of the log is missing.
         None if is_short => {
-            let last = seen.last().is_some_and(|seen| !seen.part.archived);
-            seen.len() - usize::from(last)..seen.len()
+            let last = checked.last().is_some_and(|checked| !checked.part.archived);
+            checked.len() - usize::from(last)..checked.len()
         }
         None => return Err(refusal),
     };
-    let mut stretch = stretch_of(&seen, span, dir, &refusal).ok_or(refusal)?;
+
+    let mut stretch = stretch_of(&checked, span, dir, &refusal).ok_or(refusal)?;
     if stretch.is_end {
         stretch.target = readable_end(disk, dir, &stretch)?;
     }
@@ -83,55 +87,63 @@ pub(super) fn first_stretch(
 }
 
 /// If entries are missing between two good files, the first one is incomplete.
-fn join(seen: &mut [CheckedFile]) {
-    for position in 1..seen.len() {
-        let (left, right) = seen.split_at_mut(position);
-        let one = &mut left[position - 1];
+fn join(checked: &mut [CheckedFile]) {
+    for position in 1..checked.len() {
+        let (left, right) = checked.split_at_mut(position);
+        let current = &mut left[position - 1];
         let next = &right[0];
-        if let (None, None, Some(before)) = (&one.problem, &next.problem, next.before)
-            && one.end.index < before.index
+        if let (None, None, Some(before)) = (&current.problem, &next.problem, next.before)
+            && current.end.index < before.index
         {
-            one.problem = Some((0, format!("it lacks entries from {} on", one.end.index.next())));
+            current.problem = Some((0, format!("it lacks entries from {} on", current.end.index.next())));
         }
     }
 }
 
 /// None if the files before and after the range do not belong to one history.
 fn stretch_of(
-    seen: &[CheckedFile],
+    checked: &[CheckedFile],
     span: std::ops::Range<usize>,
     dir: &Path,
     refusal: &OpenError,
 ) -> Option<DamagedRange> {
-    let base = span.start.checked_sub(1).map_or(NOTHING, |last| seen[last].end);
-    let next = seen.get(span.end);
+    let base = span.start.checked_sub(1).map_or(NOTHING, |last| checked[last].end);
+    let next = checked.get(span.end);
     let target = next.and_then(|next| next.before);
-    let files: Vec<LogFile> = seen[span.clone()].iter().map(|seen| seen.part).collect();
-    let chains = seen.windows(2).all(|pair| {
+    let files: Vec<LogFile> = checked[span.clone()].iter().map(|checked| checked.part).collect();
+
+    // Good neighbours must continue each other, or the files belong to different histories.
+    let is_one_history = checked.windows(2).all(|pair| {
         pair[0].problem.is_some() || pair[1].problem.is_some() || Some(pair[0].end) == pair[1].before
     });
-    if !chains || target.is_some_and(|target| target.index <= base.index) {
+    if !is_one_history || target.is_some_and(|target| target.index <= base.index) {
         return None;
     }
+
     let mut begins = Vec::new();
     if let Some(next) = next {
-        let kind = files.first().map_or(next.part.archived, |file| file.archived);
-        begins.push(LogFile { first: base.index.next(), archived: kind });
-        let others =
+        let is_archived = files.first().map_or(next.part.archived, |file| file.archived);
+        begins.push(LogFile { first: base.index.next(), archived: is_archived });
+        let later_files =
             files.iter().filter(|file| file.first > base.index.next() && next.part.first > file.first);
-        begins.extend(others);
+        begins.extend(later_files);
     }
-    let found = seen[span.clone()].iter().find_map(|seen| Some((seen, seen.problem.clone()?)));
-    let problem = match found {
-        Some((seen, (offset, what))) => Problem { path: seen.part.path(dir), offset, what },
+
+    let first_problem =
+        checked[span.clone()].iter().find_map(|checked| Some((checked, checked.problem.clone()?)));
+    let problem = match first_problem {
+        Some((checked, (offset, what))) => Problem { path: checked.part.path(dir), offset, what },
         None => problem_of(refusal, dir),
     };
-    let earlier = (0..span.start).rev().filter(|position| !seen[*position].part.archived);
+
+    let earlier = (0..span.start).rev().filter(|position| !checked[*position].part.archived);
     let before = earlier.map(|position| {
-        (seen[position].part, position.checked_sub(1).map_or(NOTHING, |last| seen[last].end))
+        (checked[position].part, position.checked_sub(1).map_or(NOTHING, |last| checked[last].end))
     });
-    let behind = seen[span.end..].iter().map(|seen| seen.part).collect();
-    let members = seen.iter().filter_map(|seen| seen.members.clone()).max_by_key(|(index, _)| *index);
+    let behind = checked[span.end..].iter().map(|checked| checked.part).collect();
+    let members =
+        checked.iter().filter_map(|checked| checked.members.clone()).max_by_key(|(index, _)| *index);
+
     Some(DamagedRange {
         base,
         target,
@@ -176,21 +188,22 @@ fn readable_end(disk: &Arc<dyn Disk>, dir: &Path, stretch: &DamagedRange) -> Res
 /// The last record of a segment, if only zeroes follow it.
 fn last_record(bytes: &Bytes, base: Index) -> Option<Head> {
     let range = base.next().get()..=u64::MAX;
-    let mut at = SEGMENT_HEADER;
+    let mut offset = SEGMENT_HEADER;
     let mut last: Option<Head> = None;
-    let mut end = at;
-    while at < bytes.len() {
-        if frame::may_begin(&bytes[at..], &range)
-            && let Decoded::Frame(found, size) = frame::decode(&bytes.slice(at..), Check::Full)
+    let mut end = offset;
+    while offset < bytes.len() {
+        if frame::may_begin(&bytes[offset..], &range)
+            && let Decoded::Frame(record, size) = frame::decode(&bytes.slice(offset..), Check::Full)
             // Bytes inside another record may look like a record, but do not continue the indexes.
-            && last.is_none_or(|last| found.header.index > last.index)
+            && last.is_none_or(|last| record.header.index > last.index)
         {
-            last = Some(found.head());
-            at += size;
-            end = at;
+            last = Some(record.head());
+            offset += size;
+            end = offset;
             continue;
         }
-        at += frame::ALIGN;
+        offset += frame::ALIGN;
     }
+
     last.filter(|_| bytes[end.min(bytes.len())..].iter().all(|byte| *byte == 0))
 }

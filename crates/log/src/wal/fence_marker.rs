@@ -55,17 +55,17 @@ pub(super) fn save(
 /// Loads the fence. A damaged marker counts as a fence in the current epoch.
 pub(super) fn load(disk: &dyn Disk, file: &PreallocatedFile, now: Epoch) -> Result<Option<Fence>, DiskError> {
     let number = |bytes: &[u8]| u64::from_le_bytes(bytes.try_into().expect("eight bytes"));
-    let of = |epoch, term| Some(Fence { epoch, term: Term::new(term) });
+    let fenced_in = |epoch, term| Some(Fence { epoch, term: Term::new(term) });
     Ok(match file.load(disk)? {
         Content::Missing => None,
         Content::Stored(body) if body.len() == BYTES && body[0] == 0 => None,
         Content::Stored(body) if body.len() == BYTES => {
-            of(Epoch::new(number(&body[1..9])), number(&body[9..]))
+            fenced_in(Epoch::new(number(&body[1..9])), number(&body[9..]))
         }
-        Content::Stored(_) => of(now, 0),
+        Content::Stored(_) => fenced_in(now, 0),
         Content::Damaged => {
             tracing::warn!(file = %file.path().display(), "damaged fence marker; this node stays fenced");
-            of(now, 0)
+            fenced_in(now, 0)
         }
     })
 }

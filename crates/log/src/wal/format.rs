@@ -153,26 +153,31 @@ impl Format {
         let text = std::str::from_utf8(bytes).map_err(|_| FormatProblem::Unreadable)?;
         let mut lines = text.lines();
         // Check the version first: a later version may write the rest differently.
-        let known_title = lines.next() == Some(TITLE);
+        let has_title = lines.next() == Some(TITLE);
         let version = lines.next().and_then(|line| line.strip_prefix("version ")?.parse::<u32>().ok());
         let version = match version {
-            Some(version) if known_title && version > VERSION => return Err(FormatProblem::Newer(version)),
-            Some(version @ FIRST_VERSION..) if known_title => version,
+            Some(version) if has_title && version > VERSION => return Err(FormatProblem::Newer(version)),
+            Some(version @ FIRST_VERSION..) if has_title => version,
             _ => return Err(FormatProblem::Unreadable),
         };
+
         let body_end = text.rfind("checksum ").ok_or(FormatProblem::Unreadable)?;
         let (body, checksum) = text.split_at(body_end);
         if checksum != format!("checksum {:08x}\n", crc32c::crc32c(body.as_bytes())) {
             return Err(FormatProblem::Unreadable);
         }
+
         let mode = lines.next().and_then(|line| line.strip_prefix("mode "));
-        let mode =
-            [Mode::Standalone, Mode::Replicated].into_iter().find(|known| mode == Some(known.as_str()));
+        let mode = [Mode::Standalone, Mode::Replicated]
+            .into_iter()
+            .find(|candidate| mode == Some(candidate.as_str()));
         let cluster = lines.next().and_then(|line| line.strip_prefix("cluster "));
         let node = lines.next().and_then(|line| line.strip_prefix("node ")?.parse().ok());
         let (Some(mode), Some(cluster), Some(node)) = (mode, cluster, node) else {
             return Err(FormatProblem::Unreadable);
         };
+
+        // The remaining lines are optional.
         let mut format = Self { version, ..Self::new(mode, cluster, node) };
         for line in lines.filter(|line| !line.starts_with("checksum ")) {
             if let Some(origin) = line.strip_prefix("origin ") {
@@ -464,10 +469,10 @@ impl Inventory {
     /// The plain segments in a directory.
     pub(super) fn take_segments(disk: &dyn Disk, dir: &Path) -> Result<Vec<Index>, DiskError> {
         let names = if_exists(disk.list(dir))?.unwrap_or_default();
-        let number = |name: &String| name.strip_suffix(SEGMENT_SUFFIX)?.parse().ok().map(Index::new);
-        let mut found: Vec<Index> = names.iter().filter_map(number).collect();
-        found.sort();
-        Ok(found)
+        let first_index = |name: &String| name.strip_suffix(SEGMENT_SUFFIX)?.parse().ok().map(Index::new);
+        let mut indexes: Vec<Index> = names.iter().filter_map(first_index).collect();
+        indexes.sort();
+        Ok(indexes)
     }
 
     pub(super) fn take(disk: &dyn Disk, dir: &Path) -> Result<Self, DiskError> {

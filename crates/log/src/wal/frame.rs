@@ -102,6 +102,7 @@ pub(super) fn decode(buffer: &Bytes, check: Check) -> Decoded {
     if buffer.len() < PREFIX {
         return if buffer.iter().all(|byte| *byte == 0) { Decoded::Nothing } else { Decoded::Needs(FRAME) };
     }
+
     let length = u32_at(buffer, 0) as usize;
     if length == 0 {
         return Decoded::Nothing;
@@ -116,6 +117,7 @@ pub(super) fn decode(buffer: &Bytes, check: Check) -> Decoded {
     if buffer.len() < padded(size) {
         return Decoded::Needs(padded(size));
     }
+
     if check == Check::Full && u32_at(buffer, 4) != checksum(&buffer[..size]) {
         return Decoded::Bad("checksum mismatch");
     }
@@ -123,6 +125,7 @@ pub(super) fn decode(buffer: &Bytes, check: Check) -> Decoded {
     if buffer[size..padded(size)].iter().any(|byte| *byte != 0) {
         return Decoded::Bad("non-zero padding after the record");
     }
+
     match header(buffer) {
         None => Decoded::Bad("unknown record kind"),
         Some(header) => {
@@ -156,6 +159,7 @@ impl Frame {
         if header.first != before.event.next() {
             return Err(format!("it begins at event {}, expected {}", header.first, before.event.next()));
         }
+
         let chain = entry::chain(&before.chain, &header.fields(), &self.payload);
         if check == Check::Full && header.chain != chain {
             return Err("its hash does not chain to the entry before it".into());
@@ -166,12 +170,13 @@ impl Frame {
                 header.epoch, header.term
             ));
         }
-        let counts = match header.kind {
+
+        let has_right_count = match header.kind {
             Kind::Batch => header.count > 0,
             Kind::Proposal => entry::takes_effect(&self.payload, before)? == (header.count > 0),
             Kind::Blank | Kind::Membership | Kind::Epoch => header.count == 0,
         };
-        if !counts {
+        if !has_right_count {
             return Err("it has the wrong number of events for its kind and position".into());
         }
         self.events().map(|_| ())
@@ -189,7 +194,7 @@ impl Frame {
             Kind::Proposal if self.header.count > 0 => entry::events_in(&self.payload, entry::PROPOSAL)?,
             _ => return Ok(Vec::new()),
         };
-        let wrong = || "the lengths of its events do not add up".to_string();
-        if events.len() != self.header.count as usize { Err(wrong()) } else { Ok(events) }
+        let length_mismatch = || entry::LENGTH_MISMATCH.to_string();
+        if events.len() != self.header.count as usize { Err(length_mismatch()) } else { Ok(events) }
     }
 }

@@ -163,13 +163,13 @@ impl Incarnations {
     /// Loads the stored starts, before the new one begins.
     pub(super) fn load(disk: Arc<dyn Disk>, dir: &Path) -> Result<Self, OpenError> {
         let file = PreallocatedFile::new(&dir.join(FILE), MAGIC, INCARNATION_BYTES + OTHERS * OTHER);
-        let found = match file.load(&*disk)? {
+        let stored = match file.load(&*disk)? {
             Content::Missing => Some(Stored::default()),
             Content::Stored(body) => decode(&body),
             Content::Damaged => None,
         };
         let Stored { own, others } =
-            found.ok_or_else(|| OpenError::FormatDamaged { path: file.path().into() })?;
+            stored.ok_or_else(|| OpenError::FormatDamaged { path: file.path().into() })?;
         let others = Mutex::new(others);
         let file = Mutex::new(file);
         Ok(Self { disk, own, began: DurableState::default(), others, file })
@@ -211,24 +211,27 @@ impl Incarnations {
         let mut file = self.file();
         let mut others = self.others().clone();
         let other = others.entry(node).or_default();
-        if let Some(known) = other.known(node, incarnation) {
-            return known;
+        if let Some(admission) = other.known(node, incarnation) {
+            return admission;
         }
+
         let promised = other.promised;
         let forgot = (has < promised).then_some(Stale::Forgot { node, count: incarnation.count, promised });
         match &forgot {
             Some(_) => other.refused = incarnation,
             None => other.heard = incarnation,
         }
-        let noted = file.store(&*self.disk, &encode(&self.own, &others));
+
+        let stored = file.store(&*self.disk, &encode(&self.own, &others));
         if let Some(forgot) = forgot {
-            if let Err(error) = noted {
+            if let Err(error) = stored {
                 tracing::warn!(%error, "cannot record that a member was rejected");
             }
             self.others().entry(node).or_default().refused = incarnation;
             return Err(forgot);
         }
-        noted.map_err(|error| Stale::NotNoted { node, why: error.to_string() })?;
+
+        stored.map_err(|error| Stale::NotNoted { node, why: error.to_string() })?;
         self.others().entry(node).or_default().heard = incarnation;
         Ok(())
     }

@@ -112,18 +112,19 @@ pub enum ScanError {
 /// Checks the checksums and the hash chain of all segments, the archive and the snapshots. Continues after a
 /// problem, so that the report contains all of them.
 pub fn verify(disk: &dyn Disk, dir: &Path) -> Result<Report, ScanError> {
-    let found = Inventory::take(disk, dir)?;
+    let inventory = Inventory::take(disk, dir)?;
     let mut report = Report {
         cluster: String::new(),
         head: NOTHING,
-        segments: found.segments.len(),
-        archived: found.archived.len(),
-        snapshots: found.snapshots.len(),
+        segments: inventory.segments.len(),
+        archived: inventory.archived.len(),
+        snapshots: inventory.snapshots.len(),
         entries: 0,
         events: 0,
         torn_tail: None,
         problems: Vec::new(),
     };
+
     let format = match recover::read_format(disk, dir) {
         Ok(format) => format,
         Err(error @ (OpenError::Disk(_) | OpenError::NewerFormat { .. })) => return Err(error.into()),
@@ -133,6 +134,7 @@ pub fn verify(disk: &dyn Disk, dir: &Path) -> Result<Report, ScanError> {
         }
     };
     report.cluster.clone_from(&format.cluster);
+
     let files = check_files(disk, dir, &format)?;
     for file in &files {
         report.add(file, &file.part.path(dir));
@@ -140,9 +142,12 @@ pub fn verify(disk: &dyn Disk, dir: &Path) -> Result<Report, ScanError> {
     if files.last().is_none_or(|file| file.part.archived) {
         report.problem(dir, 0, "there is no segment to write to");
     }
-    for at in &found.snapshots {
-        verify_snapshot(disk, &snapshot_path(dir, *at), *at, &format, &mut report)?;
+
+    for event in &inventory.snapshots {
+        verify_snapshot(disk, &snapshot_path(dir, *event), *event, &format, &mut report)?;
     }
+
+    // An earlier problem already explains a log that ends before its mark.
     if let Some(mark) = load_mark(disk, dir)?
         && mark.index > report.head.index
         && report.problems.is_empty()
@@ -226,10 +231,10 @@ pub(super) fn check_files(
     dir: &Path,
     format: &Format,
 ) -> Result<Vec<CheckedFile>, DiskError> {
-    let found = Inventory::take(disk, dir)?;
-    let archived = found.archived.iter().map(|first| LogFile { first: *first, archived: true });
+    let inventory = Inventory::take(disk, dir)?;
+    let archived = inventory.archived.iter().map(|first| LogFile { first: *first, archived: true });
     // A plain segment that is also archived is removed by the next start.
-    let plain = found.segments.iter().filter(|first| !found.archived.contains(first));
+    let plain = inventory.segments.iter().filter(|first| !inventory.archived.contains(first));
     let mut parts: Vec<LogFile> =
         archived.chain(plain.map(|first| LogFile { first: *first, archived: false })).collect();
     parts.sort_by_key(|part| part.first);
@@ -248,6 +253,7 @@ fn check_file(
     if part.archived {
         return check_archived(disk, &path, format, part);
     }
+
     let file: Arc<dyn DiskFile> = disk.open_read(&path)?.into();
     let header = match SegmentHeader::read(&*file)? {
         Ok(header) => header,
@@ -256,6 +262,7 @@ fn check_file(
     if let Err(why) = belongs(&header.log_id, header.before, format, part) {
         return Ok(CheckedFile::bad(part, why));
     }
+
     let mut checked = CheckedFile::new(part, header.before);
     let (used, stop) = checked.read(Source::File(Arc::clone(&file)))?;
     match stop {
@@ -359,11 +366,12 @@ pub fn scan(
     mut each: impl FnMut(&EntryHeader, &[Bytes]),
 ) -> Result<(), ScanError> {
     let format = recover::read_format(disk, dir)?;
-    let found = Inventory::take(disk, dir)?;
+    let inventory = Inventory::take(disk, dir)?;
     let problem =
         |path: &Path, offset, what: String| ScanError::Damaged(Problem { path: path.into(), offset, what });
+
     let mut head = NOTHING;
-    for first in &found.archived {
+    for first in &inventory.archived {
         let path = archive_path(dir, *first);
         let archived = Archived::read(disk, &path)?.map_err(|why| problem(&path, 0, why.into()))?;
         if archived.before != head || archived.log_id != format.log_id() {
@@ -379,13 +387,15 @@ pub fn scan(
         }
         head = archived.end;
     }
-    let live: Vec<Index> = found.segments.iter().copied().filter(|first| *first > head.index).collect();
+
+    let live: Vec<Index> = inventory.segments.iter().copied().filter(|first| *first > head.index).collect();
     for (position, first) in live.iter().enumerate() {
         let path = segment_path(dir, *first);
         if *first != head.index.next() {
             let what = format!("the entries from {} on, up to this file, are missing", head.index.next());
             return Err(problem(&path, 0, what));
         }
+
         let mut segment = recover::open_segment(disk, path.clone(), format.log_id(), head)?;
         let source = Source::File(segment.file.clone());
         let stop = scan_records(source, &mut head, after, &mut each)?;
@@ -395,8 +405,8 @@ pub fn scan(
             }
             _ if position + 1 < live.len() => {}
             _ => {
-                let walked = recover::scan_segment(&mut segment, Check::Full)?;
-                classify_live_tail(&segment, walked.stop)?;
+                let scanned = recover::scan_segment(&mut segment, Check::Full)?;
+                classify_live_tail(&segment, scanned.stop)?;
             }
         }
     }

@@ -134,10 +134,12 @@ impl Entries {
         if to.index == Index::ZERO {
             return Ok(());
         }
-        let found = Inventory::take(&*self.disk, &self.dir)?;
-        let firsts = found.archived.iter().chain(&found.segments);
+
+        let inventory = Inventory::take(&*self.disk, &self.dir)?;
+        let firsts = inventory.archived.iter().chain(&inventory.segments);
         let first = firsts.filter(|first| **first <= to.index).max().copied();
         let first = first.ok_or(EntriesError::Missing { dir: self.dir.clone(), from: Index::new(1) })?;
+
         self.head = self.enter(first)?;
         while self.next(to.index)?.is_some() {}
         if self.head != *to {
@@ -155,6 +157,7 @@ impl Entries {
         if self.head.index >= until {
             return Ok(None);
         }
+
         if until > self.known {
             // The buffer may contain entries that were truncated since and replaced by others. Those are in
             // the same file, because a segment with committed entries stays.
@@ -163,8 +166,9 @@ impl Entries {
                 open.reread_from(open.reader.offset());
             }
         }
+
         // A read during a write may have returned half a record.
-        let mut again = true;
+        let mut may_reread = true;
         loop {
             let Some(open) = &mut self.open else {
                 let before = self.enter(self.head.index.next())?;
@@ -172,9 +176,10 @@ impl Entries {
                     let path = &self.open.as_ref().expect("it was just entered").path;
                     return Err(problem(path, 0, "it does not chain to the segment before it"));
                 }
-                again = false;
+                may_reread = false;
                 continue;
             };
+
             match open.reader.next()? {
                 Step::Frame(offset, frame) => {
                     if let Err(why) = frame.follows(&self.head, Check::Full) {
@@ -183,9 +188,9 @@ impl Entries {
                     self.head = frame.head();
                     return Ok(Some(ExportedEntry { header: frame.header, payload: frame.payload }));
                 }
-                Step::End(offset) | Step::Bad(offset, _) if again => {
+                Step::End(offset) | Step::Bad(offset, _) if may_reread => {
                     open.reread_from(offset);
-                    again = false;
+                    may_reread = false;
                 }
                 Step::End(_) => self.open = None,
                 Step::Bad(offset, why) => return Err(problem(&open.path, offset, why)),
@@ -240,21 +245,23 @@ impl Entries {
     /// The log cannot be read.
     pub fn find_committed(&self) -> Result<Head, EntriesError> {
         if self.identity.mode == Mode::Replicated {
-            let found = Inventory::take(&*self.disk, &self.dir)?;
+            let inventory = Inventory::take(&*self.disk, &self.dir)?;
             let noted = CommittedNote::load(&*self.disk, &self.dir)?.map(|note| note.head);
-            let sealed = self.last_sealed(&found)?;
+            let sealed = self.last_sealed(&inventory)?;
             return Ok(noted.into_iter().chain([sealed]).max_by_key(|head| head.index).unwrap_or(NOTHING));
         }
+
         // While the lock is held, no writer can start. If it is taken, a writer may be running.
         let lock = recover::lock(&*self.disk, &self.dir).ok();
-        let found = Inventory::take(&*self.disk, &self.dir)?;
-        let Some(first) = found.segments.last() else { return self.last_sealed(&found) };
+        let inventory = Inventory::take(&*self.disk, &self.dir)?;
+        let Some(first) = inventory.segments.last() else { return self.last_sealed(&inventory) };
         let path = segment_path(&self.dir, *first);
         let Some(file) = if_exists(self.disk.open_read(&path))? else {
             // The segment was archived just now, so there is a newer one.
             drop(lock);
             return self.find_committed();
         };
+
         let file: Arc<dyn DiskFile> = file.into();
         let header = SegmentHeader::read(&*file)?.map_err(|why| problem(&path, 0, why))?;
         let mut segment = Segment::new(header.before, path, file);
@@ -280,12 +287,12 @@ impl Entries {
     /// The disk failed. A snapshot that is damaged, or is gone meanwhile, is passed over: it is only a
     /// shortcut.
     pub fn snapshot(&self, last: EventId) -> Result<Option<(EventId, Vec<u8>)>, EntriesError> {
-        let found = Inventory::take(&*self.disk, &self.dir)?.snapshots;
-        for at in found.into_iter().rev().filter(|at| *at <= last) {
-            let path = snapshot_path(&self.dir, at);
+        let snapshots = Inventory::take(&*self.disk, &self.dir)?.snapshots;
+        for event in snapshots.into_iter().rev().filter(|event| *event <= last) {
+            let path = snapshot_path(&self.dir, event);
             let Some(bytes) = if_exists(self.disk.read(&path))? else { continue };
-            match snapshot::decode(&bytes, &self.log_id, at) {
-                Ok(content) => return Ok(Some((at, content.to_vec()))),
+            match snapshot::decode(&bytes, &self.log_id, event) {
+                Ok(content) => return Ok(Some((event, content.to_vec()))),
                 Err(why) => tracing::warn!(snapshot = %path.display(), why, "a snapshot is damaged"),
             }
         }

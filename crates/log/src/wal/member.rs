@@ -104,24 +104,26 @@ impl MemberLog {
         if let Some(why) = stale_copy_marker::load(&*store.disk, dir)? {
             return Err(OpenError::Refused { dir: dir.into(), why });
         }
+
         let vote = wal.settle_vote()?;
-        let has = DurableState { vote: vote.term, entry: wal.tail().index };
+        let durable_state = DurableState { vote: vote.term, entry: wal.tail().index };
         let mut incarnations = Incarnations::load(Arc::clone(&store.disk), dir)?;
-        wal.spend_reserve(|| incarnations.begin(nonce, has))?;
+        wal.spend_reserve(|| incarnations.begin(nonce, durable_state))?;
         let incarnations = Arc::new(incarnations);
         *store.truncated_entries() = truncated::aside(&*store.disk, dir)?;
         let (fence, marker) = fence_of(&mut wal)?;
         let node = wal.node();
+
         let shared = Arc::new(WriterState::new(spawner.tasks().is_some(), on_fatal));
-        let (sender, durable) = watch::channel(wal.tail().index);
-        let (promise, promised) = watch::channel(vote);
+        let (durable_sender, durable) = watch::channel(wal.tail().index);
+        let (promised_sender, promised) = watch::channel(vote);
         let short = Arc::new(AtomicBool::new(false));
         let writer = Writer {
             wal,
             shared: Arc::clone(&shared),
             store: Arc::clone(&store),
-            durable: sender,
-            promised: promise,
+            durable: durable_sender,
+            promised: promised_sender,
             short: Arc::clone(&short),
             incarnations: Arc::clone(&incarnations),
         };
@@ -131,6 +133,7 @@ impl MemberLog {
                 .spawn("log-writer", Box::new(move || writer.run_on_thread()))
                 .map_err(OpenError::Thread)?,
         };
+
         let writer = Mutex::new(Some(handle));
         let vote = vote.into();
         let fence = fence.into();

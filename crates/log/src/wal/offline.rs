@@ -82,14 +82,15 @@ fn read_position(disk: &Arc<dyn Disk>, dir: &Path) -> Result<Position, OpenError
 pub fn fence(disk: &Arc<dyn Disk>, dir: &Path) -> Result<Position, OpenError> {
     recover::node_of(&**disk, dir)?;
     let _lock = recover::lock(&**disk, dir)?;
-    let found = position(disk, dir)?;
-    if found.fenced.is_some() {
-        return Ok(found);
+    let current = position(disk, dir)?;
+    if current.fenced.is_some() {
+        return Ok(current);
     }
-    let epoch = found.committed.epoch;
-    let fence = Fence { epoch, term: found.vote.term.max(found.tail.term) };
+
+    let epoch = current.committed.epoch;
+    let fence = Fence { epoch, term: current.vote.term.max(current.tail.term) };
     marker::save(&**disk, &mut marker::file(dir), Some(fence))?;
-    Ok(Position { fenced: Some(epoch), ..found })
+    Ok(Position { fenced: Some(epoch), ..current })
 }
 
 /// The new cluster that a log is recovered for.
@@ -176,6 +177,7 @@ fn begin(
     if anew.why.len() > EPOCH_REASON_BYTES {
         return Err(RecoverError::Reason { bytes: anew.why.len() });
     }
+
     let recovering = Recovering { last, members: anew.members.to_vec(), why: anew.why.to_vec() };
     let new = Format {
         version: format.version,
@@ -202,31 +204,38 @@ impl Wal {
         let Some(Recovering { last, members, why }) = &format.recovering else { return Ok(()) };
         let node = format.node;
         let vote = Vote::load(disk, dir)?;
+
         // A new term; the next leader is elected in a later one.
         let term = if self.tail().index > *last {
             self.tail().term
         } else {
             Term::new(self.tail().term.max(vote.term).get() + 1)
         };
+
         let entry = |kind, payload: Bytes| RawEntry { kind, term, leader: node, payload };
-        let missing =
+        let entries =
             [entry(Kind::Membership, members.clone().into()), entry(Kind::Epoch, epoch_payload(node, why))];
-        let there = self.tail().index.get().saturating_sub(last.get());
-        let there = usize::try_from(there).unwrap_or(usize::MAX).min(missing.len());
-        store.hand_over(&missing[there..]);
-        self.append(&missing[there..]).map_err(founding_error)?;
+        let written_count = self.tail().index.get().saturating_sub(last.get());
+        let written_count = usize::try_from(written_count).unwrap_or(usize::MAX).min(entries.len());
+        store.hand_over(&entries[written_count..]);
+        self.append(&entries[written_count..]).map_err(founding_error)?;
+
         let vote = Vote { term, voted_for: Some(node) };
         self.spend_reserve(|| vote.save(disk, dir))?;
         self.commit();
         self.spend_reserve(|| store.note_committed())?;
+
         // The fence and the refusal concerned the old node.
         if disk.exists(&dir.join(marker::FENCE))? {
             let mut file = marker::file(dir);
             self.spend_reserve(|| marker::save(disk, &mut file, None))?;
         }
         stale_copy_marker::lift(disk, dir)?;
-        let done = Format { recovering: None, ..format.clone() };
-        let finish = || holdfast_rt::replace_file(disk, &dir.join(FORMAT), done.encode().as_bytes());
-        Ok(self.spend_reserve(finish)?)
+
+        // The format file changes last, so that a start after a crash repeats the steps above.
+        let finished_format = Format { recovering: None, ..format.clone() };
+        let write_format =
+            || holdfast_rt::replace_file(disk, &dir.join(FORMAT), finished_format.encode().as_bytes());
+        Ok(self.spend_reserve(write_format)?)
     }
 }

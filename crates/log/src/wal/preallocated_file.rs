@@ -87,21 +87,23 @@ impl PreallocatedFile {
         let Some(copies) = copies else {
             return self.replace(disk, content);
         };
+
         let (newest, number) = copies.newest_slot();
         let copy = self.encode(number + 1, content);
         let file = disk.open(&self.path)?;
-        let mut synced = || {
+        let mut sync = || {
             let result = file.sync_data();
             self.trusted &= result.is_ok();
             result
         };
+
         if !copies.are_equal() {
             // The newest copy may exist in the page cache only.
-            synced()?;
+            sync()?;
         }
         for slot in [1 - newest, newest] {
             file.write_at((slot * copies.room) as u64, &copy)?;
-            synced()?;
+            sync()?;
         }
         Ok(())
     }

@@ -199,7 +199,7 @@ impl Store {
     /// Notifies subscribers if the head has changed.
     pub fn announce(&self) {
         let head = self.head().event;
-        self.durable.send_if_modified(|known| std::mem::replace(known, head) != head);
+        self.durable.send_if_modified(|announced| std::mem::replace(announced, head) != head);
     }
 
     /// The end of what is committed.
@@ -267,6 +267,7 @@ impl Store {
         if let Some(records) = view.recent.after(after, max) {
             return Ok(Location::Ready(records));
         }
+
         // A segment without events ends where it begins, so it is never selected.
         let segment = view.segments.partition_point(|segment| segment.end.event <= after);
         if let Some(segment) = view.segments.get(segment)
@@ -276,6 +277,7 @@ impl Store {
             let reader = Reader::new(source, segment.offset_of_event(after.next()), segment.used, self.check);
             return Ok(Location::Segment { path: segment.path.clone(), reader, until: view.head.event });
         }
+
         let archived = view.archived.partition_point(|archived| archived.end.event <= after);
         let archived = view.archived.get(archived).expect("recovery has seen that nothing is missing");
         Ok(Location::Archived(archived.clone()))
@@ -288,9 +290,9 @@ impl Store {
 
     pub(super) fn unpack(&self, archived: &Archived) -> Result<Bytes, ReadError> {
         let first = archived.before.index.next();
-        let known = self.unpacked.lock().expect("no code panics while it holds this lock").clone();
-        if let Some((at, content)) = known
-            && at == first
+        let cached = self.unpacked.lock().expect("no code panics while it holds this lock").clone();
+        if let Some((cached_first, content)) = cached
+            && cached_first == first
         {
             return Ok(content);
         }
@@ -322,6 +324,7 @@ fn collect(
             Step::End(_) => break,
             Step::Bad(offset, why) => return Err(damaged(offset, why)),
         };
+
         let events = frame.events().map_err(|why| damaged(offset, &why))?;
         let first = frame.header.first;
         for (position, event) in events.into_iter().enumerate() {

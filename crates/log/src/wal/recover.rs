@@ -219,6 +219,7 @@ pub(super) fn inspect_dir(
     if !disk.exists(&dir.join(FORMAT))? {
         return Err(OpenError::NotCreated { dir: dir.into() });
     }
+
     let format = read_format(&**disk, dir)?;
     if repair::is_replacing(&**disk, dir)? {
         return Err(OpenError::Replacing { dir: dir.into() });
@@ -226,19 +227,21 @@ pub(super) fn inspect_dir(
     if let Some((segment, why)) = quarantine::suspected(&**disk, dir)? {
         return Err(OpenError::Damaged { segment, offset: 0, why });
     }
+
     let log_id = format.log_id();
     let check = if options.mistake == Some(Mistake::ChecksumIgnored) { Check::Ignored } else { Check::Full };
     // Read the notes first: a running writer may advance them during the check.
     let mark = load_mark(&**disk, dir)?;
     let noted = CommittedNote::load(&**disk, dir)?;
-    let found = Inventory::take(&**disk, dir)?;
-    let archived = open_archive(&**disk, dir, log_id, &found.archived)?;
+
+    let inventory = Inventory::take(&**disk, dir)?;
+    let archived = open_archive(&**disk, dir, log_id, &inventory.archived)?;
     let history = archived.last().map_or(NOTHING, |archived| archived.end);
-    let (twice, live) = sealed_twice(&**disk, dir, &archived, &found.segments, history)?;
+    let (twice, live) = sealed_twice(&**disk, dir, &archived, &inventory.segments, history)?;
     let segments = open_segments(disk, dir, log_id, history, &live, check)?;
     check_notes(&segments.all, mark, noted)?;
-    check_snapshots(&**disk, dir, &segments.all, &found.snapshots, &log_id)?;
-    Ok(Inspected { format, check, archived, segments, unfinished: found.unfinished, twice })
+    check_snapshots(&**disk, dir, &segments.all, &inventory.snapshots, &log_id)?;
+    Ok(Inspected { format, check, archived, segments, unfinished: inventory.unfinished, twice })
 }
 
 pub(super) fn open(disk: Arc<dyn Disk>, dir: &Path, options: &Options) -> Result<Opened, OpenError> {
@@ -246,12 +249,14 @@ pub(super) fn open(disk: Arc<dyn Disk>, dir: &Path, options: &Options) -> Result
         return Err(OpenError::NotCreated { dir: dir.into() });
     }
     let lock = lock(&*disk, dir)?;
+
     let Inspected { format, check, archived, segments, unfinished, twice } =
         inspect_dir(&disk, dir, options)?;
     let Segments { all: segments, dropped, mut reserved, last_group } = segments;
     let log_id = format.log_id();
     let last = segments.last().expect("a log has a segment");
     let head = last.end;
+
     // From here on the directory is changed: leftovers are removed, the tail is cut, and everything is
     // synced.
     for path in &unfinished {
@@ -267,6 +272,7 @@ pub(super) fn open(disk: Arc<dyn Disk>, dir: &Path, options: &Options) -> Result
     for path in &twice {
         disk.remove(path)?;
     }
+
     if let Some(dropped) = &dropped
         && options.mistake != Some(Mistake::TailNotCut)
     {
@@ -277,6 +283,7 @@ pub(super) fn open(disk: Arc<dyn Disk>, dir: &Path, options: &Options) -> Result
     }
     rewrite_last_group(last, last_group)?;
     disk.sync_dir(dir)?;
+
     let recovered = Recovered {
         head,
         cluster: format.cluster,
@@ -439,30 +446,32 @@ fn open_segments(
     dir: &Path,
     log_id: [u8; 16],
     history: Head,
-    found: &[Index],
+    firsts: &[Index],
     check: Check,
 ) -> Result<Segments, OpenError> {
-    let mut segments = Vec::with_capacity(found.len());
+    let mut segments = Vec::with_capacity(firsts.len());
     let mut head = history;
     let mut tail = (None, 0);
     let mut last_group = 0;
-    for (position, first) in found.iter().enumerate() {
+    for (position, first) in firsts.iter().enumerate() {
         let path = segment_path(dir, *first);
         if *first != head.index.next() {
             return Err(missing_or_damaged(segments.last(), head, path));
         }
         let mut segment = open_segment(&**disk, path, log_id, head)?;
-        let last = position + 1 == found.len();
+        let is_last = position + 1 == firsts.len();
         let walked = scan_segment(&mut segment, check)?;
+
         last_group = walked.last_group;
         match walked.stop {
-            Stop::Clean if !last => {}
-            Stop::Broken(offset, why) if !last => return Err(damaged(&segment, offset, why)),
+            Stop::Clean if !is_last => {}
+            Stop::Broken(offset, why) if !is_last => return Err(damaged(&segment, offset, why)),
             stop => tail = classify_tail(&segment, stop)?,
         }
         head = segment.end;
         segments.push(segment);
     }
+
     if segments.is_empty() {
         return Err(OpenError::Missing { from: history.index.next(), next: dir.to_path_buf() });
     }

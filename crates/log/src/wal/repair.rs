@@ -137,10 +137,12 @@ impl Repair {
         let lock = recover::lock(&**disk, dir)?;
         let format = recover::read_format(&**disk, dir)?;
         replace(&**disk, dir)?;
+
         if format.mode == Mode::Standalone || format.recovering.is_some() {
             return Ok(None);
         }
         let Some(stretch) = damage::first_stretch(disk, dir, &format, options)? else { return Ok(None) };
+
         // Without its vote and the known starts, this node must not take part again.
         let incarnations = Incarnations::load(Arc::clone(disk), dir)?;
         let was_started = incarnations.own().count > 0;
@@ -149,6 +151,7 @@ impl Repair {
         if !quarantine::has_room(&**disk, dir)? {
             return Err(RepairError::Quarantine { dir: dir.into() });
         }
+
         let noted = CommittedNote::load(&**disk, dir)?.map_or(Head::NOTHING, |note| note.head);
         let mut repair = Self {
             disk: Arc::clone(disk),
@@ -183,9 +186,9 @@ impl Repair {
     /// The disk failed.
     pub fn members(&self) -> Result<Option<Bytes>, DiskError> {
         let noted = CommittedNote::load(&*self.disk, &self.dir)?.and_then(|note| note.members);
-        let known =
+        let candidates =
             self.stretch.members.clone().into_iter().chain(noted.map(|note| (note.index, note.payload)));
-        Ok(known.max_by_key(|(index, _)| *index).map(|(_, payload)| payload))
+        Ok(candidates.max_by_key(|(index, _)| *index).map(|(_, payload)| payload))
     }
 
     /// The end of the restored entries.
@@ -271,6 +274,7 @@ impl Repair {
                 self.write(&mut buffer)?;
                 self.begin_file()?;
             }
+
             let mut header = entry.header;
             // All restored entries become durable together.
             let synced = self.head.index;
@@ -279,6 +283,7 @@ impl Repair {
             });
             self.head = head;
         }
+
         self.write(&mut buffer)?;
         Failpoint::RepairTaken.reached();
         Ok(())
@@ -323,23 +328,27 @@ impl Repair {
     /// Resumes an interrupted repair. Incomplete parts are discarded.
     fn resume(&mut self) -> Result<(), RepairError> {
         let repair_dir = self.dir.join(REPAIR_DIR);
-        let found = Inventory::take_segments(&*self.disk, &repair_dir)?;
-        let Some(begun) = found.first().map(|first| self.header_of(*first)).transpose()?.flatten() else {
+        let segments = Inventory::take_segments(&*self.disk, &repair_dir)?;
+        let Some(earlier_base) = segments.first().map(|first| self.header_of(*first)).transpose()?.flatten()
+        else {
             return self.start_over();
         };
+
         // The interrupted repair had extended the range.
-        while self.stretch.base != begun && self.stretch.base.index > begun.index {
-            if self.step_back_to(begun).is_none() {
+        while self.stretch.base != earlier_base && self.stretch.base.index > earlier_base.index {
+            if self.step_back_to(earlier_base).is_none() {
                 return self.start_over();
             }
         }
-        if self.stretch.base != begun {
+        if self.stretch.base != earlier_base {
             return self.start_over();
         }
-        for (at, first) in found.iter().enumerate() {
+
+        for (position, first) in segments.iter().enumerate() {
             if *first != self.head.index.next() || self.header_of(*first)? != Some(self.head) {
                 return self.start_over();
             }
+
             let path = segment_path(&repair_dir, *first);
             let file: Arc<dyn DiskFile> = self.disk.open(&path)?.into();
             let mut end = self.head;
@@ -353,7 +362,8 @@ impl Repair {
                     used = next;
                 },
             )?;
-            let is_last = at + 1 == found.len();
+
+            let is_last = position + 1 == segments.len();
             if file.size()? != used && !is_last {
                 return self.start_over();
             }
@@ -366,8 +376,9 @@ impl Repair {
                 file.write_at(0, &bytes)?;
             }
             file.sync_data()?;
-            let begins = self.stretch.begins.iter().find(|part| part.first == *first);
-            self.files.push(begins.copied().unwrap_or(LogFile { first: *first, archived: false }));
+
+            let planned_file = self.stretch.begins.iter().find(|part| part.first == *first);
+            self.files.push(planned_file.copied().unwrap_or(LogFile { first: *first, archived: false }));
             self.open = Some((file, used));
             self.head = end;
         }
@@ -403,6 +414,7 @@ impl Repair {
         if self.head != *target {
             return Err(RepairError::Foreign(format!("it does not end at entry {}", target.index)));
         }
+
         if self.open.is_none() {
             self.begin_file()?;
         }
@@ -411,22 +423,25 @@ impl Repair {
         if let Some(leader) = leader {
             self.vote_for(leader, target)?;
         }
+
         let disk = &*self.disk;
         let mut kept = Vec::new();
         for part in &self.stretch.files {
             kept.extend(quarantine::keep(disk, &self.dir, &part.path(&self.dir))?);
         }
         Failpoint::RepairKept.reached();
-        let plain = |part: &LogFile| (part.first.get(), part.archived);
+
+        let stored_form = |part: &LogFile| (part.first.get(), part.archived);
         let replacing = Replacing {
-            old: self.stretch.files.iter().map(plain).collect(),
-            new: self.files.iter().map(plain).collect(),
+            old: self.stretch.files.iter().map(stored_form).collect(),
+            new: self.files.iter().map(stored_form).collect(),
             end: self.stretch.is_end.then(|| self.head.to_bytes().to_vec()),
         };
         let body = postcard::to_stdvec(&replacing).expect("names are plain data");
         holdfast_rt::replace_file(disk, &self.dir.join(MARKER), &checked(MAGIC, &body))?;
         Failpoint::RepairMarked.reached();
         replace(disk, &self.dir)?;
+
         let entries = (self.stretch.base.index.next(), self.head.index);
         Ok(Repaired { problem: self.stretch.problem, entries, kept })
     }
@@ -472,6 +487,7 @@ fn replace(disk: &dyn Disk, dir: &Path) -> Result<(), RepairError> {
     let body = bytes.len().checked_sub(12).and_then(|size| unchecked(MAGIC, &bytes, size));
     let replacing: Option<Replacing> = body.and_then(|body| postcard::from_bytes(body).ok());
     let replacing = replacing.ok_or(OpenError::FormatDamaged { path: path.clone() })?;
+
     let part = |(first, archived): &(u64, bool)| LogFile { first: Index::new(*first), archived: *archived };
     for part in replacing.new.iter().map(part) {
         let from = if part.archived {
@@ -482,14 +498,17 @@ fn replace(disk: &dyn Disk, dir: &Path) -> Result<(), RepairError> {
         holdfast_rt::replace_file(disk, &part.path(dir), &disk.read(&from)?)?;
         Failpoint::RepairReplaced.reached();
     }
+
     for old in replacing.old.iter().filter(|old| !replacing.new.contains(old)) {
         if_exists(disk.remove(&part(old).path(dir)))?;
     }
     disk.sync_dir(dir)?;
     disk.sync_dir(&dir.join(ARCHIVE))?;
+
     if let Some(end) = replacing.end.as_deref().and_then(|end| end.try_into().ok()) {
         save_mark(disk, dir, &Head::from_bytes(end))?;
     }
+
     quarantine::clear_suspect(disk, dir)?;
     Failpoint::RepairDone.reached();
     disk.remove(&path)?;

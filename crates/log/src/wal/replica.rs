@@ -131,17 +131,18 @@ impl Replica {
         if skip >= self.hot.len() {
             return None;
         }
+
         let mut bytes = 0;
-        let mut found = Vec::new();
+        let mut entries = Vec::new();
         for (position, entry) in self.hot.iter().enumerate().skip(skip) {
             let index = Index::new(self.hot_from + position as u64);
             bytes += entry.bytes();
-            if index >= until || (bytes > max_bytes && !found.is_empty()) {
+            if index >= until || (bytes > max_bytes && !entries.is_empty()) {
                 break;
             }
-            found.push((index, entry.clone()));
+            entries.push((index, entry.clone()));
         }
-        Some(found)
+        Some(entries)
     }
 }
 
@@ -237,11 +238,12 @@ impl Store {
             })?;
             return Ok(KnownCommitted { committed, members, waiting, noted: noted.head.index });
         }
+
         self.check_noted(&noted.head)?;
         let sealed = self.view().archived.last().map_or(NOTHING, |archived| archived.end);
-        let shown = snapshot::newest_after(self, noted.head.event).map_err(ReadError::Disk)?;
+        let snapshot_event = snapshot::newest_after(self, noted.head.event).map_err(ReadError::Disk)?;
         self.walk(noted.head.index.next(), |head, frame| {
-            if head.index <= sealed.index || committed.event < shown {
+            if head.index <= sealed.index || committed.event < snapshot_event {
                 committed = head;
                 members = members_in(&frame.header, &frame.payload).or(members.take());
             } else {
@@ -255,22 +257,22 @@ impl Store {
     /// Makes the committed entries visible. Called before anything is read.
     pub(super) fn show_committed(&self, is_plain: bool) -> Result<(), ReadError> {
         let noted = CommittedNote::load(&*self.disk, &self.dir).map_err(ReadError::Disk)?;
-        let known = self.known_committed(noted, is_plain)?;
+        let state = self.known_committed(noted, is_plain)?;
         let mut view = self.change();
-        view.replica.members = known.members;
+        view.replica.members = state.members;
         view.replica.hot_from = view.tail().index.get() + 1;
-        known.waiting.into_iter().for_each(|waiting| view.replica.wait(waiting));
-        view.head = known.committed;
+        state.waiting.into_iter().for_each(|waiting| view.replica.wait(waiting));
+        view.head = state.committed;
         drop(view);
-        *self.noted() = known.noted;
+        *self.noted() = state.noted;
         self.announce();
         Ok(())
     }
 
     /// Checks that the entry in the note is the one in the log.
     fn check_noted(&self, noted: &Head) -> Result<(), ReadError> {
-        let found = self.head_at(noted.index)?;
-        if found.is_none_or(|found| found.chain == noted.chain) && noted.index <= self.view().tail().index {
+        let head = self.head_at(noted.index)?;
+        if head.is_none_or(|head| head.chain == noted.chain) && noted.index <= self.view().tail().index {
             return Ok(());
         }
         Err(ReadError::Damaged {
@@ -282,14 +284,14 @@ impl Store {
 
     /// The head after an entry of a plain segment; `None` for an archived one and for 0.
     fn head_at(&self, index: Index) -> Result<Option<Head>, ReadError> {
-        let mut found = None;
+        let mut head_after = None;
         if self.view().archived.last().map_or(Index::ZERO, |archived| archived.end.index) < index {
             self.walk(index, |head, _| {
-                found = Some(head);
+                head_after = Some(head);
                 false
             })?;
         }
-        Ok(found)
+        Ok(head_after)
     }
 
     /// Adds entries that the writer will make durable. They can be sent to other members at once.
@@ -329,6 +331,7 @@ impl Store {
         if view.tail().index < index {
             return None;
         }
+
         let view = &mut *view;
         let mut events = 0;
         while view.head.index < index {
@@ -337,6 +340,7 @@ impl Store {
             if members.is_some() {
                 view.replica.members = members;
             }
+
             events = end.event.get() - view.head.event.get();
             match records {
                 Some(records) => {
@@ -387,10 +391,11 @@ impl Store {
         until: Index,
         max_bytes: usize,
     ) -> Result<Vec<(Index, RawEntry)>, ReadError> {
-        if let Some(found) = self.hot_entries(from, until, max_bytes) {
-            return Ok(found);
+        if let Some(entries) = self.hot_entries(from, until, max_bytes) {
+            return Ok(entries);
         }
-        let mut found = Vec::new();
+
+        let mut entries = Vec::new();
         let mut bytes = 0;
         self.walk(from, |head, frame| {
             let header = frame.header;
@@ -401,13 +406,13 @@ impl Store {
                 payload: frame.payload.clone(),
             };
             bytes += entry.bytes();
-            if head.index >= until || (bytes > max_bytes && !found.is_empty()) {
+            if head.index >= until || (bytes > max_bytes && !entries.is_empty()) {
                 return false;
             }
-            found.push((head.index, entry));
+            entries.push((head.index, entry));
             true
         })?;
-        Ok(found)
+        Ok(entries)
     }
 
     /// The first entry of each term in a range, with its leader.
@@ -420,23 +425,24 @@ impl Store {
             let archived = view.archived.iter().map(|archived| (archived.before, archived.end));
             archived.chain(view.segments.iter().map(|segment| (segment.before, segment.end))).collect()
         };
+
         let summary = Summary::load(self);
         let summarised = summary.as_ref().map_or(Index::ZERO, |summary| summary.end.index);
-        let mut found = summary.map_or_else(Vec::new, |summary| summary.leaders(first, last));
+        let mut leaders = summary.map_or_else(Vec::new, |summary| summary.leaders(first, last));
         for (before, end) in spans.into_iter().filter(|(_, end)| end.index > summarised) {
             // Skip segments in which the term does not change.
-            let is_conclusive = before.term != end.term || found.is_empty();
+            let is_conclusive = before.term != end.term || leaders.is_empty();
             if !is_conclusive || end.index < first || before.index >= last {
                 continue;
             }
             self.walk(before.index.next().max(first), |head, frame| {
-                if found.last().is_none_or(|(_, term, _)| *term != head.term) {
-                    found.push((head.index, head.term, frame.header.leader));
+                if leaders.last().is_none_or(|(_, term, _)| *term != head.term) {
+                    leaders.push((head.index, head.term, frame.header.leader));
                 }
                 head.index < end.index && head.index < last && head.term < end.term
             })?;
         }
-        Ok(found)
+        Ok(leaders)
     }
 
     /// The last committed entry that opened an epoch.
@@ -457,23 +463,24 @@ impl Store {
             let live = view.segments.iter().map(|segment| (segment.before, segment.end));
             archived.chain(live).filter(|(_, end)| end.index > summarised).collect()
         };
+
         for (before, end) in spans.into_iter().rev() {
             if before.epoch == end.epoch || before.index >= committed {
                 continue;
             }
-            let mut found = None;
+            let mut epoch_entry = None;
             self.walk(before.index.next(), |head, frame| {
                 if head.index <= committed && frame.header.kind == Kind::Epoch {
                     let kind = frame.header.kind;
                     let term = frame.header.term;
                     let leader = frame.header.leader;
-                    found =
+                    epoch_entry =
                         Some((head.index, RawEntry { kind, term, leader, payload: frame.payload.clone() }));
                 }
                 head.index < end.index && head.index < committed
             })?;
-            if found.is_some() {
-                return Ok(found);
+            if epoch_entry.is_some() {
+                return Ok(epoch_entry);
             }
         }
         Ok(summary.and_then(|summary| summary.last_epoch))
@@ -564,6 +571,7 @@ impl Wal {
         if format.mode != Mode::Standalone {
             return Ok(());
         }
+
         let term = store.tail().term;
         let node = format.node;
         if store.members().is_none() {
@@ -571,12 +579,14 @@ impl Wal {
             store.hand_over(&entry);
             self.append(&entry).map_err(founding_error)?;
         }
-        let led = Vote { term, voted_for: Some(node) };
-        if Vote::load(disk, dir)?.term < led.term {
-            self.spend_reserve(|| led.save(disk, dir))?;
+
+        let own_vote = Vote { term, voted_for: Some(node) };
+        if Vote::load(disk, dir)?.term < own_vote.term {
+            self.spend_reserve(|| own_vote.save(disk, dir))?;
         }
         self.commit();
         self.spend_reserve(|| store.note_committed())?;
+
         let format = Format { mode: Mode::Replicated, ..format };
         Ok(self.spend_reserve(|| {
             holdfast_rt::replace_file(disk, &dir.join(FORMAT), format.encode().as_bytes())
@@ -587,13 +597,13 @@ impl Wal {
 /// Checks an entry from another member before it is written.
 pub fn check(entry: &RawEntry) -> Result<(), String> {
     // An entry without events would be written, and the log would not open again.
-    let some =
+    let require_events =
         |events: Vec<Bytes>| if events.is_empty() { Err("it has no event".to_owned()) } else { Ok(()) };
     match entry.kind {
-        Kind::Batch => some(entry::events_in(&entry.payload, 0)?),
+        Kind::Batch => require_events(entry::events_in(&entry.payload, 0)?),
         Kind::Proposal => {
             entry::takes_effect(&entry.payload, &super::format::NOTHING)?;
-            some(entry::events_in(&entry.payload, entry::PROPOSAL)?)
+            require_events(entry::events_in(&entry.payload, entry::PROPOSAL)?)
         }
         Kind::Epoch if entry.payload.len() < 16 => Err("an epoch names no node".into()),
         Kind::Blank | Kind::Membership | Kind::Epoch => Ok(()),

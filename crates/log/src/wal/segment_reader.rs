@@ -72,12 +72,13 @@ impl Reader {
             if self.buffer.is_empty() {
                 return Ok(Step::End(self.offset));
             }
+
             match frame::decode(&self.buffer, self.check) {
-                Decoded::Frame(found, size) => {
-                    let at = self.offset;
+                Decoded::Frame(record, size) => {
+                    let record_offset = self.offset;
                     self.offset += size as u64;
                     self.buffer = self.buffer.slice(size..);
-                    return Ok(Step::Frame(at, found));
+                    return Ok(Step::Frame(record_offset, record));
                 }
                 Decoded::Nothing => return Ok(Step::End(self.offset)),
                 Decoded::Bad(why) => return Ok(Step::Bad(self.offset, why)),

@@ -91,20 +91,24 @@ fn save(store: &Store, at: EventId, write: SnapshotWriter) -> Result<(), Snapsho
     if at > head {
         return Err(SnapshotError::Ahead { at, head });
     }
+
     // Store the commit index first, so that after a restart no snapshot is newer than it.
     store.note_committed().map_err(SnapshotError::Disk)?;
+
     let _one_at_a_time = store.sealing.lock().expect("no code panics while it holds this lock");
     let disk = &*store.disk;
     let path = snapshot_path(&store.dir, at);
-    let new = path.with_extension(format!("snap{UNFINISHED}"));
-    if_exists(disk.remove(&new)).map_err(SnapshotError::Disk)?;
-    if let Err(error) = write_file(store, &new, at, write) {
+    let unfinished = path.with_extension(format!("snap{UNFINISHED}"));
+    if_exists(disk.remove(&unfinished)).map_err(SnapshotError::Disk)?;
+
+    if let Err(error) = write_file(store, &unfinished, at, write) {
         // Release the disk space, and report the original error.
-        let _best_effort = disk.remove(&new);
+        let _best_effort = disk.remove(&unfinished);
         return Err(error);
     }
-    disk.rename(&new, &path).map_err(SnapshotError::Disk)?;
+    disk.rename(&unfinished, &path).map_err(SnapshotError::Disk)?;
     disk.sync_dir(&store.dir.join(SNAPSHOTS)).map_err(SnapshotError::Disk)?;
+
     let oldest = drop_old(store).map_err(SnapshotError::Disk)?;
     archive::seal(store, oldest).map_err(|error| SnapshotError::Seal { why: error.to_string() })?;
     if let Err(error) = archive_summary::update(store) {
@@ -121,7 +125,8 @@ fn write_file(store: &Store, new: &Path, at: EventId, write: SnapshotWriter) -> 
     buffer.extend_from_slice(&store.log_id);
     buffer.extend_from_slice(&at.get().to_le_bytes());
     let mut output = Output { file: &*file, buffer, offset: 0, checksum: 0, failed: None };
-    let finish = || -> io::Result<()> {
+
+    let write_content_and_trailer = || -> io::Result<()> {
         write(&mut output)?;
         output.flush_buffer()?;
         let length = output.offset - HEADER as u64;
@@ -131,7 +136,7 @@ fn write_file(store: &Store, new: &Path, at: EventId, write: SnapshotWriter) -> 
         output.buffer.extend_from_slice(&checksum.to_le_bytes());
         output.flush_buffer()
     };
-    if let Err(error) = finish() {
+    if let Err(error) = write_content_and_trailer() {
         return Err(match output.failed {
             Some(error) => SnapshotError::Disk(error),
             None => SnapshotError::Content(error),
@@ -144,16 +149,16 @@ fn write_file(store: &Store, new: &Path, at: EventId, write: SnapshotWriter) -> 
 /// count.
 fn drop_old(store: &Store) -> Result<EventId, DiskError> {
     let disk = &*store.disk;
-    let mut kept = Vec::new();
-    for at in Inventory::take(disk, &store.dir)?.snapshots.into_iter().rev() {
-        let path = snapshot_path(&store.dir, at);
-        if kept.len() >= KEPT {
+    let mut retained = Vec::new();
+    for event in Inventory::take(disk, &store.dir)?.snapshots.into_iter().rev() {
+        let path = snapshot_path(&store.dir, event);
+        if retained.len() >= KEPT {
             disk.remove(&path)?;
-        } else if decode(&disk.read(&path)?, &store.log_id, at).is_ok() {
-            kept.push(at);
+        } else if decode(&disk.read(&path)?, &store.log_id, event).is_ok() {
+            retained.push(event);
         }
     }
-    Ok(kept.last().copied().unwrap_or(EventId::ZERO))
+    Ok(retained.last().copied().unwrap_or(EventId::ZERO))
 }
 
 fn set_aside(store: &Store, path: &Path) -> Result<(), DiskError> {

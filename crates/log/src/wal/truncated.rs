@@ -51,10 +51,10 @@ impl TruncatedEntries {
 /// The disk failed.
 pub fn aside(disk: &dyn Disk, dir: &Path) -> Result<Vec<TruncatedEntries>, DiskError> {
     let names = if_exists(disk.list(&dir.join(ASIDE)))?.unwrap_or_default();
-    let mut found: Vec<TruncatedEntries> =
+    let mut files: Vec<TruncatedEntries> =
         names.iter().filter_map(|name| TruncatedEntries::named(dir, name)).collect();
-    found.sort_by_key(|aside| aside.number);
-    Ok(found)
+    files.sort_by_key(|aside| aside.number);
+    Ok(files)
 }
 
 /// Why entries could not be saved.
@@ -69,22 +69,23 @@ pub(super) enum TruncatedError {
 pub(super) fn keep(store: &Store, last: Index) -> Result<(), TruncatedError> {
     let tail = store.view().tail().index;
     let mut before = None;
-    let mut found_later = false;
+    let mut has_later_events = false;
     store
         .walk(last.max(Index::new(1)), |head, frame| {
             if head.index == last {
                 before = Some(head);
             }
             let kind = frame.header.kind;
-            found_later |= head.index > last && matches!(kind, Kind::Batch | Kind::Proposal);
-            !found_later
+            has_later_events |= head.index > last && matches!(kind, Kind::Batch | Kind::Proposal);
+            !has_later_events
         })
         .map_err(TruncatedError::Read)?;
-    if !found_later {
+    if !has_later_events {
         return Ok(());
     }
-    let mut kept = store.truncated_entries();
-    if kept.len() >= TRUNCATED_ENTRY_FILES_MAX {
+
+    let mut saved_files = store.truncated_entries();
+    if saved_files.len() >= TRUNCATED_ENTRY_FILES_MAX {
         tracing::error!(
             first = last.get() + 1,
             last = tail.get(),
@@ -93,14 +94,15 @@ pub(super) fn keep(store: &Store, last: Index) -> Result<(), TruncatedError> {
         );
         return Ok(());
     }
-    let number = kept.last().map_or(0, |aside| aside.number) + 1;
+
+    let number = saved_files.last().map_or(0, |aside| aside.number) + 1;
     let first = last.next();
     let name = format!("{:020}-{:020}-{number}{SUFFIX}", first.get(), tail.get());
     let path = store.dir.join(ASIDE).join(name);
     let before = before.unwrap_or(super::format::NOTHING);
     write(store, &path, before)?;
     tracing::warn!(file = %path.display(), "uncommitted entries truncated; a copy is saved");
-    kept.push(TruncatedEntries { path, first, last: tail, number });
+    saved_files.push(TruncatedEntries { path, first, last: tail, number });
     Ok(())
 }
 
@@ -124,6 +126,7 @@ fn fill(store: &Store, new: &Path, before: Head) -> Result<(), TruncatedError> {
     let file = disk.create(new).map_err(TruncatedError::Disk)?;
     let header = SegmentHeader { log_id: store.log_id, before };
     file.write_at(0, &header.encode()).map_err(TruncatedError::Disk)?;
+
     let mut piece = Vec::with_capacity(PIECE);
     let mut offset = SEGMENT_HEADER as u64;
     let mut chain = before.chain;
@@ -134,6 +137,7 @@ fn fill(store: &Store, new: &Path, before: Head) -> Result<(), TruncatedError> {
         piece.clear();
         written
     };
+
     let walked = store.walk(before.index.next(), |_, frame| {
         let mut header = frame.header;
         frame::encode(&mut piece, &mut header, frame.synced, &chain, |out| {
@@ -146,6 +150,7 @@ fn fill(store: &Store, new: &Path, before: Head) -> Result<(), TruncatedError> {
         failed.is_none()
     });
     walked.map_err(TruncatedError::Read)?;
+
     let done = failed.map_or_else(|| flush(&mut piece), Err);
     done.and_then(|()| file.sync_data()).map_err(TruncatedError::Disk)
 }

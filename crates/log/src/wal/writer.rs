@@ -185,6 +185,7 @@ impl Writer {
             if self.shared.task.is_some() && !lag.is_zero() {
                 tokio::time::sleep(lag).await;
             }
+
             let (result, callbacks) = match step {
                 Step::Append(entries, callbacks) => {
                     (self.retry_while_full(|wal| wal.append(&entries)).await, callbacks)
@@ -205,6 +206,7 @@ impl Writer {
                 }
                 Step::Replenish => (self.replenish(), Vec::new()),
             };
+
             match result {
                 Ok(()) => {
                     self.note_sync(!callbacks.is_empty());
@@ -215,6 +217,8 @@ impl Writer {
                 Err(error) => return self.stop(error, callbacks),
             }
         }
+
+        // The log is closed and the queue is empty: this is a clean shutdown.
         drop(guard);
         if let Err(error) = self.incarnations.note() {
             tracing::debug!(%error, "cannot save the progress of other members");
@@ -307,19 +311,20 @@ impl Writer {
             shared.wait(queue, None).await;
             queue = shared.lock();
         }
+
         queue.busy = Some(Instant::now());
-        let mut all = Vec::new();
+        let mut group = Vec::new();
         let mut callbacks = Vec::new();
         let mut bytes = 0;
         loop {
             match queue.jobs.pop_front() {
                 Some(Job::Append { entries, done }) => {
                     bytes += entries.iter().map(|entry| entry.payload.len()).sum::<usize>();
-                    all.extend(entries);
+                    group.extend(entries);
                     callbacks.push(done);
-                    let more = matches!(queue.jobs.front(), Some(Job::Append { .. }));
-                    if !more || bytes > GROUP_BYTES {
-                        return Some(Step::Append(all, callbacks));
+                    let has_next_append = matches!(queue.jobs.front(), Some(Job::Append { .. }));
+                    if !has_next_append || bytes > GROUP_BYTES {
+                        return Some(Step::Append(group, callbacks));
                     }
                 }
                 Some(Job::Cut { last, done }) => return Some(Step::Cut(last, done)),

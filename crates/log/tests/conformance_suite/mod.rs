@@ -50,6 +50,7 @@ pub fn all<S: Subject>(new: impl Fn() -> S) {
     keeps_the_last_good_snapshots(&*new().leader());
     refuses_a_snapshot_of_the_future(&*new().leader());
     appends_while_a_snapshot_is_written(new().leader());
+
     // These work on any history, so they share a log.
     let subject = new();
     next_authority_settles_unknown_outcomes(&subject);
@@ -102,15 +103,17 @@ pub fn starts_empty(log: &dyn Log) {
 /// Events get the next ids, and the head and its chain move with every entry.
 pub fn appends_in_order(log: &dyn Log) {
     let empty = log.head();
-    let one = append(log, 0, batch(["a"]));
-    let after_one = log.head();
-    let two = append(log, 1, batch(["b", "", "c"]));
-    assert_eq!((one.first, one.last), (id(1), id(1)));
-    assert_eq!((two.first, two.last), (id(2), id(4)));
-    assert_eq!(two.index, one.index.next());
+    let first_append = append(log, 0, batch(["a"]));
+    let after_first = log.head();
+    let second_append = append(log, 1, batch(["b", "", "c"]));
+    assert_eq!((first_append.first, first_append.last), (id(1), id(1)));
+    assert_eq!((second_append.first, second_append.last), (id(2), id(4)));
+    assert_eq!(second_append.index, first_append.index.next());
+
     let head = log.head();
-    assert_eq!((head.event, head.index), (id(4), two.index));
-    assert!(empty.chain != after_one.chain && after_one.chain != head.chain);
+    assert_eq!((head.event, head.index), (id(4), second_append.index));
+    assert!(empty.chain != after_first.chain && after_first.chain != head.chain);
+
     let records = everything(log);
     assert_gapless(&records);
     let texts: Vec<&[u8]> = records.iter().map(|record| &*record.bytes).collect();
@@ -132,16 +135,20 @@ pub fn refuses_what_was_decided_on_another_head(log: &dyn Log) {
 /// An empty or oversized batch is rejected; one just under the limit is accepted.
 pub fn takes_a_batch_whole_or_not(log: &dyn Log) {
     assert_eq!(log.append(id(0), batch([])).wait(), Err(AppendError::Empty));
-    let large = |bytes: usize| Batch::new(vec![Bytes::from(vec![7; bytes])]);
-    let refused = log.append(id(0), large(limits::BATCH_BYTES)).wait();
+    let refused = log.append(id(0), batch_of_size(limits::BATCH_BYTES)).wait();
     assert!(matches!(refused, Err(AppendError::TooLarge { limit, .. }) if limit == limits::BATCH_BYTES));
     assert_eq!(log.head().event, EventId::ZERO);
-    let most = limits::BATCH_BYTES - 4096;
-    append(log, 0, large(most));
+
+    let largest = limits::BATCH_BYTES - 4096;
+    append(log, 0, batch_of_size(largest));
     append(log, 1, batch(["small"]));
     let records = everything(log);
-    assert_eq!(records[0].bytes.len(), most);
+    assert_eq!(records[0].bytes.len(), largest);
     assert_eq!(&*records[1].bytes, b"small");
+}
+
+fn batch_of_size(bytes: usize) -> Batch {
+    Batch::new(vec![Bytes::from(vec![7; bytes])])
 }
 
 /// An append may be queued on a head that is not durable yet.
@@ -161,7 +168,7 @@ pub fn takes_pipelined_appends(log: &dyn Log) {
 /// A full queue rejects an append instead of blocking, and rejected appends are not written.
 pub fn bounds_its_queue(log: &dyn Log) {
     let mut head = 0;
-    let mut taken = Vec::new();
+    let mut accepted = Vec::new();
     let mut busy = 0;
     for _ in 0..20 * limits::BATCHES_IN_FLIGHT {
         let mut future = std::pin::pin!(log.append(id(head), batch(["e", "f"])));
@@ -173,19 +180,21 @@ pub fn bounds_its_queue(log: &dyn Log) {
                 std::thread::yield_now();
             }
             std::task::Poll::Ready(result) => {
-                taken.push(result.expect("only a full queue refuses").last);
+                accepted.push(result.expect("only a full queue refuses").last);
                 head += 2;
             }
             // Dropping the future does not cancel the append.
             std::task::Poll::Pending => head += 2,
         }
     }
+
     while log.head().event < id(head) {
         let mut subscription = log.subscribe();
         if *subscription.borrow_and_update() < id(head) {
             std::thread::yield_now();
         }
     }
+
     let records = everything(log);
     assert_gapless(&records);
     assert_eq!(records.len() as u64, head, "{busy} were refused, and only those");
@@ -211,21 +220,26 @@ pub fn reads_from_every_cursor(log: &dyn Log) {
 
 /// A history larger than the in-memory cache reads back unchanged, twice.
 pub fn reads_large_histories(log: &dyn Log) {
-    let event =
-        |number: u64| Bytes::from(format!("{number}:").repeat(number as usize % 400 + 1).into_bytes());
     let mut head = 0;
     for count in 1..=60 {
-        let events = (1..=count).map(|index| event(head + index)).collect();
+        let events = (1..=count).map(|index| numbered_event(head + index)).collect();
         head = append(log, head, Batch::new(events)).last.get();
     }
+
     for _ in 0..2 {
         let records = everything(log);
         assert_gapless(&records);
         assert_eq!(records.len() as u64, head);
         for record in records {
-            assert_eq!(record.bytes, event(record.id.get()), "event {}", record.id);
+            assert_eq!(record.bytes, numbered_event(record.id.get()), "event {}", record.id);
         }
     }
+}
+
+/// An event whose content and length depend on its number.
+fn numbered_event(number: u64) -> Bytes {
+    let repeats = number as usize % 400 + 1;
+    Bytes::from(format!("{number}:").repeat(repeats).into_bytes())
 }
 
 /// A read is limited to `READ_BYTES`, but always returns the next event, however large.
@@ -236,11 +250,13 @@ pub fn bounds_what_one_read_gives(log: &dyn Log) {
     for (index, size) in sizes.iter().enumerate() {
         append(log, index as u64, Batch::new(vec![Bytes::from(vec![index as u8; *size])]));
     }
-    for (after, wanted) in [(0, 4), (2, 3), (5, 1), (6, 1)] {
+
+    for (after, count) in [(0, 4), (2, 3), (5, 1), (6, 1)] {
         let records = log.read(id(after), usize::MAX).expect("it reads");
-        let found: Vec<usize> = records.iter().map(|record| record.bytes.len()).collect();
-        assert_eq!(found, sizes[after as usize..][..wanted], "after {after}");
+        let read_sizes: Vec<usize> = records.iter().map(|record| record.bytes.len()).collect();
+        assert_eq!(read_sizes, sizes[after as usize..][..count], "after {after}");
     }
+
     assert_gapless(&everything(log));
     assert_eq!(everything(log).len(), sizes.len());
 }
@@ -280,14 +296,16 @@ pub fn keeps_order_under_many_writers(log: Arc<dyn Log>) {
             });
         }
     });
+
     let records = everything(&*log);
     assert_gapless(&records);
     assert_eq!(records.len() as u64, WRITERS * EACH * 2);
+
     for writer in 0..WRITERS {
         let prefix = format!("{writer}/");
-        let own: Vec<_> =
+        let own_records: Vec<_> =
             records.iter().filter(|record| record.bytes.starts_with(prefix.as_bytes())).collect();
-        for (number, record) in own.iter().enumerate() {
+        for (number, record) in own_records.iter().enumerate() {
             assert_eq!(&*record.bytes, format!("{writer}/{number}").as_bytes());
         }
     }
@@ -296,21 +314,25 @@ pub fn keeps_order_under_many_writers(log: Arc<dyn Log>) {
 /// The newest snapshot is loaded, also when it was not the last to be saved.
 pub fn keeps_the_last_good_snapshots(log: &dyn Log) {
     append(log, 0, batch(["1", "2", "3", "4", "5"]));
-    let save = |at: u64, content: &'static [u8]| {
-        log.save_snapshot(id(at), Box::new(move |out| out.write_all(content))).expect("it is saved");
-    };
-    save(1, b"at one");
-    save(4, b"at four");
+    save_snapshot(log, 1, b"at one");
+    save_snapshot(log, 4, b"at four");
     assert_eq!(log.load_snapshot().expect("it loads"), Some((id(4), b"at four".to_vec())));
-    save(3, b"");
+
+    save_snapshot(log, 3, b"");
     assert_eq!(log.load_snapshot().expect("it loads"), Some((id(4), b"at four".to_vec())));
-    save(5, b"at five");
-    save(5, b"at five again");
+
+    save_snapshot(log, 5, b"at five");
+    save_snapshot(log, 5, b"at five again");
     assert_eq!(log.load_snapshot().expect("it loads"), Some((id(5), b"at five again".to_vec())));
-    let given_up: holdfast_log::SnapshotWriter = Box::new(|_| Err(std::io::Error::other("gave up")));
-    assert!(matches!(log.save_snapshot(id(5), given_up), Err(SnapshotError::Content(_))));
+
+    let failing_writer: holdfast_log::SnapshotWriter = Box::new(|_| Err(std::io::Error::other("gave up")));
+    assert!(matches!(log.save_snapshot(id(5), failing_writer), Err(SnapshotError::Content(_))));
     assert_eq!(log.load_snapshot().expect("it loads"), Some((id(5), b"at five again".to_vec())));
     assert_gapless(&everything(log));
+}
+
+fn save_snapshot(log: &dyn Log, event: u64, content: &'static [u8]) {
+    log.save_snapshot(id(event), Box::new(move |out| out.write_all(content))).expect("it is saved");
 }
 
 /// A snapshot reflects durable events only.
@@ -331,6 +353,7 @@ pub fn appends_while_a_snapshot_is_written(log: Arc<dyn Log>) {
         resume.recv().map_err(std::io::Error::other)?;
         out.write_all(b"ended")
     });
+
     std::thread::scope(|scope| {
         let saved = scope.spawn(|| log.save_snapshot(id(1), slow));
         begun.recv().expect("the snapshot begins");
@@ -339,6 +362,7 @@ pub fn appends_while_a_snapshot_is_written(log: Arc<dyn Log>) {
         resume_sender.send(()).expect("the snapshot waits");
         saved.join().expect("no panic").expect("it is saved");
     });
+
     assert_eq!(log.load_snapshot().expect("it loads"), Some((id(1), b"begun, ended".to_vec())));
 }
 
@@ -350,17 +374,21 @@ pub fn next_authority_settles_unknown_outcomes(subject: &dyn Subject) {
         let before = old.head();
         let history = everything(&*old);
         drop(old);
-        let answer = subject.append_in_fault(batch(["one", "two"]), outcome);
-        assert_eq!(answer, Err(AppendError::Unknown), "{outcome:?}");
+
+        let result = subject.append_in_fault(batch(["one", "two"]), outcome);
+        assert_eq!(result, Err(AppendError::Unknown), "{outcome:?}");
+
         let log = subject.leader();
         let settled = log.head();
         assert!(settled.epoch > before.epoch, "{outcome:?}: only a new epoch settles it");
+
         let retry = log.append(before.event, batch(["retry"])).wait().map(|appended| appended.last);
         let records = everything(&*log);
         assert_gapless(&records);
         let (earlier, added) = records.split_at(history.len());
         assert_eq!(earlier, history);
         let added: Vec<_> = added.iter().map(|record| (&*record.bytes, record.epoch)).collect();
+
         match outcome {
             Outcome::Written => {
                 assert_eq!(retry, Err(AppendError::HeadMoved { head: before.event.plus(2) }));
@@ -381,21 +409,24 @@ pub fn authority_ends_before_the_next_one_writes(subject: &dyn Subject) {
     assert!(authority.has_changed().is_ok(), "an open log reports changes of its authority");
     let before = authority.borrow().expect("it leads");
     let last = append(&*old, old.head().event.get(), batch(["old"])).last;
+
     subject.replace_leader();
     let new = subject.leader();
     let after = new.authority().borrow().expect("it leads");
     let head = new.head();
     assert!(after.epoch > before.epoch);
     assert_eq!((head.event, head.epoch, head.term), (last, after.epoch, after.term));
+
     wait_until("the old authority to end", || {
         authority.has_changed().is_err() || authority.borrow().is_none()
     });
     let refused = old.append(last, batch(["late"])).wait();
     assert!(matches!(refused, Err(AppendError::NoAuthority { .. } | AppendError::Stopped)), "{refused:?}");
+
     append(&*new, last.get(), batch(["new"]));
     let records = new.read(id(last.get() - 1), 10).expect("it reads");
-    let found: Vec<_> = records.iter().map(|record| (&*record.bytes, record.epoch)).collect();
-    assert_eq!(found, [(b"old".as_slice(), before.epoch), (b"new".as_slice(), after.epoch)]);
+    let events: Vec<_> = records.iter().map(|record| (&*record.bytes, record.epoch)).collect();
+    assert_eq!(events, [(b"old".as_slice(), before.epoch), (b"new".as_slice(), after.epoch)]);
 }
 
 /// A second handle has no authority, is notified of the leader's events, and has the same history and hash chain.

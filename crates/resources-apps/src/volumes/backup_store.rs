@@ -62,7 +62,7 @@ pub(crate) async fn list(read: Read, org: OrgId) -> Result<Page<StoredVolume>> {
     let store = open(&read.http, &read.state, org).await?;
     let store =
         store.ok_or_else(|| missing("the backup store").with_hint("holdfast volumes store set URL"))?;
-    let all = catalog::repositories(&store).await.map_err(|why| refused(Code::Conflict, why))?;
+    let all = catalog::repositories(&store).await.map_err(|why| refused(Code::Conflict, why.to_string()))?;
     let limit = read.query.limit.map_or(LISTED_REPOSITORIES, |limit| limit.min(LISTED_REPOSITORIES));
     let query = PageQuery { limit: Some(limit), ..read.query.clone() };
     let keyed: Vec<(String, String)> = all.into_iter().map(|(_, url)| (url.clone(), url)).collect();
@@ -189,7 +189,7 @@ pub(super) async fn open(http: &Http, state: &State, org: OrgId) -> Result<Optio
 /// The command that sets the store of an org or of the cluster.
 pub async fn command(core: &Core, org: Option<OrgId>, store: &Store) -> Result<Command> {
     if org.is_none() {
-        catalog::key_of(store).map_err(|why| invalid("password", why))?;
+        catalog::key_of(store).map_err(|why| invalid("password", why.to_string()))?;
     }
     let text = serde_json::to_string(store).expect("a store is plain data");
     let sealed = core.encrypt_password(org.unwrap_or(CLUSTER), ENCRYPTION_CONTEXT, &text).await;

@@ -69,8 +69,9 @@ pub(super) async fn run(
     let probed = timeout_at(deadline, catalog::probe(&tried, http.core.random().u128())).await;
     let late = || format!("cannot use {}: no answer within {CHECK_TIMEOUT}", tried.url);
     let hint = if new.is_s3() { SKIP } else { SKIP_FOLDER };
-    let deletion =
-        probed.unwrap_or_else(|_| Err(late())).map_err(|why| invalid("url", why).with_hint(hint))?;
+    let deletion = probed
+        .map_or_else(|_| Err(late()), |probed| probed.map_err(|error| error.to_string()))
+        .map_err(|why| invalid("url", why).with_hint(hint))?;
     let mut warnings = Vec::new();
     if deletion == Deletion::Forbidden {
         warnings.push(
@@ -85,7 +86,7 @@ pub(super) async fn run(
     let is_new_url = old.is_none_or(|old| old.url != new.url);
     let is_new_password = old.is_none_or(|old| old.password != new.password);
     if org.is_none() {
-        catalog::create_folder(&volumes).await.map_err(|why| invalid("url", why))?;
+        catalog::create_folder(&volumes).await.map_err(|why| invalid("url", why.to_string()))?;
         if is_new_url {
             warnings.extend(other_logs(http, &plain, deadline).await?);
         }
@@ -123,7 +124,7 @@ struct ForeignBackups {
 
 impl ForeignBackups {
     async fn read(&mut self, state: &State, store: &Store) -> std::result::Result<(), String> {
-        let mut all = catalog::repositories(store).await?;
+        let mut all = catalog::repositories(store).await.map_err(|error| error.to_string())?;
         self.has_own = all.iter().any(|(name, _)| state.volumes.get(name.volume).is_some());
         all.retain(|(name, _)| state.volumes.get(name.volume).is_none());
         all.reverse();
@@ -143,9 +144,9 @@ impl ForeignBackups {
 
 /// Refuses a store whose backups of other logs all have another key, and warns of those with this key.
 async fn other_logs(http: &Http, store: &Store, deadline: Instant) -> Result<Option<String>> {
-    let key = catalog::key_of(store).map_err(|why| invalid("password", why))?.id().to_string();
+    let key = catalog::key_of(store).map_err(|why| invalid("password", why.to_string()))?.id().to_string();
     let logs = timeout_at(deadline, catalog::logs(store)).await.unwrap_or_else(|_| Ok(Vec::new()));
-    let mut logs = logs.map_err(|why| invalid("url", why))?;
+    let mut logs = logs.map_err(|why| invalid("url", why.to_string()))?;
     let own = http.core.cluster_id();
     logs.retain(|(cluster, _)| *cluster != own);
     if !logs.is_empty() && logs.iter().all(|(_, id)| *id != key) {

@@ -122,8 +122,10 @@ impl ConnectionPool {
         Self(Arc::new(Pool { name, size, used: AtomicUsize::new(0), open: Mutex::default() }))
     }
 
-    /// Takes a slot for a new connection. A full pool evicts another one, or returns `None` if the newcomer would be the
-    /// next to go. Then it still replaces a silent connection if `may_replace_silent` says so.
+    /// Takes a slot for a new connection. A full pool closes another connection for it.
+    ///
+    /// Returns `None` if the new connection would itself be the next to close. It may still replace a connection that
+    /// has sent nothing, if `may_replace_silent` allows that.
     pub fn admit(
         &self,
         address: ClientAddress,
@@ -132,18 +134,23 @@ impl ConnectionPool {
     ) -> Option<ConnectionPermit> {
         let mut open = locked(&self.0.open);
         if open.all.len() >= self.0.size {
-            let next = open.next_to_close(self.0.size)?;
-            open.log(&self.0, next.holders);
-            let Ranking { weights, env: largest, .. } = &open.ranking;
-            let own = weights.get(&(address, env)).copied().or((*largest == Some(env)).then_some(0));
-            let is_next = own.is_some_and(|own| own + 1 >= next.weight);
-            if is_next && !(next.stage == Stage::Silent && may_replace_silent()) {
-                return None;
+            let victim = open.next_to_close(self.0.size)?;
+            open.log(&self.0, victim.holders);
+
+            let own_weight = open.ranking.weight_of((address, env));
+            let would_close_first = own_weight.is_some_and(|weight| weight + 1 >= victim.weight);
+            if would_close_first {
+                let replaces_silent = victim.stage == Stage::Silent && may_replace_silent();
+                if !replaces_silent {
+                    return None;
+                }
             }
-            let evicted = open.all.remove(&next.number).expect("the next to close is open");
+
+            let evicted = open.all.remove(&victim.number).expect("the next to close is open");
             evicted.is_evicted.store(true, SeqCst);
             evicted.eviction.notify_one();
         }
+
         let usage = Arc::new(ConnectionUsage {
             address,
             visitor: OnceLock::new(),
@@ -184,8 +191,11 @@ impl ConnectionPool {
 
     /// While the pool is crowded: the address and the environment of the connection that would be closed next.
     pub fn crowded_by(&self) -> Option<(ClientAddress, Option<EnvId>)> {
-        let next = self.is_crowded().then(|| locked(&self.0.open).next_to_close(self.0.size));
-        next.flatten().map(|next| next.holders)
+        if !self.is_crowded() {
+            return None;
+        }
+        let victim = locked(&self.0.open).next_to_close(self.0.size)?;
+        Some(victim.holders)
     }
 
     fn is_crowded(&self) -> bool {
@@ -221,48 +231,73 @@ impl Open {
     }
 }
 
-/// Finds the next `count` connections to close.
+impl Ranking {
+    /// The weight of the connections with this address and environment; none if they are not of the largest holder.
+    fn weight_of(&self, holders: Holders) -> Option<u64> {
+        let (_, env) = holders;
+        match self.weights.get(&holders) {
+            Some(weight) => Some(*weight),
+            None if self.env == Some(env) => Some(0),
+            None => None,
+        }
+    }
+}
+
+/// Finds the next `count` connections to close. They all belong to the address or the environment that holds the most.
 fn rank(open: &BTreeMap<u64, Arc<ConnectionUsage>>, count: usize) -> Ranking {
-    let both = |(address, env): Holders| [Holder::Address(address), Holder::Env(env)];
-    let mut all = Vec::new();
-    let mut totals = HashMap::<Holder, u64>::new();
-    let mut total = 0;
+    let mut candidates = Vec::new();
+    let mut weight_by_holder = HashMap::<Holder, u64>::new();
+    let mut total_weight = 0;
     for (number, usage) in open {
         let holders = usage.holders();
         let stage = usage.stage();
-        // A client that only holds slots is the largest holder long before one that uses them.
+        // Silent connections weigh more, so that a client that only occupies slots loses them first.
         let weight = if stage == Stage::Silent { SHARE_FACTOR } else { 1 };
-        for holder in both(holders) {
-            *totals.entry(holder).or_default() += weight;
+        for holder in each_holder(holders) {
+            *weight_by_holder.entry(holder).or_default() += weight;
         }
-        total += weight;
-        all.push(Candidate { number: *number, holders, stage, weight });
+        total_weight += weight;
+        candidates.push(Candidate { number: *number, holders, stage, weight });
     }
-    let Some((_, largest)) = totals.iter().map(|(holder, weight)| (*weight, *holder)).max() else {
-        return Ranking::default();
-    };
-    all.retain(|one| both(one.holders).contains(&largest));
-    // Of silent connections the oldest goes first, since a new one may be about to speak. Of others the newest.
-    all.sort_by_key(|one| {
-        Reverse((one.stage, if one.stage == Stage::Silent { one.number } else { u64::MAX - one.number }))
-    });
+
+    let largest = weight_by_holder.iter().max_by_key(|(holder, weight)| (**weight, **holder));
+    let Some((&largest_holder, _)) = largest else { return Ranking::default() };
+    candidates.retain(|candidate| each_holder(candidate.holders).contains(&largest_holder));
+
+    // Each candidate gets the weight of itself and of those with the same holders that close after it. The heaviest
+    // ends up last, and is closed first.
+    candidates.sort_by_key(|candidate| Reverse(candidate.closing_order()));
     let mut weights = HashMap::<Holders, u64>::new();
-    for one in &mut all {
-        let sum = weights.entry(one.holders).or_default();
-        *sum += one.weight;
-        one.weight = *sum;
+    for candidate in &mut candidates {
+        let running_total = weights.entry(candidate.holders).or_default();
+        *running_total += candidate.weight;
+        candidate.weight = *running_total;
     }
-    all.sort_by_key(|one| one.weight);
-    let majority = totals.iter().find_map(|(holder, weight)| match holder {
-        Holder::Address(address) if 2 * *weight > total => Some(*address),
+    candidates.sort_by_key(|candidate| candidate.weight);
+    let next_to_close = candidates.split_off(candidates.len().saturating_sub(count));
+
+    let majority = weight_by_holder.iter().find_map(|(holder, weight)| match holder {
+        Holder::Address(address) if 2 * *weight > total_weight => Some(*address),
         _ => None,
     });
-    let env = match largest {
+    let env = match largest_holder {
         Holder::Env(env) => Some(env),
         Holder::Address(_) => None,
     };
-    let candidates = all.split_off(all.len().saturating_sub(count));
-    Ranking { made: Some(Instant::now()), candidates, weights, env, majority }
+    Ranking { made: Some(Instant::now()), candidates: next_to_close, weights, env, majority }
+}
+
+fn each_holder((address, env): Holders) -> [Holder; 2] {
+    [Holder::Address(address), Holder::Env(env)]
+}
+
+impl Candidate {
+    /// Sorts the connection that is closed first before the others with the same holders.
+    fn closing_order(&self) -> (Stage, u64) {
+        // Of silent connections the oldest is closed first, since a new one may be about to speak. Of others, the newest.
+        let order = if self.stage == Stage::Silent { self.number } else { u64::MAX - self.number };
+        (self.stage, order)
+    }
 }
 
 impl ConnectionPermit {

@@ -51,7 +51,12 @@ impl Cluster {
 
     /// The URLs of one member.
     pub fn api_addresses_of(&self, node: NodeId, pin: Option<Fingerprint>) -> Vec<String> {
-        self.log().status().members.get(&node).map(|it| self.urls(node, &it.api, pin)).unwrap_or_default()
+        self.log()
+            .status()
+            .members
+            .get(&node)
+            .map(|member| self.urls(node, &member.api, pin))
+            .unwrap_or_default()
     }
 
     fn urls(&self, node: NodeId, api: &str, pin: Option<Fingerprint>) -> Vec<String> {
@@ -71,12 +76,16 @@ impl Cluster {
         let keep = async {
             loop {
                 let pin = pin.or_else(|| self.opened_pin());
-                let listen =
-                    self.settings().api_listen.filter(|_| listen.ip().is_loopback()).unwrap_or(listen);
+                let listen = match self.settings().api_listen {
+                    Some(opened) if listen.ip().is_loopback() => opened,
+                    _ => listen,
+                };
                 let machine = if listen.ip().is_loopback() { Host::default() } else { self.machine(&core) };
-                let own = own_urls(&self.settings().api, listen, &machine);
-                let own = own.iter().filter_map(|url| pinned(url, pin)).collect();
-                self.0.api_addresses.lock().insert(self.node_id(), own);
+
+                let urls = own_urls(&self.settings().api, listen, &machine);
+                let pinned_urls = urls.iter().filter_map(|url| pinned(url, pin)).collect();
+                self.0.api_addresses.lock().insert(self.node_id(), pinned_urls);
+
                 self.ask_for_api_addresses().await;
                 holdfast_rt::next_tick(INTERVAL).await;
             }
@@ -88,10 +97,21 @@ impl Cluster {
     fn machine(&self, core: &Core) -> Host {
         let own = holdfast_rt::host_addresses();
         let state = core.state();
-        let here = state.nodes.keys().filter_map(|id| state.host(*id)).filter(|host| host.own == own);
-        let public = here.flat_map(|host| host.public.iter().chain(&host.endpoint)).copied();
-        let peer = host_of(&self.settings().peer).parse::<IpAddr>().ok();
-        Host { public: public.chain(peer).collect(), own: own.clone(), ..Host::default() }
+
+        let mut public = Vec::new();
+        for id in state.nodes.keys() {
+            if let Some(host) = state.host(*id)
+                && host.own == own
+            {
+                public.extend(&host.public);
+                public.extend(&host.endpoint);
+            }
+        }
+        if let Ok(peer) = host_of(&self.settings().peer).parse::<IpAddr>() {
+            public.push(peer);
+        }
+
+        Host { public: public.into_iter().collect(), own, ..Host::default() }
     }
 
     async fn ask_for_api_addresses(&self) {
@@ -115,20 +135,37 @@ impl Cluster {
 
 /// The URLs of a server that is configured with `api`, which may be empty.
 fn own_urls(api: &str, listen: SocketAddr, machine: &Host) -> Vec<String> {
-    let bound = Some(listen.ip()).filter(|ip| !ip.is_unspecified() && !ip.is_loopback());
-    // `[::]` includes IPv4, and NAT may lead to any address.
-    let is_served =
-        |ip: &IpAddr| (listen.is_ipv6() || ip.is_ipv4()) && (bound.is_none() || !machine.own.contains(ip));
-    let addresses = bound.into_iter().chain(machine.others(None).filter(is_served));
-    let others = addresses.map(|ip| format!("https://{}", SocketAddr::new(ip, listen.port())));
-    let configured = Some(api.to_owned()).filter(|api| !api.is_empty());
-    configured.into_iter().chain(others.filter(|url| url != api)).collect()
+    let is_bound_to_one = !listen.ip().is_unspecified() && !listen.ip().is_loopback();
+    let mut addresses = Vec::new();
+    if is_bound_to_one {
+        addresses.push(listen.ip());
+    }
+    for ip in machine.others(None) {
+        // `[::]` includes IPv4, and NAT may lead to any address.
+        let is_family_served = listen.is_ipv6() || ip.is_ipv4();
+        let is_other_interface = is_bound_to_one && machine.own.contains(&ip);
+        if is_family_served && !is_other_interface {
+            addresses.push(ip);
+        }
+    }
+
+    let mut urls = Vec::new();
+    if !api.is_empty() {
+        urls.push(api.to_owned());
+    }
+    for ip in addresses {
+        let url = format!("https://{}", SocketAddr::new(ip, listen.port()));
+        if url != api {
+            urls.push(url);
+        }
+    }
+    urls
 }
 
 /// A URL with the fingerprint that its server is known by.
 fn pinned(url: &str, pin: Option<Fingerprint>) -> Option<String> {
     let address = url.parse::<ServerAddress>().ok()?;
-    let pin = address.pin.or(pin).filter(|_| address.url.starts_with("https://"));
+    let pin = if address.url.starts_with("https://") { address.pin.or(pin) } else { None };
     Some(ServerAddress { pin, ..address }.to_string())
 }
 

@@ -45,7 +45,9 @@ impl ImagePeers for Cluster {
         let mut peers: Vec<NodeId> =
             status.members.keys().copied().filter(|node| *node != status.own).collect();
         peers.sort_by_key(|node| {
-            (status.leader != Some(*node), !health.get(node).is_some_and(|it| it.connected))
+            let is_leader = status.leader == Some(*node);
+            let is_connected = health.get(node).is_some_and(|peer| peer.connected);
+            (!is_leader, !is_connected)
         });
         peers
     }

@@ -61,13 +61,16 @@ impl Cluster {
 
     /// How long ago each member that was ever heard has last asked or answered.
     fn silences(&self, steady: Timestamp) -> BTreeMap<NodeId, DurationMs> {
-        let requests =
-            self.contacts().all().into_iter().map(|(node, contact)| (node, Some(contact.last_heard)));
-        let responses = self.transport().health().into_iter().map(|(node, health)| (node, health.last_heard));
-        let mut silences = BTreeMap::<NodeId, DurationMs>::new();
-        for (node, heard) in requests.chain(responses) {
-            let Some(silence) = heard.map(|at| steady.since(at)) else { continue };
-            silences.entry(node).and_modify(|known| *known = silence.min(*known)).or_insert(silence);
+        let mut silences = BTreeMap::new();
+        for (node, contact) in self.contacts().all() {
+            silences.insert(node, steady.since(contact.last_heard));
+        }
+
+        for (node, health) in self.transport().health() {
+            let Some(last_response) = health.last_heard else { continue };
+            let silence = steady.since(last_response);
+            let shortest = silences.entry(node).or_insert(silence);
+            *shortest = silence.min(*shortest);
         }
         silences
     }
@@ -76,6 +79,7 @@ impl Cluster {
 impl Monitor {
     fn check(&mut self, status: &Status) -> Vec<HealthChange> {
         let mut changes = Vec::new();
+
         // A single member is always the leader.
         if status.members.len() > 1 {
             let leader = heard_leader(status);
@@ -86,6 +90,7 @@ impl Monitor {
                 changes.push(HealthChange::Leads(leader));
             }
         }
+
         // Only the leader knows the position of the others.
         self.behind.retain(|node| status.matched.contains_key(node));
         for (node, stored) in &status.matched {
@@ -103,20 +108,27 @@ impl Monitor {
 /// The leader, if it was heard here or a majority answered it lately.
 fn heard_leader(status: &Status) -> Option<NodeId> {
     let is_alone = status.voters.iter().eq([&status.own]);
-    let is_heard = status.last_contact.is_some_and(|heard| heard < Duration::from(MEMBER_LIST_TTL));
-    status.leader.filter(|_| is_alone || is_heard)
+    let is_recent = status.last_contact.is_some_and(|silence| silence < Duration::from(MEMBER_LIST_TTL));
+    if is_alone || is_recent { status.leader } else { None }
 }
 
-fn log_change(cluster: &Cluster, status: &Status, changes: &HealthChange) {
-    let name = |node: &NodeId| status.members.get(node).map_or("", |member| member.name.as_str());
-    match changes {
-        HealthChange::Leads(Some(node)) => tracing::info!(%node, name = name(node), "leader elected"),
+fn log_change(cluster: &Cluster, status: &Status, change: &HealthChange) {
+    match change {
+        HealthChange::Leads(Some(node)) => {
+            tracing::info!(%node, name = member_name(status, node), "leader elected");
+        }
         HealthChange::Leads(None) => tracing::warn!(why = cluster.why_no_leader(), "no leader for writes"),
         HealthChange::Behind(node, missing) => {
-            tracing::warn!(%node, name = name(node), entries = missing, "a member is behind");
+            tracing::warn!(%node, name = member_name(status, node), entries = missing, "a member is behind");
         }
-        HealthChange::CaughtUp(node) => tracing::info!(%node, name = name(node), "a member has caught up"),
+        HealthChange::CaughtUp(node) => {
+            tracing::info!(%node, name = member_name(status, node), "a member has caught up");
+        }
     }
+}
+
+fn member_name<'a>(status: &'a Status, node: &NodeId) -> &'a str {
+    status.members.get(node).map_or("", |member| member.name.as_str())
 }
 
 #[cfg(test)]

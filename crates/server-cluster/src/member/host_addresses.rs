@@ -47,6 +47,7 @@ impl Cluster {
         if let Some(database) = self.log().database() {
             servers.insert(DATABASE, Host { public: database.addresses, ..Host::default() });
         }
+
         let state = core.state();
         let now = core.heartbeat_time();
         let mut changed =
@@ -59,9 +60,14 @@ impl Cluster {
         if changed.is_empty() {
             return;
         }
+
         let command = Command::Cluster(ClusterCommand::RecordAddresses { hosts: changed.clone() });
         match core.submit(command, Actor::System, None).await.failure() {
-            None => changed.iter().for_each(|(id, _)| rate_limit.count(*id, core.steady())),
+            None => {
+                for (id, _) in &changed {
+                    rate_limit.count(*id, core.steady());
+                }
+            }
             Some(why) => tracing::debug!(why, "the addresses of hosts are not recorded yet"),
         }
     }

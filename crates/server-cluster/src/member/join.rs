@@ -68,11 +68,13 @@ impl FromStr for Invitation {
     type Err = String;
 
     fn from_str(text: &str) -> Result<Self, String> {
-        let form = || "expected SECRET.FINGERPRINT, as printed by `holdfast cluster join-token`".to_owned();
-        let (secret, authority) = text.trim().rsplit_once('.').ok_or_else(form)?;
-        let authority = hex::decode(&authority.to_ascii_lowercase()).filter(|_| !secret.is_empty());
-        let authority = authority.ok_or_else(form)?;
-        Ok(Self { secret: Secret::from_text(secret), authority })
+        if let Some((secret, fingerprint)) = text.trim().rsplit_once('.')
+            && !secret.is_empty()
+            && let Some(authority) = hex::decode(&fingerprint.to_ascii_lowercase())
+        {
+            return Ok(Self { secret: Secret::from_text(secret), authority });
+        }
+        Err("expected SECRET.FINGERPRINT, as printed by `holdfast cluster join-token`".to_owned())
     }
 }
 
@@ -254,23 +256,25 @@ pub async fn join(
 ) -> Result<Joined, JoinError> {
     let Joiner { settings, votes, master_key, options_file } = joiner;
     let disk: Arc<dyn Disk> = Arc::new(RealDisk);
-    let log = data_dir.join("log");
-    if let Some((cluster, node)) = holdfast_log::wal::owner(&*disk, &log)? {
-        let joined = Settings::load(data_dir)?.is_some_and(|settings| settings.joined);
-        let same = Identity::load(data_dir, &cluster, node)?.is_some_and(|identity| {
-            identity.fingerprint().is_ok_and(|fingerprint| fingerprint == invitation.authority)
-        });
-        return if joined && same {
-            Ok(Joined { cluster, node, before: true })
-        } else {
-            Err(JoinError::Taken { dir: data_dir.to_owned(), node, cluster })
-        };
+    let log_dir = data_dir.join("log");
+
+    // Repeating a finished join succeeds, but a member of another cluster is left as it is.
+    if let Some((cluster, node)) = holdfast_log::wal::owner(&*disk, &log_dir)? {
+        let has_joined = Settings::load(data_dir)?.is_some_and(|settings| settings.joined);
+        let identity = Identity::load(data_dir, &cluster, node)?;
+        let fingerprint = identity.and_then(|identity| identity.fingerprint().ok());
+        if has_joined && fingerprint == Some(invitation.authority) {
+            return Ok(Joined { cluster, node, before: true });
+        }
+        return Err(JoinError::Taken { dir: data_dir.to_owned(), node, cluster });
     }
+
     let master_keys = master_key.names().await?;
     let mut settings = Settings { joined: true, ..settings };
     // The database is stored once it has been checked.
     Settings { postgres: None, ..settings.clone() }.save(data_dir)?;
-    let (request, nonce) = pending(data_dir, &settings, votes, invitation)?;
+
+    let (request, nonce) = request_id_and_nonce(data_dir, &settings, votes, invitation)?;
     let join = Join {
         version: VERSION,
         request,
@@ -281,11 +285,17 @@ pub async fn join(
         votes,
     };
     let welcome = ask(address, invitation, &join, nonce, master_keys).await?;
-    let (admission, more): (Admission, _) =
+
+    // A cluster with its log on PostgreSQL sends the database after the admission.
+    let (admission, rest): (Admission, _) =
         postcard::take_from_bytes(&welcome.admission).map_err(unreadable)?;
     let Admission { cluster, node, .. } = &admission;
-    let shared = (!more.is_empty()).then(|| postcard::from_bytes(more)).transpose().map_err(unreadable)?;
-    settings.postgres = database(settings.postgres.take(), shared, cluster).await?;
+    let mut shared_database = None;
+    if !rest.is_empty() {
+        shared_database = Some(postcard::from_bytes(rest).map_err(unreadable)?);
+    }
+    settings.postgres = database(settings.postgres.take(), shared_database, cluster).await?;
+
     if let (Some(keys), Source::File(path)) = (&welcome.master_keys, &master_key) {
         holdfast_rt::replace_file(&RealDisk, path, keys)?;
     }
@@ -296,11 +306,13 @@ pub async fn join(
         Authority::from_parts(cluster, parts)?.save(data_dir)?;
     }
     Identity::from_parts(cluster.clone(), *node, admission.identity.clone())?.save(data_dir)?;
+
     settings.failover = admission.failover;
     settings.election_ms = admission.election_ms;
     settings.save(data_dir)?;
+
     // Last: from here on the directory belongs to a member.
-    Wal::create_member(&disk, &log, cluster, *node)?;
+    Wal::create_member(&disk, &log_dir, cluster, *node)?;
     disk.remove(&data_dir.join(FILE))?;
     Ok(Joined { cluster: cluster.clone(), node: *node, before: false })
 }
@@ -341,24 +353,28 @@ async fn database(
     cluster: &str,
 ) -> Result<Option<Target>, JoinError> {
     let Some(Database { url, password, standby }) = shared else {
-        let embedded = || {
-            JoinError::Refused(JoinRefusal::Other {
-                detail: "this cluster uses the embedded log: leave out --log".into(),
-            })
-        };
-        return own.map_or(Ok(None), |_| Err(embedded()));
+        if own.is_none() {
+            return Ok(None);
+        }
+        let detail = "this cluster uses the embedded log: leave out --log".into();
+        return Err(JoinError::Refused(JoinRefusal::Other { detail }));
     };
-    let mut target = own.map_or_else(|| Target::parse(&url), Ok).map_err(JoinError::Unclear)?;
+
+    let mut target = match own {
+        Some(target) => target,
+        None => Target::parse(&url).map_err(JoinError::Unclear)?,
+    };
     target.standby = standby;
     if target.password_file.is_none() {
         target.password = target.password.or(password);
     }
+
     postgres::check(&target, Some(cluster), false).await.map_err(JoinError::Database)?;
     Ok(Some(target))
 }
 
 /// The request id and the nonce: the same for every run with the same settings and secret.
-fn pending(
+fn request_id_and_nonce(
     data_dir: &Path,
     settings: &Settings,
     votes: bool,
@@ -368,24 +384,34 @@ fn pending(
     let Settings { name, peer, api, .. } = settings;
     let secret = invitation.secret.hash();
     let payload = postcard::to_stdvec(&(secret, name, peer, api, votes)).expect("it is plain data");
-    let payload = hex::encode(Sha256::digest(&payload));
-    let kept = std::fs::read_to_string(&path).unwrap_or_default();
-    let mut lines = kept.lines();
-    let same = lines.next() == Some(&format!("asked = \"{payload}\""));
-    let id = lines.next().and_then(|line| line.strip_prefix("request = \"")?.strip_suffix('"')?.parse().ok());
-    let nonce: Option<u128> =
-        lines.next().and_then(|line| line.strip_prefix("nonce = \"")?.strip_suffix('"')?.parse().ok());
+    let digest = hex::encode(Sha256::digest(&payload));
+
+    let stored = std::fs::read_to_string(&path).unwrap_or_default();
+    let mut lines = stored.lines();
+    let is_same_request = lines.next() == Some(&format!("asked = \"{digest}\""));
+    let stored_id: Option<RequestId> = parse_quoted(lines.next(), "request = \"");
+    let stored_nonce: Option<u128> = parse_quoted(lines.next(), "nonce = \"");
+
     // An id that was created with a wrong clock would always be refused.
     let now = SystemClock.now();
-    let taken = now.minus(limits::REQUEST_ID_TTL)..=now.plus(limits::REQUEST_ID_SKEW_MAX);
-    if let Some(kept) = id.filter(|id: &RequestId| same && taken.contains(&id.time())).zip(nonce) {
-        return Ok(kept);
+    let accepted_times = now.minus(limits::REQUEST_ID_TTL)..=now.plus(limits::REQUEST_ID_SKEW_MAX);
+    if is_same_request
+        && let (Some(id), Some(nonce)) = (stored_id, stored_nonce)
+        && accepted_times.contains(&id.time())
+    {
+        return Ok((id, nonce));
     }
+
     let id = RequestId::from_parts(now, OsRandom.u128());
     let nonce = OsRandom.u128();
-    let text = format!("asked = \"{payload}\"\nrequest = \"{id}\"\nnonce = \"{nonce}\"\n");
+    let text = format!("asked = \"{digest}\"\nrequest = \"{id}\"\nnonce = \"{nonce}\"\n");
     holdfast_rt::replace_file(&RealDisk, &path, text.as_bytes())?;
     Ok((id, nonce))
+}
+
+/// Parses what a line has between `prefix` and its closing quote.
+fn parse_quoted<T: FromStr>(line: Option<&str>, prefix: &str) -> Option<T> {
+    line?.strip_prefix(prefix)?.strip_suffix('"')?.parse().ok()
 }
 
 impl Cluster {
@@ -418,9 +444,10 @@ impl Cluster {
         if join.first() != Some(&VERSION) {
             return Err(refused("protocol version mismatch with this member: use the same release"));
         }
-        let invalid = |error: postcard::Error| refused(&format!("invalid join request: {error}"));
-        let (body, more): (Join, _) = postcard::take_from_bytes(join).map_err(invalid)?;
-        let (offer, after_offer): (Offer, _) = postcard::take_from_bytes(more).map_err(invalid)?;
+
+        let (body, after_body): (Join, _) = postcard::take_from_bytes(join).map_err(invalid_request)?;
+        let (offer, after_offer): (Offer, _) =
+            postcard::take_from_bytes(after_body).map_err(invalid_request)?;
         let token = join_token(core, &body)?;
 
         // Version 1.0 does not say which format it reads.
@@ -432,16 +459,20 @@ impl Cluster {
             )));
         }
 
-        let mut hash = Sha256::new().chain_update(&join[..join.len() - more.len()]);
+        let body_bytes = &join[..join.len() - after_body.len()];
+        let mut hash = Sha256::new().chain_update(body_bytes);
         hash.update(offer.nonce.to_be_bytes());
-        let master_keys = match core.keyring().ok().filter(|_| body.votes) {
-            Some(keyring) => keyring
+
+        let master_keys = match core.keyring() {
+            Ok(keyring) if body.votes => keyring
                 .for_joiner(offer.master_keys.as_deref())
                 .map_err(|detail| AdmissionError::Refused(JoinRefusal::MasterKey { detail }))?,
-            None => None,
+            _ => None,
         };
+
         let node = admit_to_log(core, token, hash.finalize().into(), body).await?;
         Failpoint::MemberAdmitted.reached();
+
         let admission = self.admission(core, node)?;
         let options = self.0.local.get().map(|local| local.options.clone()).unwrap_or_default();
         let welcome =
@@ -458,11 +489,10 @@ impl Cluster {
         }
         let votes = member.is_some_and(|member| member.votes);
         let settings = self.settings();
+
         // The server is a member from here on: if something fails now, the same request can be repeated.
-        let unclear =
-            |error: CaError| AdmissionError::Unclear(format!("no certificate can be issued: {error}"));
-        let authority = Authority::load(self.data_dir(), self.name()).map_err(unclear)?;
-        let identity = authority.issue(node, SystemClock.now()).map_err(unclear)?;
+        let authority = Authority::load(self.data_dir(), self.name()).map_err(not_issued)?;
+        let identity = authority.issue(node, SystemClock.now()).map_err(not_issued)?;
         let admission = Admission {
             cluster: self.name().to_owned(),
             node,
@@ -471,12 +501,14 @@ impl Cluster {
             authority: votes.then(|| authority.parts()),
             identity: identity.parts().map(str::to_owned),
         };
-        let answer = postcard::to_stdvec(&admission).expect("it is plain data");
-        let Some(target) = &settings.postgres else { return Ok(answer) };
+        let encoded = postcard::to_stdvec(&admission).expect("it is plain data");
+
+        let Some(target) = &settings.postgres else { return Ok(encoded) };
         // Like the key of the CA, the password gives control of the cluster.
-        let password = target.read_password().map_err(AdmissionError::Unclear)?.filter(|_| votes);
+        let password = target.read_password().map_err(AdmissionError::Unclear)?;
+        let password = if votes { password } else { None };
         let database = Database { url: target.url().to_owned(), password, standby: target.standby };
-        Ok(postcard::to_extend(&database, answer).expect("it is plain data"))
+        Ok(postcard::to_extend(&database, encoded).expect("it is plain data"))
     }
 }
 
@@ -489,15 +521,31 @@ fn refused(why: &str) -> AdmissionError {
 fn join_token(core: &holdfast_server_core::Core, params: &Join) -> Result<TokenId, AdmissionError> {
     let hash = Secret::from_text(&params.secret).hash();
     let state = core.state();
-    let used = || match state.requests.get(params.request)?.principal {
-        Actor::Token(token) => Some(token),
-        Actor::System | Actor::Node(_) | Actor::Person(_) => None,
-    };
-    let is_for_members = |id: &TokenId| {
-        state.tokens.get(id).is_some_and(|token| token.role == Role::MemberJoin && token.hash == hash)
-    };
-    let token = state.token_hashes.get(&hash).copied().or_else(used).filter(is_for_members);
-    token.ok_or(AdmissionError::Refused(JoinRefusal::InvalidToken))
+
+    let mut token_id = state.token_hashes.get(&hash).copied();
+    if token_id.is_none()
+        && let Some(earlier_request) = state.requests.get(params.request)
+        && let Actor::Token(used_token) = earlier_request.principal
+    {
+        token_id = Some(used_token);
+    }
+
+    if let Some(id) = token_id
+        && let Some(token) = state.tokens.get(&id)
+        && token.role == Role::MemberJoin
+        && token.hash == hash
+    {
+        return Ok(id);
+    }
+    Err(AdmissionError::Refused(JoinRefusal::InvalidToken))
+}
+
+fn invalid_request(error: postcard::Error) -> AdmissionError {
+    refused(&format!("invalid join request: {error}"))
+}
+
+fn not_issued(error: CaError) -> AdmissionError {
+    AdmissionError::Unclear(format!("no certificate can be issued: {error}"))
 }
 
 /// `body` is the hash by which a repeated request is recognized.
@@ -565,7 +613,7 @@ mod tests {
         let other = invitation();
         let named = |name: &str| Settings { name: name.to_owned(), ..Settings::default() };
         let request_id = |settings: &Settings, invitation: &Invitation| {
-            pending(dir.path(), settings, true, invitation).expect("kept")
+            request_id_and_nonce(dir.path(), settings, true, invitation).expect("kept")
         };
         let first = request_id(&named("one"), &one);
         assert_eq!(request_id(&named("one"), &one), first);

@@ -40,7 +40,7 @@ impl Cluster {
         let status = self.0.log.status();
         let log = &self.0.log;
         let node = status.leader?;
-        let hangs = if node == status.own {
+        let is_hanging = if node == status.own {
             log.unfit().has(Unfit::DISK)
         } else {
             log.peer_health().get(&node).is_some_and(|checked| {
@@ -48,7 +48,12 @@ impl Cluster {
                     && checked.health.unfit.has(Unfit::DISK)
             })
         };
-        hangs.then(|| Leader { node, member: status.members.get(&node).cloned().unwrap_or_default() })
+        if !is_hanging {
+            return None;
+        }
+
+        let member = status.members.get(&node).cloned().unwrap_or_default();
+        Some(Leader { node, member })
     }
 
     /// Asks the leader to hand over to another member, as an operator has confirmed. Returns the new epoch and how

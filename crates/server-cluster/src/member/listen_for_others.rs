@@ -3,7 +3,10 @@
 //! The addresses are stored in the member's settings, and the listeners follow those.
 
 use super::Cluster;
-use crate::{peer::host_of, settings::Settings};
+use crate::{
+    peer::host_of,
+    settings::{Settings, SettingsError},
+};
 use futures_util::future::BoxFuture;
 use holdfast_api::Fingerprint;
 use holdfast_server_core::Core;
@@ -47,6 +50,53 @@ struct Addresses {
     all: BTreeSet<IpAddr>,
 }
 
+/// Why a server cannot be made reachable for other machines.
+#[derive(Debug, thiserror::Error)]
+pub enum OpenToOthersError {
+    /// The server was started without the options that this needs.
+    #[error("this server cannot change its addresses")]
+    FixedAddresses,
+    /// Other servers depend on the current peer address.
+    #[error("the other servers know the leader as {peer}: leave out --advertise")]
+    PeerAddressInUse {
+        /// The current peer address.
+        peer: String,
+    },
+    /// The advertised address is not routable.
+    #[error("other machines cannot reach {0}; pass another address of this server to --advertise")]
+    NotRoutable(IpAddr),
+    /// No address was advertised, and the machine has no routable one.
+    #[error("pass --advertise with the address at which other machines reach this server")]
+    NoAddress,
+    /// The advertised address leads to no interface of this machine.
+    #[error("{0} is no address of this server, and it has no default route")]
+    ForeignAddress(IpAddr),
+    /// A configured listener does not serve the advertised address.
+    #[error("this server listens on {listener}, not on {ip}: restart it with another {flag}")]
+    ListensElsewhere {
+        /// The configured listener.
+        listener: SocketAddr,
+        /// The advertised address.
+        ip: IpAddr,
+        /// Where the listener is configured.
+        flag: &'static str,
+    },
+    /// A new listener cannot be bound.
+    #[error("cannot listen on {address}: {error}")]
+    Bind {
+        /// The address of the listener.
+        address: SocketAddr,
+        /// The cause.
+        error: std::io::Error,
+    },
+    /// The new settings cannot be stored.
+    #[error("{}", holdfast_egress::error_chain(.0))]
+    Save(SettingsError),
+    /// The settings are stored, but the log does not have the address yet.
+    #[error("the log has not recorded the address of this server yet: try again")]
+    NotRecorded,
+}
+
 impl Cluster {
     /// Records what the server knows from its command line, which lets it be opened to others later.
     pub fn introduce(&self, name: Name, listen: SocketAddr, options: String) {
@@ -65,48 +115,52 @@ impl Cluster {
     ///
     /// # Errors
     /// Why not, and what to do.
-    pub async fn open_to_others(&self, core: &Core, advertise: Option<IpAddr>) -> Result<String, String> {
-        let local = self.0.local.get().ok_or("this server cannot change its addresses")?;
+    pub async fn open_to_others(
+        &self,
+        core: &Core,
+        advertise: Option<IpAddr>,
+    ) -> Result<String, OpenToOthersError> {
+        let local = self.0.local.get().ok_or(OpenToOthersError::FixedAddresses)?;
         let _turn = local.change.lock().await;
+
         let addresses =
             Addresses { routed: holdfast_rt::own_addresses(), all: holdfast_rt::host_addresses() };
         let before = self.settings();
         let after = Arc::new(opened(&before, local, advertise, &addresses)?);
         if after.peer != before.peer && self.log().status().members.len() > 1 {
-            return Err(format!(
-                "the other servers know the leader as {}: leave out --advertise",
-                before.peer
-            ));
+            return Err(OpenToOthersError::PeerAddressInUse { peer: before.peer.clone() });
         }
+
         if after != before {
-            let changed = [(after.listen, before.listen), (after.api_listen, before.api_listen)];
-            for address in changed.into_iter().filter(|(new, old)| new != old).filter_map(|(new, _)| new) {
-                let bound = TcpListener::bind(address).await.map(drop);
-                bound.map_err(|error| format!("cannot listen on {address}: {error}"))?;
-            }
-            let stored = Arc::clone(&after);
+            check_can_bind(after.listen, before.listen).await?;
+            check_can_bind(after.api_listen, before.api_listen).await?;
+
+            let to_store = Arc::clone(&after);
             let dir = self.data_dir().to_owned();
-            let saved = tokio::task::spawn_blocking(move || stored.save(&dir)).await;
-            saved.expect("saving does not panic").map_err(|error| holdfast_egress::error_chain(&error))?;
+            let saved = tokio::task::spawn_blocking(move || to_store.save(&dir)).await;
+            saved.expect("saving does not panic").map_err(OpenToOthersError::Save)?;
+
             if let Some(address) = after.listen {
                 core.heartbeats().reserve_port(address.port());
             }
             self.0.settings.send_replace(Arc::clone(&after));
             tracing::info!(api = %after.api, peer = %after.peer, "listening for other machines");
         }
+
         // A member that is admitted before the founder would never learn where that is.
-        let is_recorded = || {
-            let own = self.log().status().members.remove(&self.node_id());
-            own.is_some_and(|own| own.peer == after.peer) && !core.state().members.is_empty()
-        };
         let deadline = tokio::time::Instant::now() + Duration::from(RECORD_TIMEOUT);
-        while !is_recorded() {
+        while !self.is_peer_address_recorded(core, &after.peer) {
             if tokio::time::Instant::now() > deadline {
-                return Err("the log has not recorded the address of this server yet: try again".to_owned());
+                return Err(OpenToOthersError::NotRecorded);
             }
             tokio::time::sleep(RECORD_POLL_INTERVAL).await;
         }
         Ok(after.peer.clone())
+    }
+
+    fn is_peer_address_recorded(&self, core: &Core, peer: &str) -> bool {
+        let own = self.log().status().members.remove(&self.node_id());
+        own.is_some_and(|own| own.peer == peer) && !core.state().members.is_empty()
     }
 
     /// Starts the listeners that wait for [`Self::open_to_others`]. That of the API is one of the `parts`.
@@ -121,7 +175,7 @@ impl Cluster {
             tokio::spawn(self.clone().serve_members_once_opened(stop_peers.clone()));
         }
         let is_loopback = self.0.local.get().is_some_and(|local| local.listen.ip().is_loopback());
-        if let Some(serve_api) = serve_api.filter(|_| is_loopback) {
+        if is_loopback && let Some(serve_api) = serve_api {
             parts.spawn(self.clone().serve_opened_api(serve_api, stop.clone()));
         }
     }
@@ -129,8 +183,8 @@ impl Cluster {
     async fn serve_members_once_opened(self, shutdown: CancellationToken) {
         let mut settings = self.0.settings.subscribe();
         let port = async {
-            let address = settings.wait_for(|it| it.listen.is_some()).await.ok().and_then(|it| it.listen);
-            Some(bind(address?).await)
+            let address = settings.wait_for(|settings| settings.listen.is_some()).await.ok()?.listen?;
+            Some(bind(address).await)
         };
         if let Some(Some(port)) = shutdown.run_until_cancelled(port).await {
             self.serve(port, shutdown.clone()).await;
@@ -173,61 +227,100 @@ async fn bind(address: SocketAddr) -> TcpListener {
     }
 }
 
+/// Tries to bind the `new` address of a listener, unless it has that one already.
+async fn check_can_bind(new: Option<SocketAddr>, old: Option<SocketAddr>) -> Result<(), OpenToOthersError> {
+    if new != old
+        && let Some(address) = new
+        && let Err(error) = TcpListener::bind(address).await
+    {
+        return Err(OpenToOthersError::Bind { address, error });
+    }
+    Ok(())
+}
+
 /// The settings with addresses for other machines. Those that it has stay, unless `advertise` is given.
 fn opened(
     before: &Settings,
     local: &StartOptions,
     advertise: Option<IpAddr>,
     own: &Addresses,
-) -> Result<Settings, String> {
+) -> Result<Settings, OpenToOthersError> {
     let listen = local.listen;
     let mut after = before.clone();
     let is_loopback = listen.ip().is_loopback();
-    if advertise.is_none() && !before.peer.is_empty() && !(is_loopback && before.api.is_empty()) {
+    let is_open_already = !(before.peer.is_empty() || is_loopback && before.api.is_empty());
+    if advertise.is_none() && is_open_already {
         return Ok(after);
     }
-    let known = host_of(&before.peer).parse::<IpAddr>().ok().into_iter().chain([listen.ip()]);
-    if let Some(ip) = advertise
-        && !is_routable(&ip)
-    {
-        return Err(format!(
-            "other machines cannot reach {ip}; pass another address of this server to --advertise"
-        ));
-    }
-    let ip = advertise.or_else(|| known.chain(own.routed.iter().copied()).find(is_routable));
-    let ip = ip.ok_or("pass --advertise with the address at which other machines reach this server")?;
-    // An address that this machine does not have leads here through NAT.
-    let routed = own.routed.iter().copied().find(|routed| routed.is_ipv4() == ip.is_ipv4());
-    let bound = Some(ip).filter(|ip| own.all.contains(ip)).or(routed);
-    let bound =
-        bound.ok_or_else(|| format!("{ip} is no address of this server, and it has no default route"))?;
-    let check = |flag: &str, listener: SocketAddr| {
-        let is_wildcard = listener.ip().is_unspecified() && (listener.is_ipv6() || ip.is_ipv4());
-        let why =
-            || format!("this server listens on {listener}, not on {ip}: restart it with another {flag}");
-        (is_wildcard || listener.ip() == bound).then_some(()).ok_or_else(why)
+
+    let ip = match advertise {
+        Some(ip) if is_routable(&ip) => ip,
+        Some(ip) => return Err(OpenToOthersError::NotRoutable(ip)),
+        None => first_routable(before, listen, own).ok_or(OpenToOthersError::NoAddress)?,
     };
+    let local_ip = own.local_address_for(ip).ok_or(OpenToOthersError::ForeignAddress(ip))?;
+
     if advertise.is_some() || before.peer.is_empty() {
         // On all addresses, because a server that cannot bind this port does not start.
-        let any =
+        let wildcard =
             if ip.is_ipv4() { IpAddr::from(Ipv4Addr::UNSPECIFIED) } else { Ipv6Addr::UNSPECIFIED.into() };
-        let peers = before.listen.unwrap_or(SocketAddr::new(any, peer_port(listen)));
-        check("`listen` in member.toml", peers)?;
-        after.listen = Some(peers);
-        after.peer = SocketAddr::new(ip, peers.port()).to_string();
+        let peer_listener = before.listen.unwrap_or(SocketAddr::new(wildcard, peer_port(listen)));
+        check_listener("`listen` in member.toml", peer_listener, ip, local_ip)?;
+        after.listen = Some(peer_listener);
+        after.peer = SocketAddr::new(ip, peer_listener.port()).to_string();
     }
+
+    // An API that listens on loopback gets a second listener.
     if is_loopback {
-        after.api_listen = Some(SocketAddr::new(bound, listen.port()));
+        after.api_listen = Some(SocketAddr::new(local_ip, listen.port()));
     } else {
-        check("--listen", listen)?;
+        check_listener("--listen", listen, ip, local_ip)?;
     }
     if advertise.is_some() || before.api.is_empty() || is_loopback {
         after.api = format!("https://{}", SocketAddr::new(ip, listen.port()));
     }
+
     if after.name.is_empty() {
         after.name = local.name.to_string();
     }
     Ok(after)
+}
+
+/// The address to advertise by default: the peer address, that of the API, or where a default route begins.
+fn first_routable(settings: &Settings, listen: SocketAddr, own: &Addresses) -> Option<IpAddr> {
+    let mut candidates = Vec::new();
+    if let Ok(peer) = host_of(&settings.peer).parse::<IpAddr>() {
+        candidates.push(peer);
+    }
+    candidates.push(listen.ip());
+    candidates.extend(&own.routed);
+    candidates.into_iter().find(is_routable)
+}
+
+/// Fails unless the listener receives the connections to `ip`, which arrive at `local_ip`.
+fn check_listener(
+    flag: &'static str,
+    listener: SocketAddr,
+    ip: IpAddr,
+    local_ip: IpAddr,
+) -> Result<(), OpenToOthersError> {
+    let is_wildcard = listener.ip().is_unspecified() && (listener.is_ipv6() || ip.is_ipv4());
+    if is_wildcard || listener.ip() == local_ip {
+        return Ok(());
+    }
+    Err(OpenToOthersError::ListensElsewhere { listener, ip, flag })
+}
+
+impl Addresses {
+    /// The address of this machine at which connections to `ip` arrive.
+    fn local_address_for(&self, ip: IpAddr) -> Option<IpAddr> {
+        if self.all.contains(&ip) {
+            return Some(ip);
+        }
+
+        // An address that this machine does not have leads here through NAT.
+        self.routed.iter().copied().find(|routed| routed.is_ipv4() == ip.is_ipv4())
+    }
 }
 
 /// The port for other members of a server whose API listens here: the next one.
@@ -246,7 +339,7 @@ mod tests {
         let listen = listen.parse().expect("an address");
         let local =
             StartOptions { name, listen, options: String::new(), change: tokio::sync::Mutex::new(()) };
-        opened(before, &local, advertise.map(ip), &own)
+        opened(before, &local, advertise.map(ip), &own).map_err(|error| error.to_string())
     }
 
     #[test]

@@ -6,6 +6,7 @@ use super::{
 };
 use crate::peer::host_of;
 use holdfast_domain::NewMember;
+use holdfast_log::cluster::Member;
 use holdfast_server_core::{
     Core,
     membership::{Hold, MembershipInput, declared, reconcile_members},
@@ -26,7 +27,8 @@ impl Cluster {
         let mut changes = core.relevant_changes();
         while !shutdown.is_cancelled() {
             self.reserve_names(&core, &configured);
-            let mut progressed = false;
+
+            let mut has_progressed = false;
             let mut tick = TICK;
             if core.leads() {
                 let reconcile = async {
@@ -37,13 +39,14 @@ impl Cluster {
                     reconcile_members(self.log(), &core, &input).await
                 };
                 match shutdown.run_until_cancelled(reconcile).await {
-                    Some(made) => progressed = made,
+                    Some(has_changed) => has_progressed = has_changed,
                     None => return,
                 }
             } else if shutdown.run_until_cancelled(announce_address(&self)).await.is_none() {
                 return;
             }
-            if progressed {
+
+            if has_progressed {
                 continue;
             }
             tokio::select! {
@@ -72,34 +75,37 @@ impl Cluster {
             if !member.is_present() || !member.votes || status.voters.contains(&node) {
                 continue;
             }
-            let known = status.members.get(&node).cloned();
+            let recorded = status.members.get(&node).cloned();
             requests.push(async move {
-                let Some(known) = known else { return Some((node, Hold::Silent)) };
-                match self.call(node, &known, &RpcRequest::Report, PEER_HEALTH_REPORT_TIMEOUT.into()).await {
-                    Ok(RpcResponse::Report(report))
-                        if report.takes_part() && report.applied > EventId::ZERO =>
-                    {
-                        report.is_standby.then_some((node, Hold::Standby))
-                    }
-                    Ok(_) | Err(_) => Some((node, Hold::Silent)),
-                }
+                let Some(recorded) = recorded else { return Some((node, Hold::Silent)) };
+                let hold = self.hold_of(node, &recorded).await?;
+                Some((node, hold))
             });
         }
         futures_util::future::join_all(requests).await.into_iter().flatten().collect()
     }
 
+    /// Why a learner cannot get its vote now; none if it can.
+    async fn hold_of(&self, node: NodeId, member: &Member) -> Option<Hold> {
+        let response = self.call(node, member, &RpcRequest::Report, PEER_HEALTH_REPORT_TIMEOUT.into()).await;
+        match response {
+            Ok(RpcResponse::Report(report)) if report.takes_part() && report.applied > EventId::ZERO => {
+                report.is_standby.then_some(Hold::Standby)
+            }
+            Ok(_) | Err(_) => Some(Hold::Silent),
+        }
+    }
+
     fn membership_input(&self, held: BTreeMap<NodeId, Hold>) -> MembershipInput {
         let settings = self.settings();
-        let founds = settings.listen.is_some() && !settings.joined;
-        let named = settings.name.parse().ok().filter(|_| founds);
-        let peer = settings.peer.clone();
-        let api = settings.api.clone();
-        MembershipInput {
-            founder: named.map(|name| NewMember { name, peer, api, votes: true }),
-            recovered_at: settings.recovered_at,
-            moved: self.new_addresses(),
-            held,
+        let is_founder = settings.listen.is_some() && !settings.joined;
+        let mut founder = None;
+        if is_founder && let Ok(name) = settings.name.parse() {
+            founder =
+                Some(NewMember { name, peer: settings.peer.clone(), api: settings.api.clone(), votes: true });
         }
+
+        MembershipInput { founder, recovered_at: settings.recovered_at, moved: self.new_addresses(), held }
     }
 }
 
@@ -110,22 +116,28 @@ async fn announce_address(cluster: &Cluster) {
     let timeout = Duration::from(PEER_HEALTH_REPORT_TIMEOUT);
     let status = cluster.log().status();
     let leader = cluster.leader();
+
     let mut messages = Vec::new();
     for (node, member) in cluster.new_addresses() {
-        let (to, request): (Vec<NodeId>, RpcRequest) = if node == own {
-            (status.members.keys().copied().collect(), RpcRequest::Moved { node, member })
-        } else {
-            (leader.iter().map(|leader| leader.node).collect(), RpcRequest::HasMoved { node, member })
-        };
-        let to = to.into_iter().filter(|to| *to != own && *to != node);
-        messages.extend(to.map(|to| (to, request.clone())));
+        if node == own {
+            let request = RpcRequest::Moved { node, member };
+            for recipient in status.members.keys().filter(|recipient| **recipient != own) {
+                messages.push((*recipient, request.clone()));
+            }
+        } else if let Some(leader) = &leader
+            && leader.node != own
+            && leader.node != node
+        {
+            messages.push((leader.node, RpcRequest::HasMoved { node, member }));
+        }
     }
+
     let status = &status;
-    let sent = messages.iter().map(|(to, request)| async move {
+    let calls = messages.iter().map(|(to, request)| async move {
         let Some(member) = status.members.get(to) else { return };
         if let Err(error) = cluster.call(*to, member, request, timeout).await {
             tracing::debug!(%to, %error, "a new address could not be sent to a member");
         }
     });
-    futures_util::future::join_all(sent).await;
+    futures_util::future::join_all(calls).await;
 }

@@ -163,7 +163,11 @@ impl Cluster {
     /// The leader, if it is another member and was heard lately.
     pub fn leader(&self) -> Option<Leader> {
         let status = self.0.log.status();
-        status.last_contact.filter(|heard| *heard < Duration::from(MEMBER_LIST_TTL))?;
+        let silence = status.last_contact?;
+        if silence >= Duration::from(MEMBER_LIST_TTL) {
+            return None;
+        }
+
         let node = status.leader.filter(|leader| *leader != status.own)?;
         let member = status.members.get(&node)?.clone();
         Some(Leader { node, member })
@@ -186,17 +190,22 @@ impl Cluster {
 
     /// Why this member can neither write nor forward writes; none if it can.
     pub fn why_not_ready(&self, leads: bool) -> Option<String> {
-        (!leads && self.leader().is_none()).then(|| self.why_no_leader())
+        if leads || self.leader().is_some() {
+            return None;
+        }
+        Some(self.why_no_leader())
     }
 
     /// Why there is no leader to write to.
     pub fn why_no_leader(&self) -> String {
         let status = self.0.log.status();
         let sequencer = self.0.log.sequencer();
+
         // The error names hosts and roles, and `/health/ready` needs no token.
         if self.database_error().is_some() {
             return "the database cannot be used; the cluster status has its error".to_owned();
         }
+
         if let Some(leader) = self.hanging_leader() {
             let advice = match self.settings().failover {
                 Failover::Automatic => "another member becomes leader as soon as possible",
@@ -206,6 +215,7 @@ impl Cluster {
             };
             return format!("member {} leads, and its disk does not answer; {advice}", leader.node);
         }
+
         match (self.settings().failover, status.leader) {
             (_, Some(leader)) if leader == status.own => {
                 "this member is the leader, but no majority of the voters responds".to_owned()
@@ -218,9 +228,9 @@ impl Cluster {
                 "no member leads: a majority of the voters is needed to elect one".to_owned()
             }
             (Failover::Operator, _) => {
-                let named = sequencer.map_or("unknown".to_owned(), |node| node.to_string());
+                let last_leader = sequencer.map_or("unknown".to_owned(), |node| node.to_string());
                 format!(
-                    "no leader responds; the last one was {named}, and an operator must appoint another: holdfast cluster promote NODE --reason TEXT"
+                    "no leader responds; the last one was {last_leader}, and an operator must appoint another: holdfast cluster promote NODE --reason TEXT"
                 )
             }
         }
@@ -229,29 +239,33 @@ impl Cluster {
     /// Records the new address of a member.
     fn record_address(&self, node: NodeId, member: Member) {
         // Only members can move, so the map is bounded.
-        let known = self.0.log.status().members.remove(&node);
-        if let Some(known) = known.filter(|known| node != self.node_id() && *known != member) {
-            self.0.moved_members.lock().insert(node, (member, known));
+        let Some(recorded) = self.0.log.status().members.remove(&node) else { return };
+        if node != self.node_id() && recorded != member {
+            self.0.moved_members.lock().insert(node, (member, recorded));
         }
     }
 
     /// The new addresses of members, including this one, until consensus has them. They are contacted there from now
     /// on.
     fn new_addresses(&self) -> BTreeMap<NodeId, Member> {
-        let known = self.0.log.status().members;
-        let mut changed = {
-            let mut changed = self.0.moved_members.lock();
+        let recorded = self.0.log.status().members;
+        let mut changed: BTreeMap<NodeId, Member> = {
+            let mut moves = self.0.moved_members.lock();
             // A newer address has replaced it.
-            changed.retain(|node, (_, before)| known.get(node) == Some(before));
-            let now = changed.iter().map(|(node, (now, _))| (*node, now.clone()));
-            now.collect::<BTreeMap<NodeId, Member>>()
+            moves.retain(|node, (_, before)| recorded.get(node) == Some(before));
+            moves.iter().map(|(node, (after, _))| (*node, after.clone())).collect()
         };
+
         // Consensus uses these addresses too.
-        let reached =
-            known.iter().map(|(node, known)| (*node, changed.get(node).unwrap_or(known).peer.clone()));
-        self.0.transport.set_addresses(reached.collect());
+        let mut peer_addresses = BTreeMap::new();
+        for (node, member) in &recorded {
+            let current = changed.get(node).unwrap_or(member);
+            peer_addresses.insert(*node, current.peer.clone());
+        }
+        self.0.transport.set_addresses(peer_addresses);
+
         let own = self.settings().member();
-        if !own.peer.is_empty() && known.get(&self.node_id()).is_some_and(|known| *known != own) {
+        if !own.peer.is_empty() && recorded.get(&self.node_id()).is_some_and(|member| *member != own) {
             changed.insert(self.node_id(), own);
         }
         changed
@@ -355,25 +369,28 @@ impl Cluster {
     /// The reports of all members, including this one.
     pub async fn reports(&self) -> BTreeMap<NodeId, Result<MemberReport, TransportError>> {
         let status = self.0.log.status();
+        let own = status.own;
         let requests = status.members.iter().map(|(node, member)| async move {
-            if *node == status.own {
-                return (*node, Ok(self.report()));
-            }
-            let report = self.call(*node, member, &RpcRequest::Report, PEER_HEALTH_REPORT_TIMEOUT.into());
-            // A member that consensus refuses takes no part, even if it is otherwise healthy.
-            let (answer, taken) = tokio::join!(report, self.0.log.greet(*node));
-            let report = answer.and_then(|reply| match reply {
-                RpcResponse::Report(mut report) => {
-                    if let Err(TransportError::Refused(why)) = taken {
-                        report.trouble = Some(format!("not participating: {why}"));
-                    }
-                    Ok(*report)
-                }
-                other => Err(TransportError::Refused(format!("unexpected response: {}", other.kind()))),
-            });
+            let report =
+                if *node == own { Ok(self.report()) } else { self.request_report(*node, member).await };
             (*node, report)
         });
         futures_util::future::join_all(requests).await.into_iter().collect()
+    }
+
+    async fn request_report(&self, node: NodeId, member: &Member) -> Result<MemberReport, TransportError> {
+        let request = self.call(node, member, &RpcRequest::Report, PEER_HEALTH_REPORT_TIMEOUT.into());
+        let (response, greeting) = tokio::join!(request, self.0.log.greet(node));
+        let mut report = match response? {
+            RpcResponse::Report(report) => *report,
+            other => return Err(TransportError::Refused(format!("unexpected response: {}", other.kind()))),
+        };
+
+        // A member that consensus refuses takes no part, even if it is otherwise healthy.
+        if let Err(TransportError::Refused(why)) = greeting {
+            report.trouble = Some(format!("not participating: {why}"));
+        }
+        Ok(report)
     }
 
     async fn call(

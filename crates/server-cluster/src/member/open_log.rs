@@ -65,6 +65,22 @@ impl OpenError {
     }
 }
 
+fn open_cluster_log(
+    disk: &Arc<dyn Disk>,
+    dir: &Path,
+    options: &holdfast_log::cluster::Options,
+    transport: &PeerTransport,
+) -> Result<(ClusterLog, Recovered), OpenClusterError> {
+    // After a failed write memory may not match the disk. The process aborts without destructors, and the next
+    // start reads what is on the disk.
+    let on_fatal = Box::new(|error: &holdfast_rt::DiskError| {
+        tracing::error!(%error, "the log's disk failed; this process stops now");
+        std::process::abort();
+    });
+    let transport = Arc::new(transport.clone());
+    ClusterLog::open(Arc::clone(disk), dir, options.clone(), &ThreadSpawner, transport, on_fatal)
+}
+
 impl Cluster {
     /// Opens the member in this directory; an empty one becomes the first member of a new cluster. Connections to
     /// others use `runtime`. Blocks.
@@ -91,6 +107,7 @@ impl Cluster {
         let disk: Arc<dyn Disk> = Arc::new(RealDisk);
         let dir = data_dir.join("log");
         let clock: Arc<dyn Clock> = Arc::new(SystemClock);
+
         let (name, node) = match holdfast_log::wal::owner(&*disk, &dir) {
             Ok(Some(owner)) => owner,
             Ok(None) if settings.as_ref().is_some_and(|settings| settings.joined) => {
@@ -102,41 +119,36 @@ impl Cluster {
             Ok(None) => create_cluster(&disk, &dir, &*clock)?,
             Err(error) => return Err(OpenClusterError::from(error).into()),
         };
+
         let settings = settings.unwrap_or_default();
         let identity = identity(data_dir, &name, node, &settings, &*clock)?;
         let tls = identity.tls()?.in_mode(settings.mode());
         let transport = PeerTransport::new(tls.clone(), runtime.clone(), Arc::clone(&clock));
         let options = settings.options();
-        // After a failed write memory may not match the disk. The process aborts without destructors, and the next
-        // start reads what is on the disk.
-        let open = || {
-            let fatal = Box::new(|error: &holdfast_rt::DiskError| {
-                tracing::error!(%error, "the log's disk failed; this process stops now");
-                std::process::abort();
-            });
-            let disk = Arc::clone(&disk);
-            let reason = Arc::new(transport.clone());
-            ClusterLog::open(disk, &dir, options.clone(), &ThreadSpawner, reason, fatal)
-        };
-        let opened = match (open(), repairing) {
-            (Err(error), Some(repairing)) if error.is_damage() => {
-                let disk = &disk;
-                let dir = &*dir;
-                let settings = &settings;
-                let options = &options.wal;
-                let clock = &clock;
-                let transport = &transport;
-                let damaged = DamagedMember { disk, dir, node, settings, options, tls, clock, transport };
-                match runtime.block_on(damaged.repair(repairing)) {
-                    Ok(()) => open(),
-                    Err(alone) if is_alone(&alone) => Err(error),
-                    Err(other) => return Err(other),
+
+        let (log, recovered) = match (open_cluster_log(&disk, &dir, &options, &transport), repairing) {
+            (Err(damage), Some(repairing)) if damage.is_damage() => {
+                let member = DamagedMember {
+                    disk: &disk,
+                    dir: &dir,
+                    node,
+                    settings: &settings,
+                    options: &options.wal,
+                    tls,
+                    clock: &clock,
+                    transport: &transport,
+                };
+                match runtime.block_on(member.repair(repairing)) {
+                    Ok(()) => open_cluster_log(&disk, &dir, &options, &transport)?,
+                    // No other member could help, so the damage itself is the error to report.
+                    Err(error) if is_alone(&error) => return Err(damage.into()),
+                    Err(error) => return Err(error),
                 }
             }
-            (opened, _) => opened,
+            (opened, _) => opened?,
         };
-        let (log, recovered) = opened?;
         log_recovery(&recovered);
+
         Ok(Self(Arc::new(MemberState {
             log,
             name,

@@ -24,7 +24,8 @@ pub async fn use_database(data_dir: &Path, settings: &Settings) -> Result<(), Op
     let disk: Arc<dyn Disk> = Arc::new(RealDisk);
     let dir = data_dir.join("log");
     let cluster = wal::owner(&*disk, &dir).map_err(CopyError::from)?.map(|(cluster, _)| cluster);
-    let refused = |why: String| Err(CopyError::Refused(why).into());
+
+    // The directory uses a database already: only its URL or password can change.
     if let Some(stored) = Settings::load(data_dir)?.and_then(|stored| stored.postgres) {
         let cluster = cluster.ok_or(OpenError::NoCopy)?;
         // A server starts also while its database is down.
@@ -34,27 +35,35 @@ pub async fn use_database(data_dir: &Path, settings: &Settings) -> Result<(), Op
         let _no_server_runs = wal::lock(&*disk, &dir).map_err(CopyError::from)?;
         return Ok(settings.save(data_dir)?);
     }
-    if cluster.is_some()
-        && (settings.joined || wal::position(&disk, &dir).map_err(CopyError::from)?.tail.event.get() > 0)
-    {
-        return refused(
-            "this server has an embedded log. Leave out --log, or stop all servers and move it: holdfast log \
-             copy --to URL".into(),
-        );
-    }
-    match postgres::check(target, None, true).await.map_err(CopyError::from)? {
-        Some(other) if Some(&other.cluster) != cluster.as_ref() => {
-            return refused(format!(
-                "the database holds the log of cluster {}. Use another database, add this server with `holdfast \
-                 cluster join HOST:PORT --secret SECRET`, or, if all servers of that cluster are gone, `holdfast cluster recover --data-dir DIR --log URL --reason TEXT`",
-                other.cluster
-            ));
+
+    if cluster.is_some() {
+        let has_history =
+            settings.joined || wal::position(&disk, &dir).map_err(CopyError::from)?.tail.event.get() > 0;
+        if has_history {
+            let why = "this server has an embedded log. Leave out --log, or stop all servers and move it: holdfast log \
+                       copy --to URL";
+            return Err(CopyError::Refused(why.into()).into());
         }
-        _ if cluster.is_none() => drop(create_cluster(&disk, &dir, &SystemClock)?),
-        _ => {}
     }
-    let switch = || settings.save(data_dir).map_err(io::Error::other);
-    Ok(postgres::copy_to(&dir, settings.member(), None, target, switch).await.map(drop)?)
+
+    let stored_log = postgres::check(target, None, true).await.map_err(CopyError::from)?;
+    if let Some(other) = stored_log
+        && Some(&other.cluster) != cluster.as_ref()
+    {
+        let why = format!(
+            "the database holds the log of cluster {}. Use another database, add this server with `holdfast \
+             cluster join HOST:PORT --secret SECRET`, or, if all servers of that cluster are gone, `holdfast cluster recover --data-dir DIR --log URL --reason TEXT`",
+            other.cluster
+        );
+        return Err(CopyError::Refused(why).into());
+    }
+
+    if cluster.is_none() {
+        create_cluster(&disk, &dir, &SystemClock)?;
+    }
+    let save_settings = || settings.save(data_dir).map_err(io::Error::other);
+    postgres::copy_to(&dir, settings.member(), None, target, save_settings).await?;
+    Ok(())
 }
 
 fn identity(target: &Target) -> (&str, Option<String>) {
@@ -70,10 +79,11 @@ pub async fn copy_log(data_dir: &Path, to: Option<Target>) -> Result<(Head, Vec<
     let before = Settings::load(data_dir)?.unwrap_or_default();
     let dir = data_dir.join("log");
     let after = Settings { postgres: to, ..before.clone() };
-    let switch = || after.save(data_dir).map_err(io::Error::other);
+    let save_settings = || after.save(data_dir).map_err(io::Error::other);
+
     Ok(match (&before.postgres, &after.postgres) {
-        (from, Some(to)) => postgres::copy_to(&dir, after.member(), from.as_ref(), to, switch).await?,
-        (Some(from), None) => (postgres::copy_from(&dir, from, switch).await?, Vec::new()),
+        (from, Some(to)) => postgres::copy_to(&dir, after.member(), from.as_ref(), to, save_settings).await?,
+        (Some(from), None) => (postgres::copy_from(&dir, from, save_settings).await?, Vec::new()),
         (None, None) => {
             let disk: Arc<dyn Disk> = Arc::new(RealDisk);
             (wal::position(&disk, &dir).map_err(CopyError::from)?.committed, Vec::new())

@@ -45,12 +45,11 @@ impl RepairProgress {
     }
 
     fn set(&self, status: Option<&str>) {
-        let update = |known: &mut Option<String>| {
-            let is_changed = known.as_deref() != status;
-            *known = status.map(str::to_owned);
+        self.progress.send_if_modified(|current| {
+            let is_changed = current.as_deref() != status;
+            *current = status.map(str::to_owned);
             is_changed
-        };
-        self.progress.send_if_modified(update);
+        });
     }
 }
 
@@ -70,19 +69,24 @@ impl DamagedMember<'_> {
     /// Repairs the log. Other members get nothing but progress reports meanwhile.
     pub async fn repair(&self, repairing: &RepairProgress) -> Result<(), OpenError> {
         repairing.set(Some("a record of the log is damaged"));
+
         let stop = CancellationToken::new();
         let _stops = stop.clone().drop_guard();
-        let server = match self.settings.listen {
-            Some(address) => TcpListener::bind(address).await.ok().map(|listener| {
-                let own = Arc::new(RepairService { node: self.node, progress: repairing.subscribe() });
-                let contacts = Contacts::new(Arc::clone(self.clock));
-                tokio::spawn(serve(listener, self.tls.clone(), own, contacts, stop.clone()))
-            }),
+        let listener = match self.settings.listen {
+            Some(address) => TcpListener::bind(address).await.ok(),
             None => None,
         };
+        let mut server = None;
+        if let Some(listener) = listener {
+            let service = Arc::new(RepairService { node: self.node, progress: repairing.subscribe() });
+            let contacts = Contacts::new(Arc::clone(self.clock));
+            server = Some(tokio::spawn(serve(listener, self.tls.clone(), service, contacts, stop.clone())));
+        }
+
         let others = RepairSource { transport: self.transport.clone(), progress: repairing.clone() };
         let repair = holdfast_log::cluster::repair(self.disk, self.dir, self.options, &others);
         let repaired = repairing.stop.run_until_cancelled(repair).await;
+
         stop.cancel();
         if let Some(server) = server
             && let Err(error) = server.await
@@ -171,15 +175,17 @@ impl Cluster {
         if unrepaired.is_some() {
             return unrepaired;
         }
+
         let dir = self.0.data_dir.join("log");
-        let kept = holdfast_log::wal::quarantined(&holdfast_rt::RealDisk, &dir).unwrap_or_default().len();
-        (kept > 0).then(|| {
-            format!(
-                "its log was damaged: {kept} damaged files are kept in {}; check the disk, then move them \
-                 away",
-                dir.join("quarantine").display()
-            )
-        })
+        let quarantined =
+            holdfast_log::wal::quarantined(&holdfast_rt::RealDisk, &dir).unwrap_or_default().len();
+        if quarantined == 0 {
+            return None;
+        }
+        Some(format!(
+            "its log was damaged: {quarantined} damaged files are kept in {}; check the disk, then move them away",
+            dir.join("quarantine").display()
+        ))
     }
 
     /// Sends missing parts to a member whose log is damaged.

@@ -52,15 +52,24 @@ impl Cluster {
         let log = self.log();
         let status = log.status();
         let head = log.head();
-        let core = self.0.services.get().map(|services| &services.core);
-        let applied = core.map_or(EventId::ZERO, |core| core.state().head.min(*core.viewed().borrow()));
         let dir = self.0.data_dir.join("log");
+
+        // The core does not exist yet while the server starts.
+        let core = self.0.services.get().map(|services| &services.core);
+        let mut applied = EventId::ZERO;
+        let mut installation = None;
+        if let Some(core) = core {
+            applied = core.state().head.min(*core.viewed().borrow());
+            installation = self.versions().installer.installation.borrow().clone();
+        }
+
         // On PostgreSQL no majority is needed, so a second voter costs nothing.
         let is_standby = status.state == MemberRole::Learner
             && self.settings().standby
             && self.settings().postgres.is_none();
+
         MemberReport {
-            installation: core.and(self.versions().installer.installation.borrow().clone()),
+            installation,
             role: status.state,
             is_standby,
             is_repairing: false,

@@ -78,15 +78,7 @@ impl Cluster {
             }
             RpcRequest::Repair(question) => self.answer_repair(question).await.map(RpcResponse::Repair),
             RpcRequest::Journal(rpc) => self.answer_journal(rpc).await.map(RpcResponse::Journal),
-            RpcRequest::HandOver { to, why } => {
-                match self.log().hand_over(to, &why, LEADER_TRANSFER_TIMEOUT.into()).await {
-                    Ok(handed) => {
-                        Ok(RpcResponse::HandedOver { epoch: handed.epoch, gap_ms: in_ms(handed.gap) })
-                    }
-                    Err(error) if error.is_unknown() => Ok(RpcResponse::Unclear(error.to_string())),
-                    Err(error) => Err(error.to_string()),
-                }
-            }
+            RpcRequest::HandOver { to, why } => self.answer_handover(to, &why).await,
             RpcRequest::Images(request) => {
                 let images = self.pushed_images(self.services()?.images.clone());
                 images.answer(request).await.map(RpcResponse::Images)
@@ -105,6 +97,7 @@ impl Cluster {
     pub async fn verify_views(&self, core: &Core) -> Vec<(String, Result<Vec<RebuildResult>, String>)> {
         let mut members = self.log().status().members;
         members.entry(self.node_id()).or_insert_with(|| self.settings().member());
+
         let requests = members.into_iter().map(|(node, member)| async move {
             let result = if node == self.node_id() {
                 core.verify_views(VIEW_VERIFY_TIMEOUT).await
@@ -115,7 +108,8 @@ impl Cluster {
                     Err(error) => Err(error.to_string()),
                 }
             };
-            (if member.name.is_empty() { node.to_string() } else { member.name }, result)
+            let name = if member.name.is_empty() { node.to_string() } else { member.name };
+            (name, result)
         });
         futures_util::future::join_all(requests).await
     }
@@ -125,6 +119,7 @@ impl Cluster {
         if holdfast_log::Log::authority(self.log()).borrow().is_some() {
             return self.admit(&join).await.map(Bytes::from);
         }
+
         let Some(leader) = self.leader() else {
             return Err(AdmissionError::Refused(JoinRefusal::NoLeader));
         };
@@ -150,6 +145,16 @@ impl Cluster {
         }
     }
 
+    async fn answer_handover(&self, to: NodeId, why: &[u8]) -> Result<RpcResponse, String> {
+        match self.log().hand_over(to, why, LEADER_TRANSFER_TIMEOUT.into()).await {
+            Ok(handover) => {
+                Ok(RpcResponse::HandedOver { epoch: handover.epoch, gap_ms: in_ms(handover.gap) })
+            }
+            Err(error) if error.is_unknown() => Ok(RpcResponse::Unclear(error.to_string())),
+            Err(error) => Err(error.to_string()),
+        }
+    }
+
     async fn answer_journal(&self, rpc: JournalRequest) -> Result<Vec<u8>, String> {
         if let Some(hanging) = self.disk_warning() {
             return Err(hanging);
@@ -165,22 +170,21 @@ impl Cluster {
         if self.0.forwarded.is_closed() {
             return Err("this member is shutting down".to_owned());
         }
+
         let router = self.services()?.router.clone();
         let mut request = Request::builder().method(rpc.method.as_str()).uri(rpc.uri.as_str());
         for (name, value) in &rpc.headers {
             let name = HeaderName::from_bytes(name.as_bytes()).map_err(|error| error.to_string())?;
-            request =
-                request.header(name, HeaderValue::from_bytes(value).map_err(|error| error.to_string())?);
+            let value = HeaderValue::from_bytes(value).map_err(|error| error.to_string())?;
+            request = request.header(name, value);
         }
         let request = request.extension(Forwarded { by: rpc.by }).body(Body::from(rpc.body));
         let request = request.map_err(|error| error.to_string())?;
+
         // From here on the request may have been executed; a read has no effects.
-        let reads = request.method() == Method::GET;
-        let response = match router.oneshot(request).await {
-            Ok(response) => response,
-            Err(never) => match never {},
-        };
-        convert_response(response, reads).await
+        let is_read = request.method() == Method::GET;
+        let Ok(response) = router.oneshot(request).await;
+        convert_response(response, is_read).await
     }
 }
 
@@ -189,18 +193,19 @@ fn in_ms(span: Duration) -> u64 {
 }
 
 /// Converts a response. One that cannot be sent back was executed nevertheless.
-async fn convert_response(response: Response, reads: bool) -> Result<RpcResponse, String> {
+async fn convert_response(response: Response, is_read: bool) -> Result<RpcResponse, String> {
     let (parts, body) = response.into_parts();
     // Streams are never forwarded, so a body without an end is a bug.
     let body = tokio::time::timeout(BODY_WAIT, to_bytes(body, PEER_MESSAGE / 2)).await;
     let body = match body {
         Ok(Ok(body)) => body,
-        Ok(Err(error)) if reads => return Err(format!("the response cannot be forwarded: {error}")),
+        Ok(Err(error)) if is_read => return Err(format!("the response cannot be forwarded: {error}")),
         Ok(Err(error)) => {
             return Ok(RpcResponse::Unclear(format!("its response cannot be forwarded: {error}")));
         }
         Err(_) => return Ok(RpcResponse::Unclear("the response body did not end".to_owned())),
     };
+
     let headers = parts.headers.iter();
     Ok(RpcResponse::Http(HttpResponse {
         status: parts.status.as_u16(),

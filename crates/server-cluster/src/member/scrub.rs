@@ -39,6 +39,7 @@ impl Cluster {
                 }
             };
             after = end;
+
             let Err(error) = result else { continue };
             tracing::error!(%error, "an archived segment of the log is damaged or unreadable");
             is_intact = false;
@@ -48,6 +49,7 @@ impl Cluster {
                 self.0.data_dir.display()
             ));
         }
+
         if is_intact {
             *self.0.archive_damage.lock() = None;
         }

@@ -101,7 +101,7 @@ impl Versions {
                     RELEASE_CHECK_INTERVAL
                 }
                 Err(why) => {
-                    tracing::info!(why, "cannot look for a newer release of Holdfast");
+                    tracing::info!(why = why.to_string(), "cannot look for a newer release of Holdfast");
                     RELEASE_CHECK_RETRY
                 }
             };
@@ -122,6 +122,7 @@ impl Cluster {
     /// Asks the other servers for their versions, and adds those of the nodes. Only the leader hears from nodes.
     pub async fn survey(&self, state: &State) -> Survey {
         let members = self.reports().await;
+
         let mut reports = BTreeMap::new();
         for (process, (_, report)) in self.versions().nodes.lock().iter() {
             if matches!(process, Process::Node(id, _) if !state.is_revoked(*id)) {
@@ -129,13 +130,22 @@ impl Cluster {
             }
         }
         for (id, member) in members {
-            let report = member.ok().and_then(|member| member.installation);
-            reports.extend(report.map(|report| (Process::Server(id), report)));
+            if let Ok(member) = member
+                && let Some(installation) = member.installation
+            {
+                reports.insert(Process::Server(id), installation);
+            }
         }
-        let named = |name: String| if name.is_empty() { "the server".to_owned() } else { name };
+
+        let mut servers = BTreeMap::new();
+        for (id, member) in self.log().status().members {
+            let name = if member.name.is_empty() { "the server".to_owned() } else { member.name };
+            servers.insert(id, name);
+        }
+
         Survey {
             cluster: self.name().to_owned(),
-            servers: self.log().status().members.into_iter().map(|(id, it)| (id, named(it.name))).collect(),
+            servers,
             leader: self.node_id(),
             needs_handover: self.settings().failover == Failover::Operator && self.has_other_voters(),
             reports,
@@ -144,11 +154,12 @@ impl Cluster {
 
     /// Plays this server's part in upgrades, until shutdown.
     pub async fn keep_upgrading(self, core: Core, shutdown: CancellationToken) {
-        let lead = || async {
+        let leader_duties = || async {
             tokio::join!(self.lead_upgrades(&core), self.versions().check_releases());
         };
-        let all = async { tokio::join!(self.inform_installer(&core), core.while_leading(lead, || {})) };
-        tokio::join!(shutdown.run_until_cancelled(all), self.mark_log_when_finalised(&core, &shutdown));
+        let duties =
+            async { tokio::join!(self.inform_installer(&core), core.while_leading(leader_duties, || {})) };
+        tokio::join!(shutdown.run_until_cancelled(duties), self.mark_log_when_finalised(&core, &shutdown));
     }
 
     /// Raises the version of the log's directory once the gate is open. Holdfast 1.0 then asks for the newer program.

@@ -144,12 +144,17 @@ impl Issuer {
         if let Some(cached) = cache.get(&address).filter(|cached| cached.is_valid(now)) {
             return Ok(cached.config.clone());
         }
+
         // A machine has few addresses; if they change often, the cache is cleared now and then.
         if cache.len() >= API_CERTIFICATES {
             cache.clear();
         }
-        let names = self.names.iter().cloned().chain(address.map(|address| address.to_string()));
-        let config = Arc::new(self.authority.issue_for(names.collect(), now)?);
+
+        let mut names = self.names.clone();
+        if let Some(address) = address {
+            names.push(address.to_string());
+        }
+        let config = Arc::new(self.authority.issue_for(names, now)?);
         cache.insert(address, Issued { config: config.clone(), at: now });
         Ok(config)
     }

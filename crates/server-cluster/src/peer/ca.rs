@@ -132,10 +132,9 @@ impl Authority {
     /// # Errors
     /// No randomness is available.
     pub fn make(cluster: &str, now: Timestamp) -> Result<Self, CaError> {
-        let fail = |error: rcgen::Error| CaError::Make { what: "an authority", why: error.to_string() };
-        let key = KeyPair::generate().map_err(fail)?;
+        let key = KeyPair::generate().map_err(authority_not_made)?;
         let params = authority_params(cluster, now);
-        let certificate = params.self_signed(&key).map_err(fail)?.pem();
+        let certificate = params.self_signed(&key).map_err(authority_not_made)?.pem();
         Ok(Self { cluster: cluster.to_owned(), certificate, issuer: Issuer::new(params, key) })
     }
 
@@ -145,10 +144,9 @@ impl Authority {
     /// The CA is missing, unreadable, or of another cluster.
     pub fn load(data_dir: &Path, cluster: &str) -> Result<Self, CaError> {
         let dir = data_dir.join(DIR);
-        let read = |name| read_text(&dir.join(name), RESTORE_HINT);
-        let missing = |name| CaError::Missing { path: dir.join(name), hint: OTHER_MEMBER_HINT };
-        let certificate = read(CA)?.ok_or_else(|| missing(CA))?;
-        let key = read(CA_KEY)?.ok_or_else(|| missing(CA_KEY))?;
+        let certificate = read_required(&dir.join(CA), RESTORE_HINT, OTHER_MEMBER_HINT)?;
+        let key = read_required(&dir.join(CA_KEY), RESTORE_HINT, OTHER_MEMBER_HINT)?;
+
         Self::from_parts(cluster, [certificate, key]).map_err(|error| match error {
             CaError::Unusable { path, why, .. } => {
                 CaError::Unusable { path: dir.join(path), why, hint: RESTORE_HINT }
@@ -177,16 +175,16 @@ impl Authority {
     /// # Errors
     /// The certificate and the key do not match, or are of another cluster.
     pub fn from_parts(cluster: &str, [certificate, key]: [String; 2]) -> Result<Self, CaError> {
-        let unusable = |name: &str, why: String| unusable(Path::new(name), why);
-        let key = KeyPair::from_pem(&key).map_err(|error| unusable(CA_KEY, error.to_string()))?;
+        let key = KeyPair::from_pem(&key).map_err(|error| unusable(Path::new(CA_KEY), error.to_string()))?;
         // The dates in these parameters are not used: the certificate exists.
         let issuer = Issuer::new(authority_params(cluster, Timestamp::ZERO), key);
         let authority = Self { cluster: cluster.to_owned(), certificate, issuer };
+
         // A certificate issued by it must verify, or members would get unusable ones.
         let issued = authority.issue(NodeId::from_u128(0), Timestamp::ZERO)?;
-        issued.verify().map_err(|(_, why)| {
+        issued.verify().map_err(|InvalidFile { why, .. }| {
             let why = format!("it is not the certificate of {CA_KEY} and of cluster {cluster} ({why})");
-            unusable(CA, why)
+            unusable(Path::new(CA), why)
         })?;
         Ok(authority)
     }
@@ -296,7 +294,7 @@ impl Identity {
         [authority, certificate, key]: [String; 3],
     ) -> Result<Self, CaError> {
         let identity = Self { cluster, node, authority, certificate, key };
-        identity.verify().map_err(|(name, why)| unusable(Path::new(name), why))?;
+        identity.verify()?;
         Ok(identity)
     }
 
@@ -306,16 +304,12 @@ impl Identity {
     /// The stored identity is unreadable, incomplete, or of another member.
     pub fn load(data_dir: &Path, cluster: &str, node: NodeId) -> Result<Option<Self>, CaError> {
         let dir = data_dir.join(DIR);
-        let read = |name| read_text(&dir.join(name), REISSUE_HINT);
-        let Some(certificate) = read(MEMBER)? else { return Ok(None) };
-        let needed = |name| {
-            let missing = || CaError::Missing { path: dir.join(name), hint: REISSUE_HINT };
-            read(name).and_then(|text| text.ok_or_else(missing))
-        };
-        let authority = needed(CA)?;
-        let key = needed(MEMBER_KEY)?;
+        let Some(certificate) = read_text(&dir.join(MEMBER), REISSUE_HINT)? else { return Ok(None) };
+        let authority = read_required(&dir.join(CA), REISSUE_HINT, REISSUE_HINT)?;
+        let key = read_required(&dir.join(MEMBER_KEY), REISSUE_HINT, REISSUE_HINT)?;
+
         let identity = Self { cluster: cluster.to_owned(), node, authority, certificate, key };
-        identity.verify().map_err(|(name, why)| unusable(&dir.join(name), why))?;
+        identity.verify().map_err(|InvalidFile { name, why }| unusable(&dir.join(name), why))?;
         Ok(Some(identity))
     }
 
@@ -354,7 +348,7 @@ impl Identity {
     /// # Errors
     /// The parts do not match.
     pub fn tls(&self) -> Result<Tls, CaError> {
-        self.verify().map_err(|(name, why)| unusable(Path::new(name), why))
+        self.verify().map_err(CaError::from)
     }
 
     /// Serves the API with the member's certificate, where there is no CA.
@@ -366,53 +360,59 @@ impl Identity {
     }
 
     /// Builds the TLS configuration and so checks that the parts match. An error names the file that is wrong.
-    fn verify(&self) -> Result<Tls, (&'static str, String)> {
-        let error_in = |name| move |error: &dyn fmt::Display| (name, error.to_string());
-        let ca = error_in(CA);
-        let member = error_in(MEMBER);
-        let key = error_in(MEMBER_KEY);
-        let root = CertificateDer::from_pem_slice(self.authority.as_bytes()).map_err(|error| ca(&error))?;
+    fn verify(&self) -> Result<Tls, InvalidFile> {
+        let ca_certificate = member_der(&self.authority).map_err(error_in(CA))?;
+        let own_certificate = member_der(&self.certificate).map_err(error_in(MEMBER))?;
+        let private_key = PrivateKeyDer::from_pem_slice(self.key.as_bytes()).map_err(error_in(MEMBER_KEY))?;
         // The CA's certificate is sent too, for clients that know only its fingerprint.
-        let chain = vec![member_der(&self.certificate).map_err(|error| member(&error))?, root.clone()];
-        let own = CertificateDer::from_pem_slice(self.certificate.as_bytes());
-        let own = own.map_err(|error| member(&error))?;
-        let private = PrivateKeyDer::from_pem_slice(self.key.as_bytes()).map_err(|error| key(&error))?;
+        let chain = vec![own_certificate.clone(), ca_certificate.clone()];
+
         let mut roots = RootCertStore::empty();
-        roots.add(root).map_err(|error| ca(&error))?;
+        roots.add(ca_certificate).map_err(error_in(CA))?;
         let roots = Arc::new(roots);
         let provider = provider();
-        let servers = WebPkiServerVerifier::builder_with_provider(Arc::clone(&roots), Arc::clone(&provider))
-            .build()
-            .map_err(|error| ca(&error))?;
-        servers
-            .verify_server_cert(&own, &[], &server_name(self.node), &[], VERIFICATION_TIME)
-            .map_err(|error| (MEMBER, self.explain(&error)))?;
+
+        // The certificate must pass the check that other members will apply to it.
+        let server_verifier =
+            WebPkiServerVerifier::builder_with_provider(Arc::clone(&roots), Arc::clone(&provider))
+                .build()
+                .map_err(error_in(CA))?;
+        server_verifier
+            .verify_server_cert(&own_certificate, &[], &server_name(self.node), &[], VERIFICATION_TIME)
+            .map_err(|error| InvalidFile { name: MEMBER, why: self.explain(&error) })?;
+
         // A peer without a certificate may only send a join request: see `serve`.
-        let clients = WebPkiClientVerifier::builder_with_provider(roots, Arc::clone(&provider))
+        let client_verifier = WebPkiClientVerifier::builder_with_provider(roots, Arc::clone(&provider))
             .allow_unauthenticated()
             .build()
-            .map_err(|error| ca(&error))?;
+            .map_err(error_in(CA))?;
+
         // Both sides are Holdfast, so TLS 1.3 is enough.
         let versions = &[&rustls::version::TLS13];
         let mut server = ServerConfig::builder_with_details(Arc::clone(&provider), Arc::new(NoClock))
             .with_protocol_versions(versions)
-            .map_err(|error| key(&error))?
-            .with_client_cert_verifier(clients)
-            .with_single_cert(chain, private.clone_key())
-            .map_err(|error| key(&error))?;
+            .map_err(error_in(MEMBER_KEY))?
+            .with_client_cert_verifier(client_verifier)
+            .with_single_cert(chain, private_key.clone_key())
+            .map_err(error_in(MEMBER_KEY))?;
         let mut client = ClientConfig::builder_with_details(provider, Arc::new(NoClock))
             .with_protocol_versions(versions)
-            .map_err(|error| key(&error))?
-            .with_webpki_verifier(servers)
-            .with_client_auth_cert(vec![own], private)
-            .map_err(|error| key(&error))?;
+            .map_err(error_in(MEMBER_KEY))?
+            .with_webpki_verifier(server_verifier)
+            .with_client_auth_cert(vec![own_certificate], private_key)
+            .map_err(error_in(MEMBER_KEY))?;
+
         // Every connection verifies both names again.
         client.resumption = rustls::client::Resumption::disabled();
         server.send_tls13_tickets = 0;
-        let cluster = self.cluster.clone();
-        let node = self.node;
-        let mode = String::new();
-        Ok(Tls { cluster, node, mode, server: Arc::new(server), client: Arc::new(client) })
+
+        Ok(Tls {
+            cluster: self.cluster.clone(),
+            node: self.node,
+            mode: String::new(),
+            server: Arc::new(server),
+            client: Arc::new(client),
+        })
     }
 
     fn explain(&self, error: &rustls::Error) -> String {
@@ -426,14 +426,44 @@ impl Identity {
     }
 }
 
+/// The file of an identity that is wrong, and why.
+#[derive(Debug)]
+struct InvalidFile {
+    name: &'static str,
+    why: String,
+}
+
+impl From<InvalidFile> for CaError {
+    fn from(InvalidFile { name, why }: InvalidFile) -> Self {
+        unusable(Path::new(name), why)
+    }
+}
+
+/// Blames an error on the file with this name.
+fn error_in<E: fmt::Display>(name: &'static str) -> impl FnOnce(E) -> InvalidFile {
+    move |error| InvalidFile { name, why: error.to_string() }
+}
+
+fn authority_not_made(error: rcgen::Error) -> CaError {
+    CaError::Make { what: "an authority", why: error.to_string() }
+}
+
+/// Reads a file that must exist.
+fn read_required(
+    path: &Path,
+    unreadable_hint: &'static str,
+    missing_hint: &'static str,
+) -> Result<String, CaError> {
+    let text = read_text(path, unreadable_hint)?;
+    text.ok_or_else(|| CaError::Missing { path: path.to_owned(), hint: missing_hint })
+}
+
 /// The TLS configuration of the API. Any client may connect, so TLS 1.2 is supported too.
 fn api_config(chain: [&str; 2], key: &str) -> Result<ServerConfig, CaError> {
-    let error_in = |name| move |error: &dyn fmt::Display| unusable(Path::new(name), error.to_string());
-    let member = error_in(MEMBER);
-    let key_error = error_in(MEMBER_KEY);
-    let certificates: Result<Vec<_>, _> = chain.into_iter().map(member_der).collect();
-    let private = PrivateKeyDer::from_pem_slice(key.as_bytes()).map_err(|error| key_error(&error))?;
-    https_config(certificates.map_err(|error| member(&error))?, private).map_err(|error| key_error(&error))
+    let private_key = PrivateKeyDer::from_pem_slice(key.as_bytes()).map_err(error_in(MEMBER_KEY))?;
+    let certificates =
+        chain.into_iter().map(member_der).collect::<Result<_, _>>().map_err(error_in(MEMBER))?;
+    Ok(https_config(certificates, private_key).map_err(error_in(MEMBER_KEY))?)
 }
 
 /// The TLS configuration for a chain of another CA and its key, both in PEM.

@@ -49,10 +49,10 @@ type Stream = TlsStream<TcpStream>;
 pub struct PeerRequest {
     pub message: Bytes,
     pub send_state: Arc<SendState>,
-    pub response: Answer,
+    pub response: ResponseSender,
 }
 
-pub type Answer = oneshot::Sender<Result<Bytes, TransportError>>;
+pub type ResponseSender = oneshot::Sender<Result<Bytes, TransportError>>;
 
 impl PeerRequest {
     fn fail(self, error: TransportError) {
@@ -92,6 +92,8 @@ impl PeerConnection {
             if request.response.is_closed() {
                 continue;
             }
+
+            // A peer that has just connected to this member is worth another try at once.
             if self.peer_connected.swap(false, Ordering::Relaxed) {
                 pause = RetryPause::default();
             }
@@ -99,12 +101,8 @@ impl PeerConnection {
                 request.fail(TransportError::Unreachable(why));
                 continue;
             }
-            let connected = timeout(PEER_CONNECT.into(), self.connect());
-            let connected = connected.await.unwrap_or_else(|_| {
-                let why = format!("no connection to {} within {}", self.address, PEER_CONNECT);
-                Err(TransportError::Unreachable(why))
-            });
-            let stream = match connected {
+
+            let stream = match self.connect_in_time().await {
                 Ok(stream) => stream,
                 Err(error) => {
                     self.record.record_failure(&error.to_string());
@@ -116,10 +114,11 @@ impl PeerConnection {
                     continue;
                 }
             };
+
             self.record.connected();
-            let ended = self.exchange(stream, request).await;
+            let close_reason = self.exchange(stream, request).await;
             self.record.disconnected();
-            match ended {
+            match close_reason {
                 CloseReason::Idle => pause = RetryPause::default(),
                 CloseReason::Unused => return,
                 CloseReason::Broken { why, was_useful } => {
@@ -133,19 +132,30 @@ impl PeerConnection {
         }
     }
 
+    async fn connect_in_time(&self) -> Result<Stream, TransportError> {
+        match timeout(PEER_CONNECT.into(), self.connect()).await {
+            Ok(result) => result,
+            Err(_) => {
+                let why = format!("no connection to {} within {}", self.address, PEER_CONNECT);
+                Err(TransportError::Unreachable(why))
+            }
+        }
+    }
+
     /// Opens a connection to exactly this member and introduces this one.
     async fn connect(&self) -> Result<Stream, TransportError> {
-        let unreachable =
-            |error: &io::Error| TransportError::Unreachable(format!("{}: {error}", self.address));
         if self.address.is_empty() {
             return Err(TransportError::Unreachable("no known address".into()));
         }
-        let stream = TcpStream::connect(&self.address).await.map_err(|error| unreachable(&error))?;
+
+        let stream = TcpStream::connect(&self.address).await.map_err(|error| self.unreachable(&error))?;
         // Small messages must not wait for more data.
         let _best_effort = stream.set_nodelay(true);
+
         let connector = TlsConnector::from(Arc::clone(&self.tls.client));
         let connected = connector.connect(server_name(self.to), stream).await;
         let mut stream = connected.map_err(|error| self.explain(&error))?;
+
         let Tls { cluster, node, mode, .. } = self.tls.clone();
         let handshake = Handshake { cluster, node, mode };
         let written = write_one(&mut stream, &Frame::new(0, Kind::Hello, handshake.encode())).await;
@@ -153,44 +163,52 @@ impl PeerConnection {
         let received = Reader::new(PEER_HELLO_BYTES).read(&mut stream).await;
         match received {
             Ok(Frame { kind: Kind::Welcome, .. }) => {
-                written.map(|()| stream).map_err(|error| unreachable(&error))
+                written.map_err(|error| self.unreachable(&error))?;
+                Ok(stream)
             }
             Ok(Frame { kind: Kind::Parting, bytes, .. }) => Err(TransportError::Refused(text(&bytes))),
             Ok(Frame { kind, .. }) => {
                 Err(TransportError::Refused(format!("unexpected handshake response {kind:?}")))
             }
             Err(FrameError::Broken(error)) => Err(self.explain(&error)),
-            Err(error) => Err(TransportError::Unreachable(format!("{}: {error}", self.address))),
+            Err(error) => Err(self.unreachable(&error)),
         }
+    }
+
+    fn unreachable(&self, error: &impl std::fmt::Display) -> TransportError {
+        TransportError::Unreachable(format!("{}: {error}", self.address))
     }
 
     /// Explains a TLS error.
     fn explain(&self, error: &io::Error) -> TransportError {
         use CertificateError::{NotValidForName, NotValidForNameContext};
-        let inner = error.get_ref().and_then(|inner| inner.downcast_ref::<rustls::Error>());
+        let Some(tls_error) = error.get_ref().and_then(|inner| inner.downcast_ref::<rustls::Error>()) else {
+            return self.unreachable(error);
+        };
+
         let to = self.to;
         let address = &self.address;
-        TransportError::Refused(match inner {
-            None => return TransportError::Unreachable(format!("{address}: {error}")),
-            Some(rustls::Error::InvalidCertificate(NotValidForName | NotValidForNameContext { .. })) => {
+        let why = match tls_error {
+            rustls::Error::InvalidCertificate(NotValidForName | NotValidForNameContext { .. }) => {
                 format!("the server at {address} is not member {to}: its certificate names another")
             }
-            Some(rustls::Error::InvalidCertificate(
+            rustls::Error::InvalidCertificate(
                 CertificateError::UnknownIssuer | CertificateError::BadSignature,
-            )) => {
+            ) => {
                 format!(
                     "the server at {address} belongs to another cluster: its certificate is from another CA"
                 )
             }
-            Some(rustls::Error::AlertReceived(
+            rustls::Error::AlertReceived(
                 AlertDescription::UnknownCA
                 | AlertDescription::DecryptError
                 | AlertDescription::BadCertificate,
-            )) => {
+            ) => {
                 format!("{to} at {address} belongs to another cluster: it refuses this member's certificate")
             }
-            Some(other) => format!("{to} at {address}: {other}"),
-        })
+            other => format!("{to} at {address}: {other}"),
+        };
+        TransportError::Refused(why)
     }
 
     /// Sends requests over an open connection until it ends; then the remaining ones fail.
@@ -224,6 +242,7 @@ async fn enqueue(
     let mut ping = interval(PEER_PING.into());
     ping.set_missed_tick_behavior(MissedTickBehavior::Delay);
     let mut last_request = Instant::now();
+
     loop {
         tokio::select! {
             next = requests.recv() => match next {
@@ -287,7 +306,7 @@ struct PendingRequests(Mutex<Requests>);
 #[derive(Default)]
 struct Requests {
     last_id: u64,
-    open: BTreeMap<u64, (Arc<SendState>, Answer)>,
+    open: BTreeMap<u64, (Arc<SendState>, ResponseSender)>,
     answered: bool,
 }
 

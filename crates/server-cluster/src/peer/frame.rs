@@ -164,29 +164,37 @@ impl Reader {
         let length = u32::from_le_bytes(*length) as usize;
         let id = u64::from_le_bytes(*id);
         let code = rest[0];
+
         let max = PEER_CHUNK_BYTES.min(self.max_bytes);
         if length > max {
             return Err(FrameError::FrameTooLarge { length, max });
         }
         let kind = Kind::read(code & !MORE).ok_or(FrameError::Unknown(code))?;
-        let is_part =
-            code & MORE != 0 || self.unfinished.as_ref().is_some_and(|(started, ..)| *started == id);
-        if !is_part {
+
+        // A message that fits into one chunk is returned at once.
+        let has_more = code & MORE != 0;
+        let is_continuation =
+            self.unfinished.as_ref().is_some_and(|(unfinished_id, ..)| *unfinished_id == id);
+        if !has_more && !is_continuation {
             let mut bytes = BytesMut::zeroed(length);
             read_exact(from, &mut bytes).await?;
             return Ok(Some(Frame::new(id, kind, bytes)));
         }
-        let (started, owner, received) = self.unfinished.get_or_insert_with(|| (id, kind, BytesMut::new()));
-        if *started != id || *owner != kind {
+
+        // Only one long message is assembled at a time.
+        let (unfinished_id, unfinished_kind, received) =
+            self.unfinished.get_or_insert_with(|| (id, kind, BytesMut::new()));
+        if *unfinished_id != id || *unfinished_kind != kind {
             return Err(FrameError::Interleaved);
         }
         let start = received.len();
         if start + length > self.max_bytes {
             return Err(FrameError::MessageTooLarge { max: self.max_bytes });
         }
+
         received.resize(start + length, 0);
         read_exact(from, &mut received[start..]).await?;
-        if code & MORE != 0 {
+        if has_more {
             return Ok(None);
         }
         Ok(self.unfinished.take().map(|(id, kind, bytes)| Frame::new(id, kind, bytes)))
@@ -247,6 +255,7 @@ pub(super) async fn write(mut queue: Queue, mut to: impl AsyncWrite + Unpin) -> 
     let mut long: Option<Frame> = None;
     let mut scratch = Vec::with_capacity(HEADER);
     loop {
+        // The writer waits for a message only while it has no long one to continue.
         let mut short = None;
         if long.is_some() {
             short = queue.short.try_recv().ok();
@@ -258,20 +267,25 @@ pub(super) async fn write(mut queue: Queue, mut to: impl AsyncWrite + Unpin) -> 
                 else => return to.shutdown().await,
             }
         }
+
+        // Short messages are sent between the chunks of a long one, so that it does not delay them.
         if let Some(frame) = short.and_then(begin) {
             write_chunk(&mut to, &mut scratch, &frame, &frame.bytes, 0).await?;
         }
+
         if long.is_none() {
             long = queue.long.try_recv().ok().and_then(begin);
         }
         if let Some(frame) = &mut long {
             let part = frame.bytes.split_to(frame.bytes.len().min(PEER_CHUNK_BYTES));
-            let more = if frame.bytes.is_empty() { 0 } else { MORE };
-            write_chunk(&mut to, &mut scratch, frame, &part, more).await?;
-            if more == 0 {
+            let is_last_part = frame.bytes.is_empty();
+            let flags = if is_last_part { 0 } else { MORE };
+            write_chunk(&mut to, &mut scratch, frame, &part, flags).await?;
+            if is_last_part {
                 long = None;
             }
         }
+
         if long.is_none() && queue.short.is_empty() && queue.long.is_empty() {
             with_timeout(to.flush()).await?;
         }
@@ -307,9 +321,10 @@ pub(super) async fn write_one(to: &mut (impl AsyncWrite + Unpin), frame: &Frame)
 }
 
 async fn with_timeout(write: impl Future<Output = io::Result<()>>) -> io::Result<()> {
-    let silence: Duration = PEER_IO_TIMEOUT.into();
-    let late = || io::Error::new(io::ErrorKind::TimedOut, "the peer is not reading");
-    timeout(silence, write).await.unwrap_or_else(|_| Err(late()))
+    match timeout(Duration::from(PEER_IO_TIMEOUT), write).await {
+        Ok(result) => result,
+        Err(_) => Err(io::Error::new(io::ErrorKind::TimedOut, "the peer is not reading")),
+    }
 }
 
 #[cfg(test)]

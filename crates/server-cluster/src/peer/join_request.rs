@@ -25,7 +25,7 @@ use rustls::{
 use sha2::{Digest, Sha256};
 use std::sync::Arc;
 use tokio::{net::TcpStream, time::timeout};
-use tokio_rustls::TlsConnector;
+use tokio_rustls::{TlsConnector, client::TlsStream};
 
 /// How long reaching another member may take: connection, TLS and greeting together.
 pub(super) const PEER_CONNECT: DurationMs = DurationMs::from_secs(2);
@@ -65,38 +65,47 @@ pub async fn ask_to_join(
     authority: [u8; 32],
     request: Bytes,
 ) -> Result<Result<Bytes, JoinRefusal>, TransportError> {
-    let unreachable = |why: String| TransportError::Unreachable(format!("{address}: {why}"));
-    let connect = TcpStream::connect(address);
-    let stream = timeout(PEER_CONNECT.into(), connect)
-        .await
-        .map_err(|_| unreachable(format!("no connection within {}", PEER_CONNECT)))?
-        .map_err(|error| unreachable(error.to_string()))?;
-    let name = ServerName::try_from("member").expect("letters");
-    let handshake =
-        timeout(PEER_HANDSHAKE_TIMEOUT.into(), TlsConnector::from(config(authority)).connect(name, stream));
-    let mut stream = handshake
-        .await
-        .map_err(|_| unreachable(format!("no handshake within {}", PEER_HANDSHAKE_TIMEOUT)))?
-        .map_err(|error| {
-            TransportError::Refused(format!(
-                "{address} does not belong to the cluster of the join token: {error}"
-            ))
-        })?;
-    let lost = |why: String| TransportError::Lost(format!("{address}: {why}"));
-    write_one(&mut stream, &Frame::new(0, Kind::Join, request))
-        .await
-        .map_err(|error| lost(error.to_string()))?;
+    let mut stream = connect(address, authority).await?;
+    if let Err(error) = write_one(&mut stream, &Frame::new(0, Kind::Join, request)).await {
+        return Err(TransportError::Lost(format!("{address}: {error}")));
+    }
+
     // Certificates, keys and the list of members fit into one frame.
     match Reader::new(PEER_CHUNK_BYTES).read(&mut stream).await {
         Ok(Frame { kind: Kind::Admitted, bytes, .. }) => Ok(Ok(bytes)),
-        Ok(Frame { kind: Kind::Refusal, bytes, .. }) => postcard::from_bytes(&bytes)
-            .map(Err)
-            .map_err(|error| TransportError::Refused(format!("invalid refusal: {error}"))),
+        Ok(Frame { kind: Kind::Refusal, bytes, .. }) => match postcard::from_bytes(&bytes) {
+            Ok(refusal) => Ok(Err(refusal)),
+            Err(error) => Err(TransportError::Refused(format!("invalid refusal: {error}"))),
+        },
         Ok(Frame { kind: Kind::Parting, bytes, .. }) => Err(TransportError::Refused(text(&bytes))),
         Ok(Frame { kind: Kind::Unclear, bytes, .. }) => Err(TransportError::Lost(text(&bytes))),
         Ok(Frame { kind, .. }) => Err(TransportError::Refused(format!("unexpected response {kind:?}"))),
-        Err(error) => Err(lost(error.to_string())),
+        Err(error) => Err(TransportError::Lost(format!("{address}: {error}"))),
     }
+}
+
+/// Connects to a member whose certificate is from the CA with this fingerprint.
+async fn connect(address: &str, authority: [u8; 32]) -> Result<TlsStream<TcpStream>, TransportError> {
+    let stream = match timeout(PEER_CONNECT.into(), TcpStream::connect(address)).await {
+        Ok(Ok(stream)) => stream,
+        Ok(Err(error)) => return Err(unreachable(address, error.to_string())),
+        Err(_) => return Err(unreachable(address, format!("no connection within {}", PEER_CONNECT))),
+    };
+
+    let name = ServerName::try_from("member").expect("letters");
+    let handshake = TlsConnector::from(config(authority)).connect(name, stream);
+    match timeout(PEER_HANDSHAKE_TIMEOUT.into(), handshake).await {
+        Ok(Ok(stream)) => Ok(stream),
+        Ok(Err(error)) => {
+            let why = format!("{address} does not belong to the cluster of the join token: {error}");
+            Err(TransportError::Refused(why))
+        }
+        Err(_) => Err(unreachable(address, format!("no handshake within {}", PEER_HANDSHAKE_TIMEOUT))),
+    }
+}
+
+fn unreachable(address: &str, why: String) -> TransportError {
+    TransportError::Unreachable(format!("{address}: {why}"))
 }
 
 fn config(authority: [u8; 32]) -> Arc<ClientConfig> {
@@ -130,9 +139,12 @@ impl ServerCertVerifier for Pinned {
     ) -> Result<ServerCertVerified, rustls::Error> {
         let pinned =
             others.iter().find(|certificate| <[u8; 32]>::from(Sha256::digest(certificate)) == self.authority);
-        let wrong_ca = || rustls::Error::General("it has a certificate of another CA".into());
+        let Some(pinned) = pinned else {
+            return Err(rustls::Error::General("it has a certificate of another CA".into()));
+        };
+
         let mut roots = RootCertStore::empty();
-        roots.add(pinned.ok_or_else(wrong_ca)?.clone().into_owned())?;
+        roots.add(pinned.clone().into_owned())?;
         let algorithms = self.provider.signature_verification_algorithms.all;
         let own = ParsedCertificate::try_from(own)?;
         verify_server_cert_signed_by_trust_anchor(&own, &roots, &[], VERIFICATION_TIME, algorithms)?;

@@ -101,10 +101,10 @@ impl RequestHandler for ClusterLog {
 
     fn membership(&self) -> Membership {
         let status = self.status();
-        let is_current = |silent: Duration| silent < Duration::from(MEMBER_LIST_TTL);
-        let alone = status.voters.iter().eq([&status.own]);
-        let leads =
-            status.state == MemberRole::Leader && (alone || status.quorum_silent.is_some_and(is_current));
+        let is_alone = status.voters.iter().eq([&status.own]);
+        let has_quorum =
+            status.quorum_silent.is_some_and(|silence| silence < Duration::from(MEMBER_LIST_TTL));
+        let leads = status.state == MemberRole::Leader && (is_alone || has_quorum);
         Membership {
             own: Some(status.own),
             leader: status.leader,
@@ -236,30 +236,33 @@ pub async fn serve(
     let slots = ConnectionPool::new("peer connections", PEER_CONNECTIONS);
     let connections = TaskTracker::new();
     let server = PeerServer { tls, log, contacts };
+
     loop {
         slots.let_evicted_close().await;
         let accepted = tokio::select! {
             accepted = listener.accept() => accepted,
             () = shutdown.cancelled() => break,
         };
-        match accepted {
-            Ok((stream, from)) => {
-                let Some(permit) = slots.admit(from.ip().into(), None, || true) else { continue };
-                let server = server.clone();
-                let connection = async move {
-                    tokio::select! {
-                        () = server.handle(stream, from, &permit) => {}
-                        () = permit.evicted() => {}
-                    }
-                };
-                connections.spawn(shutdown.clone().run_until_cancelled_owned(connection));
-            }
+        let (stream, from) = match accepted {
+            Ok(connection) => connection,
             Err(error) => {
                 tracing::warn!(%error, "cannot accept a peer connection");
                 tokio::time::sleep(ACCEPT_PAUSE).await;
+                continue;
             }
-        }
+        };
+
+        let Some(permit) = slots.admit(from.ip().into(), None, || true) else { continue };
+        let server = server.clone();
+        let connection = async move {
+            tokio::select! {
+                () = server.handle(stream, from, &permit) => {}
+                () = permit.evicted() => {}
+            }
+        };
+        connections.spawn(shutdown.clone().run_until_cancelled_owned(connection));
     }
+
     drop(listener);
     connections.close();
     connections.wait().await;
@@ -277,6 +280,7 @@ impl PeerServer {
         // Short responses must not wait for more data.
         let _best_effort = stream.set_nodelay(true);
         let handshake_timeout: Duration = PEER_HANDSHAKE_TIMEOUT.into();
+
         let accept = TlsAcceptor::from(Arc::clone(&self.tls.server)).accept(stream).into_fallible();
         let mut stream = match timeout(handshake_timeout, accept).await {
             Ok(Ok(stream)) => stream,
@@ -290,6 +294,7 @@ impl PeerServer {
             }
             Err(_) => return self.contacts.record_refusal(from, "it did not finish the handshake"),
         };
+
         let mut reader = Reader::new(PEER_HELLO_BYTES);
         let peer = match timeout(handshake_timeout, reader.read(&mut stream)).await {
             Err(_) => return self.contacts.record_refusal(from, "it did not finish the handshake"),
@@ -297,12 +302,13 @@ impl PeerServer {
             Ok(Ok(hello)) if hello.kind == Kind::Join => return self.admit(hello, from, stream).await,
             Ok(Ok(hello)) => self.verify(&hello, &stream),
         };
-        let welcome = match &peer {
+
+        let reply = match &peer {
             Ok(_) => Frame::new(0, Kind::Welcome, Bytes::new()),
             Err(why) => Frame::new(0, Kind::Parting, why.clone().into_bytes()),
         };
-        let result = write_one(&mut stream, &welcome).await;
-        match (peer, result) {
+        let written = write_one(&mut stream, &reply).await;
+        match (peer, written) {
             (Ok(peer), Ok(())) => {
                 permit.usage().begin_request();
                 self.serve_member(peer, from, stream).await
@@ -349,6 +355,7 @@ impl PeerServer {
         if cluster != self.tls.cluster {
             return Err(format!("another cluster ({cluster}, not {})", self.tls.cluster));
         }
+
         if mode.ends_with("+postgres") != self.tls.mode.ends_with("+postgres") {
             return Err(format!(
                 "only one of {node} and {} has its log on PostgreSQL: finish the move with holdfast log copy --to URL",
@@ -362,6 +369,7 @@ impl PeerServer {
                 self.tls.node, self.tls.mode
             ));
         }
+
         let certificate = stream.get_ref().1.peer_certificates().and_then(<[_]>::first);
         if !certificate.is_some_and(|certificate| names(certificate, node)) {
             return Err(format!("it claims to be member {node}: its certificate names another"));
@@ -370,9 +378,9 @@ impl PeerServer {
     }
 
     fn check_membership(&self, peer: NodeId) -> Result<NodeId, String> {
-        let excluded =
+        let is_excluded =
             self.log.membership().excludes(peer, |leader| self.contacts.has_recent_request(leader));
-        if excluded { Err(format!("not a member: {peer}")) } else { Ok(peer) }
+        if is_excluded { Err(format!("not a member: {peer}")) } else { Ok(peer) }
     }
 
     /// Answers the requests of a member until the connection ends or the member is removed.
@@ -381,9 +389,10 @@ impl PeerServer {
         self.log.on_connect(peer);
         let (mut reading, mut writing) = tokio::io::split(stream);
         let (outbox, queue) = outbox();
+
         // One message is buffered, because a cancelled read loses data.
         let (sender, received) = mpsc::channel(1);
-        let why = tokio::select! {
+        let ended = tokio::select! {
             error = receive_requests(&mut reading, sender) => error,
             sent = write(queue, &mut writing) => {
                 return tracing::debug!(%peer, ?sent, "a member closed the connection");
@@ -391,14 +400,15 @@ impl PeerServer {
             why = self.answer(peer, received, &outbox) => Err(why),
         };
         // The peer is told why, and may reconnect at once.
-        let is_lost = matches!(why, Ok(FrameError::Timeout));
-        let why = match why {
+        let is_lost = matches!(ended, Ok(FrameError::Timeout));
+        let why = match ended {
             Ok(FrameError::Broken(error)) => {
                 return tracing::debug!(%peer, %error, "a member closed the connection");
             }
             Ok(error) => error.to_string(),
             Err(why) => why,
         };
+
         if !is_lost {
             self.contacts.record_refusal(from, &why);
         }
@@ -442,21 +452,23 @@ impl PeerServer {
             let _sent = outbox.try_send(Frame::new(request.id, Kind::Refusal, why.into_bytes()));
             return;
         }
+
         if let Some(sender) = self.log.sender(&request.bytes).filter(|sender| *sender != peer) {
             let why = format!("{peer} claims to be {sender}");
             let _sent = outbox.try_send(Frame::new(request.id, Kind::Refusal, why.into_bytes()));
             return;
         }
+
         let log = Arc::clone(&self.log);
         let outbox = outbox.clone();
         in_flight.spawn(async move {
-            let answer = match log.receive(request.bytes).await {
+            let response = match log.receive(request.bytes).await {
                 Ok(bytes) if bytes.len() <= PEER_MESSAGE => Frame::new(request.id, Kind::Answer, bytes),
                 Ok(bytes) => refusal(request.id, format!("response too large: {} bytes", bytes.len())),
                 Err(TransportError::Refused(why)) => refusal(request.id, why),
                 Err(error) => refusal(request.id, error.to_string()),
             };
-            outbox.send(answer).await;
+            outbox.send(response).await;
         });
     }
 }

@@ -94,7 +94,10 @@ impl TransportState {
     fn enqueue(&self, to: NodeId, member: &Member, request: PeerRequest) -> Result<(), TransportError> {
         let address = self.addresses.lock().get(&to).cloned().unwrap_or_else(|| member.peer.clone());
         let mut queues = self.queues.lock();
-        if queues.get(&to).is_none_or(|queue| queue.address != address || queue.requests.is_closed()) {
+
+        let has_connection =
+            queues.get(&to).is_some_and(|queue| queue.address == address && !queue.requests.is_closed());
+        if !has_connection {
             let (sender, receiver) = mpsc::channel(PEER_REQUESTS);
             let record =
                 HealthRecorder { member: to, clock: Arc::clone(&self.clock), all: Arc::clone(&self.health) };
@@ -111,6 +114,7 @@ impl TransportState {
             self.runtime.spawn(connection.run());
             queues.insert(to, RequestQueue { address, requests: sender, peer_connected });
         }
+
         let queued = queues[&to].requests.try_send(request);
         queued.map_err(|_| {
             let why = format!("{} requests to it are waiting to be sent", PEER_REQUESTS);
@@ -136,13 +140,15 @@ impl Transport for PeerTransport {
                 let why = format!("message too large: {length} bytes (maximum {max})");
                 return Err(TransportError::Refused(why));
             }
-            let (answer, response) = oneshot::channel();
-            let state = Arc::new(SendState::default());
-            let guard = CancelOnDrop(Arc::clone(&state));
-            inner.enqueue(to, &member, PeerRequest { message, send_state: state, response: answer })?;
+
+            let (response_sender, response) = oneshot::channel();
+            let send_state = Arc::new(SendState::default());
+            let guard = CancelOnDrop(Arc::clone(&send_state));
+            inner.enqueue(to, &member, PeerRequest { message, send_state, response: response_sender })?;
             drop(inner);
+
             let why = match timeout(time_limit, response).await {
-                Ok(Ok(answer)) => return answer,
+                Ok(Ok(result)) => return result,
                 Ok(Err(_)) => "this member has closed the connection".to_owned(),
                 Err(_) => format!("no answer within {} ms", time_limit.as_millis()),
             };

@@ -134,14 +134,17 @@ impl Topic {
         if news.is_empty() {
             return;
         }
+
         let mut buffer = self.buffer.lock();
         let whole = buffer.whole.take();
         self.free(whole);
+
         for (news, position) in news {
-            // The rest of a large change.
+            // This is a further part of a change that was too large to be buffered.
             if news.event <= buffer.floor {
                 continue;
             }
+
             let message = Message::new(&news, position);
             if news.more || !self.memory.reserve(message.bytes.len()) {
                 buffer.floor = news.event;
@@ -149,6 +152,7 @@ impl Topic {
                 self.free(dropped);
                 continue;
             }
+
             buffer.recent.push_back(Buffered { event: news.event, message, since: Instant::now() });
             if buffer.recent.len() > CONFIG_CACHED_UPDATES_MAX {
                 self.drop_oldest(&mut buffer);
@@ -233,8 +237,9 @@ impl Drop for Topic {
 impl Memory {
     /// Reserves memory if there is enough.
     fn reserve(&self, bytes: usize) -> bool {
-        let max = CONFIG_UPDATE_CACHE_BYTES;
-        let more = |used: usize| used.checked_add(bytes).filter(|sum| *sum <= max);
-        self.0.fetch_update(Ordering::Relaxed, Ordering::Relaxed, more).is_ok()
+        let reserved = self.0.fetch_update(Ordering::Relaxed, Ordering::Relaxed, |used| {
+            used.checked_add(bytes).filter(|total| *total <= CONFIG_UPDATE_CACHE_BYTES)
+        });
+        reserved.is_ok()
     }
 }

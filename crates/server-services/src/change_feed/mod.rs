@@ -29,6 +29,7 @@ use holdfast_types::{EventId, NamespaceId, limits};
 use parking_lot::Mutex;
 use std::{
     collections::{BTreeMap, BTreeSet, VecDeque},
+    ops::ControlFlow,
     sync::{
         Arc, Weak,
         atomic::{AtomicU64, Ordering},
@@ -37,7 +38,6 @@ use std::{
 };
 use tokio::{
     sync::{Notify, Semaphore, watch},
-    task::JoinHandle,
     time::{Instant, MissedTickBehavior},
 };
 
@@ -109,18 +109,24 @@ impl ChangeFeed {
         position: Position,
     ) -> Watch {
         let history = History::of(&self.0.core);
-        let stages =
-            client.as_ref().map(|client| ClientStages::of(&history, namespace, client, position.event()));
-        let topic_key = TopicKey { namespace, prefix: prefix.into(), stages: stages.unwrap_or_default() };
-        let topic = self.subscribe(&topic_key);
-        let known = history.last_event();
-        let has_moved_after = |event| reader::has_changed(&history, namespace, event);
-        topic.extend_whole(known, has_moved_after);
+        let stages = match &client {
+            Some(client) => ClientStages::of(&history, namespace, client, position.event()),
+            None => ClientStages::default(),
+        };
+        let topic = self.subscribe(&TopicKey { namespace, prefix: prefix.into(), stages });
+        let last_event = history.last_event();
+        topic.extend_whole(last_event, |event| reader::has_changed(&history, namespace, event));
+
+        // Thousands of watches that reconnect at once need not read the log to learn that nothing changed.
         let position = match position {
-            // Thousands of watches that reconnect at once need not read the log to learn that nothing changed.
-            Position::After(event) if event < known && !has_moved_after(event) => Position::After(known),
+            Position::After(event)
+                if event < last_event && !reader::has_changed(&history, namespace, event) =>
+            {
+                Position::After(last_event)
+            }
             position => position,
         };
+
         Watch {
             feed: self.clone(),
             turns: self.turns_of(caller),
@@ -129,7 +135,7 @@ impl ChangeFeed {
             position,
             ready: VecDeque::new(),
             client,
-            started_at: known,
+            started_at: last_event,
         }
     }
 
@@ -147,29 +153,39 @@ impl ChangeFeed {
     /// Joins the watches of a topic.
     fn subscribe(&self, topic_key: &TopicKey) -> Arc<Topic> {
         let mut topics = self.0.topics.lock();
+
+        // The first watch starts the task that follows the log.
         if topics.state.is_none() {
             let history = History::of(&self.0.core);
             topics.at = history.last_event();
             topics.state = Some(history.state().clone());
             drop(holdfast_rt::spawn(follow(Arc::downgrade(&self.0))));
         }
-        let at = topics.at;
-        let new_topic = || Arc::new(Topic::new(topic_key.clone(), at, self.0.memory.clone()));
+
+        let cursor = topics.at;
         match topics.subscribers.get_mut(topic_key) {
-            // A topic that had ended may work again; its watches end and reconnect.
+            // A topic that has ended is replaced, since it may work again. Its old watches end and reconnect.
             Some(subscribers) if subscribers.topic.is_over() => {
-                (subscribers.topic, subscribers.count) = (new_topic(), 0)
+                subscribers.topic = self.new_topic(topic_key, cursor);
+                subscribers.count = 0;
             }
             Some(_) => {}
             None => {
-                let subscribers = Subscribers { topic: new_topic(), count: 0, layers: Vec::new() };
-                topics.subscribers.insert(topic_key.clone(), subscribers);
-                topics.index(&History::of(&self.0.core), topic_key, at);
+                let topic = self.new_topic(topic_key, cursor);
+                topics
+                    .subscribers
+                    .insert(topic_key.clone(), Subscribers { topic, count: 0, layers: Vec::new() });
+                topics.index(&History::of(&self.0.core), topic_key, cursor);
             }
         }
+
         let subscribers = topics.subscribers.get_mut(topic_key).expect("it was put there if it was not");
         subscribers.count += 1;
         subscribers.topic.clone()
+    }
+
+    fn new_topic(&self, topic_key: &TopicKey, cursor: EventId) -> Arc<Topic> {
+        Arc::new(Topic::new(topic_key.clone(), cursor, self.0.memory.clone()))
     }
 
     /// Changes whenever any permission changes.
@@ -204,35 +220,36 @@ impl FeedState {
             return None;
         }
         if history.is_broken() {
-            topics.subscribers.values().for_each(|subscribers| subscribers.topic.end());
+            for subscribers in topics.subscribers.values() {
+                subscribers.topic.end();
+            }
         }
+
+        // Watches check their permissions again whenever tokens or users have changed.
         let state = history.state();
-        let before = topics.state.replace(history.state().clone());
-        let same =
-            |before: Arc<State>| before.tokens.ptr_eq(&state.tokens) && before.people.ptr_eq(&state.people);
-        if !before.is_some_and(same) {
+        let previous_state = topics.state.replace(state.clone());
+        let has_same_permissions = previous_state.is_some_and(|previous| {
+            previous.tokens.ptr_eq(&state.tokens) && previous.people.ptr_eq(&state.people)
+        });
+        if !has_same_permissions {
             self.permissions_version.fetch_max(state.head.get(), Ordering::Release);
         }
-        let from = topics.at;
-        topics.at = history.last_event().max(from);
-        let moved: BTreeSet<NamespaceId> = history.changed_after(from).collect();
-        let of_layer = |id: NamespaceId| {
-            let first = NamespaceId::from_u128(0);
-            let begin =
-                (id, TopicKey { namespace: first, prefix: "".into(), stages: ClientStages::default() });
-            topics
-                .by_layer
-                .range(begin..)
-                .take_while(move |(layer, _)| *layer == id)
-                .map(|(_, topic_key)| topic_key)
-        };
-        let topic_key: BTreeSet<&TopicKey> = moved.into_iter().flat_map(of_layer).collect();
-        let topics_to_update =
-            topic_key.into_iter().filter_map(|topic_key| topics.subscribers.get(topic_key));
-        let topics_to_update = topics_to_update
-            .map(|subscribers| ChangedTopic { topic: subscribers.topic.clone(), after: from })
-            .collect();
-        Some((history, topics_to_update))
+
+        let after = topics.at;
+        topics.at = history.last_event().max(after);
+        let changed_namespaces: BTreeSet<NamespaceId> = history.changed_after(after).collect();
+        let mut affected_keys = BTreeSet::new();
+        for namespace in changed_namespaces {
+            affected_keys.extend(topics.keys_with_layer(namespace));
+        }
+
+        let mut changed_topics = Vec::new();
+        for topic_key in affected_keys {
+            if let Some(subscribers) = topics.subscribers.get(topic_key) {
+                changed_topics.push(ChangedTopic { topic: subscribers.topic.clone(), after });
+            }
+        }
+        Some((history, changed_topics))
     }
 
     /// Writes the changes of one topic and updates the namespaces that affect it. Blocks.
@@ -254,6 +271,7 @@ impl FeedState {
                 }
             }
         }
+
         self.topics.lock().index(history, &topic.key, history.last_event());
         if history.has_rollout(topic.key.namespace) {
             topic.wake();
@@ -276,19 +294,33 @@ impl Topics {
         self.by_layer.extend(layers.into_iter().map(|layer| (layer, topic_key.clone())));
     }
 
+    /// The topics of this namespace, and of those that inherit from it.
+    fn keys_with_layer(&self, namespace: NamespaceId) -> impl Iterator<Item = &TopicKey> {
+        let smallest_key = TopicKey {
+            namespace: NamespaceId::from_u128(0),
+            prefix: "".into(),
+            stages: ClientStages::default(),
+        };
+        self.by_layer
+            .range((namespace, smallest_key)..)
+            .take_while(move |(layer, _)| *layer == namespace)
+            .map(|(_, topic_key)| topic_key)
+    }
+
     /// Removes a watch. A replaced topic does not count it any more.
     fn unsubscribe(&mut self, topic: &Arc<Topic>) {
         let topic_key = &topic.key;
-        let found =
-            self.subscribers.get_mut(topic_key).filter(|subscribers| Arc::ptr_eq(&subscribers.topic, topic));
-        let Some(subscribers) = found else { return };
+        let Some(subscribers) = self.subscribers.get_mut(topic_key) else { return };
+        if !Arc::ptr_eq(&subscribers.topic, topic) {
+            return;
+        }
         subscribers.count -= 1;
         if subscribers.count > 0 {
             return;
         }
-        let gone =
-            self.subscribers.remove(topic_key).map(|subscribers| subscribers.layers).unwrap_or_default();
-        for layer in gone {
+
+        let Some(removed) = self.subscribers.remove(topic_key) else { return };
+        for layer in removed.layers {
             self.by_layer.remove(&(layer, topic_key.clone()));
         }
     }
@@ -299,44 +331,51 @@ async fn follow(feed: Weak<FeedState>) {
     let Some(shared) = feed.upgrade() else { return };
     let mut applied = shared.core.applied();
     let mut viewed = shared.core.viewed();
-    let left = shared.unsubscribed.clone();
+    let unsubscribed = shared.unsubscribed.clone();
     drop(shared);
-    let mut sweep = tokio::time::interval(limits::STREAM_PING.into());
-    sweep.set_missed_tick_behavior(MissedTickBehavior::Delay);
+
+    let mut sweep_ticks = tokio::time::interval(limits::STREAM_PING.into());
+    sweep_ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
     loop {
+        // Marked as seen before the topics are read, so that a later change ends the wait below.
         applied.borrow_and_update();
         viewed.borrow_and_update();
-        match feed.upgrade().and_then(update_topics) {
-            Some(Some(update)) => {
-                if update.await.is_err() {
-                    tracing::error!("configuration changes were not sent: the writer panicked");
-                }
-            }
-            Some(None) => {}
-            None => return,
+        let Some(shared) = feed.upgrade() else { return };
+        if update_topics(shared).await.is_break() {
+            return;
         }
+
         tokio::select! {
-            moved = applied.changed() => if moved.is_err() { return },
-            moved = viewed.changed() => if moved.is_err() { return },
-            () = left.notified() => {}
-            _ = sweep.tick() => {
+            changed = applied.changed() => if changed.is_err() { return },
+            changed = viewed.changed() => if changed.is_err() { return },
+            () = unsubscribed.notified() => {}
+            _ = sweep_ticks.tick() => {
                 let Some(shared) = feed.upgrade() else { return };
-                let before = Instant::now() - Duration::from(limits::STREAM_PING);
-                shared.topics.lock().subscribers.values().for_each(|subscribers| subscribers.topic.sweep(before));
+                let expired_before = Instant::now() - Duration::from(limits::STREAM_PING);
+                for subscribers in shared.topics.lock().subscribers.values() {
+                    subscribers.topic.sweep(expired_before);
+                }
             }
         }
     }
 }
 
-/// Writes changes in a blocking task, if there are any; none if nothing is watched.
-fn update_topics(shared: Arc<FeedState>) -> Option<Option<JoinHandle<()>>> {
-    let (history, moved) = shared.changed_topics()?;
-    if moved.is_empty() {
-        return Some(None);
+/// Writes changes in a blocking task, if there are any. Breaks if nothing is watched any more.
+async fn update_topics(shared: Arc<FeedState>) -> ControlFlow<()> {
+    let Some((history, changed_topics)) = shared.changed_topics() else { return ControlFlow::Break(()) };
+    if changed_topics.is_empty() {
+        return ControlFlow::Continue(());
     }
-    let update =
-        move || moved.iter().for_each(|changed| shared.update_topic(&history, &changed.topic, changed.after));
-    Some(Some(tokio::task::spawn_blocking(update)))
+
+    let update = tokio::task::spawn_blocking(move || {
+        for changed in &changed_topics {
+            shared.update_topic(&history, &changed.topic, changed.after);
+        }
+    });
+    if update.await.is_err() {
+        tracing::error!("configuration changes were not sent: the writer panicked");
+    }
+    ControlFlow::Continue(())
 }
 
 /// One watch.
@@ -362,7 +401,7 @@ impl Watch {
     /// The feed has ended.
     pub async fn next(&mut self) -> Result<Option<Message>, FeedEnded> {
         loop {
-            // Before looking, so that no later change is missed.
+            // Marked as seen before the topic is read, so that no later change is missed.
             self.moved.borrow_and_update();
             let message = match self.ready.pop_front() {
                 Some(message) => message,
@@ -377,7 +416,8 @@ impl Watch {
                     }
                 },
             };
-            // A release that started since may include this client.
+
+            // A release that has started since the watch began may include this client.
             if message.position.event() > Some(self.started_at) && self.switch_topic() {
                 continue;
             }
@@ -390,21 +430,23 @@ impl Watch {
     /// Moves to the topic of clients with the same staged releases, if that has changed.
     fn switch_topic(&mut self) -> bool {
         // A change that was partly sent is finished first.
-        let Some(client) = self.client.as_ref().filter(|_| !matches!(self.position, Position::Within(_)))
-        else {
-            return false;
-        };
-        let history = History::of(&self.feed.0.core);
-        self.started_at = history.last_event();
-        let now = &self.topic.key;
-        let stages = ClientStages::of(&history, now.namespace, client, self.position.event());
-        if stages == now.stages {
+        if matches!(self.position, Position::Within(_)) {
             return false;
         }
-        let topic = self.feed.subscribe(&TopicKey { stages, ..now.clone() });
+        let Some(client) = &self.client else { return false };
+
+        let history = History::of(&self.feed.0.core);
+        self.started_at = history.last_event();
+        let current_key = &self.topic.key;
+        let stages = ClientStages::of(&history, current_key.namespace, client, self.position.event());
+        if stages == current_key.stages {
+            return false;
+        }
+
+        let topic = self.feed.subscribe(&TopicKey { stages, ..current_key.clone() });
         self.moved = topic.moved();
-        let before = std::mem::replace(&mut self.topic, topic);
-        self.feed.0.topics.lock().unsubscribe(&before);
+        let old_topic = std::mem::replace(&mut self.topic, topic);
+        self.feed.0.topics.lock().unsubscribe(&old_topic);
         self.ready.clear();
         true
     }
@@ -422,12 +464,14 @@ impl Watch {
 
     /// Reads changes from the log, in pages and with limited concurrency.
     async fn catch_up(&mut self) -> Result<(), FeedEnded> {
-        let own = Arc::clone(&self.turns).acquire_owned().await.expect("it is never closed");
-        let turn = Arc::clone(&self.feed.0.catching_up).acquire_owned().await.expect("it is never closed");
-        // Another watch may have read the same meanwhile.
+        let caller_permit = Arc::clone(&self.turns).acquire_owned().await.expect("it is never closed");
+        let feed_permit =
+            Arc::clone(&self.feed.0.catching_up).acquire_owned().await.expect("it is never closed");
+        // Another watch may have buffered the changes while this one waited.
         if !matches!(self.topic.next(&self.position, self.started_at), Next::Behind) {
             return Ok(());
         }
+
         let feed = self.feed.clone();
         let topic = self.topic.clone();
         let position = self.position.clone();
@@ -435,10 +479,11 @@ impl Watch {
             feed.0.log_reads.fetch_add(1, Ordering::Relaxed);
         }
         let reading = tokio::task::spawn_blocking(move || {
-            // The read goes on if the client leaves.
-            let _until_done = (own, turn);
+            // The read goes on if the client leaves, so it keeps the permits.
+            let _until_done = (caller_permit, feed_permit);
             read(&feed.0.core, &topic, position)
         });
+
         match reading.await {
             Ok(Ok((ready, position))) => {
                 if ready.is_empty() {

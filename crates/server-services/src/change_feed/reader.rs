@@ -3,7 +3,6 @@
 
 use crate::config_history::{ClientStages, History, HistoryError, Version};
 use holdfast_api::ConfigNews;
-use holdfast_domain::view::NamespaceRow;
 use holdfast_types::{ConfigKey, EventId, NamespaceId};
 
 /// Approximate bytes of values in one watch message; larger updates are split.
@@ -117,36 +116,46 @@ pub(crate) fn changes_after(
     let mut position = from;
     let mut more = true;
     let mut cost = 0;
-    let mut plans: Vec<(Draft, Position)> = Vec::new();
+    let mut drafts: Vec<(Draft, Position)> = Vec::new();
+
     for _ in 0..EVENTS_PER_CALL_MAX {
-        let part = match &position {
-            Position::Start => {
-                let gone = history.namespace(topic.namespace).is_some_and(|row| row.deleted.is_some());
-                let what = if gone { ChangeKind::Deleted } else { ChangeKind::Whole };
-                Some(Part { event: history.last_event(), what, last: None })
-            }
-            Position::After(event) => next(history, topic.namespace, *event),
-            Position::Within(part) => Some(part.clone()),
-            Position::End(_) => None,
-        };
-        let Some(part) = part else {
+        let Some(part) = part_at(history, topic.namespace, &position) else {
+            // Nothing else has changed, so the reader is up to date with the whole history.
             if let Position::After(event) = &mut position {
                 *event = history.last_event().max(*event);
             }
             more = false;
             break;
         };
-        let plan = plan(history, topic, part);
-        if !plans.is_empty() && cost + plan.cost > CONFIG_UPDATE_BATCH_BYTES {
+
+        // The first change is always taken, however large it is.
+        let draft = draft(history, topic, part);
+        if !drafts.is_empty() && cost + draft.cost > CONFIG_UPDATE_BATCH_BYTES {
             break;
         }
-        cost += plan.cost;
-        position = plan.end();
-        if plan.has_content() {
-            plans.push((plan, position.clone()));
+        cost += draft.cost;
+        position = draft.end();
+        if draft.has_content() {
+            drafts.push((draft, position.clone()));
         }
     }
-    Ok(Changes { news: write(history, topic, plans)?, position, more })
+
+    let news = write(history, topic, drafts)?;
+    Ok(Changes { news, position, more })
+}
+
+/// What a reader at this position gets next; none if it is up to date.
+fn part_at(history: &History, namespace: NamespaceId, position: &Position) -> Option<Part> {
+    match position {
+        Position::Start => {
+            let is_deleted = history.namespace(namespace).is_some_and(|row| row.deleted.is_some());
+            let what = if is_deleted { ChangeKind::Deleted } else { ChangeKind::Whole };
+            Some(Part { event: history.last_event(), what, last: None })
+        }
+        Position::After(event) => next(history, namespace, *event),
+        Position::Within(part) => Some(part.clone()),
+        Position::End(_) => None,
+    }
 }
 
 /// Whether anything happened after an event that may change the effective values.
@@ -156,57 +165,80 @@ pub(crate) fn has_changed(history: &History, id: NamespaceId, after: EventId) ->
 
 /// The next event that may change the effective values of a namespace.
 fn next(history: &History, id: NamespaceId, after: EventId) -> Option<Part> {
-    let moment = history.at(id, after);
-    let of_layer = |row: &NamespaceRow| {
-        let release = row.releases.get(row.release_at(after) as usize);
-        let release = release.map(|release| (release.published.event, ChangeKind::Values));
-        let parent = row.parents.iter().rev().map(|(since, _)| *since).take_while(|since| *since > after);
-        let parent = parent.last().map(|since| (since, ChangeKind::Whole));
-        let further = row.goes_further_after(after).map(|event| (event, ChangeKind::Values));
-        [release, parent, further].into_iter().flatten().min_by_key(|(event, _)| *event)
-    };
-    let deleted = history.namespace(id)?.deleted.map(|mark| (mark.event, ChangeKind::Deleted));
-    let deleted = deleted.filter(|(event, _)| *event > after);
-    let moved = moment.layers().filter_map(|(_, row)| of_layer(row));
-    let (event, what) = moved.chain(deleted).min_by_key(|(event, _)| *event)?;
-    (event <= history.last_event()).then_some(Part { event, what, last: None })
+    let namespace = history.namespace(id)?;
+
+    let mut earliest = Earliest::default();
+    for (_, layer) in history.at(id, after).layers() {
+        if let Some(release) = layer.releases.get(layer.release_at(after) as usize) {
+            earliest.offer(release.published.event, ChangeKind::Values);
+        }
+        let later_parents = layer.parents.iter().rev().take_while(|(since, _)| *since > after);
+        if let Some((since, _)) = later_parents.last() {
+            earliest.offer(*since, ChangeKind::Whole);
+        }
+        if let Some(event) = layer.goes_further_after(after) {
+            earliest.offer(event, ChangeKind::Values);
+        }
+    }
+    if let Some(deletion) = namespace.deleted
+        && deletion.event > after
+    {
+        earliest.offer(deletion.event, ChangeKind::Deleted);
+    }
+
+    earliest.0.filter(|part| part.event <= history.last_event())
 }
 
-fn plan(history: &History, topic: &TopicKey, part: Part) -> Draft {
+/// The earliest of several changes. Of those in the same event, the one that was offered first is kept.
+#[derive(Default)]
+struct Earliest(Option<Part>);
+
+impl Earliest {
+    fn offer(&mut self, event: EventId, what: ChangeKind) {
+        if self.0.as_ref().is_none_or(|earliest| event < earliest.event) {
+            self.0 = Some(Part { event, what, last: None });
+        }
+    }
+}
+
+/// Chooses the versions that one message sends, without reading their values.
+fn draft(history: &History, topic: &TopicKey, part: Part) -> Draft {
     let event = part.event;
-    let mut plan = Draft { part, values: Vec::new(), deleted: Vec::new(), cut: None, cost: 0 };
-    let now = history.for_client(topic.namespace, event, &topic.stages);
-    match plan.part.what {
+    let view_after = history.for_client(topic.namespace, event, &topic.stages);
+    let mut draft = Draft { part, values: Vec::new(), deleted: Vec::new(), cut: None, cost: 0 };
+
+    match draft.part.what {
         ChangeKind::Deleted => {}
         ChangeKind::Whole => {
-            let last = plan.part.last.clone();
-            for version in now.versions(&topic.prefix, last.as_ref()) {
-                if !plan.has_room(&version) {
-                    plan.cut = plan.values.last().map(|last| last.key.clone());
+            let last_sent_key = draft.part.last.clone();
+            for version in view_after.versions(&topic.prefix, last_sent_key.as_ref()) {
+                if !draft.has_room(&version) {
+                    draft.cut = draft.values.last().map(|last| last.key.clone());
                     break;
                 }
-                plan.add(version);
+                draft.add(version);
             }
         }
         ChangeKind::Values => {
-            let before = history.for_client(topic.namespace, EventId::new(event.get() - 1), &topic.stages);
-            let mut last = None;
-            for key in changed_keys(history, topic, &plan.part) {
-                match (before.version(&key), now.version(&key)) {
-                    (Some(_), None) => plan.add_deleted(key.clone()),
-                    (_, Some(now)) if !plan.has_room(&now) => {
-                        plan.cut = last;
+            let view_before =
+                history.for_client(topic.namespace, EventId::new(event.get() - 1), &topic.stages);
+            let mut last_key = None;
+            for key in changed_keys(history, topic, &draft.part) {
+                match (view_before.version(&key), view_after.version(&key)) {
+                    (Some(_), None) => draft.add_deleted(key.clone()),
+                    (_, Some(new)) if !draft.has_room(&new) => {
+                        draft.cut = last_key;
                         break;
                     }
-                    // Unchanged means that a nearer namespace hides the new value.
-                    (before, Some(now)) if before.as_ref() != Some(&now) => plan.add(now),
+                    (old, Some(new)) if old.as_ref() != Some(&new) => draft.add(new),
+                    // The effective value is unchanged: a nearer namespace hides the new one.
                     _ => {}
                 }
-                last = Some(key);
+                last_key = Some(key);
             }
         }
     }
-    plan
+    draft
 }
 
 /// The keys that an event published in any layer, or released to more clients, in order.
@@ -256,14 +288,16 @@ impl Draft {
 fn write(
     history: &History,
     topic: &TopicKey,
-    mut plans: Vec<(Draft, Position)>,
+    mut drafts: Vec<(Draft, Position)>,
 ) -> Result<Vec<(ConfigNews, Position)>, HistoryError> {
-    let counts: Vec<usize> = plans.iter().map(|(plan, _)| plan.values.len()).collect();
-    let wanted = plans.iter_mut().flat_map(|(plan, _)| std::mem::take(&mut plan.values)).collect();
-    let mut values = history.read(wanted)?.into_iter();
+    let counts: Vec<usize> = drafts.iter().map(|(draft, _)| draft.values.len()).collect();
+    let versions = drafts.iter_mut().flat_map(|(draft, _)| std::mem::take(&mut draft.values)).collect();
+    let mut values = history.read(versions)?.into_iter();
     let log = history.identity();
-    let news = plans.into_iter().zip(counts).map(|((plan, position), count)| {
-        let Part { event, what, last } = plan.part;
+
+    let mut messages = Vec::with_capacity(drafts.len());
+    for ((draft, position), count) in drafts.into_iter().zip(counts) {
+        let Part { event, what, last } = draft.part;
         let release = history.for_client(topic.namespace, event, &topic.stages).release();
         let news = ConfigNews {
             event,
@@ -271,12 +305,12 @@ fn write(
             log: log.clone(),
             release,
             whole: what == ChangeKind::Whole && last.is_none(),
-            more: plan.cut.is_some(),
+            more: draft.cut.is_some(),
             deleted: what == ChangeKind::Deleted,
             values: values.by_ref().take(count).filter_map(|value| history.row(&value)).collect(),
-            gone: plan.deleted,
+            gone: draft.deleted,
         };
-        (news, position)
-    });
-    Ok(news.collect())
+        messages.push((news, position));
+    }
+    Ok(messages)
 }

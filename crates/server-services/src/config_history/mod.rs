@@ -50,14 +50,20 @@ impl ClientStages {
             .map_or_else(Self::default, |client| Self::in_layers(&history.at(id, event), client, Some(event)))
     }
 
-    fn in_layers(view: &HistoricView<'_>, client: &str, has: Option<EventId>) -> Self {
+    fn in_layers(view: &HistoricView<'_>, client: &str, client_event: Option<EventId>) -> Self {
         let mut stages = Vec::new();
         for (id, row) in view.layers() {
-            let matters = |ended: EventId| has.is_some_and(|has| ended > has);
-            let out = row.outgoing.iter().rev().take_while(|out| out.ended.is_none_or(matters));
-            stages.extend(out.filter_map(|out| {
-                Some((id, out.release, reached_in(&out.stages, id, out.release, client)?))
-            }));
+            for rollout in row.outgoing.iter().rev() {
+                // A rollout that has ended matters only to a client that has not seen its end.
+                if let Some(ended) = rollout.ended
+                    && client_event.is_none_or(|event| ended <= event)
+                {
+                    break;
+                }
+                if let Some(stage) = reached_in(&rollout.stages, id, rollout.release, client) {
+                    stages.push((id, rollout.release, stage));
+                }
+            }
         }
         stages.sort_unstable();
         Self(stages)
@@ -153,14 +159,16 @@ impl History {
 
     /// A namespace with its parents at an event.
     pub fn at(&self, id: NamespaceId, event: EventId) -> HistoricView<'_> {
-        let there = |id: NamespaceId| self.view.namespaces.get(&id).map(|row| (id, row));
-        let chain = std::iter::successors(there(id), |(_, row)| row.parent_at(event).and_then(there));
-        HistoricView {
-            history: self,
-            event,
-            layers: chain.take(limits::CONFIG_INHERITANCE_DEPTH_MAX).collect(),
-            stages: None,
+        let mut layers = Vec::new();
+        let mut next_id = Some(id);
+        while layers.len() < limits::CONFIG_INHERITANCE_DEPTH_MAX
+            && let Some(id) = next_id
+            && let Some(row) = self.view.namespaces.get(&id)
+        {
+            layers.push((id, row));
+            next_id = row.parent_at(event);
         }
+        HistoricView { history: self, event, layers, stages: None }
     }
 
     /// The view that a client has while releases are staged.
@@ -193,33 +201,38 @@ impl History {
     /// # Errors
     /// One of them cannot be read.
     pub fn read(&self, wanted: Vec<Version>) -> Result<Vec<VersionedValue>, HistoryError> {
-        let is_older = |version: &&Version| {
-            matches!(version.row.became, VersionEffect::Set { .. }) && self.current_value(version).is_none()
-        };
-        let older = wanted.iter().filter(is_older).map(|version| (version.row.held, &version.key));
-        let mut older = read_values(&self.core, &older.collect::<Vec<_>>())?.into_iter();
-        let mut value = |version: &Version| {
-            let present = self.current_value(version).cloned();
-            present.or_else(|| older.next()).expect("what is not present was read, in the same order")
-        };
-        let versioned = |version: Version| {
+        // The state has only current values. The others are read from the log, all at once.
+        let mut in_log = Vec::new();
+        for version in &wanted {
+            let has_value = matches!(version.row.became, VersionEffect::Set { .. });
+            if has_value && self.current_value(version).is_none() {
+                in_log.push((version.row.held, &version.key));
+            }
+        }
+        let mut older_values = read_values(&self.core, &in_log)?.into_iter();
+
+        let mut values = Vec::with_capacity(wanted.len());
+        for version in wanted {
             let held = match version.row.became {
                 VersionEffect::Inherited => EntryContent::Inherited,
                 VersionEffect::Deleted => EntryContent::Deleted,
-                VersionEffect::Set { .. } => EntryContent::Value(value(&version)),
+                VersionEffect::Set { .. } => EntryContent::Value(match self.current_value(&version) {
+                    Some(value) => value.clone(),
+                    None => older_values.next().expect("what is not present was read, in the same order"),
+                }),
             };
             let Version { key, from, row } = version;
             let entry =
                 Entry { version: row.version, release: row.release, event: row.published.event, held };
-            VersionedValue { key, from, entry }
-        };
-        Ok(wanted.into_iter().map(versioned).collect())
+            values.push(VersionedValue { key, from, entry });
+        }
+        Ok(values)
     }
 
     /// The value of a version that is still current.
     fn current_value(&self, version: &Version) -> Option<&Arc<Value>> {
         let entry = self.state.config.namespaces.get(&version.from)?.entries.get(&version.key)?;
-        entry.value().filter(|_| entry.version == version.row.version)
+        if entry.version == version.row.version { entry.value() } else { None }
     }
 }
 
@@ -228,36 +241,49 @@ impl History {
 /// # Errors
 /// The log cannot be read, or an event does not contain the value.
 pub fn read_values(core: &Core, wanted: &[(EventId, &ConfigKey)]) -> Result<Vec<Arc<Value>>, HistoryError> {
-    let mut positions: Vec<(EventId, usize)> =
-        wanted.iter().enumerate().map(|(nth, (event, _))| (*event, nth)).collect();
-    positions.sort_unstable();
+    let mut in_log_order: Vec<(EventId, usize)> =
+        wanted.iter().enumerate().map(|(index, (event, _))| (*event, index)).collect();
+    in_log_order.sort_unstable();
+
     let mut values = Vec::with_capacity(wanted.len());
-    let mut rest = positions.as_slice();
-    while let Some((first, nth)) = rest.first() {
-        let absent = |nth: usize| HistoryError::Absent { event: wanted[nth].0, key: wanted[nth].1.clone() };
-        let events = core.events(EventId::new(first.get() - 1), read_length(rest))?;
-        let last = events.last().ok_or_else(|| absent(*nth))?.id;
-        while let Some((event, nth)) = rest.first().filter(|(event, _)| *event <= last) {
-            let envelope = events.get((event.get() - first.get()) as usize);
-            let value = envelope.and_then(|envelope| value_in(&envelope.event, wanted[*nth].1));
-            values.push((*nth, value.ok_or_else(|| absent(*nth))?.clone()));
-            rest = &rest[1..];
+    let mut remaining = in_log_order.as_slice();
+    while let Some(&(first_event, first_index)) = remaining.first() {
+        let events = core.events(EventId::new(first_event.get() - 1), read_length(remaining))?;
+        let Some(last_read) = events.last() else { return Err(absent(wanted[first_index])) };
+
+        while let Some(&(event, index)) = remaining.first()
+            && event <= last_read.id
+        {
+            let (_, key) = wanted[index];
+            let envelope = events.get((event.get() - first_event.get()) as usize);
+            let Some(value) = envelope.and_then(|envelope| value_in(&envelope.event, key)) else {
+                return Err(absent(wanted[index]));
+            };
+            values.push((index, value.clone()));
+            remaining = &remaining[1..];
         }
     }
-    values.sort_unstable_by_key(|(nth, _)| *nth);
+
+    values.sort_unstable_by_key(|(index, _)| *index);
     Ok(values.into_iter().map(|(_, value)| value).collect())
+}
+
+fn absent((event, key): (EventId, &ConfigKey)) -> HistoryError {
+    HistoryError::Absent { event, key: key.clone() }
 }
 
 /// The number of events to read at once: up to the last wanted one without a large gap.
 fn read_length(wanted: &[(EventId, usize)]) -> usize {
     let first = wanted[0].0.get();
-    let ends = wanted.windows(2).find(|pair| {
-        let one = pair[0].0.get();
-        let next = pair[1].0.get();
-        next - one > READ_GAP_MAX || next - first >= limits::PAGE_ROWS as u64
-    });
-    let last = ends.map_or(wanted[wanted.len() - 1].0, |pair| pair[0].0);
-    (last.get() - first + 1) as usize
+    let mut last = first;
+    for (event, _) in &wanted[1..] {
+        let next = event.get();
+        if next - last > READ_GAP_MAX || next - first >= limits::PAGE_ROWS as u64 {
+            break;
+        }
+        last = next;
+    }
+    (last - first + 1) as usize
 }
 
 fn value_in<'e>(event: &'e Event, key: &ConfigKey) -> Option<&'e Arc<Value>> {
@@ -314,7 +340,10 @@ impl HistoricView<'_> {
     /// The effective version of a key, if it had a value.
     pub fn version(&self, key: &ConfigKey) -> Option<Version> {
         let (from, row) = self.versions_of(key).next()?;
-        matches!(row.became, VersionEffect::Set { .. }).then(|| Version { key: key.clone(), from, row })
+        match row.became {
+            VersionEffect::Set { .. } => Some(Version { key: key.clone(), from, row }),
+            VersionEffect::Inherited | VersionEffect::Deleted => None,
+        }
     }
 
     /// The namespace whose value was hidden by the effective one.
@@ -334,25 +363,30 @@ impl HistoricView<'_> {
 
     /// The effective versions of all keys after `after`, in order.
     pub fn versions(&self, prefix: &str, after: Option<&ConfigKey>) -> impl Iterator<Item = Version> {
-        let mut last = after.cloned();
-        let next = move || {
+        let mut last_key = after.cloned();
+        std::iter::from_fn(move || {
             loop {
-                let from = match &last {
-                    Some(last) if last.as_str() >= prefix => Bound::Excluded(last.as_str()),
-                    _ => Bound::Included(prefix),
-                };
-                let next = self.layers.iter().filter_map(|(_, namespace)| {
-                    namespace.keys.range::<_, str>((from, Bound::Unbounded)).map(|(key, _)| key).next()
-                });
-                let key = next.min().filter(|key| key.as_str().starts_with(prefix))?.clone();
+                let key = self.next_key(prefix, last_key.as_ref())?.clone();
                 let version = self.version(&key);
-                last = Some(key);
+                last_key = Some(key);
                 if version.is_some() {
                     return version;
                 }
             }
+        })
+    }
+
+    /// The first key with this prefix after `after` that any layer has ever had.
+    fn next_key(&self, prefix: &str, after: Option<&ConfigKey>) -> Option<&ConfigKey> {
+        let from = match after {
+            Some(after) if after.as_str() >= prefix => Bound::Excluded(after.as_str()),
+            _ => Bound::Included(prefix),
         };
-        std::iter::from_fn(next)
+        let first_of_each_layer = self.layers.iter().filter_map(|(_, namespace)| {
+            let (key, _) = namespace.keys.range::<_, str>((from, Bound::Unbounded)).next()?;
+            Some(key)
+        });
+        first_of_each_layer.min().filter(|key| key.as_str().starts_with(prefix))
     }
 
     /// Values after a key in order, up to `limit` and the size of a page. Also returns whether there are more.

@@ -15,6 +15,38 @@ const WEBHOOK_RESPONSE_BYTES: usize = 4 << 10;
 /// Sends messages.
 pub(crate) struct Sender(Client);
 
+/// Why a URL may not be used, or a message was not delivered to it.
+#[derive(Debug, thiserror::Error)]
+pub enum DeliveryError {
+    /// The text cannot be parsed.
+    #[error("it is not a URL: {0}")]
+    InvalidUrl(<Url as std::str::FromStr>::Err),
+    /// The policy for outgoing requests forbids the URL.
+    #[error("{reason}")]
+    Refused {
+        /// The rule that forbids it.
+        reason: String,
+    },
+    /// The host name was not resolved in time.
+    #[error("DNS lookup timed out after {}", WEBHOOK_RESPONSE_TIMEOUT)]
+    LookupTimeout,
+    /// The request failed before it had a response.
+    #[error("{}", error_chain(.0))]
+    Http(reqwest::Error),
+    /// The receiver answered with a redirect.
+    #[error("it answered {0}, and redirects are not followed")]
+    Redirected(reqwest::StatusCode),
+    /// The receiver answered with an error.
+    #[error("it answered {0}")]
+    Status(reqwest::StatusCode),
+}
+
+impl From<&Refused> for DeliveryError {
+    fn from(refused: &Refused) -> Self {
+        Self::Refused { reason: refusal(refused) }
+    }
+}
+
 impl Sender {
     pub(crate) fn new(policy: Policy) -> Self {
         Self(Client::new(policy, |builder| {
@@ -24,11 +56,11 @@ impl Sender {
     }
 
     /// Whether the policy allows a URL, with the current addresses of its host.
-    pub(crate) async fn check(&self, url: &str) -> Result<(), String> {
-        let url = read(url)?;
+    pub(crate) async fn check(&self, url: &str) -> Result<(), DeliveryError> {
+        let url: Url = url.parse().map_err(DeliveryError::InvalidUrl)?;
         match tokio::time::timeout(WEBHOOK_RESPONSE_TIMEOUT.into(), self.0.check(&url)).await {
-            Ok(checked) => checked.map_err(|error| refusal(&error)),
-            Err(_) => Err(format!("DNS lookup timed out after {}", WEBHOOK_RESPONSE_TIMEOUT)),
+            Ok(checked) => checked.map_err(|refused| DeliveryError::from(&refused)),
+            Err(_) => Err(DeliveryError::LookupTimeout),
         }
     }
 
@@ -38,36 +70,32 @@ impl Sender {
         url: &str,
         headers: HeaderMap<HeaderValue>,
         body: Vec<u8>,
-    ) -> Result<(), String> {
+    ) -> Result<(), DeliveryError> {
+        let url: Url = url.parse().map_err(DeliveryError::InvalidUrl)?;
         let request =
-            self.0.request(Method::POST, read(url)?, None).await.map_err(|error| refusal(&error))?;
+            self.0.request(Method::POST, url, None).await.map_err(|refused| DeliveryError::from(&refused))?;
         let request = request.headers(headers).header(CONTENT_TYPE, "application/json").body(body);
-        let sent = holdfast_egress::send(request).await;
-        let mut answer = sent.map_err(|error| match Refused::of(&error) {
-            Some(refused) => refusal(refused),
-            None => error_chain(&error.without_url()),
-        })?;
-        let status = answer.status();
+        let mut response =
+            holdfast_egress::send(request).await.map_err(|error| match Refused::of(&error) {
+                Some(refused) => DeliveryError::from(refused),
+                None => DeliveryError::Http(error.without_url()),
+            })?;
+
         // Reading the response lets the receiver close the connection properly; its content is ignored.
-        let mut read = 0;
-        while let Ok(Some(piece)) = answer.chunk().await {
-            read += piece.len();
-            if read > WEBHOOK_RESPONSE_BYTES {
+        let mut bytes_read = 0;
+        while let Ok(Some(chunk)) = response.chunk().await {
+            bytes_read += chunk.len();
+            if bytes_read > WEBHOOK_RESPONSE_BYTES {
                 break;
             }
         }
-        match status {
+
+        match response.status() {
             status if status.is_success() => Ok(()),
-            status if status.is_redirection() => {
-                Err(format!("it answered {status}, and redirects are not followed"))
-            }
-            status => Err(format!("it answered {status}")),
+            status if status.is_redirection() => Err(DeliveryError::Redirected(status)),
+            status => Err(DeliveryError::Status(status)),
         }
     }
-}
-
-fn read(url: &str) -> Result<Url, String> {
-    url.parse().map_err(|error| format!("it is not a URL: {error}"))
 }
 
 /// Why a message is not sent. Only administrators create webhooks, so the address may be shown.
@@ -92,11 +120,11 @@ mod tests {
         let some = Sender::new(some);
         for url in ["http://127.0.0.1:80/", "http://localhost/", "http://2130706433/", "http://127.1/"] {
             let why = open.check(url).await.expect_err(url);
-            assert!(why.contains("--egress-allow"), "{url}: {why}");
+            assert!(why.to_string().contains("--egress-allow"), "{url}: {why}");
             let why = open.send(url, HeaderMap::new(), Vec::new()).await.expect_err(url);
-            assert!(why.contains("--egress-allow"), "{url}: {why}");
+            assert!(why.to_string().contains("--egress-allow"), "{url}: {why}");
         }
-        assert_eq!(some.check("http://127.0.0.1:80/").await, Ok(()));
+        some.check("http://127.0.0.1:80/").await.expect("it is allowed");
         for bad in [
             "http://169.254.169.254/latest",
             "http://[::ffff:10.0.0.1]/",
@@ -109,6 +137,6 @@ mod tests {
             assert!(some.check(bad).await.is_err(), "{bad}");
             assert!(some.send(bad, HeaderMap::new(), Vec::new()).await.is_err(), "{bad}");
         }
-        assert_eq!(some.check("https://1.1.1.1/hook").await, Ok(()));
+        some.check("https://1.1.1.1/hook").await.expect("it is allowed");
     }
 }

@@ -31,18 +31,21 @@ pub(crate) async fn prepare(
 ) -> Result<Prepared, String> {
     // The view knows the subject of the event, and may be slightly behind.
     core.wait_for(event).await.map_err(|late| late.to_string())?;
-    let log = core.clone();
-    let before = EventId::new(event.get().saturating_sub(1));
-    let read = tokio::task::spawn_blocking(move || log.events(before, 1)).await;
-    let read = read.map_err(|error| error.to_string())?.map_err(|error| error.to_string())?;
-    let envelope = read.first().ok_or("the event is not in the log")?;
+
+    let reader = core.clone();
+    let previous_event = EventId::new(event.get().saturating_sub(1));
+    let reading = tokio::task::spawn_blocking(move || reader.events(previous_event, 1));
+    let events = reading.await.map_err(|error| error.to_string())?.map_err(|error| error.to_string())?;
+    let envelope = events.first().ok_or("the event is not in the log")?;
+
     if let Some(channel) = &webhook.channel {
         let (url, body) = of_channel(core, webhook, channel, envelope).await?;
         return Ok(Prepared { url, headers: HeaderMap::new(), body });
     }
+
     let message = message(core, webhook.org, envelope).ok_or("its subject is unknown")?;
     let body = serde_json::to_vec(&message).map_err(|error| error.to_string())?;
-    let headers = Key::headers(core, id, webhook.key, &body).await?;
+    let headers = Key::headers(core, id, webhook.key, &body).await.map_err(|error| error.to_string())?;
     Ok(Prepared { url: webhook.url.to_string(), headers, body })
 }
 
@@ -65,6 +68,7 @@ fn message(core: &Core, org: OrgId, envelope: &Envelope) -> Option<WebhookMessag
         by: by(&state, envelope).map(|who| by_whom(&state, who)),
         link: None,
     };
+
     match &envelope.event {
         Event::Config(event) => of_config(core, event, message),
         Event::Webhook(_) => Some(message),
@@ -138,54 +142,76 @@ async fn of_channel(
     envelope: &Envelope,
 ) -> Result<(String, Vec<u8>), String> {
     let url = core.decrypt_password(webhook.org, &channel_context(&webhook.name), &channel.target).await;
-    let (alert, text) = text(core, &envelope.event);
+    let Alert { name, text } = alert_for(core, &envelope.event);
     let body = match channel.kind {
         webhooks::ChannelKind::Slack => serde_json::to_vec(&serde_json::json!({ "text": text })),
         webhooks::ChannelKind::Webhook => serde_json::to_vec(&ChannelMessage {
             event: envelope.id,
-            alert: alert.to_owned(),
+            alert: name.to_owned(),
             at: envelope.at,
             text,
         }),
     };
-    Ok((url.map_err(|error| error.to_string())?, body.map_err(|error| error.to_string())?))
+
+    let url = url.map_err(|error| error.to_string())?;
+    let body = body.map_err(|error| error.to_string())?;
+    Ok((url, body))
 }
 
-fn text(core: &Core, event: &Event) -> (&'static str, String) {
+/// What a channel is told about an event.
+struct Alert {
+    name: &'static str,
+    text: String,
+}
+
+fn alert_for(core: &Core, event: &Event) -> Alert {
     let state = core.state();
+    let cluster = &state.cluster;
+
     match event {
         Event::DeployFailed { deploy, failure } => {
-            let env = core.with_views(|views| Some(views.deploys().deploys.get(deploy)?.env));
-            let label = env.map_or_else(|| deploy.to_string(), |env| state.env_label(env));
-            ("deploy.failed", format!("Deploy of {label} failed: {}", failure.description()))
+            let env = core.with_views(|views| views.deploys().deploys.get(deploy).map(|row| row.env));
+            let label = match env {
+                Some(env) => state.env_label(env),
+                None => deploy.to_string(),
+            };
+            Alert {
+                name: "deploy.failed",
+                text: format!("Deploy of {label} failed: {}", failure.description()),
+            }
         }
         Event::BackupStepRecorded { note: BackupNote::Failed { step, why } } => {
-            ("backup.failed", format!("Backups of cluster {} fail ({}): {why}", state.cluster, step.as_str()))
+            let text = format!("Backups of cluster {cluster} fail ({}): {why}", step.as_str());
+            Alert { name: "backup.failed", text }
         }
-        Event::NodeHealthChanged { node, .. } => {
-            let name = state.nodes.get(node).map_or_else(|| node.to_string(), |node| node.name.to_string());
-            ("node.offline", format!("Node {name} is offline: it does not renew its lease"))
+        Event::NodeHealthChanged { node: id, .. } => {
+            let node_name = match state.nodes.get(id) {
+                Some(node) => node.name.to_string(),
+                None => id.to_string(),
+            };
+            let text = format!("Node {node_name} is offline: it does not renew its lease");
+            Alert { name: "node.offline", text }
         }
         Event::Scheduler(SchedulerEvent::AlertRaised { alert, text })
         | Event::Run(holdfast_domain::runs::RunEvent::AlertRaised { alert, text, .. })
         | Event::Volume(holdfast_domain::volumes::VolumeEvent::AlertRaised { alert, text, .. }) => {
-            (alert.name(), format!("Cluster {}: {text}", state.cluster))
+            Alert { name: alert.name(), text: format!("Cluster {cluster}: {text}") }
         }
-        Event::Git(GitEvent { env, change: GitChange::Ended { why, .. } }) => (
-            "deploy.failed",
-            format!("A push to the repository of {} was not deployed: {why}", state.env_label(*env)),
-        ),
+        Event::Git(GitEvent { env, change: GitChange::Ended { why, .. } }) => {
+            let text =
+                format!("A push to the repository of {} was not deployed: {why}", state.env_label(*env));
+            Alert { name: "deploy.failed", text }
+        }
         Event::CapSet { env, process, cap: Some(cap) } => {
             let summary = holdfast_domain::memory_caps::summary(process, Some(cap));
-            (cap.alert().unwrap_or_default(), format!("{}: Holdfast {summary}", state.env_label(*env)))
+            let text = format!("{}: Holdfast {summary}", state.env_label(*env));
+            Alert { name: cap.alert().unwrap_or_default(), text }
         }
         Event::Certificate(CertificateEvent::Aged { serves: Some(host), not_after, age, .. }) => {
-            let ends = if *age == Age::Expired { "has expired" } else { "expires" };
-            (
-                "certificate.expiring",
-                format!("The certificate of {host} {ends} at {not_after}; see holdfast certs"),
-            )
+            let verb = if *age == Age::Expired { "has expired" } else { "expires" };
+            let text = format!("The certificate of {host} {verb} at {not_after}; see holdfast certs");
+            Alert { name: "certificate.expiring", text }
         }
-        _ => ("test", format!("Test notification from Holdfast, cluster {}", state.cluster)),
+        _ => Alert { name: "test", text: format!("Test notification from Holdfast, cluster {cluster}") },
     }
 }

@@ -13,6 +13,7 @@ mod worker;
 
 pub use signature::Key;
 
+pub use delivery::DeliveryError;
 use delivery::Sender;
 use holdfast_egress::{Network, Policy};
 use holdfast_types::{DurationMs, EventId, Timestamp, WebhookId};
@@ -85,7 +86,7 @@ impl Webhooks {
     ///
     /// # Errors
     /// The reason why not.
-    pub async fn check(&self, url: &str) -> Result<(), String> {
+    pub async fn check(&self, url: &str) -> Result<(), DeliveryError> {
         self.0.sender.check(url).await
     }
 

@@ -28,14 +28,20 @@ impl Key {
         webhook: WebhookId,
         number: u32,
         body: &[u8],
-    ) -> Result<HeaderMap, String> {
+    ) -> Result<HeaderMap, KeyError> {
         let seconds = core.now().as_ms() / 1000;
         let mut text = format!("t={seconds}");
-        for number in [number, number.saturating_sub(1)].into_iter().filter(|number| *number > 0) {
-            let key = Self::of(core, webhook, number).await.map_err(|closed| closed.to_string())?;
-            write!(text, ",v1={}", key.sign(seconds, body)).expect("writing to a string cannot fail");
+
+        // The previous key signs too, so that a receiver has time to switch. Keys are numbered from 1.
+        for key_number in [number, number.saturating_sub(1)] {
+            if key_number > 0 {
+                let key = Self::of(core, webhook, key_number).await?;
+                write!(text, ",v1={}", key.sign(seconds, body)).expect("writing to a string cannot fail");
+            }
         }
-        let value = HeaderValue::from_str(&text).map_err(|error| error.to_string())?;
+
+        let value =
+            HeaderValue::from_str(&text).expect("digits and hexadecimal signatures are a valid header");
         Ok(HeaderMap::from_iter([(HeaderName::from_static(routes::HOLDFAST_SIGNATURE), value)]))
     }
 

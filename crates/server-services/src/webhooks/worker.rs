@@ -56,12 +56,7 @@ impl Webhooks {
     /// Delivers waiting events while this member leads, until shutdown.
     pub async fn run(self, core: Core, shutdown: CancellationToken) {
         let worker = Worker { webhooks: self, core };
-        let worker = &worker;
-        let work = || async move {
-            worker.run_tasks().await;
-            tokio::time::sleep(RETRY_INTERVAL).await;
-        };
-        let leading = worker.core.while_leading(work, || worker.webhooks.0.recent.lock().clear());
+        let leading = worker.core.while_leading(|| worker.lead(), || worker.webhooks.0.recent.lock().clear());
         let _stopped = shutdown.run_until_cancelled(leading).await;
         // A closed log is not a failure of this task.
         shutdown.cancelled().await;
@@ -69,31 +64,44 @@ impl Webhooks {
 }
 
 impl Worker {
+    async fn lead(&self) {
+        self.run_tasks().await;
+        tokio::time::sleep(RETRY_INTERVAL).await;
+    }
+
     /// Runs a task for each webhook with waiting events; returns if one panics.
     async fn run_tasks(&self) {
         let mut changes = self.core.relevant_changes();
         let mut tasks = JoinSet::new();
         let mut busy = BTreeSet::new();
+
         loop {
             changes.borrow_and_update();
             self.forget_deleted();
-            let is_rehearsal = self.core.state().volumes.is_rehearsal;
-            for (id, webhook) in self.core.state().webhooks.all.iter().filter(|_| !is_rehearsal) {
-                if (has_waiting(webhook) || webhook.suspended.is_some()) && busy.insert(*id) {
-                    let worker = self.clone();
-                    let webhook = *id;
-                    tasks.spawn(async move {
-                        worker.serve(webhook).await;
-                        webhook
-                    });
-                }
+            if !self.core.state().volumes.is_rehearsal {
+                self.spawn_missing_tasks(&mut tasks, &mut busy);
             }
+
             tokio::select! {
                 changed = changes.changed() => if changed.is_err() { return },
                 Some(ended) = tasks.join_next() => match ended {
                     Ok(webhook) => _ = busy.remove(&webhook),
                     Err(error) => return tracing::error!(%error, "the task of a webhook failed"),
                 },
+            }
+        }
+    }
+
+    /// Starts a task for each webhook that has work and is not `busy` yet.
+    fn spawn_missing_tasks(&self, tasks: &mut JoinSet<WebhookId>, busy: &mut BTreeSet<WebhookId>) {
+        for (&id, webhook) in self.core.state().webhooks.all.iter() {
+            let has_work = has_waiting(webhook) || webhook.suspended.is_some();
+            if has_work && busy.insert(id) {
+                let worker = self.clone();
+                tasks.spawn(async move {
+                    worker.serve(id).await;
+                    id
+                });
             }
         }
     }
@@ -106,52 +114,57 @@ impl Worker {
 
     /// Sends the waiting events of a webhook, oldest first.
     async fn serve(&self, id: WebhookId) {
-        let mut served = Deliveries::default();
+        let mut deliveries = Deliveries::default();
         loop {
             if self.is_suspended(id) {
-                self.probe_suspended(id, &mut served).await;
+                self.probe_suspended(id, &mut deliveries).await;
             }
+
             let state = self.core.state();
-            let found = state.webhooks.all.get(&id).filter(|found| has_waiting(found));
-            let next =
-                found.and_then(|found| found.waiting.iter().find(|event| !served.has(**event)).copied());
-            let Some(event) = next else { return self.record(id, &mut served).await };
-            match self.deliver(id, event, &mut served).await {
-                DeliveryResult::Arrived => served.delivered.push(event),
-                DeliveryResult::GivenUp(failed) => served.given_up.push(failed),
+            let next_event = match state.webhooks.all.get(&id) {
+                Some(webhook) if has_waiting(webhook) => {
+                    webhook.waiting.iter().find(|event| !deliveries.has(**event)).copied()
+                }
+                _ => None,
+            };
+            let Some(event) = next_event else { return self.record(id, &mut deliveries).await };
+
+            match self.deliver(id, event, &mut deliveries).await {
+                DeliveryResult::Arrived => deliveries.delivered.push(event),
+                DeliveryResult::GivenUp(failed) => deliveries.given_up.push(failed),
                 DeliveryResult::Unwanted => {}
             }
-            served.since.get_or_insert_with(Instant::now);
-            if served.is_due() {
-                self.record(id, &mut served).await;
+
+            deliveries.since.get_or_insert_with(Instant::now);
+            if deliveries.is_due() {
+                self.record(id, &mut deliveries).await;
             }
         }
     }
 
     fn is_suspended(&self, id: WebhookId) -> bool {
-        self.core.state().webhooks.all.get(&id).is_some_and(|found| found.suspended.is_some())
+        self.core.state().webhooks.all.get(&id).is_some_and(|webhook| webhook.suspended.is_some())
     }
 
     /// Retries the oldest missed event of a suspended webhook at intervals. If it arrives, the webhook resumes,
     /// unless a user has resumed or deleted it before.
-    async fn probe_suspended(&self, id: WebhookId, served: &mut Deliveries) {
+    async fn probe_suspended(&self, id: WebhookId, deliveries: &mut Deliveries) {
         let mut changes = self.core.relevant_changes();
         let mut probes = 0;
         loop {
-            let is_over = changes.wait_for(|_| !self.is_suspended(id));
-            if tokio::time::timeout(self.wait(WEBHOOK_ATTEMPTS_MAX), is_over).await.is_ok() {
+            let resumed = changes.wait_for(|_| !self.is_suspended(id));
+            if tokio::time::timeout(self.wait(WEBHOOK_ATTEMPTS_MAX), resumed).await.is_ok() {
                 return;
             }
+
             let state = self.core.state();
-            let found = state.webhooks.all.get(&id);
-            let Some((webhook, failed)) = found.and_then(|found| Some((found, found.missed().next()?)))
-            else {
-                continue;
-            };
+            let Some(webhook) = state.webhooks.all.get(&id) else { continue };
+            let Some(failed) = webhook.missed().next() else { continue };
+
             match self.send(id, webhook, failed.event, failed.tries + probes).await {
                 Ok(()) => {
-                    // The event is queued again with the others, and skipped.
-                    served.delivered.push(failed.event);
+                    // Resuming queues this event again with the others. It is marked as delivered, so it is skipped.
+                    deliveries.delivered.push(failed.event);
                     return self.submit(WebhookCommand::Retry { webhook: id }).await;
                 }
                 Err(SendError::Refused(_)) => probes += 1,
@@ -161,18 +174,19 @@ impl Worker {
     }
 
     /// Sends an event until it is delivered or given up.
-    async fn deliver(&self, id: WebhookId, event: EventId, served: &mut Deliveries) -> DeliveryResult {
+    async fn deliver(&self, id: WebhookId, event: EventId, deliveries: &mut Deliveries) -> DeliveryResult {
         let mut tries = 0;
         let mut internal_failures = 0;
         loop {
             // The webhook may have been deleted, suspended or given another key meanwhile.
             let state = self.core.state();
-            let Some(webhook) = state.webhooks.all.get(&id).filter(|found| has_waiting(found)) else {
+            let Some(webhook) = state.webhooks.all.get(&id).filter(|webhook| has_waiting(webhook)) else {
                 return DeliveryResult::Unwanted;
             };
+
             match self.send(id, webhook, event, tries).await {
                 Ok(()) => return DeliveryResult::Arrived,
-                // This is not the receiver's fault: the next leader may have what is missing here.
+                // This is not the receiver's fault, so it does not count as a try: the next leader may succeed.
                 Err(SendError::Own(_)) => internal_failures += 1,
                 Err(SendError::Refused(why)) => {
                     tries += 1;
@@ -181,8 +195,9 @@ impl Worker {
                     }
                 }
             }
-            // Earlier deliveries must not wait for this one.
-            self.record(id, served).await;
+
+            // Earlier deliveries are recorded before the pause, so that they do not wait for this one.
+            self.record(id, deliveries).await;
             tokio::time::sleep(self.wait(tries + internal_failures)).await;
         }
     }
@@ -196,27 +211,30 @@ impl Worker {
         Duration::from_millis(min + (self.core.random().u128() % u128::from(max - min + 1)) as u64)
     }
 
-    /// Sends an event and records the attempt; `before` is the number of earlier ones.
+    /// Sends an event and records the attempt.
     async fn send(
         &self,
         id: WebhookId,
         webhook: &Webhook,
         event: EventId,
-        before: u32,
+        earlier_tries: u32,
     ) -> Result<(), SendError> {
         let sent = match message::prepare(&self.core, id, webhook, event).await {
             Ok(Prepared { url, headers, body }) => {
-                let sent = self.webhooks.0.sender.send(&url, headers, body).await;
-                sent.map_err(|why| SendError::Refused(short(&why)))
+                let delivered = self.webhooks.0.sender.send(&url, headers, body).await;
+                delivered.map_err(|error| SendError::Refused(short(&error.to_string())))
             }
             Err(why) => Err(SendError::Own(short(&why))),
         };
+
+        // Only an attempt that was sent to the receiver counts as a try.
         let (tries, why) = match &sent {
-            Ok(()) => (before + 1, None),
-            Err(SendError::Refused(why)) => (before + 1, Some(why)),
-            Err(SendError::Own(why)) => (before, Some(why)),
+            Ok(()) => (earlier_tries + 1, None),
+            Err(SendError::Refused(why)) => (earlier_tries + 1, Some(why)),
+            Err(SendError::Own(why)) => (earlier_tries, Some(why)),
         };
         self.webhooks.record(id, Attempt { event, tries, at: self.core.now(), why: why.cloned() });
+
         match why {
             None => Failpoint::WebhookArrived.reached(),
             Some(why) => {

@@ -65,8 +65,11 @@ impl Note {
             _ => Outcome::NotExecuted,
         };
         let request = AuditRequest { path: command, ..AuditRequest::default() };
-        let confirmation = (ended == AuditType::Confirmed)
-            .then(|| AuditConfirmation { kind: ConfirmationKind::Offline, acknowledged: Vec::new() });
+        let mut confirmation = None;
+        if ended == AuditType::Confirmed {
+            confirmation =
+                Some(AuditConfirmation { kind: ConfirmationKind::Offline, acknowledged: Vec::new() });
+        }
         Self { act: Some(act), reason, confirmation, ..Self::new(ended, actor, request, outcome) }
     }
 }
@@ -180,11 +183,14 @@ impl Entry {
 
 /// Encodes a line without its newline; also returns the chain after it.
 pub(super) fn written(mut entry: Entry, before: [u8; 32]) -> (Entry, String, [u8; 32]) {
-    let text = |entry: &Entry| serde_json::to_string(entry).expect("an entry is plain data");
-    let chain = chained(before, &text(&entry));
+    let chain = chained(before, &to_json(&entry));
     entry.chain = hex::encode(chain);
-    let line = text(&entry);
+    let line = to_json(&entry);
     (entry, line, chain)
+}
+
+fn to_json(entry: &Entry) -> String {
+    serde_json::to_string(entry).expect("an entry is plain data")
 }
 
 /// Decodes a line without verifying it.
@@ -204,14 +210,19 @@ pub(super) fn read(line: &[u8]) -> Result<Entry, String> {
 pub(super) fn check(line: &[u8], before: Option<[u8; 32]>) -> Result<(Entry, [u8; 32]), String> {
     let entry = read(line)?;
     let text = std::str::from_utf8(line).map_err(|error| error.to_string())?;
-    let end = format!("\"chain\":\"{}\"}}", entry.chain);
-    let bare = text.strip_suffix(&end).ok_or("the chain hash is missing")?;
-    let bare = format!("{bare}\"chain\":\"\"}}");
-    let own = hex::decode(&entry.chain).ok_or("the chain hash is not a SHA-256")?;
-    match before.map(|before| chained(before, &bare)) {
-        Some(chain) if chain != own => Err("chain hash mismatch".to_owned()),
-        _ => Ok((entry, own)),
+
+    // The hash covers the line as it was before its chain was filled in.
+    let chain_field = format!("\"chain\":\"{}\"}}", entry.chain);
+    let other_fields = text.strip_suffix(&chain_field).ok_or("the chain hash is missing")?;
+    let hashed_text = format!("{other_fields}\"chain\":\"\"}}");
+
+    let chain = hex::decode(&entry.chain).ok_or("the chain hash is not a SHA-256")?;
+    if let Some(before) = before
+        && chained(before, &hashed_text) != chain
+    {
+        return Err("chain hash mismatch".to_owned());
     }
+    Ok((entry, chain))
 }
 
 /// The previous chain is hashed as text, so that shell tools can verify a journal.

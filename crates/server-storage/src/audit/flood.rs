@@ -13,7 +13,7 @@ const FLOOD_SOURCES: usize = 1024;
 
 /// What to do with an attempt.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Verdict {
+pub(super) enum FloodAction {
     /// Write it.
     Written,
     Counted,
@@ -30,39 +30,44 @@ struct Window {
     more: Option<AuditMore>,
 }
 
+impl Window {
+    /// A clock that has gone back also ends the window.
+    fn is_over(&self, now: Timestamp) -> bool {
+        now.since(self.opened) >= FLOOD_WINDOW || now < self.opened
+    }
+}
+
 /// Stands for all further sources when there are too many.
 const OTHERS: &str = "other sources";
 
 impl Floods {
     /// Counts an attempt of a source.
-    pub(super) fn count(&mut self, source: &str, at: Timestamp) -> Verdict {
+    pub(super) fn count(&mut self, source: &str, at: Timestamp) -> FloodAction {
         let is_new = !self.0.contains_key(source);
         let source = if is_new && self.0.len() >= FLOOD_SOURCES { OTHERS } else { source };
         let window = self.0.entry(source.to_owned());
         let window = window.or_insert_with(|| Window { opened: at, written: 0, more: None });
         if window.written < FLOOD_LINES {
             window.written += 1;
-            return Verdict::Written;
+            return FloodAction::Written;
         }
         let more = window.more.get_or_insert(AuditMore { count: 0, from: at, until: at });
         more.count += 1;
         more.until = at.max(more.until);
-        Verdict::Counted
+        FloodAction::Counted
     }
 
     /// Closes the windows that are over, or all; returns what each counted.
     pub(super) fn close(&mut self, now: Option<Timestamp>) -> Vec<(String, AuditMore)> {
-        let is_over = |window: &Window| match now {
-            Some(now) => now.since(window.opened) >= FLOOD_WINDOW || now < window.opened,
-            None => true,
-        };
-        let over: Vec<String> =
-            self.0.iter().filter(|(_, window)| is_over(window)).map(|(source, _)| source.clone()).collect();
-        let closed = over.into_iter().filter_map(|source| {
-            let more = self.0.remove(&source)?.more?;
-            Some((source, more))
+        let mut counts = Vec::new();
+        self.0.retain(|source, window| {
+            let is_closed = now.is_none_or(|now| window.is_over(now));
+            if is_closed && let Some(more) = window.more {
+                counts.push((source.clone(), more));
+            }
+            !is_closed
         });
-        closed.collect()
+        counts
     }
 }
 
@@ -91,14 +96,18 @@ mod tests {
         let at = |second: u64| Timestamp::from_ms(second * 1000);
         let mut written = 0;
         for nth in 0..1254 {
-            written += u64::from(floods.count("10.0.0.1", at(10 + nth / 100)) == Verdict::Written);
+            written += u64::from(floods.count("10.0.0.1", at(10 + nth / 100)) == FloodAction::Written);
         }
         assert_eq!(written, FLOOD_LINES);
-        assert_eq!(floods.count("10.0.0.2", at(11)), Verdict::Written, "another source has its own window");
+        assert_eq!(
+            floods.count("10.0.0.2", at(11)),
+            FloodAction::Written,
+            "another source has its own window"
+        );
         assert_eq!(floods.close(Some(at(69))), []);
         let more = AuditMore { count: 1234, from: at(10), until: at(22) };
         assert_eq!(floods.close(Some(at(70))), [("10.0.0.1".to_owned(), more)]);
-        assert_eq!(floods.count("10.0.0.1", at(71)), Verdict::Written);
+        assert_eq!(floods.count("10.0.0.1", at(71)), FloodAction::Written);
         assert_eq!(floods.close(None), [], "nothing was counted since");
     }
 

@@ -38,6 +38,7 @@ pub fn request(
     let mut secrets = Vec::new();
     let path = query(path, &mut secrets);
     let mut request = AuditRequest { id, method: method.to_owned(), path, ..AuditRequest::default() };
+
     let is_blank = body.iter().all(u8::is_ascii_whitespace);
     if is_blank {
         if !whole {
@@ -45,6 +46,7 @@ pub fn request(
         }
         return (request, secrets);
     }
+
     match serde_json::from_slice::<Value>(body) {
         Ok(mut value) => {
             redact(&mut value, false, &mut secrets);
@@ -52,14 +54,15 @@ pub fn request(
             if text.len() <= JOURNAL_BODY {
                 request.body = Some(value);
             } else {
-                let cut = (0..=JOURNAL_BODY).rev().find(|at| text.is_char_boundary(*at)).unwrap_or(0);
-                request.cut = Some(format!("the first {cut} of {} bytes are kept", text.len()));
-                request.body = Some(Value::String(text[..cut].to_owned()));
+                let kept_bytes =
+                    (0..=JOURNAL_BODY).rev().find(|offset| text.is_char_boundary(*offset)).unwrap_or(0);
+                request.cut = Some(format!("the first {kept_bytes} of {} bytes are kept", text.len()));
+                request.body = Some(Value::String(text[..kept_bytes].to_owned()));
             }
         }
         Err(_) => {
-            let read = if whole { "" } else { " so far" };
-            request.cut = Some(format!("non-JSON body not recorded ({} bytes{read})", body.len()));
+            let qualifier = if whole { "" } else { " so far" };
+            request.cut = Some(format!("non-JSON body not recorded ({} bytes{qualifier})", body.len()));
         }
     }
     (request, secrets)
@@ -108,9 +111,7 @@ fn redact(value: &mut Value, is_secret: bool, secrets: &mut Vec<String>) {
 
 fn is_secret_key(key: &str) -> bool {
     let key = key.to_ascii_lowercase();
-    let words = |key: &str| {
-        key.split(|c: char| !c.is_ascii_alphanumeric()).any(|word| word == "key" || word == "pin")
-    };
+    let mut words = key.split(|c: char| !c.is_ascii_alphanumeric());
     // A configuration value may be a secret.
     SECRET_KEY_PARTS.iter().any(|part| key.contains(part))
         || key == "value"
@@ -120,7 +121,7 @@ fn is_secret_key(key: &str) -> bool {
         || key == "code"
         || key == "enrolment"
         || key.ends_with("apikey")
-        || words(&key)
+|| words.any(|word| word == "key" || word == "pin")
 }
 
 fn is_secret_text(text: &str) -> bool {

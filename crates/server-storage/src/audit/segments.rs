@@ -44,11 +44,10 @@ impl Start {
 }
 
 fn parse(name: &str) -> Option<Start> {
-    let number = |digits: &str| digits.parse().ok().filter(|_| digits.len() == DIGITS);
     let mut parts = name.strip_prefix(NAME)?.strip_prefix('.')?.split('.');
-    let mut start = Start { first: number(parts.next()?)?, before: None, lost: None };
+    let mut start = Start { first: parse_line_number(parts.next()?)?, before: None, lost: None };
     for part in parts {
-        match (hex::decode(part), number(part)) {
+        match (hex::decode(part), parse_line_number(part)) {
             (Some(before), _) if start.before.is_none() && start.lost.is_none() => {
                 start.before = Some(before)
             }
@@ -59,6 +58,13 @@ fn parse(name: &str) -> Option<Start> {
     Some(start)
 }
 
+fn parse_line_number(digits: &str) -> Option<u64> {
+    if digits.len() != DIGITS {
+        return None;
+    }
+    digits.parse().ok()
+}
+
 /// The name under which a file with lost lines can be restored.
 pub(super) fn put_back_as(first: u64) -> String {
     Start { first, before: None, lost: None }.name()
@@ -67,11 +73,18 @@ pub(super) fn put_back_as(first: u64) -> String {
 /// The number of lost lines. They no longer count once a segment with the first of them is restored, or the segment
 /// after them was moved away.
 pub(super) fn missing(disk: &dyn Disk, dir: &Path, in_use: &Start) -> Result<u64, JournalError> {
-    let sealed = sealed(disk, dir)?;
-    let all = || sealed.iter().map(|sealed| &sealed.start).chain([in_use]);
-    let lost = all().filter_map(|start| Some((start.lost?, start.first)));
-    let is_restored = |line: u64| all().any(|start| start.first == line);
-    Ok(lost.filter(|(line, _)| !is_restored(*line)).map(|(line, until)| until - line).sum())
+    let mut starts: Vec<Start> = sealed(disk, dir)?.iter().map(|segment| segment.start).collect();
+    starts.push(*in_use);
+
+    let mut count = 0;
+    for start in &starts {
+        let Some(first_lost) = start.lost else { continue };
+        let is_restored = starts.iter().any(|other| other.first == first_lost);
+        if !is_restored {
+            count += start.first - first_lost;
+        }
+    }
+    Ok(count)
 }
 
 /// The sealed segments, oldest first.
@@ -81,8 +94,13 @@ pub(super) fn sealed(disk: &dyn Disk, dir: &Path) -> Result<Vec<Sealed>, Journal
         Err(error) if error.is_not_found() => return Ok(Vec::new()),
         Err(error) => return Err(error.into()),
     };
-    let sealed = |name: &String| Some(Sealed { start: parse(name)?, path: dir.join(name) });
-    let mut segments: Vec<Sealed> = names.iter().filter_map(sealed).collect();
+
+    let mut segments = Vec::new();
+    for name in &names {
+        if let Some(start) = parse(name) {
+            segments.push(Sealed { start, path: dir.join(name) });
+        }
+    }
     segments.sort();
     Ok(segments)
 }
@@ -103,27 +121,29 @@ pub(super) fn read(
     mut each: impl FnMut(Entry),
 ) -> Result<Verified, JournalError> {
     let current = dir.join(NAME);
-    let mut all = sealed(disk, dir)?;
-    let mut walk = ChainReader::default();
+    let mut segments = sealed(disk, dir)?;
+    let mut reader = ChainReader::default();
     let mut newest = None;
+
     // Each round reads the segments that were sealed during the previous one.
     loop {
-        let walked = newest;
-        for (nth, segment) in all.iter().enumerate() {
-            if Some(segment.start.first) <= walked {
+        let newest_read = newest;
+        for (position, segment) in segments.iter().enumerate() {
+            if Some(segment.start.first) <= newest_read {
                 continue;
             }
-            walk.sealed(disk, segment, all.get(nth + 1), &mut each)?;
+            reader.sealed(disk, segment, segments.get(position + 1), &mut each)?;
             newest = Some(segment.start.first);
         }
+
         // Read before the segment, which must contain at least as much.
         let head = Head::read(disk, dir);
         let content = in_use(disk, &current)?;
-        all = sealed(disk, dir)?;
-        if all.last().map(|segment| segment.start.first) <= newest {
-            walk.in_use(&current, &content, head.as_ref(), each)?;
-            walk.finish(head.as_ref());
-            return Ok(walk.verified);
+        segments = sealed(disk, dir)?;
+        if segments.last().map(|segment| segment.start.first) <= newest {
+            reader.in_use(&current, &content, head.as_ref(), each)?;
+            reader.finish(head.as_ref());
+            return Ok(reader.verified);
         }
     }
 }
@@ -145,6 +165,10 @@ pub(super) struct ChainReader {
     before: Option<[u8; 32]>,
     /// Whether a segment was entered.
     is_started: bool,
+}
+
+fn damaged(path: &Path, seq: u64, why: String) -> JournalError {
+    JournalError::Damaged { path: path.to_owned(), seq, why }
 }
 
 impl ChainReader {
@@ -237,18 +261,22 @@ impl ChainReader {
                 self.verified.torn = 0;
                 return Ok(());
             }
+
+            // Zeroes in the last group of lines are a torn write, and not damage.
             if is_last && line.contains(&0) && !has_later_group(after, seq) {
                 break;
             }
-            let damaged = |why| JournalError::Damaged { path: path.to_owned(), seq, why };
-            let (entry, chain) = entry::check(&line[..end], self.before).map_err(damaged)?;
+
+            let (entry, chain) =
+                entry::check(&line[..end], self.before).map_err(|why| damaged(path, seq, why))?;
             if entry.seq != seq {
-                return Err(damaged(format!("unexpected sequence number {}", entry.seq)));
+                return Err(damaged(path, seq, format!("unexpected sequence number {}", entry.seq)));
             }
             // The first line after an unknown chain cannot be verified.
             if self.verified.first == 0 && self.before.is_some() {
                 self.verified.first = seq;
             }
+
             self.before = Some(chain);
             self.verified.chain = chain;
             self.verified.entries = seq;
@@ -256,12 +284,13 @@ impl ChainReader {
             each(entry);
             rest = after;
         }
+
         self.verified.torn = rest.len() as u64;
         // A restored copy may end anywhere, since the next segment says what was lost before it.
         if until == Some(u64::MAX) && !rest.is_empty() {
             let seq = self.verified.entries + 1;
             let why = "the last line of this sealed segment is incomplete".to_owned();
-            return Err(JournalError::Damaged { path: path.to_owned(), seq, why });
+            return Err(damaged(path, seq, why));
         }
         Ok(())
     }

@@ -7,7 +7,7 @@
 //! ```
 //! Invariant `recovery_changes_no_backup`: a recovered cluster and its volumes have new ids, and so new folders.
 //!
-//! Errors are texts for users, without the store's credentials.
+//! Errors are shown to users, and never contain the store's credentials.
 
 use crate::backups::store_setting::Store;
 use holdfast_api::StoredVolume;
@@ -18,7 +18,11 @@ use holdfast_types::{
     NodeId,
     volume::{BackupStore, RepositoryName},
 };
-use tokio::{runtime::Handle, sync::Semaphore, task::spawn_blocking};
+use tokio::{
+    runtime::Handle,
+    sync::Semaphore,
+    task::{JoinError, spawn_blocking},
+};
 use tokio_util::sync::CancellationToken;
 
 /// The folder with the repositories of volumes.
@@ -28,10 +32,65 @@ const LOGS: &str = "log";
 /// One repository is open at a time, since deriving its key takes much memory.
 static OPENING: Semaphore = Semaphore::const_new(1);
 
+/// Why a store cannot be used. Each `cause` is a text from which the store's credentials were removed.
+#[derive(Debug, thiserror::Error)]
+pub enum CatalogError {
+    /// The password of the cluster's store is not a key.
+    #[error("a recovery key is 32 bytes in base64")]
+    InvalidKey,
+    /// The URL or the variables are wrong, or the directory is missing.
+    #[error("{cause}")]
+    Open {
+        /// What went wrong.
+        cause: String,
+    },
+    /// The task that opens the store has panicked, or was cancelled.
+    #[error("{0}")]
+    Task(JoinError),
+    /// The store does not take, return or list an object.
+    #[error("{cause}")]
+    Probe {
+        /// What went wrong.
+        cause: String,
+    },
+    /// The directory of the store cannot be created.
+    #[error("cannot create {url}: {error}")]
+    Create {
+        /// The store.
+        url: String,
+        /// What went wrong.
+        error: std::io::Error,
+    },
+    /// A folder cannot be listed.
+    #[error("cannot list {url}: {cause}")]
+    List {
+        /// The store.
+        url: String,
+        /// What went wrong.
+        cause: String,
+    },
+    /// A repository is not below the URL of the store.
+    #[error("{repository} is not in {url}")]
+    Outside {
+        /// The URL of the repository.
+        repository: String,
+        /// The store.
+        url: String,
+    },
+    /// A repository cannot be removed.
+    #[error("cannot remove {repository}: {cause}")]
+    Remove {
+        /// The URL of the repository.
+        repository: String,
+        /// What went wrong.
+        cause: String,
+    },
+}
+
 /// The recovery key of the cluster's store.
-pub fn key_of(store: &Store) -> Result<Key, String> {
+pub fn key_of(store: &Store) -> Result<Key, CatalogError> {
     let bytes = holdfast_backup::key::bytes_of(store.password.as_bytes());
-    bytes.map(Key::new).ok_or_else(|| "a recovery key is 32 bytes in base64".to_owned())
+    bytes.map(Key::new).ok_or(CatalogError::InvalidKey)
 }
 
 /// The folder with the backups of a cluster's log.
@@ -40,55 +99,68 @@ pub fn log_folder(cluster: &str, key: &Key) -> String {
 }
 
 /// Opens a store. A directory must exist. Blocks.
-pub fn location(store: &Store) -> Result<Location, String> {
+pub fn location(store: &Store) -> Result<Location, CatalogError> {
     Location::existing(&store.url, || holdfast_store::settings_from(&store.variables))
-        .map_err(|error| redacted(store, &error))
+        .map_err(|error| CatalogError::Open { cause: redacted(store, &error) })
 }
 
-async fn open(store: &Store) -> Result<Location, String> {
+async fn open(store: &Store) -> Result<Location, CatalogError> {
     let store = store.clone();
-    spawn_blocking(move || location(&store)).await.map_err(|error| error.to_string())?
+    spawn_blocking(move || location(&store)).await.map_err(CatalogError::Task)?
 }
 
 /// Writes, reads, lists and deletes one object.
-pub async fn probe(store: &Store, nonce: u128) -> Result<Deletion, String> {
-    open(store).await?.probe(nonce).await.map_err(|error| redacted(store, &error))
+pub async fn probe(store: &Store, nonce: u128) -> Result<Deletion, CatalogError> {
+    let location = open(store).await?;
+    location.probe(nonce).await.map_err(|error| CatalogError::Probe { cause: redacted(store, &error) })
 }
 
 /// Creates the directory of a store that is one. Nodes do not: to them a missing directory is a disk that is not mounted.
-pub async fn create_folder(store: &Store) -> Result<(), String> {
+pub async fn create_folder(store: &Store) -> Result<(), CatalogError> {
     let Some(dir) = holdfast_store::directory_of(&store.url).map(ToOwned::to_owned) else { return Ok(()) };
-    tokio::fs::create_dir_all(dir).await.map_err(|error| format!("cannot create {}: {error}", store.url))
+    tokio::fs::create_dir_all(dir)
+        .await
+        .map_err(|error| CatalogError::Create { url: store.url.clone(), error })
 }
 
-async fn folders(store: &Store, location: &Location, folder: &str) -> Result<Vec<String>, String> {
+async fn folders(store: &Store, location: &Location, folder: &str) -> Result<Vec<String>, CatalogError> {
     let listed = location.folders(folder).await;
-    listed.map_err(|error| format!("cannot list {}: {}", store.url, redacted(store, &error)))
+    listed.map_err(|error| CatalogError::List { url: store.url.clone(), cause: redacted(store, &error) })
 }
 
 /// The clusters whose logs are in the cluster's store, each with the id of its key.
-pub async fn logs(store: &Store) -> Result<Vec<(String, String)>, String> {
+pub async fn logs(store: &Store) -> Result<Vec<(String, String)>, CatalogError> {
     let location = open(store).await?;
-    let all = folders(store, &location, LOGS).await?;
-    Ok(all.iter().filter_map(|it| it.rsplit_once('-')).map(|(id, key)| (id.into(), key.into())).collect())
+    let mut logs = Vec::new();
+    for folder in folders(store, &location, LOGS).await? {
+        if let Some((cluster, key_id)) = folder.rsplit_once('-') {
+            logs.push((cluster.to_owned(), key_id.to_owned()));
+        }
+    }
+    Ok(logs)
 }
 
 /// The repositories in a store of volumes with their URLs, oldest first.
-pub async fn repositories(store: &Store) -> Result<Vec<(RepositoryName, String)>, String> {
+pub async fn repositories(store: &Store) -> Result<Vec<(RepositoryName, String)>, CatalogError> {
     let location = open(store).await?;
     let mut urls = Vec::new();
     for folder in folders(store, &location, "").await? {
         if folder.parse::<NodeId>().is_ok() {
-            let below = folders(store, &location, &folder).await?;
-            urls.extend(below.iter().map(|name| format!("{}/{folder}/{name}", store.url)));
+            let subfolders = folders(store, &location, &folder).await?;
+            urls.extend(subfolders.iter().map(|name| format!("{}/{folder}/{name}", store.url)));
         } else {
             urls.push(format!("{}/{folder}", store.url));
         }
     }
-    let mut all: Vec<(RepositoryName, String)> =
-        urls.into_iter().filter_map(|url| Some((RepositoryName::of(&url)?, url))).collect();
-    all.sort_by_key(|(name, _)| (name.volume, name.generation));
-    Ok(all)
+
+    let mut repositories = Vec::new();
+    for url in urls {
+        if let Some(name) = RepositoryName::of(&url) {
+            repositories.push((name, url));
+        }
+    }
+    repositories.sort_by_key(|(name, _)| (name.volume, name.generation));
+    Ok(repositories)
 }
 
 /// Reads a repository with the password of the store, or one of its former ones.
@@ -97,37 +169,49 @@ pub async fn contents(store: &Store, url: &str) -> Result<Contents, Error> {
     let runtime = Handle::current();
     let _when_the_caller_leaves = cancel.clone().drop_guard();
     let turn = OPENING.acquire().await.expect("it is never closed");
+
     let store = store.clone();
     let url = url.to_owned();
-    let work = move || {
+    let reading = spawn_blocking(move || {
         let _turn = turn;
-        for password in std::iter::once(&store.password).chain(&store.former_passwords) {
-            let password = password.clone();
-            let variables = store.variables.clone();
-            let access = BackupStore { url: url.clone(), password, variables };
-            match Repository::open(&url, &access, runtime.clone(), cancel.clone()) {
-                Err(Error::WrongPassword { .. }) => {}
-                opened => return opened?.contents(),
-            }
+        read_contents(&store, url, &runtime, &cancel)
+    });
+    reading.await.unwrap_or(Err(Error::Cancelled))
+}
+
+fn read_contents(
+    store: &Store,
+    url: String,
+    runtime: &Handle,
+    cancel: &CancellationToken,
+) -> Result<Contents, Error> {
+    for password in std::iter::once(&store.password).chain(&store.former_passwords) {
+        let access =
+            BackupStore { url: url.clone(), password: password.clone(), variables: store.variables.clone() };
+        match Repository::open(&url, &access, runtime.clone(), cancel.clone()) {
+            Ok(repository) => return repository.contents(),
+            Err(Error::WrongPassword { .. }) => {}
+            Err(error) => return Err(error),
         }
-        Err(Error::WrongPassword { url })
-    };
-    spawn_blocking(work).await.unwrap_or(Err(Error::Cancelled))
+    }
+    Err(Error::WrongPassword { url })
 }
 
 /// Removes a repository that [`repositories`] has listed, with everything in it.
-pub(crate) async fn remove(store: &Store, url: &str) -> Result<(), String> {
-    let folder = url.strip_prefix(&store.url).and_then(|rest| rest.strip_prefix('/'));
-    let folder = folder.ok_or_else(|| format!("{url} is not in {}", store.url))?;
+pub(crate) async fn remove(store: &Store, url: &str) -> Result<(), CatalogError> {
+    let Some(folder) = url.strip_prefix(&store.url).and_then(|rest| rest.strip_prefix('/')) else {
+        return Err(CatalogError::Outside { repository: url.to_owned(), url: store.url.clone() });
+    };
+
     let location = open(store).await?;
     let removed = location.remove_folder(folder).await;
-    removed.map_err(|error| format!("cannot remove {url}: {}", redacted(store, &error)))
+    removed
+        .map_err(|error| CatalogError::Remove { repository: url.to_owned(), cause: redacted(store, &error) })
 }
 
 /// A repository as a row of a list.
 pub async fn describe(store: &Store, repository: String) -> StoredVolume {
-    let read = contents(store, &repository).await;
-    match read {
+    match contents(store, &repository).await {
         Ok(Contents { label, backups, damaged, .. }) => StoredVolume {
             label,
             repository,
@@ -149,8 +233,12 @@ pub fn redacted(store: &Store, error: &dyn std::error::Error) -> String {
 }
 
 /// Removes the secrets of a store from a text.
-pub fn redact(store: &Store, text: String) -> String {
-    let is_secret = |name: &str| name.contains("KEY") || name.contains("TOKEN");
-    let secrets = store.variables.iter().filter(|(name, value)| is_secret(name) && value.len() >= 8);
-    secrets.fold(text, |text, (name, value)| text.replace(value, name))
+pub fn redact(store: &Store, mut text: String) -> String {
+    for (name, value) in &store.variables {
+        let is_secret = name.contains("KEY") || name.contains("TOKEN");
+        if is_secret && value.len() >= 8 {
+            text = text.replace(value, name);
+        }
+    }
+    text
 }

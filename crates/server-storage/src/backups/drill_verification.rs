@@ -33,38 +33,57 @@ impl Verification {
     /// Continues with the live log until both are at the same event, and compares. Quarantined views are skipped:
     /// they are known to be wrong.
     pub(super) fn compare(mut self, core: &Core) -> Result<(), StepError> {
-        let stopped = |name: &&str| self.views.quarantined(name).map(|why| why.fault.to_string());
-        if let Some(why) = self.decode_error.clone().or_else(|| view::NAMES.iter().find_map(stopped)) {
+        if let Some(why) = self.replay_error() {
             return Err(StepError::new(&format!("not every restored event can be replayed: {why}")));
         }
-        loop {
+
+        let differing = loop {
             let target = *core.viewed().borrow();
             self.fold_until(core, target)?;
-            // `viewed` is set under the lock that is held here.
-            let different = core.with_views(|live| {
-                let at = *core.viewed().borrow();
-                if at.get() > self.at.get() + limits::PAGE_ROWS as u64 {
-                    return Ok(None);
-                }
-                self.fold_until(core, at)?;
-                let differs = |name: &&&str| {
-                    let restored = self.views.fingerprint(name);
-                    live.quarantined(name).is_none()
-                        && (restored.is_none() || restored != live.fingerprint(name))
-                };
-                Ok::<_, StartError>(Some(view::NAMES.iter().filter(differs).copied().collect::<Vec<_>>()))
-            })?;
-            match different {
-                None => {}
-                Some(none) if none.is_empty() => return Ok(()),
-                Some(names) => {
-                    let names = names.join(", ");
-                    return Err(StepError::new(&format!(
-                        "views rebuilt from the restored log differ from the live ones: {names}; holdfast views rebuild shows which is wrong"
-                    )));
-                }
+            if let Some(names) = core.with_views(|live| self.compare_with_live(core, live))? {
+                break names;
+            }
+        };
+        if differing.is_empty() {
+            return Ok(());
+        }
+
+        let names = differing.join(", ");
+        Err(StepError::new(&format!(
+            "views rebuilt from the restored log differ from the live ones: {names}; holdfast views rebuild shows which is wrong"
+        )))
+    }
+
+    fn replay_error(&self) -> Option<String> {
+        if self.decode_error.is_some() {
+            return self.decode_error.clone();
+        }
+        let quarantine = view::NAMES.iter().find_map(|name| self.views.quarantined(name))?;
+        Some(quarantine.fault.to_string())
+    }
+
+    /// The names of the views that differ; none if the live ones are too far ahead to catch up under their lock.
+    fn compare_with_live(
+        &mut self,
+        core: &Core,
+        live: &Views,
+    ) -> Result<Option<Vec<&'static str>>, StartError> {
+        // `viewed` is set under the lock that is held here.
+        let live_head = *core.viewed().borrow();
+        if live_head.get() > self.at.get() + limits::PAGE_ROWS as u64 {
+            return Ok(None);
+        }
+        self.fold_until(core, live_head)?;
+
+        let mut differing = Vec::new();
+        for name in view::NAMES.iter() {
+            let restored = self.views.fingerprint(name);
+            if live.quarantined(name).is_none() && (restored.is_none() || restored != live.fingerprint(name))
+            {
+                differing.push(*name);
             }
         }
+        Ok(Some(differing))
     }
 
     fn fold_until(&mut self, core: &Core, until: EventId) -> Result<(), StartError> {

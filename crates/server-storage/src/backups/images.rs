@@ -3,7 +3,7 @@
 //! They are copied beside the archive, so that a large image does not hold up the log.
 
 use super::worker::{StepError, Worker};
-use crate::images::{PushedImages, blocking};
+use crate::images::{PushedImages, StoreError, blocking};
 use futures_util::TryStreamExt as _;
 use holdfast_backup::{FILE_CHUNK, Files, ObjectError};
 use holdfast_domain::State;
@@ -104,8 +104,11 @@ async fn blobs_of(
     digest: &Digest,
 ) -> Result<Vec<(Digest, u64)>, FetchError> {
     let (_, references) = images.manifest(repository, digest).await?;
+    let mut digests: Vec<Digest> = references.blobs.into_iter().map(|blob| blob.digest).collect();
+    digests.push(digest.clone());
+
     let mut blobs = Vec::new();
-    for blob in references.blobs.into_iter().map(|blob| blob.digest).chain([digest.clone()]) {
+    for blob in digests {
         let size = images.ensure(repository, &blob).await?;
         blobs.push((blob, size));
     }
@@ -123,6 +126,7 @@ async fn upload(
         if files.has(&file, *size) {
             continue;
         }
+
         // The stream checks the digest before it gives its last bytes, so a damaged blob never gets its last chunk.
         let mut content = images.read(repository.clone(), digest.clone(), 0).await?;
         let mut buffer = Vec::<u8>::new();
@@ -140,13 +144,32 @@ async fn upload(
     Ok(())
 }
 
+/// Why the images of a backup were not restored.
+#[derive(Debug, thiserror::Error)]
+pub enum RestoreError {
+    /// The backup store failed.
+    #[error("{}", holdfast_egress::error_chain(.0))]
+    Download(ObjectError),
+    /// This server cannot store a blob.
+    #[error("{0}")]
+    Save(StoreError),
+    /// A restored manifest cannot be read.
+    #[error("{0}")]
+    Manifest(FetchError),
+}
+
 /// Copies the images of the log from the store to this server. Returns those that are missing or damaged there.
-pub async fn restore(state: &State, files: &Files, images: &PushedImages) -> Result<Vec<String>, String> {
+pub async fn restore(
+    state: &State,
+    files: &Files,
+    images: &PushedImages,
+) -> Result<Vec<String>, RestoreError> {
     let mut lost = Vec::new();
     for (repository, digest) in all(state) {
         let mut is_whole = download(files, images, &repository, &digest).await?;
         if is_whole {
-            let (_, references) = images.manifest(&repository, &digest).await.map_err(|it| it.to_string())?;
+            let (_, references) =
+                images.manifest(&repository, &digest).await.map_err(RestoreError::Manifest)?;
             for blob in references.blobs {
                 is_whole &= download(files, images, &repository, &blob.digest).await?;
             }
@@ -164,30 +187,31 @@ async fn download(
     images: &PushedImages,
     repository: &Repository,
     digest: &Digest,
-) -> Result<bool, String> {
+) -> Result<bool, RestoreError> {
     if images.ensure(repository, digest).await.is_ok() {
         return Ok(true);
     }
+
     let file = file_of(repository, digest);
     let lock = images.store.lock(repository, digest.hex()).await;
-    let mut upload = blocking(move || lock.start(None, 0)).await.map_err(|error| error.to_string())?;
+    let mut upload = blocking(move || lock.start(None, 0)).await.map_err(RestoreError::Save)?;
     loop {
-        let bytes = match files.get(&file, upload.length / FILE_CHUNK as u64).await {
+        let chunk_number = upload.length / FILE_CHUNK as u64;
+        let bytes = match files.get(&file, chunk_number).await {
             Ok(bytes) => bytes,
             Err(ObjectError::Missing { .. } | ObjectError::Damaged { .. }) => {
                 upload.cancel();
                 return Ok(false);
             }
-            Err(error) => return Err(holdfast_egress::error_chain(&error)),
+            Err(error) => return Err(RestoreError::Download(error)),
         };
+
         let is_last = bytes.len() < FILE_CHUNK;
-        upload = blocking(move || upload.append(&bytes)).await.map_err(|error| error.to_string())?;
+        upload = blocking(move || upload.append(&bytes)).await.map_err(RestoreError::Save)?;
         if is_last {
             let digest = digest.clone();
-            return blocking(move || upload.finish(&digest))
-                .await
-                .map(|()| true)
-                .map_err(|it| it.to_string());
+            blocking(move || upload.finish(&digest)).await.map_err(RestoreError::Save)?;
+            return Ok(true);
         }
     }
 }

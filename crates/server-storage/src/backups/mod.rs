@@ -239,12 +239,13 @@ impl Backups {
             Ok(None) => return std::future::pending().await,
             Err(why) => {
                 self.0.now.lock().place =
-                    core.state().volumes.cluster_store.as_ref().map(|it| it.url.clone());
+                    core.state().volumes.cluster_store.as_ref().map(|store| store.url.clone());
                 self.failed(BackupStep::Backup, &why, core.now());
                 tokio::time::sleep(DECRYPT_RETRY.into()).await;
                 return;
             }
         };
+
         self.start_at(&worker.place);
         let stop = CancellationToken::new();
         let _stop_when_dropped = stop.clone().drop_guard();
@@ -255,6 +256,7 @@ impl Backups {
             },
             Err(error) => error.to_string(),
         };
+
         tracing::error!(%why, "the backup task has stopped; it restarts shortly");
         self.failed(BackupStep::Backup, &why, core.now());
         tokio::time::sleep(BACKUP_BACKOFF_MAX.into()).await;
@@ -273,13 +275,15 @@ impl Backups {
 fn spawn_thread(worker: Worker, stop: CancellationToken) -> std::io::Result<oneshot::Receiver<()>> {
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
     let (sender, ended) = oneshot::channel();
-    let task = move || {
-        holdfast_rt::lower_priority();
-        holdfast_rt::block_on(&runtime, stop.run_until_cancelled(worker.run()));
-        runtime.shutdown_background();
-        let _receiver_gone = sender.send(());
-    };
-    ThreadSpawner.spawn("backups", Box::new(task))?;
+    ThreadSpawner.spawn(
+        "backups",
+        Box::new(move || {
+            holdfast_rt::lower_priority();
+            holdfast_rt::block_on(&runtime, stop.run_until_cancelled(worker.run()));
+            runtime.shutdown_background();
+            let _receiver_gone = sender.send(());
+        }),
+    )?;
     Ok(ended)
 }
 

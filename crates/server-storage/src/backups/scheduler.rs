@@ -40,12 +40,16 @@ fn due(
     every: DurationMs,
     drill: Option<DurationMs>,
 ) -> (Timestamp, Option<Timestamp>) {
-    let made = backups.made.as_ref().filter(|made| made.place == destination);
-    let backup = made.map_or(Timestamp::ZERO, |made| made.at.plus(every));
-    let last = backups.drilled.as_ref().map(|drilled| drilled.at);
-    let drill =
-        drill.filter(|_| made.is_some()).map(|every| last.map_or(Timestamp::ZERO, |at| at.plus(every)));
-    (backup, drill)
+    // Without a backup in this destination, one is due at once and there is nothing to drill.
+    let Some(made) = backups.made.as_ref().filter(|made| made.place == destination) else {
+        return (Timestamp::ZERO, None);
+    };
+
+    let drill_at = drill.map(|interval| match &backups.drilled {
+        Some(drilled) => drilled.at.plus(interval),
+        None => Timestamp::ZERO,
+    });
+    (made.at.plus(every), drill_at)
 }
 
 impl Worker {
@@ -54,36 +58,46 @@ impl Worker {
         let mut backup_retry = Retry::default();
         let mut drill_retry = Retry::default();
         let mut reuse = Reuse::Objects;
-        let mut requested = false;
+        let mut is_requested = false;
+
         loop {
             let settings = self.settings();
-            let (backup, drill) =
+            let (backup_due, drill_due) =
                 due(&self.core.state().backups, &self.place, settings.every, settings.drill);
             // A requested backup that failed stays due.
-            let backup = if requested { backup_retry.until } else { backup.max(backup_retry.until) };
-            let drill = drill.map(|at| at.max(drill_retry.until)).filter(|at| *at < backup);
+            let backup_at =
+                if is_requested { backup_retry.until } else { backup_due.max(backup_retry.until) };
+            let drill_at = drill_due.map(|due| due.max(drill_retry.until));
+            let earlier_drill_at = drill_at.filter(|drill_at| *drill_at < backup_at);
+
             // A time that was recorded while the log's clock was ahead must not delay the next backup for long.
             let max_wait = settings.every.max(BACKUP_BACKOFF_MAX);
-            let wait = drill.unwrap_or(backup).since(self.core.now()).min(max_wait);
-            let now = tokio::select! {
+            let next_step_at = earlier_drill_at.unwrap_or(backup_at);
+            let wait = next_step_at.since(self.core.now()).min(max_wait);
+            let has_new_request = tokio::select! {
                 biased;
                 () = self.backups.0.requested.notified() => true,
                 () = tokio::time::sleep(wait.into()) => false,
             };
-            requested |= now;
-            if drill.is_some() && !now {
-                let done = self.run_step(BackupStep::Drill, self.drill()).await.is_ok();
-                drill_retry.after(done, self.core.now());
+
+            if has_new_request {
+                is_requested = true;
+            } else if earlier_drill_at.is_some() {
+                let drill = self.run_step(BackupStep::Drill, self.drill()).await;
+                drill_retry.after(drill.is_ok(), self.core.now());
                 continue;
             }
-            let made = self.run_step(BackupStep::Backup, self.make(reuse)).await;
-            reuse = match &made {
+
+            // After a damaged backup, the next one trusts none of the objects in the store.
+            let backup = self.run_step(BackupStep::Backup, self.make(reuse)).await;
+            reuse = match &backup {
                 Err(error) if error.damaged => Reuse::Nothing,
                 _ => Reuse::Objects,
             };
-            backup_retry.after(made.is_ok(), self.core.now());
-            requested &= made.is_err();
-            if made.is_ok() {
+            backup_retry.after(backup.is_ok(), self.core.now());
+
+            if backup.is_ok() {
+                is_requested = false;
                 let pruned = self.run_step(BackupStep::Prune, self.prune()).await;
                 tracing::debug!(done = pruned.is_ok(), "pruned old backups");
             }
@@ -97,9 +111,10 @@ impl Worker {
         work: impl Future<Output = Result<Option<BackupNote>, StepError>>,
     ) -> Result<(), StepError> {
         self.backups.0.now.lock().busy = Some(step);
-        let done = work.await;
+        let result = work.await;
         self.backups.0.now.lock().busy = None;
-        match done {
+
+        match result {
             Ok(Some(note)) => {
                 self.backups.0.now.lock().failing.remove(&step);
                 if self.note(note).await {
@@ -125,28 +140,36 @@ impl Worker {
         let newest = holdfast_backup::newest(&store, &self.key, &self.cluster()?).await?;
         let state = self.core.state();
         let before = state.backups.made.as_ref().filter(|made| made.place == self.place);
-        if let (None, Some(before)) = (newest, before) {
+        if newest.is_none()
+            && let Some(before) = before
+        {
             let place = &self.place;
             let id = &before.id;
             return Err(StepError::new(&format!(
                 "{place} had the backup {id} and is empty now: is it mounted? To start over, make the first backup by hand: holdfast cluster backup --to {place}"
             )));
         }
+
         self.save_master_keys(&mut String::new()).await?;
         let source = Arc::clone(&self.source);
-        let done = match holdfast_backup::backup(&store, &self.key, source, &SystemClock, reuse).await {
+        let backup = match holdfast_backup::backup(&store, &self.key, source, &SystemClock, reuse).await {
+            Ok(backup) => backup,
             Err(error @ BackupError::Verify(_)) => {
                 return Err(StepError { damaged: true, ..StepError::of(&error) });
             }
-            done => done?,
+            Err(error) => return Err(error.into()),
         };
-        tracing::info!(id = %done.id, event = %done.head.event, sent = done.sent.bytes, took = %done.took, "backed up");
-        // Before the note, so that a backup that was waited for has its images. They fail as a step of their own.
+        tracing::info!(id = %backup.id, event = %backup.head.event, sent = backup.sent.bytes, took = %backup.took, "backed up");
+
+        // The images are saved before the backup is recorded, so that a user who waits for the backup gets them too.
+        // Their failures are reported as a separate step.
         let _turn = self.image_turn.lock().await;
         self.save_images().await;
-        let id = done.id.to_string();
-        let place = self.place.clone();
-        Ok(Some(BackupNote::Made { id, place, event: done.head.event }))
+        Ok(Some(BackupNote::Made {
+            id: backup.id.to_string(),
+            place: self.place.clone(),
+            event: backup.head.event,
+        }))
     }
 
     async fn prune(&self) -> Result<Option<BackupNote>, StepError> {
@@ -167,9 +190,11 @@ impl Worker {
         let runtime = Handle::current();
         let stop = CancellationToken::new();
         let _cancel_on_drop = stop.clone().drop_guard();
-        let work = move || runtime.block_on(stop.run_until_cancelled(worker.restore_to_scratch()));
-        match tokio::task::spawn_blocking(work).await? {
-            Some(done) => done.map(Some),
+        let drill = tokio::task::spawn_blocking(move || {
+            runtime.block_on(stop.run_until_cancelled(worker.restore_to_scratch()))
+        });
+        match drill.await? {
+            Some(result) => result.map(Some),
             None => Err(StepError::new("it was stopped")),
         }
     }

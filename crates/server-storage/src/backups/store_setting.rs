@@ -58,7 +58,7 @@ impl Store {
 
     /// The access key of a node, if it has its own.
     pub fn key_of(&self, node: NodeId) -> Option<&BTreeMap<String, String>> {
-        self.node_keys.get(&node).filter(|_| self.is_s3())
+        if self.is_s3() { self.node_keys.get(&node) } else { None }
     }
 
     /// The URL that the repositories of a node are below, and its variables.

@@ -60,8 +60,7 @@ impl StepError {
     }
 
     pub(super) fn new(why: &str) -> Self {
-        let bounded = |text: &str| text.chars().take(limits::BACKUP_TEXT_CHARS).collect();
-        Self { why: bounded(why), damaged: false }
+        Self { why: why.chars().take(limits::BACKUP_TEXT_CHARS).collect(), damaged: false }
     }
 }
 
@@ -89,21 +88,25 @@ impl Worker {
         if state.volumes.is_rehearsal {
             return Ok(None);
         }
-        let setting = store_setting::decrypt(&core, &state, None).await.map_err(|it| it.detail)?;
+
+        // The cluster's store has priority over the destination on the command line.
+        let setting = store_setting::decrypt(&core, &state, None).await.map_err(|problem| problem.detail)?;
         let (place, key) = match (&setting, backups.0.settings.destination.clone()) {
-            (Some(setting), unused) => {
-                if unused.is_some() {
+            (Some(setting), ignored_destination) => {
+                if ignored_destination.is_some() {
                     tracing::warn!(
                         store = setting.url,
                         "--backup-to is ignored: the cluster has a backup store"
                     );
                 }
-                let key = catalog::key_of(setting)?;
-                (format!("{}/{}", setting.url, catalog::log_folder(&core.cluster_id(), &key)), key)
+                let key = catalog::key_of(setting).map_err(|error| error.to_string())?;
+                let folder = catalog::log_folder(&core.cluster_id(), &key);
+                (format!("{}/{folder}", setting.url), key)
             }
             (None, Some(destination)) => destination,
             (None, None) => return Ok(None),
         };
+
         let disk: Arc<dyn Disk> = Arc::new(RealDisk);
         let source = Arc::new(Live::new(log, Arc::clone(&disk), dir));
         let setting = setting.map(Arc::new);
@@ -130,23 +133,27 @@ impl Worker {
         if let Err(error) = holdfast_backup::clear_drill(&*self.disk, &self.settings().scratch) {
             tracing::warn!(%error, "cannot remove the files of an earlier drill");
         }
-        let worker = &self;
-        let work = || async move {
-            _ = tokio::join!(worker.archiving(), worker.schedule(), worker.copying_images())
-        };
-        let reset = || {
-            let mut now = self.backups.0.now.lock();
-            now.archived = None;
-            now.busy = None;
-            now.failing.clear();
-        };
-        self.core.while_leading(work, reset).await;
+
+        self.core.while_leading(|| self.lead(), || self.reset_status()).await;
+    }
+
+    async fn lead(&self) {
+        tokio::join!(self.archiving(), self.schedule(), self.copying_images());
+    }
+
+    fn reset_status(&self) {
+        let mut status = self.backups.0.now.lock();
+        status.archived = None;
+        status.busy = None;
+        status.failing.clear();
     }
 
     pub(super) fn store(&self) -> Result<Store, StepError> {
         let store = match &self.setting {
-            Some(setting) => Store::from(catalog::location(setting).map_err(|why| StepError::new(&why))?)
-                .within(&catalog::log_folder(&self.core.cluster_id(), &self.key)),
+            Some(setting) => {
+                Store::from(catalog::location(setting).map_err(|error| StepError::new(&error.to_string()))?)
+                    .within(&catalog::log_folder(&self.core.cluster_id(), &self.key))
+            }
             None => Store::existing(&self.place)?,
         };
         Ok(match self.settings().rate {
@@ -181,14 +188,15 @@ impl Worker {
         let Some(every) = self.settings().archive else { return std::future::pending().await };
         let mut archiver = None;
         let mut saved_keys = String::new();
-        let mut tries = 0;
+        let mut failures = 0;
+
         loop {
-            let began = self.core.now();
+            let started_at = self.core.now();
             let wait = match self.archive(&mut archiver, &mut saved_keys).await {
                 Ok(Some(event)) => {
-                    self.backups.0.now.lock().archived = Some((event, began));
+                    self.backups.0.now.lock().archived = Some((event, started_at));
                     self.record_success(BackupStep::Archive).await;
-                    tries = 0;
+                    failures = 0;
                     every
                 }
                 // There is no first backup yet; its errors are reported by that step.
@@ -196,9 +204,9 @@ impl Worker {
                 Err(error) => {
                     // Starts again from what the store has.
                     archiver = None;
-                    tries += 1;
+                    failures += 1;
                     self.record_failure(BackupStep::Archive, &error.why).await;
-                    backoff(tries, ARCHIVE_BACKOFF_MAX.max(every))
+                    backoff(failures, ARCHIVE_BACKOFF_MAX.max(every))
                 }
             };
             tokio::time::sleep(wait.into()).await;

@@ -152,26 +152,32 @@ impl Graphs {
 
     /// Makes frames and copies those of the `peers`, until shutdown.
     pub async fn run(self, core: Core, peers: Arc<dyn GraphPeers>, shutdown: CancellationToken) {
-        let step = GraphRange::Hour.step_ms();
-        let record = async {
-            loop {
-                sleep(Duration::from_millis(step - core.now().as_ms() % step + FRAME_DELAY_MS)).await;
-                self.flush(&core).await;
-            }
-        };
-        let copy = async {
-            loop {
-                sleep(COPY_INTERVAL).await;
-                for peer in peers.others() {
-                    let call = |request| peers.ask_for_graphs(peer, request, TIMEOUT);
-                    if let Err(error) = self.copy_from(call, core.now()).await {
-                        tracing::debug!(%peer, %error, "graphs were not copied");
-                    }
-                }
-            }
-        };
+        let record = self.record_forever(&core);
+        let copy = self.copy_forever(&core, &*peers);
         let _: Option<((), ())> =
             shutdown.run_until_cancelled(futures_util::future::join(record, copy)).await;
+    }
+
+    async fn record_forever(&self, core: &Core) {
+        let step_ms = GraphRange::Hour.step_ms();
+        loop {
+            let until_next_step_ms = step_ms - core.now().as_ms() % step_ms;
+            sleep(Duration::from_millis(until_next_step_ms + FRAME_DELAY_MS)).await;
+            self.flush(core).await;
+        }
+    }
+
+    async fn copy_forever(&self, core: &Core, peers: &dyn GraphPeers) {
+        loop {
+            sleep(COPY_INTERVAL).await;
+            for peer in peers.others() {
+                let copying =
+                    self.copy_from(|request| peers.ask_for_graphs(peer, request, TIMEOUT), core.now());
+                if let Err(error) = copying.await {
+                    tracing::debug!(%peer, %error, "graphs were not copied");
+                }
+            }
+        }
     }
 
     /// Copies the frames that this server lacks, one at a time: they share the connection of the log.
@@ -182,6 +188,7 @@ impl Graphs {
         let PeerResponse::List(ids) = call(PeerRequest::List).await.map_err(io::Error::other)? else {
             return Err(io::ErrorKind::InvalidData.into());
         };
+
         let missing = self.with_store(move |store| store.missing(ids, now)).await?;
         for id in missing {
             let response = call(PeerRequest::Read(id)).await.map_err(io::Error::other)?;

@@ -46,13 +46,15 @@ impl Samples {
 
 impl Recorder {
     pub(super) fn record(&mut self, node: NodeId, samples: Samples, now: Timestamp) {
-        if now.since(*self.since.get_or_insert(now)).as_ms() > WAIT_MAX_MS {
+        let since = *self.since.get_or_insert(now);
+        if now.since(since).as_ms() > WAIT_MAX_MS {
             *self = Self { since: Some(now), nodes: BTreeMap::new() };
         }
-        let known = self.nodes.entry(node).or_default();
-        known.traffic_ms = known.traffic_ms.saturating_add(samples.traffic_ms);
+
+        let totals = self.nodes.entry(node).or_default();
+        totals.traffic_ms = totals.traffic_ms.saturating_add(samples.traffic_ms);
         for (key, row) in samples.rows {
-            known.rows.entry(key).or_default().merge(&row);
+            totals.rows.entry(key).or_default().merge(&row);
         }
     }
 
@@ -79,38 +81,47 @@ impl Recorder {
 /// Processes are added up lease by lease, so that an instance and its successor count together only while both run.
 fn usage(state: &State, node: NodeId, lease: &Lease, measurements: &Measurements) -> Frame {
     let mut rows = Frame::new();
-    let mut add = |owner: u128, series: Series, row: &Row| {
-        frame::add(&mut rows, Key { owner, series }, row, 1);
-    };
     if let Some(host) = measurements.host {
         let cpu = vec![host.cpu_millicores, host.cores.saturating_mul(1000)];
-        add(node.as_u128(), Series::Host, &Row::new([host.memory_bytes, host.memory_size_bytes], cpu));
+        let row = Row::new([host.memory_bytes, host.memory_size_bytes], cpu);
+        add_row(&mut rows, node.as_u128(), Series::Host, &row);
     }
+
     for (id, instance) in state.instances_on(node) {
         let Some(usage) = lease.usage.get(&id) else { continue };
         let row = Row::new([usage.memory_bytes, usage.memory_limit_bytes], vec![usage.cpu_millicores]);
-        add(instance.env.as_u128(), Series::Instance(id), &row);
-        add(instance.env.as_u128(), Series::Process(instance.process.clone()), &row);
+        let env = instance.env.as_u128();
+        add_row(&mut rows, env, Series::Instance(id), &row);
+        add_row(&mut rows, env, Series::Process(instance.process.clone()), &row);
         if !instance.is_run && usage.memory_needed_bytes > 0 {
             let need = Row::new([usage.memory_needed_bytes.max(usage.memory_peak_bytes), 0], Vec::new());
-            add(instance.env.as_u128(), Series::Need(instance.process.clone()), &need);
+            add_row(&mut rows, env, Series::Need(instance.process.clone()), &need);
         }
     }
+
     for (id, volume) in state.volumes.on_node(node) {
-        let Some(usage) = lease.volumes.as_ref().and_then(|all| all.usage.get(&id)) else { continue };
+        let Some(usage) = lease.volumes.as_ref().and_then(|volumes| volumes.usage.get(&id)) else { continue };
         let row = Row::new([usage.used.bytes(), volume.size.bytes()], Vec::new());
-        add(volume.env.as_u128(), Series::Volume(id), &row);
+        add_row(&mut rows, volume.env.as_u128(), Series::Volume(id), &row);
     }
     rows
 }
 
+fn add_row(rows: &mut Frame, owner: u128, series: Series, row: &Row) {
+    frame::add(rows, Key { owner, series }, row, 1);
+}
+
 /// Counts are scaled so that dividing them by milliseconds gives thousandths per second.
 fn routes(state: &State, traffic: &Traffic) -> Frame {
-    let rows = traffic.routes.iter().filter_map(|(id, counted)| {
-        let key = Key { owner: state.routes.get(id)?.env.as_u128(), series: Series::Route(*id) };
-        let latency = counted.latency.iter().copied().take(BUCKETS.len() + 1);
-        let counts = [counted.requests, counted.errors].into_iter().chain(latency);
-        Some((key, Row::new([0; 2], counts.map(|count| count.saturating_mul(1_000_000)).collect())))
-    });
-    rows.collect()
+    let mut rows = Frame::new();
+    for (id, counted) in &traffic.routes {
+        let Some(route) = state.routes.get(id) else { continue };
+        let key = Key { owner: route.env.as_u128(), series: Series::Route(*id) };
+
+        let mut counts = vec![counted.requests, counted.errors];
+        counts.extend(counted.latency.iter().take(BUCKETS.len() + 1));
+        let scaled = counts.into_iter().map(|count| count.saturating_mul(1_000_000)).collect();
+        rows.insert(key, Row::new([0; 2], scaled));
+    }
+    rows
 }

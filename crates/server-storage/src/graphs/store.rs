@@ -130,30 +130,35 @@ impl Store {
     ///
     /// # Errors
     /// The disk is full or fails. All expired frames are deleted then.
-    pub fn append(&self, mut frame: Frame, now: Timestamp) -> io::Result<()> {
+    pub fn append(&self, frame: Frame, now: Timestamp) -> io::Result<()> {
         let _writing = self.writing.lock();
-        let (mut index, others) = self.list()?;
-        let mut write = || {
-            if !frame.is_empty() {
-                frame::limit(&mut frame);
-                let start_ms = last_step(GraphRange::Hour, now);
-                self.write(&mut index, (GraphRange::Hour, start_ms), 1, &frame)?;
-            }
-            self.downsample(&mut index, GraphRange::Hour, GraphRange::Day, now)?;
-            self.downsample(&mut index, GraphRange::Day, GraphRange::Week, now)
-        };
-        let written = skip_lost(write());
-        let expired = GraphRange::ALL.into_iter().flat_map(|tier| {
+        let (mut index, mut obsolete) = self.list()?;
+        let written = skip_lost(self.write_step(&mut index, frame, now));
+
+        for tier in GraphRange::ALL {
             // The clock may be wrong, so frames expire only to make room: in a full tier, or on a full disk.
             let room = if written.is_ok() { tier.points() as usize + 2 } else { 0 };
             let mut ids: Vec<&FrameId> = index.values().filter(|id| id.tier == tier).collect();
             ids.sort_by_key(|id| id.start_ms.abs_diff(now.as_ms()));
-            ids.into_iter().skip(room).filter(|id| !id.is_kept(now)).map(|id| self.path(id))
-        });
-        for path in others.into_iter().chain(expired) {
+            let expired = ids.into_iter().skip(room).filter(|id| !id.is_kept(now));
+            obsolete.extend(expired.map(|id| self.path(id)));
+        }
+
+        for path in obsolete {
             let _tried_again_later = fs::remove_file(path);
         }
         written.map(drop)
+    }
+
+    /// Writes the frame of the last step, and the coarser frames that are due.
+    fn write_step(&self, index: &mut Index, mut frame: Frame, now: Timestamp) -> io::Result<()> {
+        if !frame.is_empty() {
+            frame::limit(&mut frame);
+            let start_ms = last_step(GraphRange::Hour, now);
+            self.write(index, (GraphRange::Hour, start_ms), 1, &frame)?;
+        }
+        self.downsample(index, GraphRange::Hour, GraphRange::Day, now)?;
+        self.downsample(index, GraphRange::Day, GraphRange::Week, now)
     }
 
     /// Reads series. Steps that are not downsampled yet are made of finer frames; lost frames are gaps.
@@ -228,8 +233,11 @@ impl Store {
 
     /// A whole file, for another server; none if it is lost.
     pub(super) fn export(&self, id: &FrameId) -> io::Result<Option<Vec<u8>>> {
-        let checked = |content: Vec<u8>| if id.fits(&content) { Ok(content) } else { Err(self.discard(id)) };
-        skip_lost(fs::read(self.path(id)).and_then(checked))
+        let Some(content) = skip_lost(fs::read(self.path(id)))? else { return Ok(None) };
+        if !id.fits(&content) {
+            return skip_lost(Err(self.discard(id)));
+        }
+        Ok(Some(content))
     }
 
     /// Stores a file of another server.
@@ -272,15 +280,20 @@ impl Store {
         let mut steps = BTreeMap::<u64, Vec<FrameId>>::new();
         // A coarse frame that has made room is not made again.
         let oldest_ms = index.values().find(|id| id.tier == coarse).map_or(0, |id| id.start_ms);
-        let ended = index.values().filter(|id| id.tier == fine && id.start_ms / step < now.as_ms() / step);
-        for id in ended.filter(|id| id.is_kept(now) || id.start_ms >= oldest_ms) {
-            steps.entry(id.start_ms / step * step).or_default().push(*id);
+        for id in index.values().filter(|id| id.tier == fine) {
+            let step_number = id.start_ms / step;
+            let has_ended = step_number < now.as_ms() / step;
+            if has_ended && (id.is_kept(now) || id.start_ms >= oldest_ms) {
+                steps.entry(step_number * step).or_default().push(*id);
+            }
         }
+
         for (start_ms, parts) in steps {
             let samples = parts.iter().fold(0_u32, |sum, id| sum.saturating_add(id.samples));
-            if index.get(&(coarse, start_ms)).is_some_and(|known| known.samples >= samples) {
+            if index.get(&(coarse, start_ms)).is_some_and(|existing| existing.samples >= samples) {
                 continue;
             }
+
             let mut merged = Frame::new();
             for id in &parts {
                 for (key, row) in self.rows(id, 0..BUCKETS)? {
@@ -305,7 +318,7 @@ impl Store {
         let bytes = u32::try_from(content.len()).unwrap_or(u32::MAX);
         let id = FrameId { tier, start_ms, samples, bytes, checksum: crc32c::crc32c(&content) };
         self.put(&id, &content)?;
-        index.entry(step).and_modify(|known| *known = id.max(*known)).or_insert(id);
+        index.entry(step).and_modify(|existing| *existing = id.max(*existing)).or_insert(id);
         Ok(())
     }
 
@@ -386,5 +399,9 @@ fn decode(file: &File, id: &FrameId, bucket: usize) -> Option<Vec<(Key, Row)>> {
     let [offset, length, checksum] = entry.map(u32::from_le_bytes);
     let mut bytes = vec![0; length.min(id.bytes) as usize];
     file.read_exact_at(&mut bytes, offset.into()).ok()?;
-    (crc32c::crc32c(&bytes) == checksum).then(|| postcard::from_bytes(&bytes).ok())?
+
+    if crc32c::crc32c(&bytes) != checksum {
+        return None;
+    }
+    postcard::from_bytes(&bytes).ok()
 }

@@ -103,6 +103,29 @@ pub async fn blocking<T: Send + 'static>(work: impl FnOnce() -> T + Send + 'stat
     tokio::task::spawn_blocking(work).await.expect("the store does not panic")
 }
 
+/// Why no second server has an image.
+#[derive(Debug, thiserror::Error)]
+pub enum ReplicationError {
+    /// Every other voter has failed: each is listed with its answer.
+    #[error("{}", describe_failures(.0))]
+    Failed(Vec<(NodeId, String)>),
+    /// The task that sends the request has panicked, or was cancelled.
+    #[error("{0}")]
+    Task(tokio::task::JoinError),
+}
+
+fn describe_failures(failures: &[(NodeId, String)]) -> String {
+    let lines: Vec<String> = failures.iter().map(|(peer, why)| format!("member {peer} {why}")).collect();
+    lines.join("; ")
+}
+
+/// An image that would be lost with the server that leaves.
+#[derive(Debug, thiserror::Error)]
+#[error("{image}")]
+pub struct LastCopy {
+    image: String,
+}
+
 impl PushedImages {
     /// Calls the store for a blob, on a thread that may block.
     pub async fn with_store<T: Send + 'static>(
@@ -123,24 +146,27 @@ impl PushedImages {
         if let Some((_, size)) = self.with_store(repository, digest, Store::blob).await {
             return Ok(size);
         }
-        let own = self.clone();
+
+        let images = self.clone();
         let repository = repository.clone();
         let digest = digest.clone();
-        let copying = tokio::spawn(async move {
-            let mut error = FetchError::not_in_cluster(&digest);
-            for peer in own.peers() {
-                match own.copy_from(peer, &repository, &digest).await {
-                    Ok(Some(size)) => return Ok(size),
-                    Ok(None) => {}
-                    Err(why) => {
-                        error =
-                            FetchError::of_cluster(format_args!("{digest} was not copied from {peer}: {why}"))
-                    }
+        let copying = tokio::spawn(async move { images.copy_from_any(&repository, &digest).await });
+        copying.await.map_err(FetchError::of_cluster)?
+    }
+
+    async fn copy_from_any(&self, repository: &Repository, digest: &Digest) -> Result<u64, FetchError> {
+        let mut last_error = FetchError::not_in_cluster(digest);
+        for peer in self.peers() {
+            match self.copy_from(peer, repository, digest).await {
+                Ok(Some(size)) => return Ok(size),
+                Ok(None) => {}
+                Err(why) => {
+                    last_error =
+                        FetchError::of_cluster(format_args!("{digest} was not copied from {peer}: {why}"));
                 }
             }
-            Err(error)
-        });
-        copying.await.map_err(FetchError::of_cluster)?
+        }
+        Err(last_error)
     }
 
     /// A manifest or an index, and what it refers to.
@@ -205,55 +231,78 @@ impl PushedImages {
     }
 
     /// Has a second server copy an image, if there is another that votes.
-    pub async fn replicate(&self, repository: &Repository, digest: &Digest) -> Result<(), String> {
+    pub async fn replicate(&self, repository: &Repository, digest: &Digest) -> Result<(), ReplicationError> {
         let Some(cluster) = &self.cluster else { return Ok(()) };
         let voters = cluster.voters();
-        let mut errors = Vec::new();
+
+        let mut failures = Vec::new();
         for peer in self.peers().into_iter().filter(|peer| voters.contains(peer)) {
             let request = PeerRequest::Copy(repository.clone(), digest.clone());
             let cluster = cluster.clone();
             let turn = COPIES.acquire().await;
             // The other server goes on if the client leaves, so the turn lasts too.
-            let asking = tokio::spawn(async move {
+            let copying = tokio::spawn(async move {
                 let _turn = turn;
                 cluster.ask_for_images(peer, request, IMAGE_COPY_TIMEOUT.into()).await
             });
-            match asking.await.map_err(|error| error.to_string())? {
+            match copying.await.map_err(ReplicationError::Task)? {
                 Ok(_) => return Ok(()),
-                Err(why) => errors.push(format!("member {peer} {why}")),
+                Err(why) => failures.push((peer, why)),
             }
         }
-        if errors.is_empty() { Ok(()) } else { Err(errors.join("; ")) }
+        if failures.is_empty() { Ok(()) } else { Err(ReplicationError::Failed(failures)) }
     }
 
     /// Fails with an image that a server has, and none of those that are left without it.
-    pub async fn check_removal(&self, state: &State, leaving: NodeId, left: &[NodeId]) -> Result<(), String> {
+    pub async fn check_removal(
+        &self,
+        state: &State,
+        leaving: NodeId,
+        left: &[NodeId],
+    ) -> Result<(), LastCopy> {
         let Some(cluster) = &self.cluster else { return Ok(()) };
-        let missing = async |node: NodeId| {
-            let mut missing = BTreeSet::new();
-            for (repository, pushed) in &state.images {
-                let request =
-                    PeerRequest::Missing(repository.clone(), pushed.images.keys().cloned().collect());
-                let answer = if node == cluster.node_id() {
-                    self.answer(request).await
-                } else {
-                    cluster.ask_for_images(node, request, CHUNK_TIMEOUT.into()).await
-                };
-                let (_, flags) = answer.ok()??;
-                let keys = pushed.images.keys().zip(flags).filter(|(_, flag)| *flag != 0);
-                missing.extend(keys.map(|(digest, _)| repository.reference(digest)));
-            }
-            Some(missing)
-        };
         // One that does not answer has nothing to give.
-        let Some(lost) = missing(leaving).await else { return Ok(()) };
-        let mut only_there: Option<BTreeSet<String>> = None;
+        let Some(missing_on_leaving) = self.missing_on(&**cluster, state, leaving).await else {
+            return Ok(());
+        };
+
+        let mut only_on_leaving: Option<BTreeSet<String>> = None;
         for node in left {
-            if let Some(lacks) = missing(*node).await {
-                only_there.get_or_insert_with(|| &lacks - &lost).retain(|image| lacks.contains(image));
+            let Some(missing) = self.missing_on(&**cluster, state, *node).await else { continue };
+            let candidates = only_on_leaving.get_or_insert_with(|| &missing - &missing_on_leaving);
+            candidates.retain(|image| missing.contains(image));
+        }
+
+        match only_on_leaving.unwrap_or_default().pop_first() {
+            Some(image) => Err(LastCopy { image }),
+            None => Ok(()),
+        }
+    }
+
+    /// The images of the log that a server lacks; none if it does not answer.
+    async fn missing_on(
+        &self,
+        cluster: &dyn ImagePeers,
+        state: &State,
+        node: NodeId,
+    ) -> Option<BTreeSet<String>> {
+        let mut missing = BTreeSet::new();
+        for (repository, pushed) in &state.images {
+            let request = PeerRequest::Missing(repository.clone(), pushed.images.keys().cloned().collect());
+            let response = if node == cluster.node_id() {
+                self.answer(request).await
+            } else {
+                cluster.ask_for_images(node, request, CHUNK_TIMEOUT.into()).await
+            };
+            let Ok(Some((_, flags))) = response else { return None };
+
+            for (digest, is_missing) in pushed.images.keys().zip(flags) {
+                if is_missing != 0 {
+                    missing.insert(repository.reference(digest));
+                }
             }
         }
-        only_there.and_then(|mut images| images.pop_first()).map_or(Ok(()), Err)
+        Some(missing)
     }
 
     /// Answers another server.
@@ -263,80 +312,86 @@ impl PushedImages {
                 let Some((file, size)) = self.with_store(&repository, &digest, Store::blob).await else {
                     return Ok(None);
                 };
-                let chunk = blocking(move || chunk(&file, offset, size)).await;
-                chunk.map(|chunk| Some((size, chunk))).map_err(|error| error.to_string())
+                let bytes =
+                    blocking(move || chunk(&file, offset, size)).await.map_err(|error| error.to_string())?;
+                Ok(Some((size, bytes)))
             }
             PeerRequest::Missing(repository, digests) => {
                 let store = self.store.clone();
-                let is_missing = move |digest: &Digest| {
-                    let has =
-                        |blob: &holdfast_oci::Descriptor| store.blob(&repository, &blob.digest).is_some();
-                    u8::from(
-                        !read_manifest(&store, &repository, digest)
-                            .is_some_and(|(_, it)| it.blobs.iter().all(has)),
-                    )
-                };
-                Ok(Some((0, blocking(move || digests.iter().map(is_missing).collect()).await)))
+                let flags = blocking(move || missing_flags(&store, &repository, &digests)).await;
+                Ok(Some((0, flags)))
             }
             PeerRequest::Sent(repository, digest) => {
                 let was_sent = self.with_store(&repository, &digest, Store::was_sent).await;
-                Ok(was_sent.then(|| (0, Bytes::new())))
+                Ok(was_sent.then_some((0, Bytes::new())))
             }
             PeerRequest::Copy(repository, digest) => {
-                // First, so that a blob that was about to be swept is either kept or copied again.
-                let (_, references) =
-                    self.manifest(&repository, &digest).await.map_err(|error| error.to_string())?;
-                for blob in references.blobs.iter().map(|blob| &blob.digest).chain([&digest]) {
-                    self.with_store(&repository, blob, Store::keep).await;
-                }
-                self.complete(&repository, &digest).await.map(|()| None).map_err(|error| error.to_string())
+                self.keep_and_complete(&repository, &digest).await.map_err(|error| error.to_string())?;
+                Ok(None)
             }
         }
     }
 
+    async fn keep_and_complete(&self, repository: &Repository, digest: &Digest) -> Result<(), FetchError> {
+        // First, so that a blob that was about to be swept is either kept or copied again.
+        let (_, references) = self.manifest(repository, digest).await?;
+        for blob in &references.blobs {
+            self.with_store(repository, &blob.digest, Store::keep).await;
+        }
+        self.with_store(repository, digest, Store::keep).await;
+
+        self.complete(repository, digest).await
+    }
+
     /// Copies the images of the log that this server lacks, and deletes those that have expired, until shutdown.
     pub async fn run(self, core: Core, shutdown: CancellationToken) {
-        let work = async {
-            let mut seen = None;
-            let mut complete = BTreeSet::new();
-            let mut known = 0;
-            let mut copy_at = Instant::now();
-            let mut sweep_at = Instant::now();
-            loop {
-                tokio::time::sleep(COPY_INTERVAL).await;
-                let count: usize = core.state().images.values().map(|pushed| pushed.images.len()).sum();
-                let has_shrunk = std::mem::replace(&mut known, count) > count;
-                if (has_shrunk || Instant::now() >= sweep_at) && self.is_current(&core) {
-                    self.sweep(&core).await;
-                    complete.clear();
-                    copy_at = Instant::now();
-                    sweep_at = Instant::now() + SWEEP_INTERVAL;
-                }
-                let images = core.state().images.clone();
-                if seen.replace(images.clone()).is_some_and(|seen| seen.ptr_eq(&images))
-                    && Instant::now() < copy_at
-                {
-                    continue;
-                }
-                copy_at = sweep_at;
-                for (repository, pushed) in &images {
-                    for digest in pushed.images.keys() {
-                        let key = (repository.clone(), digest.clone());
-                        if complete.contains(&key) {
-                            continue;
-                        }
-                        match self.complete(repository, digest).await {
-                            Ok(()) => drop(complete.insert(key)),
-                            Err(error) => {
-                                tracing::warn!(%repository, %digest, %error, "this server lacks a pushed image");
-                                copy_at = Instant::now() + COPY_RETRY;
-                            }
-                        }
+        shutdown.run_until_cancelled(self.copy_and_sweep_forever(&core)).await;
+    }
+
+    async fn copy_and_sweep_forever(&self, core: &Core) {
+        let mut last_images = None;
+        let mut last_count = 0;
+        let mut complete_images = BTreeSet::new();
+        let mut copy_at = Instant::now();
+        let mut sweep_at = Instant::now();
+
+        loop {
+            tokio::time::sleep(COPY_INTERVAL).await;
+
+            let count: usize = core.state().images.values().map(|pushed| pushed.images.len()).sum();
+            let has_shrunk = count < last_count;
+            last_count = count;
+            if (has_shrunk || Instant::now() >= sweep_at) && self.is_current(core) {
+                self.sweep(core).await;
+                complete_images.clear();
+                copy_at = Instant::now();
+                sweep_at = Instant::now() + SWEEP_INTERVAL;
+            }
+
+            let images = core.state().images.clone();
+            let previous_images = last_images.replace(images.clone());
+            let is_unchanged = previous_images.is_some_and(|previous| previous.ptr_eq(&images));
+            if is_unchanged && Instant::now() < copy_at {
+                continue;
+            }
+
+            // Unless a copy fails, the same images are not checked again before the next sweep.
+            copy_at = sweep_at;
+            for (repository, pushed) in &images {
+                for digest in pushed.images.keys() {
+                    let image = (repository.clone(), digest.clone());
+                    if complete_images.contains(&image) {
+                        continue;
+                    }
+                    if let Err(error) = self.complete(repository, digest).await {
+                        tracing::warn!(%repository, %digest, %error, "this server lacks a pushed image");
+                        copy_at = Instant::now() + COPY_RETRY;
+                    } else {
+                        complete_images.insert(image);
                     }
                 }
             }
-        };
-        shutdown.run_until_cancelled(work).await;
+        }
     }
 
     /// Whether this server knows every image that is older than a push takes.
@@ -347,31 +402,18 @@ impl PushedImages {
 
     async fn sweep(&self, core: &Core) {
         let state = core.state();
-        for repository in state.images.keys().filter(|_| core.leads()) {
-            if !state.expired_images(repository, core.now()).is_empty() {
-                core.submit(Command::Image(ImageCommand::Prune(repository.clone())), Actor::System, None)
-                    .await;
+        for repository in state.images.keys() {
+            if core.leads() && !state.expired_images(repository, core.now()).is_empty() {
+                let prune = Command::Image(ImageCommand::Prune(repository.clone()));
+                core.submit(prune, Actor::System, None).await;
             }
         }
+
         let store = self.store.clone();
         let state = core.state();
         blocking(move || {
             for repository in store.repositories() {
-                let mut needed = BTreeSet::new();
-                let mut is_known = true;
-                for digest in
-                    state.images.get(&repository).into_iter().flat_map(|pushed| pushed.images.keys())
-                {
-                    needed.insert(digest.clone());
-                    match read_manifest(&store, &repository, digest) {
-                        Some((_, references)) => {
-                            needed.extend(references.blobs.into_iter().map(|blob| blob.digest))
-                        }
-                        None => is_known &= store.is_missing(&repository, digest),
-                    }
-                }
-                // A manifest that cannot be read now may need any file.
-                if is_known {
+                if let Some(needed) = needed_blobs(&store, &state, &repository) {
                     store.sweep(&repository, &needed);
                 }
             }
@@ -392,26 +434,94 @@ impl PushedImages {
         digest: &Digest,
     ) -> Result<Option<u64>, String> {
         let Some(cluster) = &self.cluster else { return Ok(None) };
-        let read = |offset| {
-            let request = PeerRequest::Read(repository.clone(), digest.clone(), offset);
-            async move {
-                let _turn = READS.acquire().await;
-                cluster.ask_for_images(peer, request, CHUNK_TIMEOUT.into()).await
-            }
-        };
         let lock = self.store.lock(repository, &format!("copy-{}", digest.hex())).await;
         if let Some((_, size)) = self.with_store(repository, digest, Store::blob).await {
             return Ok(Some(size));
         }
-        let Some((size, _)) = read(u64::MAX).await? else { return Ok(None) };
+
+        // A read past the end returns only the size.
+        let size_request = PeerRequest::Read(repository.clone(), digest.clone(), u64::MAX);
+        let Some((size, _)) = read_in_turn(&**cluster, peer, size_request).await? else { return Ok(None) };
+
         let mut upload = blocking(move || lock.start(None, size)).await.map_err(|error| error.to_string())?;
         while upload.length < size {
-            let chunk = read(upload.length).await?.filter(|(_, chunk)| !chunk.is_empty());
-            let (_, chunk) = chunk.ok_or("no longer has it")?;
+            let request = PeerRequest::Read(repository.clone(), digest.clone(), upload.length);
+            let chunk = match read_in_turn(&**cluster, peer, request).await? {
+                Some((_, chunk)) if !chunk.is_empty() => chunk,
+                _ => return Err("no longer has it".to_owned()),
+            };
             upload = blocking(move || upload.append(&chunk)).await.map_err(|error| error.to_string())?;
         }
+
         let digest = digest.clone();
-        blocking(move || upload.finish(&digest)).await.map(|()| Some(size)).map_err(|error| error.to_string())
+        blocking(move || upload.finish(&digest)).await.map_err(|error| error.to_string())?;
+        Ok(Some(size))
+    }
+}
+
+async fn read_in_turn(
+    cluster: &dyn ImagePeers,
+    peer: NodeId,
+    request: PeerRequest,
+) -> Result<PeerResponse, String> {
+    let _turn = READS.acquire().await;
+    cluster.ask_for_images(peer, request, CHUNK_TIMEOUT.into()).await
+}
+
+/// One byte for each image: 1 if its manifest or one of its blobs is missing here.
+fn missing_flags(store: &Store, repository: &Repository, digests: &[Digest]) -> Bytes {
+    digests.iter().map(|digest| u8::from(!has_image(store, repository, digest))).collect()
+}
+
+fn has_image(store: &Store, repository: &Repository, digest: &Digest) -> bool {
+    let Some((_, references)) = read_manifest(store, repository, digest) else { return false };
+    references.blobs.iter().all(|blob| store.blob(repository, &blob.digest).is_some())
+}
+
+/// The manifests and blobs that the log needs of an app; none if that is not known.
+fn needed_blobs(store: &Store, state: &State, repository: &Repository) -> Option<BTreeSet<Digest>> {
+    let mut needed = BTreeSet::new();
+    let Some(pushed) = state.images.get(repository) else { return Some(needed) };
+
+    let mut is_known = true;
+    for digest in pushed.images.keys() {
+        needed.insert(digest.clone());
+        match read_manifest(store, repository, digest) {
+            Some((_, references)) => needed.extend(references.blobs.into_iter().map(|blob| blob.digest)),
+            // A manifest that cannot be read now may need any file.
+            None => is_known &= store.is_missing(repository, digest),
+        }
+    }
+    is_known.then_some(needed)
+}
+
+/// Reads a blob in chunks, and checks its digest if it is read from the start.
+struct BlobReader {
+    store: Store,
+    repository: Repository,
+    digest: Digest,
+    file: std::fs::File,
+    size: u64,
+    start: u64,
+    offset: u64,
+    hash: Sha256,
+}
+
+impl BlobReader {
+    /// The next chunk, which is empty at the end. Blocks.
+    fn next_chunk(&mut self) -> Result<Bytes, FetchError> {
+        let bytes = chunk(&self.file, self.offset, self.size).map_err(FetchError::of_cluster)?;
+        self.offset += bytes.len() as u64;
+        self.hash.update(&bytes);
+
+        let Self { repository, digest, .. } = &*self;
+        let is_whole = self.start == 0 && self.offset == self.size;
+        if is_whole && Digest::from_sha256(self.hash.clone().finalize().into()) != *digest {
+            tracing::error!(%repository, %digest, "deleted a damaged part of a pushed image");
+            self.store.remove(repository, digest);
+            return Err(FetchError::of_cluster(format_args!("{digest} was damaged on a server")));
+        }
+        Ok(bytes)
     }
 }
 
@@ -425,27 +535,25 @@ impl ClusterImages for PushedImages {
     ) -> BoxFuture<'_, Result<Chunks, FetchError>> {
         Box::pin(async move {
             self.ensure(&repository, &digest).await?;
-            let found = self.with_store(&repository, &digest, Store::blob).await;
-            let (file, size) = found.ok_or_else(|| FetchError::not_in_cluster(&digest))?;
+            let blob = self.with_store(&repository, &digest, Store::blob).await;
+            let (file, size) = blob.ok_or_else(|| FetchError::not_in_cluster(&digest))?;
+
             let store = self.store.clone();
-            let mut offset = from;
-            let mut hash = Sha256::new();
-            let next = move || {
-                let chunk = chunk(&file, offset, size).map_err(FetchError::of_cluster)?;
-                offset += chunk.len() as u64;
-                hash.update(&chunk);
-                if from == 0
-                    && offset == size
-                    && Digest::from_sha256(hash.clone().finalize().into()) != digest
-                {
-                    tracing::error!(%repository, %digest, "deleted a damaged part of a pushed image");
-                    store.remove(&repository, &digest);
-                    return Err(FetchError::of_cluster(format_args!("{digest} was damaged on a server")));
-                }
-                Ok(chunk)
+            let reader = BlobReader {
+                store,
+                repository,
+                digest,
+                file,
+                size,
+                start: from,
+                offset: from,
+                hash: Sha256::new(),
             };
-            let chunks = stream::try_unfold(next, |mut next| {
-                blocking(move || next().map(|chunk| (!chunk.is_empty()).then_some((chunk, next))))
+            let chunks = stream::try_unfold(reader, |mut reader| {
+                blocking(move || {
+                    let bytes = reader.next_chunk()?;
+                    Ok(if bytes.is_empty() { None } else { Some((bytes, reader)) })
+                })
             });
             Ok(chunks.boxed())
         })

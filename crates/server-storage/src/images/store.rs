@@ -101,11 +101,13 @@ impl Store {
 
     /// The apps that have a directory.
     pub fn repositories(&self) -> Vec<Repository> {
-        let names = |dir: &Path| entries(dir).filter_map(|entry| entry.file_name().to_str()?.parse().ok());
-        let of_org = |org: holdfast_types::Name| {
-            names(&self.0.dir.join(org.as_str())).map(move |app| Repository { org: org.clone(), app })
-        };
-        names(&self.0.dir).flat_map(of_org).collect()
+        let mut repositories = Vec::new();
+        for org in names_in(&self.0.dir) {
+            for app in names_in(&self.0.dir.join(org.as_str())) {
+                repositories.push(Repository { org: org.clone(), app });
+            }
+        }
+        repositories
     }
 
     /// The bytes that count against the quota of an app.
@@ -169,12 +171,14 @@ impl Store {
         let dir = self.dir(repository);
         for entry in entries(&dir).filter(|entry| !needed.contains(&*entry.file_name().to_string_lossy())) {
             let _not_kept = self.0.used.lock();
-            let age =
-                entry.metadata().and_then(|found| found.modified()).ok().and_then(|at| at.elapsed().ok());
-            if age.is_some_and(|age| age > Duration::from(PUSH_GRACE)) {
+            if let Ok(modified) = entry.metadata().and_then(|metadata| metadata.modified())
+                && let Ok(age) = modified.elapsed()
+                && age > Duration::from(PUSH_GRACE)
+            {
                 let _next_time = fs::remove_file(entry.path());
             }
         }
+
         let mut used = self.0.used.lock();
         self.count(repository, &mut used);
         let _only_if_empty = fs::remove_dir(dir);
@@ -209,8 +213,11 @@ impl Store {
 
     fn unlink(&self, repository: &Repository, path: &Path) {
         let mut used = self.0.used.lock();
-        if let Ok(size) = fs::metadata(path).and_then(|found| fs::remove_file(path).map(|()| found.len())) {
-            used.entry(repository.clone()).and_modify(|used| *used = used.saturating_sub(size + FILE_BYTES));
+        let Ok(metadata) = fs::metadata(path) else { return };
+        if fs::remove_file(path).is_ok()
+            && let Some(bytes) = used.get_mut(repository)
+        {
+            *bytes = bytes.saturating_sub(metadata.len() + FILE_BYTES);
         }
     }
 
@@ -224,30 +231,21 @@ impl Store {
     ) -> Result<(), StoreError> {
         let existing = self.0.dir.ancestors().find(|dir| dir.exists()).unwrap_or(Path::new("."));
         let SpareSpace { bytes: free, reserve } = RealDisk.spare_space(existing)?;
-        let mib = |bytes: u64| ByteSize::from_mib(bytes >> 20);
         if bytes > free {
-            return Err(StoreError::Full(format!("its last {} are kept for the log", mib(reserve))));
+            return Err(StoreError::Full(format!("its last {} are kept for the log", whole_mib(reserve))));
         }
+
         let Some(quota) = quota else { return Ok(()) };
-        let of_org: u64 =
-            used.iter().filter(|(of, _)| of.org == repository.org).map(|(_, bytes)| bytes).sum();
-        let of_app = used.get(repository).copied().unwrap_or(0);
-        let holders =
-            [("app", &repository.app, of_app, quota.app), ("org", &repository.org, of_org, quota.org)];
-        if let Some((kind, name, _, limit)) =
-            holders.into_iter().find(|(.., held, limit)| held + bytes > *limit)
-        {
-            return Err(StoreError::Quota {
-                holder: format!("{kind} {name}"),
-                limit: ByteSize::from_bytes(limit),
-            });
-        }
-        if of_org + bytes > quota::share(of_org, free) {
-            let why = format!(
-                "org {} has {} of images, and the rest is kept for others",
-                repository.org,
-                mib(of_org)
-            );
+        let org_bytes: u64 =
+            used.iter().filter(|(other, _)| other.org == repository.org).map(|(_, bytes)| bytes).sum();
+        let app_bytes = used.get(repository).copied().unwrap_or(0);
+        check_quota("app", &repository.app, app_bytes + bytes, quota.app)?;
+        check_quota("org", &repository.org, org_bytes + bytes, quota.org)?;
+
+        if org_bytes + bytes > quota::share(org_bytes, free) {
+            let org = &repository.org;
+            let why =
+                format!("org {org} has {} of images, and the rest is kept for others", whole_mib(org_bytes));
             return Err(StoreError::Full(why));
         }
         Ok(())
@@ -256,6 +254,26 @@ impl Store {
 
 fn entries(dir: &Path) -> impl Iterator<Item = fs::DirEntry> + use<> {
     fs::read_dir(dir).into_iter().flatten().flatten()
+}
+
+/// The entries of a directory that are named like an org or an app.
+fn names_in(dir: &Path) -> Vec<holdfast_types::Name> {
+    entries(dir).filter_map(|entry| entry.file_name().to_str()?.parse().ok()).collect()
+}
+
+fn whole_mib(bytes: u64) -> ByteSize {
+    ByteSize::from_mib(bytes >> 20)
+}
+
+/// Fails if an app or an org would have more than its limit.
+fn check_quota(kind: &str, name: &holdfast_types::Name, bytes: u64, limit: u64) -> Result<(), StoreError> {
+    if bytes > limit {
+        return Err(StoreError::Quota {
+            holder: format!("{kind} {name}"),
+            limit: ByteSize::from_bytes(limit),
+        });
+    }
+    Ok(())
 }
 
 impl Lock {
@@ -271,14 +289,19 @@ impl Lock {
         let store = &self.store;
         let repository = &self.repository;
         let mut used = store.0.used.lock();
-        let known = fs::metadata(&self.path).ok().map(|found| found.len());
-        let more = size.saturating_sub(known.unwrap_or(0)).saturating_add(FILE_BYTES);
-        store.check(&used, repository, more, quota)?;
+        let existing_length = fs::metadata(&self.path).ok().map(|metadata| metadata.len());
+        let length = existing_length.unwrap_or(0);
+        let additional_bytes = size.saturating_sub(length).saturating_add(FILE_BYTES);
+        store.check(&used, repository, additional_bytes, quota)?;
+
         DirBuilder::new().recursive(true).mode(0o700).create(store.dir(repository))?;
         let file = File::options().append(true).create(true).open(&self.path)?;
-        *used.entry(repository.clone()).or_default() += known.map_or(FILE_BYTES, |_| 0);
+        let used_by_app = used.entry(repository.clone()).or_default();
+        if existing_length.is_none() {
+            *used_by_app += FILE_BYTES;
+        }
         drop(used);
-        Ok(Upload { lock: self, file, quota, length: known.unwrap_or(0) })
+        Ok(Upload { lock: self, file, quota, length })
     }
 }
 
@@ -320,18 +343,23 @@ impl Upload {
         if found != *wanted {
             return Err(StoreError::Mismatch { wanted: wanted.clone(), found });
         }
+
         self.file.set_modified(SystemTime::now())?;
         self.file.sync_all()?;
         let dir = store.dir(repository);
         {
             let mut used = store.0.used.lock();
             let blob = dir.join(wanted.hex());
-            let replaced = fs::metadata(&blob).map_or(0, |found| found.len() + FILE_BYTES);
+            let replaced = fs::metadata(&blob).map_or(0, |metadata| metadata.len() + FILE_BYTES);
             fs::rename(path, blob)?;
             used.entry(repository.clone()).and_modify(|used| *used = used.saturating_sub(replaced));
         }
+
         // The app, the org, the store and the data directory.
-        Ok(dir.ancestors().take(4).try_for_each(|dir| File::open(dir)?.sync_all())?)
+        for dir in dir.ancestors().take(4) {
+            File::open(dir)?.sync_all()?;
+        }
+        Ok(())
     }
 }
 

@@ -113,7 +113,7 @@ pub async fn init(args: InitArgs, form: Form) -> Result<(), Failure> {
     settings.failover = args.failover.unwrap_or(settings.failover);
     settings.election_ms = args.election_ms.unwrap_or(settings.election_ms);
     settings.postgres = args.standby.apply(args.database.target(settings.postgres.take())?)?;
-    settings.check().map_err(|why| Failure::usage(why, "holdfast cluster init --help"))?;
+    settings.check().map_err(|why| Failure::usage(why.to_string(), "holdfast cluster init --help"))?;
     let org = DEFAULT_ORG.parse().expect("a valid name");
     let made = holdfast_server::init(&data_dir, org, &settings, args.master_key.source()).await;
     let made = made.map_err(|error| start_failure(&error, &data_dir))?;
@@ -184,7 +184,7 @@ fn settings(args: &PlaceArgs, data_dir: &Path) -> Result<Settings, Failure> {
         let address = api.parse::<ServerAddress>();
         settings.api = address.map_err(|why| Failure::usage(format!("--api {api}: {why}"), next))?.url;
     }
-    settings.check().map_err(|why| Failure::usage(why, "holdfast cluster --help"))?;
+    settings.check().map_err(|why| Failure::usage(why.to_string(), "holdfast cluster --help"))?;
     Ok(settings)
 }
 

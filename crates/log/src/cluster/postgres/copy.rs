@@ -68,12 +68,14 @@ pub(super) fn keep_then(
     if vote.term >= log.vote().term && vote != log.vote() {
         log.save_vote(vote, Box::new(|_| {}));
     }
+
     let raw = entries.iter().map(|ExportedEntry { header, payload }| RawEntry {
         kind: header.kind,
         term: header.term,
         leader: header.leader,
         payload: payload.clone(),
     });
+
     let member = Arc::clone(log);
     let commit = move |durable: Result<(), LogStopped>| {
         if durable.is_ok() {
@@ -125,8 +127,8 @@ async fn open(target: &Target, own: Head, writes: bool) -> Result<(Session, Cont
     } else if writes {
         session.check_rights().await?;
     }
-    let found = session.inspect(own.into()).await?;
-    Ok((session, found))
+    let contents = session.inspect(own.into()).await?;
+    Ok((session, contents))
 }
 
 /// The log of a stopped member. It is closed when this is dropped.
@@ -225,17 +227,23 @@ pub async fn copy_to(
     if from.is_some() || members_of(log).voter_ids().eq([log.node()]) {
         log.commit(log.tail().index);
     }
+
     let head = log.head();
     let tail = log.tail();
     let members = members_of(log);
     let node = log.node().to_string();
     let voters: Vec<String> = members.voter_ids().map(|id| id.to_string()).collect();
-    let names = |is_wanted: &dyn Fn(&String) -> bool| -> Vec<String> {
-        members.nodes().filter(|(id, _)| is_wanted(&id.to_string())).map(|(_, it)| it.name.clone()).collect()
+    let member_names = |is_wanted: &dyn Fn(&String) -> bool| -> Vec<String> {
+        members
+            .nodes()
+            .filter(|(id, _)| is_wanted(&id.to_string()))
+            .map(|(_, member)| member.name.clone())
+            .collect()
     };
-    let (session, found) = open(target, head, !is_learner(log)).await?;
+
+    let (session, contents) = open(target, head, !is_learner(log)).await?;
     if is_learner(log) {
-        if found.cluster != *cluster || !found.has_own {
+        if contents.cluster != *cluster || !contents.has_own {
             return Err(CopyError::Refused(
                 "this server is a learner: copy the logs of the voters first".into(),
             ));
@@ -246,43 +254,50 @@ pub async fn copy_to(
             .map(|()| (head, Vec::new()))
             .map_err(Into::into);
     }
-    let waiting = names(&|id| voters.contains(id) && *id != node && !found.copied.contains(id));
+
+    let uncopied_voters =
+        member_names(&|id| voters.contains(id) && *id != node && !contents.copied.contains(id));
     // If they were committed, another voter has them too.
-    if tail.event > head.event.max(found.end().event) && !waiting.is_empty() && !found.is_open {
+    if tail.event > head.event.max(contents.end().event) && !uncopied_voters.is_empty() && !contents.is_open {
         return Err(CopyError::Refused(format!(
             "this server does not know whether events after {} are committed; copy the logs of {} first. If none \
              of them works, undo the move with --to embedded, start all servers and stop them again",
             head.event,
-            waiting.join(", ")
+            uncopied_voters.join(", ")
         )));
     }
-    if found.cluster != *cluster {
+
+    if contents.cluster != *cluster {
         // A recovered cluster continues the closed log under its new id.
-        let continues = found.last.is_none() || export(log, found.end(), head).await.is_ok();
-        if found.is_open || !continues {
-            found.check_cluster(cluster)?;
+        let continues = contents.last.is_none() || export(log, contents.end(), head).await.is_ok();
+        if contents.is_open || !continues {
+            contents.check_cluster(cluster)?;
         }
-        session.close(Guard { cluster: &found.cluster, is_open: false }, cluster).await?;
+        session.close(Guard { cluster: &contents.cluster, is_open: false }, cluster).await?;
     }
-    if !found.has_own {
-        if from.is_some() && found.is_open {
-            found.check_history(head)?;
+
+    if !contents.has_own {
+        if from.is_some() && contents.is_open {
+            contents.check_history(head)?;
         }
-        push(log, &session, Guard { cluster, is_open: found.is_open }, found.end(), head).await?;
+        push(log, &session, Guard { cluster, is_open: contents.is_open }, contents.end(), head).await?;
     }
-    if tail != head && session.inspect(tail.into()).await?.has_own && !found.is_open {
+
+    if tail != head && session.inspect(tail.into()).await?.has_own && !contents.is_open {
         log.commit(tail.index);
     }
     cut_uncommitted(log).await?;
+
     // Two open logs must not remain. The former database may be gone, or be this one under another URL.
     if let Some(from) = from.filter(|from| from.url() != target.url())
         && let Ok(old) = Session::open(from, 0, TIMEOUT, future::ok).await
     {
         let _not_this_log = old.leave(cluster, &node).await;
     }
+
     switch()?;
     let missing = session.add_copy(cluster, &node, &voters).await?;
-    Ok((log.head(), names(&|id| missing.contains(id))))
+    Ok((log.head(), member_names(&|id| missing.contains(id))))
 }
 
 fn members_of(log: &MemberLog) -> Membership<NodeId, Member> {

@@ -133,24 +133,26 @@ impl Postgres {
 
     /// What the database has, if it is this cluster's and has `own`.
     async fn inspect(&self, session: &Session, own: Head) -> Result<Contents, DatabaseError> {
-        let found = session.inspect(own.into()).await?;
-        found.check_cluster(&self.0.cluster)?;
+        let contents = session.inspect(own.into()).await?;
+        contents.check_cluster(&self.0.cluster)?;
         let mut seen = lock(&self.0.seen);
-        seen.standbys = Some(found.standbys.clone());
-        seen.reported = found.address;
-        found.check_history(own)?;
+        seen.standbys = Some(contents.standbys.clone());
+        seen.reported = contents.address;
+        contents.check_history(own)?;
         let why = "the log is being moved; finish that on every server: holdfast log copy --to URL";
-        if found.is_open { Ok(found) } else { Err(DatabaseError::Unavailable(why.into())) }
+        if contents.is_open { Ok(contents) } else { Err(DatabaseError::Unavailable(why.into())) }
     }
 
     /// Keeps the addresses of the hosts current. Never returns.
     async fn resolve(&self) {
         loop {
-            for (name, port) in self.0.target.endpoints().into_iter().flatten().filter_map(|it| it.address) {
-                if let Ok(Ok(found)) =
+            for (name, port) in
+                self.0.target.endpoints().into_iter().flatten().filter_map(|endpoint| endpoint.address)
+            {
+                if let Ok(Ok(addresses)) =
                     timeout(self.0.timeout, tokio::net::lookup_host((name.clone(), port))).await
                 {
-                    lock(&self.0.seen).resolved.insert(name, found.map(|address| address.ip()).collect());
+                    lock(&self.0.seen).resolved.insert(name, addresses.map(|address| address.ip()).collect());
                 }
             }
             sleep(RESOLVE_INTERVAL).await;
@@ -172,11 +174,18 @@ impl Backend for Postgres {
         let requested_at = Instant::now();
         let mut confirmed = self.0.confirmed.subscribe();
         self.ask(|inbox| inbox.wants_heartbeat = true);
-        let confirmed =
-            confirmed.wait_for(|last| last.is_none_or(|(sent, _)| sent >= requested_at)).await.map(|it| *it);
+        let confirmed = confirmed
+            .wait_for(|last| last.is_none_or(|(sent, _)| sent >= requested_at))
+            .await
+            .map(|last| *last);
         let (_, mark) = confirmed.ok().flatten().ok_or("this member is not the leader")?;
         // Other members may show the entry already.
-        self.0.log.durable().wait_for(|at| *at >= mark.index).await.map_err(|_| "the log has stopped")?;
+        self.0
+            .log
+            .durable()
+            .wait_for(|durable| *durable >= mark.index)
+            .await
+            .map_err(|_| "the log has stopped")?;
         self.0.log.commit(mark.index);
         self.0.log.announce();
         Ok(())
@@ -349,6 +358,7 @@ impl Sequencer<'_> {
                 }
                 Err(error) => error,
             };
+
             self.step_down();
             if logged.replace(error.clone()).as_ref() != Some(&error) {
                 tracing::warn!(%error, "this member does not write");
@@ -358,6 +368,7 @@ impl Sequencer<'_> {
                 DatabaseError::Unavailable(_) => sleep(self.interval()).await,
                 DatabaseError::Refused(_) | DatabaseError::WentBack { .. } => sleep(REFUSED_PAUSE).await,
             }
+
             session = self.connect().await;
             self.quiet_since = Instant::now();
         }
@@ -400,18 +411,19 @@ impl Sequencer<'_> {
 
     fn set_members(&mut self, members: Membership<NodeId, Member>) {
         self.members = members.clone();
-        self.postgres.report(|it| it.membership_config = Arc::new(StoredMembership::new(None, members)));
+        self.postgres
+            .report(|metrics| metrics.membership_config = Arc::new(StoredMembership::new(None, members)));
     }
 
     fn set_role(&self, state: ServerState, leader: Option<NodeId>) {
         let state = if self.is_voter() { state } else { ServerState::Learner };
         let node = if state == ServerState::Candidate { self.node() } else { leader.unwrap_or(self.node()) };
         let leader_id = Candidate { term: self.tail.term.get(), node };
-        self.postgres.report(|it| {
-            it.state = state;
-            it.current_leader = leader;
-            it.vote = openraft::Vote { leader_id, committed: leader.is_some() };
-            it.replication = (state == ServerState::Leader).then(BTreeMap::new);
+        self.postgres.report(|metrics| {
+            metrics.state = state;
+            metrics.current_leader = leader;
+            metrics.vote = openraft::Vote { leader_id, committed: leader.is_some() };
+            metrics.replication = (state == ServerState::Leader).then(BTreeMap::new);
         });
     }
 
@@ -441,23 +453,26 @@ impl Sequencer<'_> {
                 self.note_progress();
                 self.copy(session, mark).await?;
             }
+
             // An operator's request is void without its reason: it was reported as failed.
             let is_requested =
                 wants_lead && lock(&self.start.reason).as_ref().is_some_and(EpochReason::holds);
             if is_requested || check_at <= Instant::now() {
                 check_at = Instant::now() + self.interval();
                 if let Some(last) = self.check(session, is_requested).await? {
-                    let error = self.take_over(session, &last, is_requested).await;
+                    let outcome = self.take_over(session, &last, is_requested).await;
                     lock(&self.postgres.0.inbox).wants_lead = false;
-                    if let Err(error) = error {
+                    if let Err(error) = outcome {
                         lock(&self.postgres.0.seen).write_error = Some((Instant::now(), error.clone()));
                         return Err(error);
                     }
                     self.step_down();
                 }
             }
-            let is_recent =
-                self.progress_at.is_some_and(|at| at.elapsed() < self.start.options.election.1 * 2);
+
+            let is_recent = self
+                .progress_at
+                .is_some_and(|progress_at| progress_at.elapsed() < self.start.options.election.1 * 2);
             let leader = self.start.epochs.borrow().map(|epoch| epoch.node);
             self.set_role(ServerState::Follower, leader.filter(|node| is_recent && *node != self.node()));
             tokio::select! {
@@ -473,21 +488,23 @@ impl Sequencer<'_> {
         session: &Session,
         is_requested: bool,
     ) -> Result<Option<Contents>, DatabaseError> {
-        let found = self.postgres.inspect(session, self.tail).await?;
-        let progress = (found.beats, found.end().index);
+        let contents = self.postgres.inspect(session, self.tail).await?;
+        let progress = (contents.beats, contents.end().index);
         if self.progress.replace(progress).is_some_and(|before| before != progress) {
             self.note_progress();
         }
-        if let Some(proven) = found.proven {
+        if let Some(proven) = contents.proven {
             self.copy(session, proven).await?;
         }
+
         let opened = *self.start.epochs.borrow();
         if self.start.is_fenced(opened).await || !self.is_voter() {
             return Ok(None);
         }
+
         let member = member(self.start).await;
         let options = &self.start.options;
-        let led_last = self.led_last(&found);
+        let led_last = self.led_last(&contents);
         // The pause differs between members. Unfit ones wait for the others.
         let pause = self.start.pause() - options.election.1 + options.election.0;
         let pause = if member.unfit().is_none() { pause } else { pause * 4 };
@@ -496,25 +513,33 @@ impl Sequencer<'_> {
         if !(is_requested || is_due && may_stand) || member.may_sequence().is_err() {
             return Ok(None);
         }
+
         let member = &member;
         let others = self.members.nodes().filter(|(id, _)| **id != self.node());
-        let ask = async |(id, other): (&NodeId, &Member)| {
-            member.call::<Position>(*id, other, Message::Position, &()).await.ok().map(|at| (*id, at))
+        let ask_position = async |(id, other): (&NodeId, &Member)| {
+            member
+                .call::<Position>(*id, other, Message::Position, &())
+                .await
+                .ok()
+                .map(|position| (*id, position))
         };
         let positions: Vec<(NodeId, Position)> =
-            join_all(others.map(ask)).await.into_iter().flatten().collect();
-        self.reported = self.reported.max(positions.iter().map(|(id, at)| (at.committed, *id)).max());
+            join_all(others.map(ask_position)).await.into_iter().flatten().collect();
+        self.reported =
+            self.reported.max(positions.iter().map(|(id, position)| (position.committed, *id)).max());
+
         // Read after the answers, so that it has all that they name.
-        let found = self.postgres.inspect(session, self.tail).await?;
-        let has_moved = progress != (found.beats, found.end().index);
-        if !is_requested && (has_moved || positions.iter().any(|(_, at)| at.leads)) {
+        let contents = self.postgres.inspect(session, self.tail).await?;
+        let has_moved = progress != (contents.beats, contents.end().index);
+        if !is_requested && (has_moved || positions.iter().any(|(_, position)| position.leads)) {
             self.quiet_since = Instant::now();
             return Ok(None);
         }
-        let ahead = self.reported.filter(|(index, _)| *index > found.end().index).map(|(_, id)| id);
+
+        let ahead = self.reported.filter(|(index, _)| *index > contents.end().index).map(|(_, id)| id);
         match ahead.or_else(|| self.witness(member)) {
             Some(id) => Err(self.stopped_by(id)),
-            None => Ok(Some(found)),
+            None => Ok(Some(contents)),
         }
     }
 
@@ -566,26 +591,30 @@ impl Sequencer<'_> {
     async fn take_over(
         &mut self,
         session: &Session,
-        found: &Contents,
+        contents: &Contents,
         is_requested: bool,
     ) -> Result<(), DatabaseError> {
         let node = self.node();
-        let last = Mark::from(found.end());
+        let last = Mark::from(contents.end());
         self.set_role(ServerState::Candidate, None);
+
         // While the standby is away this fails, and no rows pile up.
         self.progress = Some((session.beat(self.postgres.guard(), last, self.tail.index).await?, last.index));
         self.copy(session, last).await?;
+
         Failpoint::EpochOpening.reached();
         let reason = lock(&self.start.reason).take().filter(EpochReason::holds);
         if !self.is_voter() || (is_requested && reason.is_none()) {
             return Ok(());
         }
+
         let was_named = self.start.epochs.borrow().is_none_or(|epoch| epoch.node == node);
         let is_elected = was_named || self.start.options.failover == Failover::Automatic;
-        let default = if is_elected { REASON_ELECTED } else { REASON_PROMOTION_INTERRUPTED };
-        let payload = epoch_payload(node, reason.as_ref().map_or(default, |reason| &reason.why[..]));
+        let default_reason = if is_elected { REASON_ELECTED } else { REASON_PROMOTION_INTERRUPTED };
+        let payload = epoch_payload(node, reason.as_ref().map_or(default_reason, |reason| &reason.why[..]));
         let term = self.tail.term.max(self.start.log.vote().term).next();
         let epoch = [RawEntry { kind: Kind::Epoch, term, leader: node, payload }.after(&self.tail)];
+
         let sent = Instant::now();
         if let Err(error) = session.append(self.postgres.guard(), last, &epoch).await {
             if let DatabaseError::NotWritten(_) = error {
@@ -593,6 +622,7 @@ impl Sequencer<'_> {
             }
             return Err(error);
         }
+
         Failpoint::EpochCommitted.reached();
         self.apply(&epoch).await?;
         self.progress_at = None;
@@ -601,6 +631,7 @@ impl Sequencer<'_> {
         self.confirm(sent);
         let leader = Leader { term: term.get(), node };
         self.start.set_authority(Some((Authority { epoch: self.tail.epoch, term }, leader)));
+
         let start = self.start;
         let postgres = self.postgres;
         tokio::select! {
@@ -614,11 +645,12 @@ impl Sequencer<'_> {
     fn confirm(&self, sent: Instant) {
         self.postgres.0.confirmed.send_replace(Some((sent, self.tail.into())));
         // Without a notification: nothing waits for this.
-        self.postgres.0.metrics.send_if_modified(|it| {
-            it.last_quorum_acked = Some(SerdeInstant::new(openraft::Instant::now()));
-            it.replication
+        self.postgres.0.metrics.send_if_modified(|metrics| {
+            metrics.last_quorum_acked = Some(SerdeInstant::new(openraft::Instant::now()));
+            metrics
+                .replication
                 .get_or_insert_default()
-                .insert(it.id, log_id(self.tail.index, self.tail.term, it.id));
+                .insert(metrics.id, log_id(self.tail.index, self.tail.term, metrics.id));
             false
         });
     }
@@ -637,10 +669,12 @@ impl Sequencer<'_> {
                     return Err(self.stopped_by(id));
                 }
             }
+
             let (wants_heartbeat, change) = {
                 let mut inbox = lock(&postgres.0.inbox);
                 (std::mem::take(&mut inbox.wants_heartbeat), inbox.change.take())
             };
+
             let sent = Instant::now();
             let next =
                 if beat_at > sent && change.is_none() { lock(gate).begin(gate, postgres) } else { None };
@@ -696,6 +730,7 @@ impl Sequencer<'_> {
                 self.connect().await.map(drop).map_err(|error| DatabaseError::NotWritten(error.to_string()));
             self.tail = before;
         }
+
         if let Err(error) = &written {
             self.start.set_authority(None);
             answers.answer(Err(match error {
@@ -704,10 +739,11 @@ impl Sequencer<'_> {
             }));
             return written;
         }
+
         self.tail = head;
         self.progress = self.progress.map(|(beats, _)| (beats, head.index));
-        keep_then(&self.start.log, &entry, move |kept| {
-            answers.answer(kept.map(|()| (before.event, head.index)).map_err(|_| AppendError::Unknown));
+        keep_then(&self.start.log, &entry, move |stored| {
+            answers.answer(stored.map(|()| (before.event, head.index)).map_err(|_| AppendError::Unknown));
         });
         Ok(())
     }
@@ -719,7 +755,8 @@ fn changed(
     change: Change,
 ) -> Result<Membership<NodeId, Member>, String> {
     let mut voters: BTreeSet<NodeId> = members.voter_ids().collect();
-    let mut nodes: BTreeMap<NodeId, Member> = members.nodes().map(|(id, it)| (*id, it.clone())).collect();
+    let mut nodes: BTreeMap<NodeId, Member> =
+        members.nodes().map(|(id, member)| (*id, member.clone())).collect();
     match change {
         Change::AddLearner(id, member) | Change::Readdress(id, member) => drop(nodes.insert(id, member)),
         Change::SetVoters(new) => {
@@ -736,28 +773,29 @@ fn changed(
 
 /// Tells the other members what is proven, so that they need not wait for a heartbeat, and notes how far they are.
 async fn announce(start: &Start, postgres: &Postgres) -> Infallible {
-    let tell = async |(id, other): (&NodeId, &Member)| {
+    let announce_to = async |(id, other): (&NodeId, &Member)| {
         let mut confirmed = postgres.0.confirmed.subscribe();
         let mut matched = Index::ZERO;
         loop {
-            let newer = confirmed.wait_for(|it| it.is_some_and(|(_, mark)| mark.index > matched)).await;
-            let Some((_, mark)) = newer.ok().and_then(|it| *it) else { return };
+            let newer = confirmed.wait_for(|last| last.is_some_and(|(_, mark)| mark.index > matched)).await;
+            let Some((_, mark)) = newer.ok().and_then(|last| *last) else { return };
             let log = member(start).await;
             let timeout = postgres.0.timeout * 2;
             match log.call_within(timeout, *id, other, Message::Proven, &mark).await {
                 Ok(index) => matched = index,
                 Err(_) => sleep(start.options.election.0).await,
             }
-            postgres.0.metrics.send_if_modified(|it| {
-                it.replication.get_or_insert_default().insert(*id, log_id(matched, Term::ZERO, *id));
+            postgres.0.metrics.send_if_modified(|metrics| {
+                metrics.replication.get_or_insert_default().insert(*id, log_id(matched, Term::ZERO, *id));
                 false
             });
         }
     };
+
     let mut metrics = postgres.metrics();
     loop {
         let members = Arc::clone(&metrics.borrow_watched().membership_config);
-        let others = join_all(members.nodes().filter(|(id, _)| **id != start.log.node()).map(&tell));
+        let others = join_all(members.nodes().filter(|(id, _)| **id != start.log.node()).map(&announce_to));
         let replaced = async {
             while metrics.changed().await.is_ok() && metrics.borrow_watched().membership_config == members {}
         };

@@ -216,6 +216,7 @@ impl Session {
         let mut endpoints = target.endpoints().map_err(DatabaseError::Refused)?;
         let first = first % endpoints.len();
         endpoints.rotate_left(first);
+
         let mut unavailable = Vec::new();
         let mut decisive = None;
         for endpoint in endpoints {
@@ -233,6 +234,7 @@ impl Session {
                 Err(error) => decisive = Some(error),
             }
         }
+
         unavailable.sort();
         Err(decisive.unwrap_or_else(|| DatabaseError::Unavailable(unavailable.join("; "))))
     }
@@ -242,18 +244,20 @@ impl Session {
         let wait = config.get_connect_timeout().map_or(timeout, |given| timeout.max(*given));
         let connected = tokio::time::timeout(wait, config.connect(tls.clone())).await;
         let (client, mut connection) = connected.map_err(|_| silent(wait))??;
+
         let warning = Arc::new(Mutex::new(None));
-        let seen = Arc::clone(&warning);
+        let last_notice = Arc::clone(&warning);
         let connection = holdfast_rt::spawn(async move {
             while let Some(Ok(message)) =
                 std::future::poll_fn(|context| connection.poll_message(context)).await
             {
                 if let AsyncMessage::Notice(notice) = message {
-                    *lock(&seen) = Some(notice.message().to_owned());
+                    *lock(&last_notice) = Some(notice.message().to_owned());
                 }
             }
         });
         let mut session = Self { client, tls, timeout, warning, connection, version: 0 };
+
         // Asked, because a pooler repeats the greeting that it saw first.
         let sql = "SELECT current_setting('transaction_read_only') = 'on', current_setting('fsync') = 'off', \
             to_regclass('holdfast_cluster') IS NOT NULL";
@@ -266,6 +270,7 @@ impl Session {
                 "a power cut can lose commits with fsync = off; turn it on".into(),
             ));
         }
+
         if column(&row, 2)? {
             // Earlier, unreleased builds also wrote version 1. Their table lacks the column `created`.
             let sql = "SELECT version, (to_jsonb(c) -> 'created') IS NULL FROM holdfast_cluster c";
@@ -277,6 +282,7 @@ impl Session {
             }
             session.version = column(&cluster, 0)?;
         }
+
         if session.version > SCHEMA_VERSION {
             let why =
                 format!("its schema has version {}, which is newer than {SCHEMA_VERSION}", session.version);
@@ -318,12 +324,12 @@ impl Session {
         parameters: &Parameters<'_>,
         bytes: usize,
     ) -> Result<Row, DatabaseError> {
-        let warning = || lock(&self.warning).take();
-        warning();
+        let take_warning = || lock(&self.warning).take();
+        take_warning();
         let result = self
             .answer_in_time(bytes, self.client.query_typed(&format!("WITH {SETTINGS} {sql}"), parameters))
             .await;
-        match (result, warning()) {
+        match (result, take_warning()) {
             (_, Some(warning)) => Err(DatabaseError::Unavailable(warning)),
             (Ok(Ok(mut rows)), None) => {
                 rows.pop().ok_or_else(|| DatabaseError::NotWritten("another server has written first".into()))
@@ -383,6 +389,7 @@ impl Session {
                 )));
             }
         }
+
         let sql = "SELECT id, is_open, copied, beats, proven, (SELECT chain FROM holdfast_log WHERE index = proven), \
             (SELECT substring(entry FOR $4) FROM holdfast_log ORDER BY index DESC LIMIT 1), \
             $1 = 0 OR EXISTS (SELECT FROM holdfast_log WHERE index = $1 AND chain = $2), \
@@ -398,15 +405,17 @@ impl Session {
             (&front, Type::INT4),
         ];
         let row = self.one(sql, parameters).await?;
-        let header = |front: &[u8]| {
+
+        let decode_header = |front: &[u8]| {
             let (fields, chain) = front.split_at_checked(FIELDS)?;
             Some(EntryHeader { chain: chain.try_into().ok()?, ..EntryHeader::from_fields(fields)? })
         };
         let last = column::<Option<&[u8]>>(&row, 6)?
-            .map(|front| header(front).ok_or_else(|| damaged("its last row")));
+            .map(|front| decode_header(front).ok_or_else(|| damaged("its last row")));
         let index = Index::new(column::<i64>(&row, 4)?.cast_unsigned());
         let proven = column::<Option<&[u8]>>(&row, 5)?
             .and_then(|chain| Some(Mark { index, chain: chain.try_into().ok()? }));
+
         Ok(Contents {
             cluster: column(&row, 0)?,
             is_open: column(&row, 1)?,

@@ -93,9 +93,12 @@ impl<'a> Parts<'a> {
         if rest.contains('@') {
             return Err("percent-encode / ? and @ in the password and in parameters: %2F %3F %40".into());
         }
+
         let (name, query) = rest.split_once('?').unwrap_or((rest, ""));
         let (login, hosts) = authority.rsplit_once('@').unwrap_or(("", authority));
-        let (user, mut password) = login.split_once(':').map_or((login, None), |(a, b)| (a, Some(b)));
+        let (user, mut password) =
+            login.split_once(':').map_or((login, None), |(user, password)| (user, Some(password)));
+
         let mut parameters = BTreeMap::new();
         for pair in query.split('&').filter(|pair| !pair.is_empty()) {
             match pair.split_once('=').ok_or("a parameter has no value")? {
@@ -103,6 +106,7 @@ impl<'a> Parts<'a> {
                 (key, value) => drop(parameters.insert(key, value.to_owned())),
             }
         }
+
         let user = if user.is_empty() { String::new() } else { format!("{}@", user.replace('@', "%40")) };
         let hosts = join_hosts(hosts, parameters.remove("host"), parameters.remove("port"))?;
         Ok(Self { user, password, hosts, name, parameters })
@@ -127,6 +131,7 @@ fn join_hosts(authority: &str, names: Option<String>, ports: Option<String>) -> 
         Some(names) if authority.is_empty() => decode(&names).split(',').map(encode).collect(),
         Some(_) => return Err(HOSTS_HINT.into()),
     };
+
     if let Some(ports) = ports.as_deref().map(decode) {
         if ![1, hosts.len()].contains(&ports.split(',').count()) {
             return Err("give one port, or one for each host".into());
@@ -196,10 +201,11 @@ impl Target {
         parts.parameters.retain(|key, _| !IGNORED.contains(key));
         let mut own: BTreeMap<_, _> =
             FILES.into_iter().filter_map(|key| Some((key, decode(&parts.parameters.remove(key)?)))).collect();
+
         let is_system = own.get("sslrootcert").is_some_and(|root| root == "system");
-        let given = parts.parameters.remove("sslmode").unwrap_or_else(|| "prefer".into());
+        let requested_mode = parts.parameters.remove("sslmode").unwrap_or_else(|| "prefer".into());
         // As in libpq, a root certificate is always checked, and anyone can get one of the system's authorities.
-        let mode = match &*given {
+        let mode = match &*requested_mode {
             "disable" => "disable",
             "allow" | "prefer" | "require" | "verify-ca" if is_system => "verify-full",
             "allow" | "prefer" | "require" if own.contains_key("sslrootcert") => "verify-ca",
@@ -211,6 +217,7 @@ impl Target {
         own.insert("sslmode", mode.to_owned());
         parts.parameters.insert("sslmode", if mode.starts_with("verify") { "require" } else { mode }.into());
         parts.parameters.entry("application_name").or_insert_with(|| "holdfast".into());
+
         let endpoint = |host: &str| {
             let config: Config = parts.url(host).parse().map_err(|error| super::session::describe(&error))?;
             let address = match config.get_hosts() {
@@ -243,13 +250,17 @@ impl Endpoint {
     /// Reads the password and the certificates.
     pub(super) fn load(&self, target: &Target) -> Result<(Config, MakeRustlsConnect), String> {
         let mut config = self.config.clone();
-        if let Some(password) = target.read_password()?.map_or_else(|| self.passfile(), |it| Ok(Some(it)))? {
+        if let Some(password) =
+            target.read_password()?.map_or_else(|| self.passfile(), |password| Ok(Some(password)))?
+        {
             config.password(password);
         }
+
         let provider = Arc::new(crypto::ring::default_provider());
         let verifier = self.verifier(&provider).map_err(|why| format!("sslrootcert: {why}"))?;
         let builder = ClientConfig::builder_with_provider(provider).with_safe_default_protocol_versions();
         let builder = builder.expect("ring has them").dangerous().with_custom_certificate_verifier(verifier);
+
         let mut tls = match (self.own.get("sslcert"), self.own.get("sslkey")) {
             (None, None) => builder.with_no_client_auth(),
             (Some(certificate), Some(key)) => {
@@ -260,6 +271,7 @@ impl Endpoint {
             }
             _ => return Err("give both sslcert and sslkey".into()),
         };
+
         // Required with `sslnegotiation=direct`.
         tls.alpn_protocols = vec![b"postgresql".to_vec()];
         Ok((config, MakeRustlsConnect::new(tls)))
@@ -275,7 +287,9 @@ impl Endpoint {
             String::from_utf8_lossy(&read(path.as_ref())?).replace(r"\\", "\0").replace(r"\:", "\u{1}");
         Ok(text.lines().find_map(|line| {
             let mut fields = line.splitn(5, ':').map(|field| field.replace('\0', r"\").replace('\u{1}', ":"));
-            let matches = wanted.iter().all(|want| fields.next().is_some_and(|it| it == "*" || it == *want));
+            let matches = wanted
+                .iter()
+                .all(|expected| fields.next().is_some_and(|field| field == "*" || field == *expected));
             fields.next().filter(|_| matches)
         }))
     }
@@ -368,7 +382,7 @@ impl ServerCertVerifier for Verifier {
         let algorithms = &self.provider.signature_verification_algorithms;
         // With the key alone, because rustls does not read version 1, which the recipe in PostgreSQL's manual makes.
         let key = Certificate::from_der(certificate)
-            .and_then(|it| it.tbs_certificate.subject_public_key_info.to_der());
+            .and_then(|parsed| parsed.tbs_certificate.subject_public_key_info.to_der());
         let key = key.map_err(|_| CertificateError::BadEncoding)?;
         crypto::verify_tls13_signature_with_raw_key(message, &key.into(), signature, algorithms)
     }

@@ -92,19 +92,24 @@ impl Verified {
 
     /// A message that names the missing lines.
     pub fn lacks(&self) -> Option<String> {
-        (!self.missing.is_empty()).then(|| describe_missing(&self.missing))
+        if self.missing.is_empty() {
+            return None;
+        }
+        Some(describe_missing(&self.missing))
     }
 }
 
 /// Names the missing lines and says how to restore them.
 pub(super) fn describe_missing(missing: &[RangeInclusive<u64>]) -> String {
-    let lines = |lines: &RangeInclusive<u64>| match (lines.start(), lines.end()) {
-        (first, last) if first == last => format!("line {first}"),
-        (first, last) => format!("lines {first} to {last}"),
-    };
-    let all: Vec<String> = missing.iter().map(lines).collect();
+    let ranges: Vec<String> = missing.iter().map(describe_lines).collect();
     let name = missing.first().map(|lines| segments::put_back_as(*lines.start())).unwrap_or_default();
-    format!("missing: {}; restore a copy of the file as audit/{name}", all.join(", "))
+    format!("missing: {}; restore a copy of the file as audit/{name}", ranges.join(", "))
+}
+
+fn describe_lines(lines: &RangeInclusive<u64>) -> String {
+    let first = lines.start();
+    let last = lines.end();
+    if first == last { format!("line {first}") } else { format!("lines {first} to {last}") }
 }
 
 /// Problems with the journal's files.
@@ -227,20 +232,20 @@ impl Journal {
         if exists && !end.is_broken {
             return Ok(());
         }
-        let again = |end: &mut Tail| -> Result<(), JournalError> {
-            if !exists {
-                return self.restore(end);
-            }
-            end.file.set_len(end.length)?;
-            end.file.sync_data()?;
-            let (again, verified) = load(self.disk.as_ref(), &self.dir)?;
-            check_complete(&path, &verified, end.entries, end.chain)?;
-            let unrecorded = end.unrecorded.take();
-            let files = end.files;
-            *end = Tail { unrecorded, files, ..again };
-            Ok(())
-        };
-        again(end).map_err(|why| JournalError::Broken { path: path.clone(), why: why.to_string() })
+
+        let repaired = if exists { self.reload(end, &path) } else { self.restore(end) };
+        repaired.map_err(|why| JournalError::Broken { path, why: why.to_string() })
+    }
+
+    /// Cuts off the rest of a failed write, and reads the journal again.
+    fn reload(&self, end: &mut Tail, path: &Path) -> Result<(), JournalError> {
+        end.file.set_len(end.length)?;
+        end.file.sync_data()?;
+
+        let (reloaded, verified) = load(self.disk.as_ref(), &self.dir)?;
+        check_complete(path, &verified, end.entries, end.chain)?;
+        *end = Tail { unrecorded: end.unrecorded.take(), files: end.files, ..reloaded };
+        Ok(())
     }
 
     /// Appends an entry and returns its number once it is durable. Blocks.
@@ -284,17 +289,23 @@ impl Journal {
     ) -> Result<u64, JournalError> {
         for _ in 0..WRITE_ATTEMPTS {
             self.repair(end)?;
+
             // A segment after lost lines is kept short, so that everything before it can be moved away soon.
             let is_loss_recorded = end.start.lost.is_some() && end.length > 0 && end.unrecorded.is_none();
             if end.length >= JOURNAL_SEGMENT || is_loss_recorded {
                 self.seal(end)?;
             }
-            let loss_note = end.unrecorded.clone().map(|reason| (at, position, file_problem(reason)));
-            let notes: Vec<_> = loss_note.into_iter().chain(notes.iter().cloned()).collect();
-            if notes.is_empty() || self.write(end, notes)? {
+
+            let mut lines = Vec::new();
+            if let Some(reason) = &end.unrecorded {
+                lines.push((at, position, file_problem(reason.clone())));
+            }
+            lines.extend_from_slice(notes);
+            if lines.is_empty() || self.write(end, lines)? {
                 return Ok(end.entries);
             }
         }
+
         let why = "the file disappears during every write".to_owned();
         Err(JournalError::Broken { path: self.dir.join(NAME), why })
     }
@@ -312,18 +323,20 @@ impl Journal {
         let group = (notes.len() > 1).then_some(seq + 1);
         for (at, position, note) in notes {
             seq += 1;
-            let bare = Entry { group, ..Entry::new(seq, at, position, note) };
-            let (entry, line, after) = entry::written(bare, chain);
-            chain = after;
+            let unchained = Entry { group, ..Entry::new(seq, at, position, note) };
+            let (entry, line, next_chain) = entry::written(unchained, chain);
+            chain = next_chain;
             text.push_str(&line);
             text.push('\n');
             entries.push(Arc::new(entry));
         }
+
         if let Err(error) = end.file.write_at(end.length, text.as_bytes()) {
             // A full disk accepts nothing, or a part that can be cut off.
             end.is_broken = end.file.set_len(end.length).is_err();
             return Err(error.into());
         }
+
         // Until the end of this function the lines may or may not be durable.
         end.is_broken = true;
         end.file.sync_data()?;
@@ -331,6 +344,7 @@ impl Journal {
         if !self.has_line_ends(&self.dir.join(NAME), &[(end.length, end.chain), (length, chain)])? {
             return Ok(false);
         }
+
         end.length = length;
         end.is_broken = false;
         end.unrecorded = None;
@@ -340,6 +354,7 @@ impl Journal {
         while end.recent.len() > JOURNAL_CACHED_LINES_MAX {
             end.recent.pop_front();
         }
+
         // The head file only helps the next start; a durable line is not refused for it.
         if let Err(error) = end.head().note(self.disk.as_ref(), &self.dir) {
             tracing::debug!(%error, "the head file of the journal was not written");
@@ -385,19 +400,23 @@ impl Journal {
         if seq + 1 >= oldest {
             return Ok(page(end.recent.iter().filter(|entry| entry.seq > seq).cloned()));
         }
+
         if seq + 1 < end.start.first {
-            let all = segments::sealed(self.disk.as_ref(), &self.dir)?;
+            let sealed = segments::sealed(self.disk.as_ref(), &self.dir)?;
             drop(end);
+
             // Starts with the segment that contains the line; moved or lost segments are skipped.
-            let at = all.iter().rposition(|sealed| sealed.start.first <= seq + 1).unwrap_or(0);
-            for sealed in &all[at.min(all.len())..] {
-                let found = lines_after(&self.disk.read(&sealed.path)?, seq, &sealed.path)?;
-                if !found.is_empty() {
-                    return Ok(page(found.into_iter()));
+            let first = sealed.iter().rposition(|segment| segment.start.first <= seq + 1).unwrap_or(0);
+            for segment in &sealed[first..] {
+                let content = self.disk.read(&segment.path)?;
+                let lines = lines_after(&content, seq, &segment.path)?;
+                if !lines.is_empty() {
+                    return Ok(page(lines.into_iter()));
                 }
             }
             end = self.end.lock();
         }
+
         let content = self.in_use(&end)?;
         drop(end);
         Ok(page(lines_after(&content, seq, &self.dir.join(NAME))?.into_iter()))
@@ -421,9 +440,11 @@ fn page(entries: impl Iterator<Item = Arc<Entry>>) -> Vec<Arc<Entry>> {
 fn lines_after(content: &[u8], seq: u64, path: &Path) -> Result<Vec<Arc<Entry>>, JournalError> {
     let mut entries = Vec::new();
     for line in content.split(|byte| *byte == b'\n').filter(|line| !line.is_empty()) {
-        let damaged =
-            |why| JournalError::Damaged { path: path.to_owned(), seq: seq + 1 + entries.len() as u64, why };
-        let entry = entry::read(line).map_err(damaged)?;
+        let entry = entry::read(line).map_err(|why| JournalError::Damaged {
+            path: path.to_owned(),
+            seq: seq + 1 + entries.len() as u64,
+            why,
+        })?;
         if entry.seq > seq {
             entries.push(Arc::new(entry));
         }

@@ -124,6 +124,7 @@ fn after(
     let limit = limit.clamp(1, JOURNAL_PAGE);
     let (end, _) = journal.last();
     let mut page = JournalPage { reached: seq, end, ..JournalPage::default() };
+
     let mut scanned = 0;
     'pages: while seq < end {
         let lines = journal.after(seq)?;
@@ -132,6 +133,7 @@ fn after(
             break;
         };
         seq = last.seq;
+
         for line in &lines {
             page.reached = line.seq;
             page.reached_event = line.last_event;
@@ -145,6 +147,7 @@ fn after(
             }
         }
     }
+
     page.more = page.reached < end;
     Ok(page)
 }
@@ -184,18 +187,21 @@ pub fn last_of_log(
     since: Option<Timestamp>,
     fits: impl Fn(&Envelope, &AuditRow) -> bool,
 ) -> Result<JournalPage, StartError> {
-    let scan = |window: u64| {
-        let start = EventId::new(head.get().saturating_sub(window));
-        of_log(core, head, start, limits::AUDIT_SCAN, &fits).map(|page| (start, page))
-    };
     // Most actions cause few events; the full window is only read if necessary.
-    let (mut start, mut page) = scan(last as u64 * EVENTS_PER_ACTION)?;
+    let mut start = EventId::new(head.get().saturating_sub(last as u64 * EVENTS_PER_ACTION));
+    let mut page = of_log(core, head, start, limits::AUDIT_SCAN, &fits)?;
     if page.rows.len() < last && start > EventId::ZERO {
-        (start, page) = scan(limits::AUDIT_SCAN as u64)?;
+        start = EventId::new(head.get().saturating_sub(limits::AUDIT_SCAN as u64));
+        page = of_log(core, head, start, limits::AUDIT_SCAN, &fits)?;
     }
+
+    // Older events may match too, unless the scan has reached back before `since`.
     if page.rows.len() < last && start > EventId::ZERO {
-        let oldest = core.events(start, 1)?.first().map(|envelope| envelope.at);
-        page.cut = oldest.is_none_or(|at| since.is_none_or(|since| at >= since));
+        let oldest_time = core.events(start, 1)?.first().map(|envelope| envelope.at);
+        page.cut = match (oldest_time, since) {
+            (Some(oldest_time), Some(since)) => oldest_time >= since,
+            _ => true,
+        };
     }
     Ok(page)
 }
@@ -215,21 +221,25 @@ pub fn of_log(
     let mut page =
         JournalPage { reached: after.get(), reached_event: after, end: head.get(), ..JournalPage::default() };
     let mut scanned = 0;
+
     // The events of a request are adjacent and end with its result.
-    let mut open: Vec<Envelope> = Vec::new();
-    let mut at = after;
-    while at < head && page.rows.len() < limit && scanned < limits::AUDIT_SCAN {
-        let wanted = (head.get() - at.get()).min(limits::PAGE_ROWS as u64) as usize;
-        let events = core.events(at, wanted)?;
+    let mut request_events: Vec<Envelope> = Vec::new();
+    let mut cursor = after;
+    while cursor < head && page.rows.len() < limit && scanned < limits::AUDIT_SCAN {
+        let batch_size = (head.get() - cursor.get()).min(limits::PAGE_ROWS as u64) as usize;
+        let events = core.events(cursor, batch_size)?;
         let Some(last) = events.last() else { break };
-        at = last.id;
+        cursor = last.id;
+
         for envelope in events {
             scanned += 1;
             let id = envelope.id;
             let row = match (envelope.request, &envelope.event) {
-                (_, Event::RequestDecided { .. }) => request_row(std::mem::take(&mut open), &envelope),
+                (_, Event::RequestDecided { .. }) => {
+                    request_row(std::mem::take(&mut request_events), &envelope)
+                }
                 (Some(_), _) => {
-                    open.push(envelope);
+                    request_events.push(envelope);
                     continue;
                 }
                 (None, _) => event_without_request(&envelope),
@@ -239,6 +249,7 @@ pub fn of_log(
             {
                 page.rows.push(row);
             }
+
             page.reached = id.get();
             page.reached_event = id;
             if page.rows.len() >= limit {
@@ -246,9 +257,10 @@ pub fn of_log(
             }
         }
     }
+
     if page.rows.len() < limit && scanned < limits::AUDIT_SCAN {
-        page.reached = at.get();
-        page.reached_event = at;
+        page.reached = cursor.get();
+        page.reached_event = cursor;
     }
     page.more = page.reached < head.get();
     Ok(page)
@@ -257,28 +269,37 @@ pub fn of_log(
 /// The row of an executed or voided request. Refusals are in the journal of the member that saw them.
 fn request_row(events: Vec<Envelope>, decided: &Envelope) -> Option<(Envelope, AuditRow)> {
     let Event::RequestDecided { request, principal, verdict, .. } = &decided.event else { return None };
-    let (kinds, reason, id): (Vec<&str>, _, _) = match verdict {
+    let (kinds, reason) = match verdict {
         Verdict::Executed(done) => {
-            (events.iter().map(|envelope| envelope.event.kind()).collect(), done.summary.clone(), *request)
+            let kinds: Vec<&str> = events.iter().map(|envelope| envelope.event.kind()).collect();
+            (kinds.join(" "), done.summary.clone())
         }
-        Verdict::Voided => (vec!["request.voided"], format!("request {request} may never run"), *request),
+        Verdict::Voided => ("request.voided".to_owned(), format!("request {request} may never run")),
         Verdict::Refused { .. } => return None,
     };
-    let mut row = row(decided, *principal, kinds.join(" "), reason);
-    row.request.id = Some(id);
+
+    let mut row = row(decided, *principal, kinds, reason);
+    row.request.id = Some(*request);
     if let Some(command) = events.iter().find_map(|envelope| command(&envelope.event)) {
         row.reason = format!("{}: {command}", row.reason);
     }
     row.confirmation = events.iter().find_map(|envelope| confirmation(&envelope.event));
+
     // What it changed decides who may read it.
-    Some((events.into_iter().next_back().unwrap_or_else(|| decided.clone()), row))
+    let last_event = events.into_iter().next_back().unwrap_or_else(|| decided.clone());
+    Some((last_event, row))
 }
 
 /// The command that a user has given to a run, redacted like that of exec.
 fn command(event: &Event) -> Option<serde_json::Value> {
     let Event::Run(RunEvent::Created { new, .. }) = event else { return None };
-    let words = serde_json::to_vec(&new.command).ok().filter(|_| !new.command.is_empty())?;
-    super::request(None, "", "", &words, true).0.body
+    if new.command.is_empty() {
+        return None;
+    }
+
+    let words = serde_json::to_vec(&new.command).ok()?;
+    let (redacted, _secrets) = super::request(None, "", "", &words, true);
+    redacted.body
 }
 
 /// The row of an event that a user caused without a request.

@@ -10,7 +10,7 @@
 use super::{
     AUDIT_QUEUE,
     entry::{LogPosition, Note},
-    flood::{Floods, Verdict},
+    flood::{FloodAction, Floods},
     journal::{Files, Journal, JournalError},
 };
 use holdfast_api::{AuditMore, AuditRequest, AuditType, Outcome};
@@ -159,12 +159,11 @@ impl Audit {
     /// A message if lines of the journal are missing.
     pub fn missing_warning(&self) -> Option<String> {
         let missing = self.0.state.lock().files.missing;
-        (missing > 0).then(|| {
-            format!(
-                "{} lines of the audit journal are missing: holdfast audit verify lists them",
-                with_separators(missing)
-            )
-        })
+        if missing == 0 {
+            return None;
+        }
+        let count = with_separators(missing);
+        Some(format!("{count} lines of the audit journal are missing: holdfast audit verify lists them"))
     }
 
     pub fn metrics(&self) -> Metrics {
@@ -195,10 +194,12 @@ impl Audit {
         if let Some(why) = core.disk_hangs(limits::DISK_STALL_THRESHOLD) {
             return Err(why);
         }
+
         let at = core.now();
         let position = self.log_position(core);
         let kind = note.ended;
         let written = blocking(move || journal.append(at, position, note)).await;
+
         let mut state = self.0.state.lock();
         match written {
             Ok(_) => {
@@ -250,13 +251,16 @@ impl Audit {
         if self.0.journal.is_err() {
             return;
         }
-        let oldest = {
+
+        let evicted = {
             let explained = &mut self.0.state.lock().explained;
-            let oldest = explained.iter().min_by_key(|(_, it)| it.until).map(|(token, _)| *token);
+            let oldest = explained.iter().min_by_key(|(_, action)| action.until).map(|(token, _)| *token);
             explained.insert(token, Explained { note, until });
-            oldest.filter(|_| explained.len() > CONFIRMATIONS)
+            if explained.len() > CONFIRMATIONS { oldest } else { None }
         };
-        oldest.inspect(|oldest| self.abandon(core, oldest));
+        if let Some(token) = evicted {
+            self.abandon(core, &token);
+        }
     }
 
     /// Records an action as abandoned because its token was replaced by newer ones. Rate-limited like refused logins.
@@ -322,8 +326,8 @@ impl Recorder {
             tokio::select! {
                 biased;
                 () = shutdown.cancelled() => break,
-                got = self.queue.recv_many(&mut queued, AUDIT_BATCH) => {
-                    if got == 0 {
+                count = self.queue.recv_many(&mut queued, AUDIT_BATCH) => {
+                    if count == 0 {
                         break;
                     }
                 }
@@ -331,6 +335,7 @@ impl Recorder {
             }
             self.process(queued, Some(self.core.now())).await;
         }
+
         self.queue.close();
         loop {
             let mut queued = Vec::new();
@@ -340,6 +345,7 @@ impl Recorder {
             self.process(queued, Some(self.core.now())).await;
         }
         self.process(Vec::new(), None).await;
+
         if let Some(AuditMore { count, from, until }) = self.audit.0.state.lock().lost {
             let why = self.audit.error().unwrap_or_default();
             tracing::error!(count, %from, %until, why, "attempts could not be written to the audit journal before the shutdown");
@@ -364,25 +370,35 @@ impl Recorder {
         let Ok(journal) = self.audit.journal().cloned() else { return };
         let at = self.core.now();
         let position = self.audit.log_position(&self.core);
+
         let mut lines = Vec::new();
         let mut waiting = Vec::new();
-        for Queued { attempted: AuditedAttempt { at, note, flood }, position, done } in queued {
-            let verdict = flood.map_or(Verdict::Written, |source| self.floods.count(&source, at));
-            match verdict {
-                Verdict::Written => lines.push((at, position, note)),
-                Verdict::Counted => self.audit.0.state.lock().counted += 1,
+        for Queued { attempted, position, done } in queued {
+            let AuditedAttempt { at, note, flood } = attempted;
+            let action = match flood {
+                Some(source) => self.floods.count(&source, at),
+                None => FloodAction::Written,
+            };
+            match action {
+                FloodAction::Written => lines.push((at, position, note)),
+                FloodAction::Counted => self.audit.0.state.lock().counted += 1,
             }
             waiting.push(done);
         }
-        let counted =
-            self.floods.close(now).into_iter().map(|(source, more)| (at, position, flood_note(source, more)));
-        lines.extend(counted);
-        lines.extend(self.abandoned(now).into_iter().map(|note| (at, position, note)));
+
+        for (source, more) in self.floods.close(now) {
+            lines.push((at, position, flood_note(source, more)));
+        }
+        for note in self.abandoned(now) {
+            lines.push((at, position, note));
+        }
+
         let lost = self.audit.0.state.lock().lost.take();
         if let Some(lost) = lost {
             let why = self.audit.error().unwrap_or_default();
             lines.insert(0, (at, position, lost_note(lost, &why)));
         }
+
         if lines.is_empty() {
             self.check_files(journal, at, position).await
         } else {
@@ -400,6 +416,7 @@ impl Recorder {
         let kinds: Vec<(AuditType, AuditMore)> =
             lines.iter().map(|(at, _, note)| (note.ended, note.more.unwrap_or(single(*at)))).collect();
         let written = blocking(move || journal.append_all(lines)).await;
+
         let mut state = self.audit.0.state.lock();
         match written {
             Ok(_) => {
@@ -410,25 +427,29 @@ impl Recorder {
             }
             Err(why) => {
                 // What was lost before is still lost, and is counted only once.
-                state.lost = lost.into_iter().chain(state.lost.take()).reduce(merge);
-                let fresh = kinds.into_iter().filter(|(kind, _)| *kind != AuditType::Lost);
-                fresh.for_each(|(_, more)| state.count_lost(more, &why));
+                state.lost = match (lost, state.lost.take()) {
+                    (Some(earlier), Some(later)) => Some(merge(earlier, later)),
+                    (earlier, later) => earlier.or(later),
+                };
+                for (kind, more) in kinds {
+                    if kind != AuditType::Lost {
+                        state.count_lost(more, &why);
+                    }
+                }
             }
         }
     }
 
     /// Takes the explained actions whose time is over.
     fn abandoned(&self, now: Option<Timestamp>) -> Vec<Note> {
-        let mut state = self.audit.0.state.lock();
-        let is_over = |explained: &Explained| now.is_none_or(|now| now >= explained.until);
-        let over: Vec<[u8; 32]> =
-            state.explained.iter().filter(|(_, it)| is_over(it)).map(|(token, _)| *token).collect();
-        let taken = over.iter().filter_map(|token| state.explained.remove(token));
         let why = match now {
             Some(_) => format!("explained but not confirmed within {}", CONFIRMATION_TTL),
             None => "explained but not confirmed before the server stopped".to_owned(),
         };
-        taken.map(|Explained { note, .. }| Note { reason: why.clone(), ..note }).collect()
+
+        let mut state = self.audit.0.state.lock();
+        let expired = state.explained.extract_if(.., |_, action| now.is_none_or(|now| now >= action.until));
+        expired.map(|(_, action)| Note { reason: why.clone(), ..action.note }).collect()
     }
 }
 

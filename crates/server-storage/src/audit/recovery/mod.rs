@@ -57,16 +57,18 @@ impl Journal {
             let holder = format!("process {}", std::process::id());
             *self.dir_lock.lock() = self.disk.lock(&self.dir.join("lock"), &holder)?;
         }
-        let behind = Start { first: end.entries + 1, before: Some(end.chain), lost: None };
-        let sealed = self.dir.join(end.start.name());
+
+        let next_start = Start { first: end.entries + 1, before: Some(end.chain), lost: None };
+        let sealed_path = self.dir.join(end.start.name());
         // A rename failed half way: nothing was moved away.
-        let is_sealed = end.length > 0 && self.has_line_ends(&sealed, &[(end.length, end.chain)])?;
+        let is_sealed = end.length > 0 && self.has_line_ends(&sealed_path, &[(end.length, end.chain)])?;
         let rescued = if is_sealed {
-            Rescued { sealed: None, start: behind, content: Vec::new() }
+            Rescued { sealed: None, start: next_start, content: Vec::new() }
         } else {
             self.rescue(end)
         };
-        let other = self.set_aside(&path, &rescued.content, end.entries)?;
+
+        let set_aside = self.set_aside(&path, &rescued.content, end.entries)?;
         if let Some((start, content)) = &rescued.sealed {
             self.prepare(content)?;
             self.disk.rename(&self.dir.join(NEXT), &self.dir.join(start.name()))?;
@@ -76,12 +78,13 @@ impl Journal {
         Head { start: rescued.start, ..end.head() }.keep(self.disk.as_ref(), &self.dir)?;
         self.disk.rename(&self.dir.join(NEXT), &path)?;
         self.disk.sync_dir(&self.dir)?;
+
         end.file = self.disk.open(&path)?;
         end.start = rescued.start;
         end.length = rescued.content.len() as u64;
         end.is_broken = false;
         if !is_sealed {
-            self.record_loss(end, other);
+            self.record_loss(end, set_aside);
             end.files.missing = segments::missing(self.disk.as_ref(), &self.dir, &end.start)?;
         }
         Ok(())
@@ -112,21 +115,30 @@ impl Journal {
             let _best_effort = end.file.set_len(end.length);
         }
         let mut content = self.in_use(end).unwrap_or_default();
-        let mut walk = ChainReader::default();
-        walk.enter(&end.start);
+        let mut reader = ChainReader::default();
+        reader.enter(&end.start);
         // As far as it is intact.
-        let _damaged = walk.lines(end.file.path(), &content, None, |_| {});
-        content.truncate(usize::try_from(walk.verified.length).expect("it is no longer than what was read"));
-        let kept = walk.verified.entries;
-        let (first, before, lines) = end.cached_lines(kept);
-        if first == kept + 1 {
+        let _damaged = reader.lines(end.file.path(), &content, None, |_| {});
+        content
+            .truncate(usize::try_from(reader.verified.length).expect("it is no longer than what was read"));
+
+        let intact_until = reader.verified.entries;
+        let (first, before, lines) = end.cached_lines(intact_until);
+        if first == intact_until + 1 {
             content.extend(lines);
             return Rescued { sealed: None, start: end.start, content };
         }
-        let lost = end.start.lost.filter(|_| content.is_empty()).unwrap_or(kept + 1);
+
+        let mut sealed = None;
+        let mut first_lost = intact_until + 1;
+        if !content.is_empty() {
+            sealed = Some((end.start, content));
+        } else if let Some(earlier_loss) = end.start.lost {
+            first_lost = earlier_loss;
+        }
         Rescued {
-            sealed: (!content.is_empty()).then_some((end.start, content)),
-            start: Start { first, before: Some(before), lost: Some(lost) },
+            sealed,
+            start: Start { first, before: Some(before), lost: Some(first_lost) },
             content: lines,
         }
     }
@@ -164,22 +176,38 @@ impl Tail {
         let mut first = self.entries + 1;
         let mut before = self.chain;
         let mut lines = Vec::new();
-        for (nth, entry) in self.recent.iter().enumerate().rev().take_while(|(_, entry)| entry.seq > kept) {
-            let earlier = match nth.checked_sub(1) {
-                _ if entry.seq == self.start.first => self.start.before,
-                Some(nth) => hex::decode(&self.recent[nth].chain),
-                None => None,
-            };
+        for (position, entry) in self.recent.iter().enumerate().rev() {
+            if entry.seq <= kept {
+                break;
+            }
+            let Some(previous_chain) = self.chain_before(position) else { break };
+
             let line = serde_json::to_string(entry.as_ref()).expect("an entry is plain data");
-            let is_valid = earlier.is_some()
-                && entry::check(line.as_bytes(), earlier).is_ok_and(|(_, chain)| chain == before);
-            let Some(earlier) = earlier.filter(|_| is_valid) else { break };
+            let is_intact =
+                entry::check(line.as_bytes(), Some(previous_chain)).is_ok_and(|(_, chain)| chain == before);
+            if !is_intact {
+                break;
+            }
             lines.push(line);
             first = entry.seq;
-            before = earlier;
+            before = previous_chain;
         }
-        let text = lines.iter().rev().flat_map(|line| [line.as_bytes(), b"\n"]).collect::<Vec<_>>().concat();
+
+        let mut text = Vec::new();
+        for line in lines.iter().rev() {
+            text.extend_from_slice(line.as_bytes());
+            text.push(b'\n');
+        }
         (first, before, text)
+    }
+
+    /// The chain before the cached line at this position, if it is known.
+    fn chain_before(&self, position: usize) -> Option<[u8; 32]> {
+        if self.recent[position].seq == self.start.first {
+            return self.start.before;
+        }
+        let previous = &self.recent[position.checked_sub(1)?];
+        hex::decode(&previous.chain)
     }
 }
 
@@ -196,47 +224,65 @@ pub(super) fn load(disk: &dyn Disk, dir: &Path) -> Result<(Tail, Verified), Jour
     }
     // Also for an existing file: its creator may have crashed before the name was durable.
     disk.sync_dir(dir)?;
+
     let mut recent = VecDeque::new();
-    let mut keep = |entry| {
+    let mut cache_line = |entry| {
         recent.push_back(Arc::new(entry));
         if recent.len() > JOURNAL_CACHED_LINES_MAX {
             recent.pop_front();
         }
     };
     let head = Head::read(disk, dir);
-    let mut walk = ChainReader::default();
+    let mut reader = ChainReader::default();
     if let Some(sealed) = segments::sealed(disk, dir)?.last() {
-        walk.sealed(disk, sealed, None, &mut keep)?;
+        reader.sealed(disk, sealed, None, &mut cache_line)?;
     }
-    let start = walk.in_use(&path, &disk.read(&path)?, head.as_ref(), &mut keep)?;
+    let start = reader.in_use(&path, &disk.read(&path)?, head.as_ref(), &mut cache_line)?;
+
     let file = disk.open(&path)?;
-    let Verified { entries: kept, length, torn, .. } = walk.verified;
+    let Verified { entries: last_on_disk, length, torn, .. } = reader.verified;
     if torn > 0 {
         tracing::warn!(file = %path.display(), bytes = torn, "truncated a torn write in the journal");
         file.set_len(length)?;
     }
     // What was read may only be in the cache of a machine whose last process was killed.
     file.sync_data()?;
-    walk.finish(head.as_ref());
-    let verified = walk.verified;
-    let entries = verified.entries;
-    let chain = verified.chain;
-    let files = Files::default();
-    let unrecorded = (torn > 0).then(|| truncation_message(torn, kept));
-    let mut end = Tail { file, start, entries, chain, length, is_broken: false, unrecorded, files, recent };
-    if entries > kept {
-        skip_lost(disk, dir, &mut end, kept)?;
+
+    reader.finish(head.as_ref());
+    let verified = reader.verified;
+    let mut end = Tail {
+        file,
+        start,
+        entries: verified.entries,
+        chain: verified.chain,
+        length,
+        is_broken: false,
+        unrecorded: None,
+        files: Files::default(),
+        recent,
+    };
+    if torn > 0 {
+        end.unrecorded = Some(truncation_message(torn, last_on_disk));
     }
-    if let Some(lost) = end.start.lost.filter(|_| end.length == 0) {
+
+    // The head file knows of lines that the segments no longer have.
+    if verified.entries > last_on_disk {
+        skip_lost(disk, dir, &mut end, last_on_disk)?;
+    }
+    if end.length == 0
+        && let Some(lost) = end.start.lost
+    {
         let what = describe_missing(&[lost..=end.start.first - 1]);
         tracing::error!("the file audit/{NAME} was moved, deleted or truncated: {what}");
         end.unrecorded = Some(format!("the file audit/{NAME} was moved, deleted or truncated: {what}"));
     }
+
     end.files.missing = segments::missing(disk, dir, &end.start)?;
-    match end.start.lost {
-        Some(_) => end.head().keep(disk, dir)?,
+    if end.start.lost.is_some() {
+        end.head().keep(disk, dir)?;
+    } else {
         // The head file is only an optimisation here.
-        None => drop(end.head().note(disk, dir).ok()),
+        let _best_effort = end.head().note(disk, dir);
     }
     Ok((end, verified))
 }
