@@ -59,6 +59,7 @@ impl Clocks {
         Self { own, time: Some(own), members, off, is_off: false, agree: true }
     }
 
+    /// Computes cluster time, and finds the clocks that differ too much from it.
     pub(crate) fn of(readings: &ClockReadings<'_>) -> Self {
         let ClockReadings { node, all, voters, before } = readings;
         let own = all.get(node).map_or(Timestamp::ZERO, |reading| reading.reached);
@@ -89,6 +90,7 @@ impl Clocks {
             let ahead_ms = reading.reached.as_ms().wrapping_sub(time.as_ms()).cast_signed();
             members.insert(*id, ahead_ms);
 
+            // A clock that was off must come well within the bound to count as right again.
             let bound_ms = if before.contains(id) { skew_max_ms / 2 } else { skew_max_ms };
             let widened = Reading { uncertainty: voter_uncertainty.max(reading.uncertainty), ..*reading };
             let agreeing_others = agreeing_voters.iter().filter(|other| *other != id).count();

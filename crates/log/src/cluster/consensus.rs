@@ -104,6 +104,7 @@ impl Start {
         runtime.shutdown_background();
     }
 
+    /// Starts Raft, reports the result to `started`, and runs until `stopped` fires or consensus fails.
     async fn run(self, started: &Started, stopped: oneshot::Receiver<()>) {
         let node = self.log.node();
         let mut storage = RaftStorage::new(Arc::clone(&self.log));
@@ -131,16 +132,17 @@ impl Start {
         let steps_down_on_stop = self.options.failover == Failover::Automatic;
         let gate = Arc::clone(&self.gate);
         let greeting = greet(raft.clone(), self.network.clone(), self.options.election.1);
-        let fitness = self.watch_fitness(raft.metrics());
-        let checking =
+        let fitness_monitor = self.watch_fitness(raft.metrics());
+        let health_checks =
             check_others(raft.server_metrics(), |metrics| metrics.current_leader, Arc::clone(&self.own));
 
+        // Only `follow_authority` ends by itself, and only when consensus has stopped.
         let has_failed = tokio::select! {
             biased;
             _stopped_or_gone = stopped => false,
-            () = fitness => false,
+            () = fitness_monitor => false,
             () = greeting => false,
-            () = checking => false,
+            () = health_checks => false,
             () = self.follow_authority(raft.clone()) => true,
         };
 
@@ -153,9 +155,10 @@ impl Start {
             tracing::error!(%error, "consensus shut down with an error");
         }
 
-        // A request that was sent just as openraft ended can stay in its channel, where nothing answers or drops it.
-        let unknown = lock(&gate).answer_unknown();
-        unknown.send();
+        // A request that was sent just as openraft ended can stay in its channel for ever. Its caller is told that the
+        // outcome is unknown.
+        let unanswered = lock(&gate).answer_unknown();
+        unanswered.send();
 
         if has_failed {
             log.fail("consensus stopped unexpectedly");
@@ -175,39 +178,39 @@ impl Start {
         fitness.run(Arc::clone(&self.own))
     }
 
-    /// Opens an epoch after each election this node wins, and holds the authority while it leads. See
-    /// `one_authority`.
+    /// Opens an epoch after each election that this node wins, and holds the authority while it leads. Returns when
+    /// consensus has stopped. See the invariant `one_authority`.
     async fn follow_authority(self, raft: Raft<TypeConfig, StateMachine>) {
         let mut metrics = raft.server_metrics();
         let mut epochs = self.epochs.clone();
         let mut fence = self.fence.clone();
-        // The term for which this run has proposed an epoch; entries of earlier runs do not count.
-        let mut probed_leader = None;
-        // The term whose epoch entry is proposed but not committed yet.
-        let mut proposed = None;
+        // The leadership for which this process has proposed an epoch. Epochs of earlier processes give no authority.
+        let mut attempted_for = None;
+        // The leadership whose epoch entry is proposed, but not committed yet.
+        let mut pending_for = None;
         let mut last_stood_at = None::<Instant>;
-        let pause = self.pause();
+        let election_pause = self.pause();
         if self.options.wal.mistake == Some(Mistake::LeaderResumes) {
             self.resume_last_epoch().await;
         }
 
         loop {
-            let snapshot = metrics.borrow_watched().clone();
-            let Some((leadership, has_no_leader)) = leading(&snapshot) else {
+            let current_metrics = metrics.borrow_watched().clone();
+            let Some((leadership, has_no_leader)) = leading(&current_metrics) else {
                 return self.set_authority(None);
             };
-            let opened = *epochs.borrow_and_update();
-            let is_fenced = self.apply_fence(&raft, opened, &mut fence).await;
+            let last_epoch = *epochs.borrow_and_update();
+            let is_fenced = self.apply_fence(&raft, last_epoch, &mut fence).await;
 
             // A fenced node neither leads nor stands for election.
             let leadership = leadership.filter(|_| !is_fenced);
             let has_no_leader = has_no_leader && !is_fenced;
-            let is_cut_off_now = leadership.is_some() && is_cut_off(&raft, self.options.election.1 * 3);
+            let has_lost_quorum = leadership.is_some() && is_cut_off(&raft, self.options.election.1 * 3);
 
-            // Wait for the votes of the last attempt: each new attempt discards them.
+            // A new election discards the votes of the last one, so that one gets time to finish.
             let is_election_due =
-                has_no_leader && last_stood_at.is_none_or(|stood_at| stood_at.elapsed() >= pause);
-            if is_election_due && self.may_stand(opened) {
+                has_no_leader && last_stood_at.is_none_or(|stood_at| stood_at.elapsed() >= election_pause);
+            if is_election_due && self.may_stand(last_epoch) {
                 last_stood_at = Some(Instant::now());
                 if raft.trigger().elect(true).await.is_err() {
                     return self.set_authority(None);
@@ -216,25 +219,26 @@ impl Start {
 
             match leadership {
                 None => self.set_authority(None),
-                // Another node may lead already: accept nothing new until a majority
-                // answers again.
-                Some(leader) if probed_leader == Some(leader) && is_cut_off_now => self.set_authority(None),
+                // Another node may lead already, so nothing new is accepted until a majority answers again.
+                Some(leader) if attempted_for == Some(leader) && has_lost_quorum => self.set_authority(None),
+                // The epoch that this process has proposed is committed.
                 Some(leader)
                     if self.options.wal.mistake == Some(Mistake::EpochNotAwaited)
-                        || probed_leader == Some(leader)
-                            && opened.is_some_and(|opened| opened.id.leader_id == leader) =>
+                        || attempted_for == Some(leader)
+                            && last_epoch.is_some_and(|last_epoch| last_epoch.id.leader_id == leader) =>
                 {
                     let epoch = self.log.head().epoch;
                     self.set_authority(Some((Authority { epoch, term: Term::new(leader.term) }, leader)));
                 }
-                // A second entry would open a second epoch.
-                Some(leader) if proposed == Some(leader) => self.set_authority(None),
+                // The proposal may still be committed, and a second one would open a second epoch.
+                Some(leader) if pending_for == Some(leader) => self.set_authority(None),
+                // This node has just become the leader, or its last proposal was refused.
                 Some(leader) => {
                     self.set_authority(None);
-                    probed_leader = Some(leader);
-                    match self.open_epoch(&raft, leader, opened).await {
+                    attempted_for = Some(leader);
+                    match self.open_epoch(&raft, leader, last_epoch).await {
                         Opening::Committed => {}
-                        Opening::Pending => proposed = probed_leader,
+                        Opening::Pending => pending_for = attempted_for,
                         Opening::Refused => {
                             if !self.wait_before_retry(&raft).await {
                                 return self.set_authority(None);
@@ -247,7 +251,7 @@ impl Start {
 
             tokio::select! {
                 biased;
-                changed = role_changed(&mut metrics, snapshot) => {
+                changed = role_changed(&mut metrics, current_metrics) => {
                     if changed.is_err() { return self.set_authority(None) }
                 }
                 changed = epochs.changed() => if changed.is_err() { return self.set_authority(None) },
@@ -255,7 +259,7 @@ impl Start {
                 () = tokio::time::sleep(self.options.election.0), if leadership.is_some() => {}
                 // Retry an election that was not won: the other voters may have been
                 // unreachable, or the chosen successor did not take over.
-                () = tokio::time::sleep(pause), if has_no_leader && self.options.failover == Failover::Operator => {}
+                () = tokio::time::sleep(election_pause), if has_no_leader && self.options.failover == Failover::Operator => {}
             }
         }
     }
@@ -375,32 +379,33 @@ impl Start {
         self.authority.send_replace(held.map(|(authority, _)| authority));
     }
 
-    /// Proposes the entry that opens this node's epoch in a term it leads. The reason is used for one
-    /// epoch only.
+    /// Proposes the entry that opens this node's epoch in a term that it leads, and waits for the commit.
+    ///
+    /// The entry carries the reason that an operator or the former leader has given, or else a default one.
     async fn open_epoch(
         &self,
         raft: &Raft<TypeConfig, StateMachine>,
         leader: Leader,
-        before: Option<EpochEntry>,
+        last_epoch: Option<EpochEntry>,
     ) -> Opening {
         Failpoint::EpochOpening.reached();
-        let by_operator = self.options.failover == Failover::Operator && !self.is_named(before);
-        let default_reason = if by_operator { REASON_PROMOTION_INTERRUPTED } else { REASON_ELECTED };
+        let is_promotion = self.options.failover == Failover::Operator && !self.is_named(last_epoch);
+        let default_reason = if is_promotion { REASON_PROMOTION_INTERRUPTED } else { REASON_ELECTED };
 
-        // Taken out: an entry with an unknown outcome may carry it, so no other entry may. It is
-        // put back if the proposal was refused.
+        // A reason is used for one epoch only. It is taken out now, and put back only if the entry is in no log.
         let reason = lock(&self.reason).take().filter(EpochReason::holds);
         let why = reason.as_ref().map(|reason| &reason.why[..]);
         let payload = epoch_payload(leader.node, why.unwrap_or(default_reason));
         let data = Data { code: Kind::Epoch.code(), payload };
 
+        // The reply is `Err(true)` if the entry was refused before it reached any log, and `Err(false)` for other errors.
         let (sender, reply) = oneshot::channel();
         let callback = Callback(Box::new(move |result: ClientWriteResult<TypeConfig>| {
             let is_refused = matches!(result, Err(ClientWriteError::ForwardToLeader(_)));
             let _gone = sender.send(result.map(|_| ()).map_err(|_| is_refused));
         }) as Box<dyn FnOnce(_) + Send>);
         let written = raft.write(data).responder(callback).with_leader(leader).await;
-        // The responder may never be called once this node has lost leadership.
+        // The wait has a timeout, because the callback may never be called once this node has lost its leadership.
         let reply = match written {
             Ok(()) => tokio::time::timeout(self.options.election.1 * 3, reply).await,
             Err(_) => Ok(Ok(Err(true))),
@@ -408,7 +413,7 @@ impl Start {
 
         match reply {
             Ok(Ok(Ok(()))) => Opening::Committed,
-            // The entry is in no log.
+            // The entry is in no log, so the next attempt may use the reason.
             Ok(Ok(Err(true))) => {
                 let mut slot = lock(&self.reason);
                 if slot.is_none() {
@@ -418,6 +423,7 @@ impl Start {
             }
             // Another entry is at its index, or consensus has dropped it.
             Ok(Ok(Err(false)) | Err(_)) => Opening::Refused,
+            // The wait has timed out.
             Err(_) => Opening::Pending,
         }
     }
@@ -494,7 +500,7 @@ struct FitnessMonitor {
 impl FitnessMonitor {
     /// Transfers leadership as soon as this leader is unfit and another voter is fit. Never returns.
     async fn run(mut self, own: Arc<OnceLock<Weak<Inner>>>) {
-        let mut reported = Unfit::default();
+        let mut logged_unfit = Unfit::default();
         let mut last_probe_at = Instant::now();
         loop {
             tokio::time::sleep(FITNESS_CHECK_INTERVAL).await;
@@ -505,12 +511,13 @@ impl FitnessMonitor {
 
             let is_leader = self.metrics.borrow_watched().state == ServerState::Leader;
             if !is_leader && self.log.hangs() {
-                // The outcome of its pending writes is decided by the new leader; this
-                // node learns it when its disk answers.
-                let unknown = lock(&self.gate).answer_unknown();
-                unknown.send();
+                // The new leader decides the outcome of the pending writes. This node cannot learn it while its disk
+                // hangs, so it tells their callers that the outcome is unknown.
+                let unanswered = lock(&self.gate).answer_unknown();
+                unanswered.send();
             }
 
+            // Only a leader with automatic failover looks for a successor.
             let Some(inner) = own.get().and_then(Weak::upgrade).filter(|_| is_leader && self.by_itself)
             else {
                 continue;
@@ -519,15 +526,15 @@ impl FitnessMonitor {
             let is_disk_hanging = self.log.busy().is_some_and(|busy| busy > self.disk_timeout);
             let unfit = log.unfit().set(Unfit::DISK, is_disk_hanging && !self.ignores_hanging_disk);
             if unfit.is_none() || is_alone(&self.metrics) {
-                reported = Unfit::default();
+                logged_unfit = Unfit::default();
                 if is_alone(&self.metrics) {
-                    // The only voter has no successor, and a new voter shows in the metrics.
+                    // A single voter has no successor, so it waits until the members change.
                     let _changed_or_stopped = self.metrics.changed().await;
                 }
                 continue;
             }
 
-            if std::mem::replace(&mut reported, unfit) != unfit {
+            if std::mem::replace(&mut logged_unfit, unfit) != unfit {
                 tracing::warn!(why = %unfit, "this node is unfit to lead; looking for a new leader");
             }
             if !log.yield_lead(unfit).await {

@@ -126,7 +126,7 @@ impl Monitor {
         Self { mistake, ..Self::default() }
     }
 
-    /// Compares the clocks of all members.
+    /// Compares the clock of this member, `own`, with those that the others have reported. `steady` is the monotonic time.
     fn clocks(
         &mut self,
         node: NodeId,
@@ -140,7 +140,8 @@ impl Monitor {
 
         let to_duration_ms = |span: Duration| DurationMs::from_ms(span.as_millis() as u64);
         let current_reading = |checked: &Checked| {
-            // Steady time continues while this machine is suspended, as wall clocks do.
+            // A reported clock is advanced by the steady time since the report. That time continues while this machine
+            // is suspended, as wall clocks do.
             Reading {
                 reached: checked.health.clock.plus(steady.since(checked.steady)),
                 uncertainty: to_duration_ms(checked.took),
@@ -160,8 +161,9 @@ impl Monitor {
         } else if let Some(time) = clocks.time {
             self.last_time = Some((time, steady));
         } else {
-            // A new voter has not reported its clock yet. Without a time, a leader would use its own clock.
-            clocks.time = self.last_time.map(|(time, then)| time.plus(steady.since(then)));
+            // A new voter has not reported its clock yet. The last cluster time is advanced instead, since a leader
+            // without a time would use its own clock.
+            clocks.time = self.last_time.map(|(time, steady_then)| time.plus(steady.since(steady_then)));
         }
         clocks
     }
@@ -302,15 +304,16 @@ impl ClusterLog {
 /// pending check is not asked again, and does not delay the others.
 pub(super) async fn check_others<M: Send + Sync>(
     mut metrics: WatchReceiverOf<TypeConfig, M>,
-    leader_in: fn(&M) -> Option<NodeId>,
+    leader_of: fn(&M) -> Option<NodeId>,
     own: Arc<OnceLock<Weak<Inner>>>,
 ) {
     let mut leader = None;
     let mut in_flight = BTreeSet::new();
     let mut answers = FuturesUnordered::new();
     loop {
+        // Neither future ends unless the leader changes: the second only drives the checks that are in flight.
         let leader_changed = async {
-            while leader_in(&metrics.borrow_watched()) == leader {
+            while leader_of(&metrics.borrow_watched()) == leader {
                 if metrics.changed().await.is_err() {
                     std::future::pending::<()>().await;
                 }
@@ -329,7 +332,7 @@ pub(super) async fn check_others<M: Send + Sync>(
             () = tokio::time::sleep(limits::MEMBER_HEALTH_CHECK_INTERVAL.into()) => {}
         }
 
-        leader = leader_in(&metrics.borrow_watched());
+        leader = leader_of(&metrics.borrow_watched());
         let Some(inner) = own.get().and_then(Weak::upgrade) else { continue };
         let log = ClusterLog::borrowed(inner);
         let members = log.status().members;

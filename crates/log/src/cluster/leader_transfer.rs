@@ -146,6 +146,7 @@ impl ClusterLog {
         self.transfer(to, why, timeout, in_flight).await
     }
 
+    /// Transfers the leadership to the voter `to`, and waits until that voter has opened its epoch.
     async fn transfer(
         &self,
         to: NodeId,
@@ -163,6 +164,7 @@ impl ClusterLog {
         let voter = status.members.get(&to).filter(|_| to != status.own && status.voters.contains(&to));
         let member = voter.ok_or(HandOverError::NotAVoter { to })?;
 
+        // The successor gets the reason once it has nearly caught up, while appends still go on.
         self.follows(to, MAX_LAG_ENTRIES, deadline).await?;
         let announced: Result<(), _> = self.call(to, member, Message::Expect, &why.to_vec()).await;
         announced.map_err(|source| HandOverError::NotTaken { to, source })?;

@@ -209,7 +209,7 @@ impl ClusterLog {
     /// Blocks until the log is recovered, so do not call it from an async task.
     ///
     /// # Errors
-    /// Nothing was changed but what recovery changes.
+    /// The log cannot be opened, or consensus does not start. Only crash recovery has changed the directory then.
     pub fn open(
         disk: Arc<dyn Disk>,
         dir: &Path,
@@ -227,7 +227,7 @@ impl ClusterLog {
         let members = machine.members();
 
         let reason = Arc::default();
-        let own = Arc::new(OnceLock::new());
+        let weak_inner = Arc::new(OnceLock::new());
         let (fence_sender, fence) = watch::channel(log.fenced());
         let rpc_timeout = options.election.1;
         let failover = options.failover;
@@ -252,9 +252,10 @@ impl ClusterLog {
             epochs: epochs.clone(),
             reason: Arc::clone(&reason),
             fence,
-            own: Arc::clone(&own),
+            own: Arc::clone(&weak_inner),
         };
 
+        // Consensus starts on its own thread, and sends back its handle.
         let thread = start.begin(spawner, started_sender, stopped).map_err(OpenClusterError::Thread)?;
         let thread_ended = |_| Err(OpenClusterError::Consensus { why: "its thread ended".into() });
         let backend = started.recv().unwrap_or_else(thread_ended)?;
@@ -278,8 +279,9 @@ impl ClusterLog {
             thread: Mutex::new(Some(thread)),
         };
 
+        // The thread gets only a weak reference, so that it does not keep the log open.
         let inner = Arc::new(inner);
-        own.get_or_init(|| Arc::downgrade(&inner));
+        weak_inner.get_or_init(|| Arc::downgrade(&inner));
         let closer = Arc::new(CloseOnDrop(Arc::clone(&inner)));
         Ok((Self(inner, Some(closer)), recovered))
     }

@@ -115,8 +115,8 @@ impl ClusterLog {
     pub fn status(&self) -> Status {
         let metrics = self.0.backend.metrics().borrow_watched().clone();
         let members = match metrics.membership_config.membership() {
-            // openraft reports no members before its start is complete: use those committed
-            // when the log was opened.
+            // openraft reports no members until its start is complete. The members that were committed when the log
+            // was opened are used instead.
             stored if stored.nodes().next().is_none() => &self.0.members,
             stored => stored,
         };

@@ -177,10 +177,10 @@ impl ClusterLog {
         let configs = members.get_joint_config().clone();
         let verdict = match self.postgres() {
             None => judge(self.node(), own, &answers, &configs),
-            // The database decides, so no other vote is needed, and it fences a leader that is only cut off.
+            // With PostgreSQL no other vote is needed: the database decides, and it fences a leader that is only cut off.
             Some(postgres) => {
-                let alone = [members.voter_ids().filter(|id| *id == self.node()).collect()];
-                judge(self.node(), own, &answers, &alone)
+                let only_this_node = [members.voter_ids().filter(|id| *id == self.node()).collect()];
+                judge(self.node(), own, &answers, &only_this_node)
                     .and(postgres.read_error().map_or(Ok(()), |error| Err(Denied::Database(error))))
             }
         };
@@ -231,13 +231,13 @@ impl ClusterLog {
             return Promotion::Denied(denied);
         }
 
-        let before = self.0.log.head().epoch;
+        let epoch_before = self.0.log.head().epoch;
         let mut authority = crate::Log::authority(self);
         let deadline = tokio::time::Instant::now() + ELECTION_TIMEOUT;
         self.set_reason(why, deadline + ELECTION_TIMEOUT);
         let mut guard = ReasonGuard(Some(self));
 
-        // Repeated, because openraft does not stand while this node has recently heard the old
+        // The election is requested repeatedly. openraft does not stand while this node has recently heard the old
         // leader, and does not report whether it stood.
         let mut was_requested = false;
         let won = loop {
@@ -247,7 +247,8 @@ impl ClusterLog {
             }
             was_requested = true;
             let retry_at = deadline.min(tokio::time::Instant::now() + self.0.rpc_timeout);
-            let won = authority.wait_for(|current| current.is_some_and(|current| current.epoch > before));
+            let won =
+                authority.wait_for(|current| current.is_some_and(|current| current.epoch > epoch_before));
             let won = tokio::time::timeout_at(retry_at, won).await.map(|won| won.map(|current| *current));
             if won.is_ok() || retry_at == deadline {
                 break won;
@@ -266,7 +267,7 @@ impl ClusterLog {
             Err(_) => self.outcome_after_timeout(why),
         };
         if promotion == Promotion::Unknown {
-            // This node may still win, and then its epoch must contain the reason.
+            // This node may still win, and then its epoch must contain the reason. So the guard must not remove it.
             guard.0 = None;
         }
         promotion
@@ -301,7 +302,7 @@ impl Drop for ReasonGuard<'_> {
     }
 }
 
-/// Whether the answers of the voters prove that this node may be elected.
+/// Decides from the answers of the voters whether this node may be elected. It needs a majority in each of `configs`.
 fn judge(
     node: NodeId,
     own: Position,
@@ -333,6 +334,8 @@ fn judge(
         if promised >= needed {
             continue;
         }
+
+        // Without a majority, the most specific reason is reported.
         for (by, answer) in answers {
             match answer {
                 PreVote::IsAhead(its) => {

@@ -138,20 +138,21 @@ impl ProposalQueue {
         answers
     }
 
-    /// Queues an append. `head` returns the committed head; `other` describes the leader if this node
-    /// has no authority.
+    /// Queues an append that must follow the event `expected`.
+    ///
+    /// `committed_head` is called only if no append is in flight, and `describe_leader` only if this node has no authority.
     pub(super) fn take(
         &mut self,
         expected: EventId,
         batch: Batch,
-        head: impl FnOnce() -> EventId,
-        other: impl FnOnce() -> String,
+        committed_head: impl FnOnce() -> EventId,
+        describe_leader: impl FnOnce() -> String,
     ) -> Result<AppendFuture, AppendError> {
         if self.closed {
             return Err(AppendError::Stopped);
         }
         if self.authority.is_none() {
-            return Err(AppendError::NoAuthority { why: other() });
+            return Err(AppendError::NoAuthority { why: describe_leader() });
         }
         if let Some(to) = self.transfer_target {
             return Err(AppendError::NoAuthority {
@@ -160,7 +161,7 @@ impl ProposalQueue {
         }
 
         if self.in_flight == 0 {
-            self.sent = head();
+            self.sent = committed_head();
             self.end = self.sent;
         }
         if expected != self.end {
@@ -288,20 +289,21 @@ impl<B: Backend> PendingAnswers<B> {
             return;
         }
 
-        let (parts, behind) = {
+        // If the entry has failed, the appends that are queued behind it are refused too.
+        let (parts, refusals) = {
             let mut gate = lock(&self.gate);
             let parts = std::mem::take(&mut *lock(&self.parts));
             gate.entries -= 1;
             gate.answered = parts.len();
             gate.in_flight -= parts.len();
-            let behind = match &answer {
+            let refusals = match &answer {
                 Ok(_) => Answers(Vec::new()),
                 Err(AppendError::HeadMoved { head }) => gate.refuse(&AppendError::HeadMoved { head: *head }),
                 Err(_) => gate.refuse(&AppendError::NoAuthority {
                     why: "an earlier append was not written on this node".into(),
                 }),
             };
-            (parts, behind)
+            (parts, refusals)
         };
 
         let mut answers = Vec::with_capacity(parts.len());
@@ -313,7 +315,7 @@ impl<B: Backend> PendingAnswers<B> {
             answers.push((part.pending, appended));
         }
         Answers(answers).send();
-        behind.send();
+        refusals.send();
         self.backend.propose(&self.gate);
     }
 }

@@ -151,6 +151,7 @@ impl Default for RepairTimeouts {
     }
 }
 
+/// Repairs one damaged range after another with entries from the other members, until the log opens.
 pub(super) async fn repair_within(
     disk: &Arc<dyn Disk>,
     dir: &Path,
@@ -182,10 +183,10 @@ pub(super) async fn repair_within(
             "damaged record; fetching the lost entries from other members");
 
         let run = RepairRun { others, known, what: what.clone(), waits: *waits };
-        let done = run.restore(work).await?;
-        tracing::warn!(%what, first = %done.entries.0, last = %done.entries.1, kept = ?done.kept,
+        let outcome = run.restore(work).await?;
+        tracing::warn!(%what, first = %outcome.entries.0, last = %outcome.entries.1, kept = ?outcome.kept,
             "log repaired; the damaged files are kept");
-        repaired.push(done);
+        repaired.push(outcome);
     }
     Err(NotRepaired::Endless { dir: dir.into() })
 }
@@ -233,17 +234,20 @@ impl Replies {
 impl RepairRun<'_> {
     async fn restore(&self, mut work: Repair) -> Result<Repaired, NotRepaired> {
         let failed = |source| NotRepaired::Failed { what: self.what.clone(), source };
-        let begun = Instant::now();
-        let mut replies = Replies { at: begun, answers: BTreeMap::new() };
+        let started_at = Instant::now();
+        let mut replies = Replies { at: started_at, answers: BTreeMap::new() };
         let mut backoff = Backoff::peer();
         loop {
+            // Damage at the end of the log is repaired from the leader, if there is one.
             if work.is_end()
                 && let Some((leader, end)) = self.by_leader(&mut work, &mut replies).await.map_err(failed)?
             {
                 return work.finish(&end, Some(leader)).map_err(failed);
             }
 
-            let awaits_leader = begun.elapsed() < self.waits.leader;
+            // Otherwise the target is the head that the readable records prove. At the end of the log, that is
+            // used only after a wait for a leader.
+            let awaits_leader = started_at.elapsed() < self.waits.leader;
             if let Some(end) = work.target().filter(|_| !(work.is_end() && awaits_leader))
                 && self.by_own_end(&mut work, end, &mut replies).await.map_err(failed)?
             {
@@ -332,6 +336,7 @@ impl RepairRun<'_> {
         leader
     }
 
+    /// Fetches the entries up to `target` from one member.
     async fn fetch(
         &self,
         work: &mut Repair,
@@ -376,7 +381,7 @@ impl RepairRun<'_> {
                         Err(error) => return Err(error),
                     }
                 }
-                // The fetched entries may have been truncated everywhere since.
+                // The entries that were fetched so far may have been truncated on every member since.
                 Ok(Answer::Differs) if has_begun => work.start_over()?,
                 Ok(Answer::Differs) => return Ok(Fetched::Differs),
                 Ok(Answer::Short) => return Ok(Fetched::Not("its log is too short".into())),

@@ -157,7 +157,9 @@ impl From<ReceiveError> for TransportError {
     }
 }
 
-/// Decodes a message or response, and checks the start of its sender.
+/// Decodes the header of a message or response, and checks that its sender is not a stale copy of a member.
+///
+/// Returns the code of its kind, its sender and its body.
 async fn open(log: &Arc<MemberLog>, bytes: &Bytes) -> Result<(u8, NodeId, Bytes), ReceiveError> {
     let refused = |why: String| Err(ReceiveError::Other(TransportError::Refused(why)));
     match bytes.first() {
@@ -178,6 +180,7 @@ async fn open(log: &Arc<MemberLog>, bytes: &Bytes) -> Result<(u8, NodeId, Bytes)
     let nonce = u128::from_le_bytes(header[26..42].try_into().expect("a range of sixteen bytes"));
     let incarnation = Incarnation { count: number_at(18), nonce };
 
+    // The first message of each start of a member is checked and recorded on disk, which may block.
     let admission = match log.incarnations().known(sender, incarnation) {
         Some(earlier_admission) => earlier_admission,
         None => {

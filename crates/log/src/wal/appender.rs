@@ -307,11 +307,11 @@ impl Wal {
         let mut view = self.store.change();
         let view = &mut *view;
         let segment = view.segments.last_mut().expect("a log has a segment");
-        let base = segment.used;
+        let buffer_offset = segment.used;
         let mut offset = segment.used;
-        for (uncommitted, end) in encoded {
-            segment.note(offset, base + end, uncommitted.end);
-            offset = base + end;
+        for (uncommitted, end_in_buffer) in encoded {
+            segment.note(offset, buffer_offset + end_in_buffer, uncommitted.end);
+            offset = buffer_offset + end_in_buffer;
             view.replica.wait(uncommitted);
         }
         Ok(())

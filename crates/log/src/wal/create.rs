@@ -102,7 +102,7 @@ impl NewLog {
 
         disk.create_dir(dir)?;
         for found in disk.list(dir)?.into_iter().filter(|name| name != LOST_AND_FOUND) {
-            // Left behind by `abandon`.
+            // `abandon` leaves these two directories behind, empty.
             let is_empty_subdir =
                 [ARCHIVE, SNAPSHOTS].contains(&&*found) && disk.list(&dir.join(&found))?.is_empty();
             if !is_empty_subdir {

@@ -44,8 +44,8 @@ pub(super) struct DamagedRange {
     pub members: Option<(Index, Bytes)>,
 }
 
-/// Finds the first damaged range; none if the log opens.
-pub(super) fn first_stretch(
+/// Finds the first range of damaged or missing files; none if the log opens.
+pub(super) fn first_damaged_range(
     disk: &Arc<dyn Disk>,
     dir: &Path,
     format: &Format,
@@ -60,30 +60,30 @@ pub(super) fn first_stretch(
     let mut checked = check_files(&**disk, dir, format)?;
     join(&mut checked);
 
-    let first_damaged = checked.iter().position(|checked| checked.problem.is_some());
+    let first_damaged = checked.iter().position(|file| file.problem.is_some());
     let lacks_first_file =
-        checked.first().is_some_and(|checked| checked.problem.is_none() && checked.before != Some(NOTHING));
-    let is_short = checked.last().is_none_or(|checked| checked.part.archived)
+        checked.first().is_some_and(|file| file.problem.is_none() && file.before != Some(NOTHING));
+    let is_short = checked.last().is_none_or(|file| file.part.archived)
         || matches!(refusal, OpenError::Shortened { .. }) && first_damaged.is_none();
     let span = match first_damaged {
         _ if lacks_first_file => 0..0,
-        Some(first_damaged) => {
-            let good = checked[first_damaged..].iter().position(|checked| checked.problem.is_none());
-            first_damaged..good.map_or(checked.len(), |good| first_damaged + good)
+        Some(start) => {
+            let damaged_count = checked[start..].iter().position(|file| file.problem.is_none());
+            start..damaged_count.map_or(checked.len(), |count| start + count)
         }
-        // All files are good, but the end of the log is missing.
+        // All files are good, but the end of the log is missing. The range is the last plain segment, if any.
         None if is_short => {
-            let last = checked.last().is_some_and(|checked| !checked.part.archived);
-            checked.len() - usize::from(last)..checked.len()
+            let is_last_plain = checked.last().is_some_and(|file| !file.part.archived);
+            checked.len() - usize::from(is_last_plain)..checked.len()
         }
         None => return Err(refusal),
     };
 
-    let mut stretch = stretch_of(&checked, span, dir, &refusal).ok_or(refusal)?;
-    if stretch.is_end {
-        stretch.target = readable_end(disk, dir, &stretch)?;
+    let mut damaged = describe_range(&checked, span, dir, &refusal).ok_or(refusal)?;
+    if damaged.is_end {
+        damaged.target = readable_end(disk, dir, &damaged)?;
     }
-    Ok(Some(stretch))
+    Ok(Some(damaged))
 }
 
 /// If entries are missing between two good files, the first one is incomplete.
@@ -100,8 +100,8 @@ fn join(checked: &mut [CheckedFile]) {
     }
 }
 
-/// None if the files before and after the range do not belong to one history.
-fn stretch_of(
+/// Describes the damaged files at the positions `span`; none if the good files do not belong to one history.
+fn describe_range(
     checked: &[CheckedFile],
     span: std::ops::Range<usize>,
     dir: &Path,
@@ -110,7 +110,7 @@ fn stretch_of(
     let base = span.start.checked_sub(1).map_or(NOTHING, |last| checked[last].end);
     let next = checked.get(span.end);
     let target = next.and_then(|next| next.before);
-    let files: Vec<LogFile> = checked[span.clone()].iter().map(|checked| checked.part).collect();
+    let files: Vec<LogFile> = checked[span.clone()].iter().map(|file| file.part).collect();
 
     // Good neighbours must continue each other, or the files belong to different histories.
     let is_one_history = checked.windows(2).all(|pair| {
@@ -120,6 +120,7 @@ fn stretch_of(
         return None;
     }
 
+    // Inside the log, the restored files begin where the damaged ones did.
     let mut begins = Vec::new();
     if let Some(next) = next {
         let is_archived = files.first().map_or(next.part.archived, |file| file.archived);
@@ -129,20 +130,18 @@ fn stretch_of(
         begins.extend(later_files);
     }
 
-    let first_problem =
-        checked[span.clone()].iter().find_map(|checked| Some((checked, checked.problem.clone()?)));
+    let first_problem = checked[span.clone()].iter().find_map(|file| Some((file, file.problem.clone()?)));
     let problem = match first_problem {
-        Some((checked, (offset, what))) => Problem { path: checked.part.path(dir), offset, what },
+        Some((file, (offset, what))) => Problem { path: file.part.path(dir), offset, what },
         None => problem_of(refusal, dir),
     };
 
-    let earlier = (0..span.start).rev().filter(|position| !checked[*position].part.archived);
-    let before = earlier.map(|position| {
+    let earlier_plain_segments = (0..span.start).rev().filter(|position| !checked[*position].part.archived);
+    let before = earlier_plain_segments.map(|position| {
         (checked[position].part, position.checked_sub(1).map_or(NOTHING, |last| checked[last].end))
     });
-    let behind = checked[span.end..].iter().map(|checked| checked.part).collect();
-    let members =
-        checked.iter().filter_map(|checked| checked.members.clone()).max_by_key(|(index, _)| *index);
+    let behind = checked[span.end..].iter().map(|file| file.part).collect();
+    let members = checked.iter().filter_map(|file| file.members.clone()).max_by_key(|(index, _)| *index);
 
     Some(DamagedRange {
         base,
@@ -174,10 +173,10 @@ fn problem_of(refusal: &OpenError, dir: &Path) -> Problem {
 
 /// The end of the log, if the records after the damage prove it: nothing follows them, and no note or
 /// snapshot shows that there was more.
-fn readable_end(disk: &Arc<dyn Disk>, dir: &Path, stretch: &DamagedRange) -> Result<Option<Head>, OpenError> {
-    let Some(last) = stretch.files.last().filter(|part| !part.archived) else { return Ok(None) };
+fn readable_end(disk: &Arc<dyn Disk>, dir: &Path, damaged: &DamagedRange) -> Result<Option<Head>, OpenError> {
+    let Some(last) = damaged.files.last().filter(|part| !part.archived) else { return Ok(None) };
     let bytes = Bytes::from(disk.read(&last.path(dir))?);
-    let Some(end) = last_record(&bytes, stretch.base.index) else { return Ok(None) };
+    let Some(end) = last_record(&bytes, damaged.base.index) else { return Ok(None) };
     let mark = load_mark(&**disk, dir)?.map_or(Index::ZERO, |mark| mark.index);
     let noted = super::format::CommittedNote::load(&**disk, dir)?.map_or(Index::ZERO, |note| note.head.index);
     let snapshots = Inventory::take(&**disk, dir)?.snapshots;

@@ -149,6 +149,7 @@ impl Format {
         format!("{body}checksum {:08x}\n", crc32c::crc32c(body.as_bytes()))
     }
 
+    /// Parses the file `format`: a title, lines with a name and a value, and a checksum.
     pub(super) fn decode(bytes: &[u8]) -> Result<Self, FormatProblem> {
         let text = std::str::from_utf8(bytes).map_err(|_| FormatProblem::Unreadable)?;
         let mut lines = text.lines();
@@ -167,10 +168,9 @@ impl Format {
             return Err(FormatProblem::Unreadable);
         }
 
-        let mode = lines.next().and_then(|line| line.strip_prefix("mode "));
-        let mode = [Mode::Standalone, Mode::Replicated]
-            .into_iter()
-            .find(|candidate| mode == Some(candidate.as_str()));
+        let mode_name = lines.next().and_then(|line| line.strip_prefix("mode "));
+        let mode =
+            [Mode::Standalone, Mode::Replicated].into_iter().find(|mode| mode_name == Some(mode.as_str()));
         let cluster = lines.next().and_then(|line| line.strip_prefix("cluster "));
         let node = lines.next().and_then(|line| line.strip_prefix("node ")?.parse().ok());
         let (Some(mode), Some(cluster), Some(node)) = (mode, cluster, node) else {

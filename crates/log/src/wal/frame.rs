@@ -150,7 +150,7 @@ pub(super) fn may_begin(bytes: &[u8], range: &std::ops::RangeInclusive<u64>) -> 
 }
 
 impl Frame {
-    /// Checks that the record follows `before`.
+    /// Checks that the record follows the head `before`: its index, first event, hash chain, epoch, term and events.
     pub(super) fn follows(&self, before: &crate::Head, check: Check) -> Result<(), String> {
         let header = &self.header;
         if header.index != before.index.next() {
@@ -173,6 +173,7 @@ impl Frame {
 
         let has_right_count = match header.kind {
             Kind::Batch => header.count > 0,
+            // A proposal has events exactly if it takes effect after this head.
             Kind::Proposal => entry::takes_effect(&self.payload, before)? == (header.count > 0),
             Kind::Blank | Kind::Membership | Kind::Epoch => header.count == 0,
         };

@@ -242,6 +242,7 @@ pub(super) fn check_files(
     parts.into_iter().map(|part| check_file(disk, dir, format, part, Some(part) == last)).collect()
 }
 
+/// Reads one segment, and records its first problem. Only the last segment of a log may have a torn tail.
 fn check_file(
     disk: &dyn Disk,
     dir: &Path,
@@ -356,9 +357,10 @@ fn verify_snapshot(
     Ok(())
 }
 
-/// Calls `each` for every entry with events after the cursor, and for the entries without events between
-/// them: with the events of a batch, or with the payload of any other entry. Stops at a torn tail. Damage is
-/// an error, after all entries before it were passed.
+/// Calls `each` for the entries from the event `after` on, in order.
+///
+/// `each` gets the events of a batch, or the payload of any other entry. The scan stops at a torn tail. Damage is
+/// an error, which is returned after all entries before it were passed.
 pub fn scan(
     disk: &dyn Disk,
     dir: &Path,
@@ -377,6 +379,7 @@ pub fn scan(
         if archived.before != head || archived.log_id != format.log_id() {
             return Err(problem(&path, 0, "it does not chain to the segment before it".into()));
         }
+        // An archived segment is decompressed only if it may have wanted entries.
         if archived.end.event > after || after == EventId::ZERO {
             let plain =
                 archive::unpack(disk, &archived).map_err(|error| problem(&path, 0, error.to_string()))?;
@@ -399,6 +402,7 @@ pub fn scan(
         let mut segment = recover::open_segment(disk, path.clone(), format.log_id(), head)?;
         let source = Source::File(segment.file.clone());
         let stop = scan_records(source, &mut head, after, &mut each)?;
+        // Only the last segment may have a torn tail.
         match stop {
             Stop::Broken(offset, why) | Stop::Misplaced(offset, why) if position + 1 < live.len() => {
                 return Err(problem(&path, offset, why));

@@ -152,22 +152,22 @@ impl Entries {
     /// that everything up to `until` is committed.
     ///
     /// # Errors
-    /// It is not there, or not as it was written.
+    /// The entry is missing or damaged.
     pub fn next(&mut self, until: Index) -> Result<Option<ExportedEntry>, EntriesError> {
         if self.head.index >= until {
             return Ok(None);
         }
 
         if until > self.known {
-            // The buffer may contain entries that were truncated since and replaced by others. Those are in
-            // the same file, because a segment with committed entries stays.
+            // The buffer may contain entries that were truncated and replaced since it was filled, so it is read again.
+            // The new entries are in the same file, because a segment with committed entries is never removed.
             self.known = until;
             if let Some(open) = &mut self.open {
                 open.reread_from(open.reader.offset());
             }
         }
 
-        // A read during a write may have returned half a record.
+        // A read during a write may have returned half a record, so the file is read once more before that counts.
         let mut may_reread = true;
         loop {
             let Some(open) = &mut self.open else {

@@ -85,9 +85,10 @@ impl Deref for MemberLog {
 }
 
 impl MemberLog {
-    /// Opens the log and starts its writer. Entries after the stored commit index are not visible yet. A log
-    /// without members founds a cluster with the membership `founding`. `nonce` is a random number that
-    /// identifies this start.
+    /// Opens the log and starts its writer. Entries after the stored commit index are not visible yet.
+    ///
+    /// A log without members founds a cluster whose members are `founding`. `nonce` is a random number that identifies
+    /// this start.
     pub fn open(
         disk: Arc<dyn Disk>,
         dir: &Path,
@@ -105,6 +106,7 @@ impl MemberLog {
             return Err(OpenError::Refused { dir: dir.into(), why });
         }
 
+        // This start is recorded with what the log has, so that other members can detect a stale copy.
         let vote = wal.settle_vote()?;
         let durable_state = DurableState { vote: vote.term, entry: wal.tail().index };
         let mut incarnations = Incarnations::load(Arc::clone(&store.disk), dir)?;

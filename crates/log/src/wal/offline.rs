@@ -195,7 +195,8 @@ fn begin(
 }
 
 impl Wal {
-    /// Completes a recovery. Steps that were done before are skipped.
+    /// Completes the recovery that the file `format` announces: writes the new members and opens an epoch. Steps that
+    /// were done before a crash are skipped.
     pub(super) fn finish_recovery(&mut self) -> Result<(), OpenError> {
         let store = Arc::clone(&self.store);
         let disk = &*store.disk;
@@ -205,7 +206,7 @@ impl Wal {
         let node = format.node;
         let vote = Vote::load(disk, dir)?;
 
-        // A new term; the next leader is elected in a later one.
+        // The entries get a new term, unless an interrupted run has chosen one already.
         let term = if self.tail().index > *last {
             self.tail().term
         } else {
@@ -225,7 +226,7 @@ impl Wal {
         self.commit();
         self.spend_reserve(|| store.note_committed())?;
 
-        // The fence and the refusal concerned the old node.
+        // The fence and the stale-copy marker applied to the old node, and not to the recovered one.
         if disk.exists(&dir.join(marker::FENCE))? {
             let mut file = marker::file(dir);
             self.spend_reserve(|| marker::save(disk, &mut file, None))?;

@@ -303,7 +303,7 @@ impl Store {
     }
 }
 
-/// The events after the cursor up to `until`, from one segment.
+/// Reads the events after `after` and up to `until` from one segment: at most `max`, and about [`READ_BYTES`].
 fn collect(
     mut reader: Reader,
     path: &Path,

@@ -244,6 +244,7 @@ pub(super) fn inspect_dir(
     Ok(Inspected { format, check, archived, segments, unfinished: inventory.unfinished, twice })
 }
 
+/// Locks and checks a log directory, and then cleans up after a crash.
 pub(super) fn open(disk: Arc<dyn Disk>, dir: &Path, options: &Options) -> Result<Opened, OpenError> {
     if !disk.exists(&dir.join(FORMAT))? {
         return Err(OpenError::NotCreated { dir: dir.into() });
@@ -265,8 +266,8 @@ pub(super) fn open(disk: Arc<dyn Disk>, dir: &Path, options: &Options) -> Result
     repair::clear(&*disk, dir)?;
     quarantine::clear_suspect(&*disk, dir)?;
     if !twice.is_empty() {
-        // The names of the archived files may not be durable yet, if the process was killed or the disk
-        // failed.
+        // These segments are archived too. The names of the archived files may not be durable yet, so they are
+        // synced before the plain segments are removed.
         disk.sync_dir(&dir.join(ARCHIVE))?;
     }
     for path in &twice {

@@ -115,7 +115,7 @@ pub struct Repair {
     segment_bytes: u64,
     /// The stored commit index.
     noted: Head,
-    stretch: DamagedRange,
+    damaged: DamagedRange,
     /// The end of the restored entries.
     head: Head,
     /// The restored files, and the end of the last one.
@@ -125,11 +125,12 @@ pub struct Repair {
 }
 
 impl Repair {
-    /// Looks for damage in the log of a stopped member; none if the log opens. Completes an interrupted
-    /// replacement, and resumes an interrupted repair.
+    /// Begins the repair of the first damaged range in the log of a stopped member; none if the log opens.
+    ///
+    /// An interrupted replacement of files is completed first, and an interrupted repair is resumed.
     ///
     /// # Errors
-    /// It cannot be repaired, and why. The log was not changed.
+    /// The log cannot be repaired. It was not changed.
     pub fn begin(disk: &Arc<dyn Disk>, dir: &Path, options: &Options) -> Result<Option<Self>, RepairError> {
         if !disk.exists(&dir.join(FORMAT))? {
             return Err(OpenError::NotCreated { dir: dir.into() }.into());
@@ -141,9 +142,11 @@ impl Repair {
         if format.mode == Mode::Standalone || format.recovering.is_some() {
             return Ok(None);
         }
-        let Some(stretch) = damage::first_stretch(disk, dir, &format, options)? else { return Ok(None) };
+        let Some(damaged) = damage::first_damaged_range(disk, dir, &format, options)? else {
+            return Ok(None);
+        };
 
-        // Without its vote and the known starts, this node must not take part again.
+        // A node that has lost its vote or the starts of the others must not take part again, so both files must load.
         let incarnations = Incarnations::load(Arc::clone(disk), dir)?;
         let was_started = incarnations.own().count > 0;
         let vote = if was_started { Vote::load_existing(&**disk, dir) } else { Vote::load(&**disk, dir) };
@@ -160,8 +163,8 @@ impl Repair {
             log_id: format.log_id(),
             segment_bytes: options.segment_bytes,
             noted,
-            head: stretch.base,
-            stretch,
+            head: damaged.base,
+            damaged,
             files: Vec::new(),
             open: None,
             _lock: lock,
@@ -172,7 +175,7 @@ impl Repair {
 
     /// The first problem.
     pub fn problem(&self) -> &Problem {
-        &self.stretch.problem
+        &self.damaged.problem
     }
 
     /// The member that owns this log.
@@ -187,7 +190,7 @@ impl Repair {
     pub fn members(&self) -> Result<Option<Bytes>, DiskError> {
         let noted = CommittedNote::load(&*self.disk, &self.dir)?.and_then(|note| note.members);
         let candidates =
-            self.stretch.members.clone().into_iter().chain(noted.map(|note| (note.index, note.payload)));
+            self.damaged.members.clone().into_iter().chain(noted.map(|note| (note.index, note.payload)));
         Ok(candidates.max_by_key(|(index, _)| *index).map(|(_, payload)| payload))
     }
 
@@ -203,12 +206,12 @@ impl Repair {
 
     /// The head that completes the repair, if the readable part of the log proves it.
     pub fn target(&self) -> Option<Head> {
-        self.stretch.target
+        self.damaged.target
     }
 
     /// Whether the end of the log is damaged. Then the end of a leader's log completes the repair too.
     pub fn is_end(&self) -> bool {
-        self.stretch.is_end
+        self.damaged.is_end
     }
 
     /// Extends the damage to the end of the log: no member has these entries, so they were never committed.
@@ -217,14 +220,14 @@ impl Repair {
     /// # Errors
     /// The disk failed.
     pub fn extend_damage_to_end(&mut self) -> Result<bool, RepairError> {
-        let DamagedRange { is_end, begins, behind, .. } = &self.stretch;
+        let DamagedRange { is_end, begins, behind, .. } = &self.damaged;
         if *is_end || begins.iter().chain(behind).any(|part| part.archived) {
             return Ok(false);
         }
-        self.stretch.files.append(&mut self.stretch.behind);
-        self.stretch.begins.clear();
-        self.stretch.is_end = true;
-        self.stretch.target = None;
+        self.damaged.files.append(&mut self.damaged.behind);
+        self.damaged.begins.clear();
+        self.damaged.is_end = true;
+        self.damaged.target = None;
         self.start_over()?;
         Ok(true)
     }
@@ -235,14 +238,14 @@ impl Repair {
     /// # Errors
     /// [`RepairError::History`] if it was committed.
     pub fn step_back(&mut self) -> Result<(), RepairError> {
-        let committed = self.stretch.base.index <= self.noted.index;
-        if committed || !self.stretch.is_end || self.stretch.before.is_empty() {
-            return Err(RepairError::History { dir: self.dir.clone(), at: self.stretch.base.index });
+        let committed = self.damaged.base.index <= self.noted.index;
+        if committed || !self.damaged.is_end || self.damaged.before.is_empty() {
+            return Err(RepairError::History { dir: self.dir.clone(), at: self.damaged.base.index });
         }
-        let (part, base) = self.stretch.before.remove(0);
-        self.stretch.files.insert(0, part);
-        self.stretch.base = base;
-        self.stretch.target = None;
+        let (part, base) = self.damaged.before.remove(0);
+        self.damaged.files.insert(0, part);
+        self.damaged.base = base;
+        self.damaged.target = None;
         self.start_over()
     }
 
@@ -253,7 +256,7 @@ impl Repair {
     pub fn start_over(&mut self) -> Result<(), RepairError> {
         self.open = None;
         self.files.clear();
-        self.head = self.stretch.base;
+        self.head = self.damaged.base;
         Ok(clear(&*self.disk, &self.dir)?)
     }
 
@@ -291,16 +294,16 @@ impl Repair {
 
     /// Whether a file begins with this entry.
     fn begins_with(&self, index: Index, waiting: usize) -> bool {
-        if self.stretch.is_end {
+        if self.damaged.is_end {
             self.open.as_ref().is_some_and(|(_, used)| used + waiting as u64 > self.segment_bytes)
         } else {
-            self.stretch.begins.iter().any(|part| part.first == index)
+            self.damaged.begins.iter().any(|part| part.first == index)
         }
     }
 
     fn begin_file(&mut self) -> Result<(), RepairError> {
         let first = self.head.index.next();
-        let matching = self.stretch.begins.iter().find(|part| part.first == first);
+        let matching = self.damaged.begins.iter().find(|part| part.first == first);
         let part = matching.copied().unwrap_or(LogFile { first, archived: false });
         let repair_dir = self.dir.join(REPAIR_DIR);
         if self.files.is_empty() {
@@ -325,7 +328,7 @@ impl Repair {
         Ok(())
     }
 
-    /// Resumes an interrupted repair. Incomplete parts are discarded.
+    /// Continues with the segments that an interrupted repair has fetched. If they do not fit, the repair starts over.
     fn resume(&mut self) -> Result<(), RepairError> {
         let repair_dir = self.dir.join(REPAIR_DIR);
         let segments = Inventory::take_segments(&*self.disk, &repair_dir)?;
@@ -334,13 +337,13 @@ impl Repair {
             return self.start_over();
         };
 
-        // The interrupted repair had extended the range.
-        while self.stretch.base != earlier_base && self.stretch.base.index > earlier_base.index {
+        // The interrupted repair may have extended the range backwards, so this one extends it as far.
+        while self.damaged.base != earlier_base && self.damaged.base.index > earlier_base.index {
             if self.step_back_to(earlier_base).is_none() {
                 return self.start_over();
             }
         }
-        if self.stretch.base != earlier_base {
+        if self.damaged.base != earlier_base {
             return self.start_over();
         }
 
@@ -349,6 +352,7 @@ impl Repair {
                 return self.start_over();
             }
 
+            // The segment is cut after its last valid record. Only the last segment may have more than that.
             let path = segment_path(&repair_dir, *first);
             let file: Arc<dyn DiskFile> = self.disk.open(&path)?.into();
             let mut end = self.head;
@@ -377,7 +381,7 @@ impl Repair {
             }
             file.sync_data()?;
 
-            let planned_file = self.stretch.begins.iter().find(|part| part.first == *first);
+            let planned_file = self.damaged.begins.iter().find(|part| part.first == *first);
             self.files.push(planned_file.copied().unwrap_or(LogFile { first: *first, archived: false }));
             self.open = Some((file, used));
             self.head = end;
@@ -386,14 +390,14 @@ impl Repair {
     }
 
     fn step_back_to(&mut self, begun: Head) -> Option<()> {
-        let is_possible = self.stretch.is_end && self.stretch.before.iter().any(|(_, base)| *base == begun);
+        let is_possible = self.damaged.is_end && self.damaged.before.iter().any(|(_, base)| *base == begun);
         if !is_possible {
             return None;
         }
-        let (part, base) = self.stretch.before.remove(0);
-        self.stretch.files.insert(0, part);
-        self.stretch.base = base;
-        self.stretch.target = None;
+        let (part, base) = self.damaged.before.remove(0);
+        self.damaged.files.insert(0, part);
+        self.damaged.base = base;
+        self.damaged.target = None;
         self.head = base;
         Some(())
     }
@@ -405,11 +409,12 @@ impl Repair {
         Ok(header.filter(|header| header.log_id == self.log_id).map(|header| header.before))
     }
 
-    /// Replaces the damaged files with the restored ones. They must end at `goal`, which is proven by the log
-    /// itself or by the end of the log of `leader`.
+    /// Replaces the damaged files with the restored ones, which must end at `target`.
+    ///
+    /// The log itself proves that head, or it is the end of the log of `leader`.
     ///
     /// # Errors
-    /// [`RepairError::Foreign`] if it does not end there: then nothing was changed.
+    /// [`RepairError::Foreign`] if the restored entries end elsewhere: then nothing was changed.
     pub fn finish(mut self, target: &Head, leader: Option<NodeId>) -> Result<Repaired, RepairError> {
         if self.head != *target {
             return Err(RepairError::Foreign(format!("it does not end at entry {}", target.index)));
@@ -426,24 +431,25 @@ impl Repair {
 
         let disk = &*self.disk;
         let mut kept = Vec::new();
-        for part in &self.stretch.files {
+        for part in &self.damaged.files {
             kept.extend(quarantine::keep(disk, &self.dir, &part.path(&self.dir))?);
         }
         Failpoint::RepairKept.reached();
 
+        // The marker lists the replacement, so that the next start completes it after a crash.
         let stored_form = |part: &LogFile| (part.first.get(), part.archived);
         let replacing = Replacing {
-            old: self.stretch.files.iter().map(stored_form).collect(),
+            old: self.damaged.files.iter().map(stored_form).collect(),
             new: self.files.iter().map(stored_form).collect(),
-            end: self.stretch.is_end.then(|| self.head.to_bytes().to_vec()),
+            end: self.damaged.is_end.then(|| self.head.to_bytes().to_vec()),
         };
         let body = postcard::to_stdvec(&replacing).expect("names are plain data");
         holdfast_rt::replace_file(disk, &self.dir.join(MARKER), &checked(MAGIC, &body))?;
         Failpoint::RepairMarked.reached();
         replace(disk, &self.dir)?;
 
-        let entries = (self.stretch.base.index.next(), self.head.index);
-        Ok(Repaired { problem: self.stretch.problem, entries, kept })
+        let entries = (self.damaged.base.index.next(), self.head.index);
+        Ok(Repaired { problem: self.damaged.problem, entries, kept })
     }
 
     /// Votes for the leader whose log was copied, unless there is a vote of that term or a later one.
@@ -480,16 +486,18 @@ fn packed_path(dir: &Path, first: Index) -> PathBuf {
     dir.join(REPAIR_DIR).join(name.file_name().expect("a file has a name"))
 }
 
-/// Replaces files as listed in the marker, if it exists. Steps that were done before are skipped.
+/// Replaces the files that the marker of a repair lists, if there is a marker. It can be repeated after a crash.
 fn replace(disk: &dyn Disk, dir: &Path) -> Result<(), RepairError> {
     let path = dir.join(MARKER);
     let Some(bytes) = if_exists(disk.read(&path))? else { return Ok(()) };
+    // The body lies between a magic number and a checksum, which have 12 bytes together.
     let body = bytes.len().checked_sub(12).and_then(|size| unchecked(MAGIC, &bytes, size));
     let replacing: Option<Replacing> = body.and_then(|body| postcard::from_bytes(body).ok());
     let replacing = replacing.ok_or(OpenError::FormatDamaged { path: path.clone() })?;
 
-    let part = |(first, archived): &(u64, bool)| LogFile { first: Index::new(*first), archived: *archived };
-    for part in replacing.new.iter().map(part) {
+    let to_file =
+        |(first, archived): &(u64, bool)| LogFile { first: Index::new(*first), archived: *archived };
+    for part in replacing.new.iter().map(to_file) {
         let from = if part.archived {
             packed_path(dir, part.first)
         } else {
@@ -500,7 +508,7 @@ fn replace(disk: &dyn Disk, dir: &Path) -> Result<(), RepairError> {
     }
 
     for old in replacing.old.iter().filter(|old| !replacing.new.contains(old)) {
-        if_exists(disk.remove(&part(old).path(dir)))?;
+        if_exists(disk.remove(&to_file(old).path(dir)))?;
     }
     disk.sync_dir(dir)?;
     disk.sync_dir(&dir.join(ARCHIVE))?;

@@ -320,12 +320,12 @@ impl Store {
         view.tail().index.max(Index::new(handed_over))
     }
 
-    /// Makes everything up to `index` visible. `None` while that is not durable here: wait for
-    /// [`super::MemberLog::durable`].
+    /// Makes the entries up to `index` visible to readers. Returns `None` while they are not durable here: the caller
+    /// must wait for [`super::MemberLog::durable`].
     pub fn commit(&self, index: Index) -> Option<Committed> {
         let mut view = self.change();
         if view.head.index >= index {
-            // Committed before a restart.
+            // The entry is visible already, as it is after a restart.
             return Some(Committed { head: view.head, events: 0 });
         }
         if view.tail().index < index {
@@ -349,7 +349,7 @@ impl Store {
                         view.recent.push(record);
                     }
                 }
-                // Recent events must be contiguous.
+                // The cache of recent events must have no gap, and this entry's events are not in memory.
                 None if events > 0 => view.recent.clear(),
                 None => {}
             }
@@ -453,17 +453,18 @@ impl Store {
         self.last_epoch_until(self.head().index)
     }
 
-    /// As [`Self::last_epoch`], among the entries up to `committed`.
+    /// Finds the last entry up to `committed` that opens an epoch.
     pub(super) fn last_epoch_until(&self, committed: Index) -> Result<Option<(Index, RawEntry)>, ReadError> {
         let summary = Summary::load(self).filter(|summary| summary.end.index <= committed);
-        let summarised = summary.as_ref().map_or(Index::ZERO, |summary| summary.end.index);
+        let summary_end = summary.as_ref().map_or(Index::ZERO, |summary| summary.end.index);
         let spans: Vec<(Head, Head)> = {
             let view = self.view();
             let archived = view.archived.iter().map(|archived| (archived.before, archived.end));
             let live = view.segments.iter().map(|segment| (segment.before, segment.end));
-            archived.chain(live).filter(|(_, end)| end.index > summarised).collect()
+            archived.chain(live).filter(|(_, end)| end.index > summary_end).collect()
         };
 
+        // The segments are searched from the newest, and only those in which the epoch changes are read.
         for (before, end) in spans.into_iter().rev() {
             if before.epoch == end.epoch || before.index >= committed {
                 continue;
@@ -501,13 +502,14 @@ impl Store {
     ) -> Result<(), ReadError> {
         let mut next = from.max(Index::new(1));
         loop {
+            // The view is locked only while the segment with the next entry is looked up.
             let (reader, path, end) = {
                 let view = self.view();
                 if next > view.tail().index {
                     return Ok(());
                 }
-                let archived = view.archived.partition_point(|archived| archived.end.index < next);
-                if let Some(archived) = view.archived.get(archived).cloned() {
+                let archive_position = view.archived.partition_point(|archived| archived.end.index < next);
+                if let Some(archived) = view.archived.get(archive_position).cloned() {
                     drop(view);
                     let content = self.unpack(&archived)?;
                     let limit = content.len() as u64;

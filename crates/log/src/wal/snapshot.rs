@@ -86,6 +86,7 @@ impl Store {
     }
 }
 
+/// Writes the snapshot of the event `at`, removes old ones, and archives the segments that no snapshot needs.
 fn save(store: &Store, at: EventId, write: SnapshotWriter) -> Result<(), SnapshotError> {
     let head = store.head().event;
     if at > head {

@@ -64,8 +64,7 @@ pub(super) enum TruncatedError {
     Disk(DiskError),
 }
 
-/// Saves the entries after `last` durably, if any of them contains events. Entries of consensus itself are
-/// not saved.
+/// Copies the entries after `last` to a file before they are truncated. Nothing is copied if none of them has events.
 pub(super) fn keep(store: &Store, last: Index) -> Result<(), TruncatedError> {
     let tail = store.view().tail().index;
     let mut before = None;
@@ -120,6 +119,7 @@ fn write(store: &Store, path: &Path, before: Head) -> Result<(), TruncatedError>
     disk.rename(&new, path).and_then(|()| disk.sync_dir(&dir)).map_err(TruncatedError::Disk)
 }
 
+/// Writes the entries after `before` to the file `new`, in the format of a segment.
 fn fill(store: &Store, new: &Path, before: Head) -> Result<(), TruncatedError> {
     let disk = &*store.disk;
     if_exists(disk.remove(new)).map_err(TruncatedError::Disk)?;
@@ -130,7 +130,7 @@ fn fill(store: &Store, new: &Path, before: Head) -> Result<(), TruncatedError> {
     let mut piece = Vec::with_capacity(PIECE);
     let mut offset = SEGMENT_HEADER as u64;
     let mut chain = before.chain;
-    let mut failed = None;
+    let mut write_error = None;
     let mut flush = |piece: &mut Vec<u8>| {
         let written = file.write_at(offset, piece);
         offset += piece.len() as u64;
@@ -145,12 +145,12 @@ fn fill(store: &Store, new: &Path, before: Head) -> Result<(), TruncatedError> {
         });
         chain = header.chain;
         if piece.len() >= PIECE {
-            failed = flush(&mut piece).err();
+            write_error = flush(&mut piece).err();
         }
-        failed.is_none()
+        write_error.is_none()
     });
     walked.map_err(TruncatedError::Read)?;
 
-    let done = failed.map_or_else(|| flush(&mut piece), Err);
-    done.and_then(|()| file.sync_data()).map_err(TruncatedError::Disk)
+    let written = write_error.map_or_else(|| flush(&mut piece), Err);
+    written.and_then(|()| file.sync_data()).map_err(TruncatedError::Disk)
 }

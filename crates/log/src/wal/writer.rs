@@ -178,9 +178,11 @@ impl Writer {
         self.run().now_or_never().expect("on a thread it waits in place");
     }
 
+    /// Runs the queued jobs one after another, until the log is closed or the disk fails.
     pub(super) async fn run(mut self) {
         let guard = StopOnPanic(Arc::clone(&self.shared));
         while let Some(step) = self.take().await {
+            // A simulated disk is slow for as long as it says.
             let lag = self.store.disk.lag();
             if self.shared.task.is_some() && !lag.is_zero() {
                 tokio::time::sleep(lag).await;
@@ -300,7 +302,7 @@ impl Writer {
                 return None;
             }
             if self.wal.is_short() {
-                // While the disk is full no new work arrives, so check for space here.
+                // No new job arrives while the disk is full, so the writer wakes by itself to check for space.
                 shared.wait(queue, Some(SPACE_WAIT)).await;
                 queue = shared.lock();
                 if queue.jobs.is_empty() && queue.open {

@@ -210,9 +210,12 @@ pub(super) async fn restore_tail(
     Ok(own)
 }
 
-/// Copies the log in `dir`, whose member is stopped, to a database. `own` has its addresses, for a log without
-/// members. `from`: the database of which it is a copy so far. `switch` must make the member use the database from its
-/// next start. Returns the end of the copied entries, and the names of the voters that have not moved yet.
+/// Copies the log in `dir`, whose member is stopped, to the database `target`.
+///
+/// `own` has the member's addresses, which a log without members needs. `from` is the database that the member has used
+/// so far, if any. `switch` must make the member use `target` from its next start.
+///
+/// Returns the end of the copied entries, and the names of the voters that have not moved yet.
 ///
 /// # Errors
 /// See [`CopyError`].
@@ -224,6 +227,7 @@ pub async fn copy_to(
     switch: impl FnOnce() -> io::Result<()>,
 ) -> Result<(Head, Vec<String>), CopyError> {
     let Offline { log, cluster } = &Offline::open(dir, own)?;
+    // All entries are committed in the copy of a database, and in the log of a single voter.
     if from.is_some() || members_of(log).voter_ids().eq([log.node()]) {
         log.commit(log.tail().index);
     }
@@ -241,6 +245,7 @@ pub async fn copy_to(
             .collect()
     };
 
+    // A learner copies nothing. It only switches, once the voters have copied what it has.
     let (session, contents) = open(target, head, !is_learner(log)).await?;
     if is_learner(log) {
         if contents.cluster != *cluster || !contents.has_own {
@@ -257,7 +262,8 @@ pub async fn copy_to(
 
     let uncopied_voters =
         member_names(&|id| voters.contains(id) && *id != node && !contents.copied.contains(id));
-    // If they were committed, another voter has them too.
+    // This server has events that it does not know to be committed. If they are, another voter has them too, and that
+    // voter must be copied first.
     if tail.event > head.event.max(contents.end().event) && !uncopied_voters.is_empty() && !contents.is_open {
         return Err(CopyError::Refused(format!(
             "this server does not know whether events after {} are committed; copy the logs of {} first. If none \
@@ -269,8 +275,8 @@ pub async fn copy_to(
 
     if contents.cluster != *cluster {
         // A recovered cluster continues the closed log under its new id.
-        let continues = contents.last.is_none() || export(log, contents.end(), head).await.is_ok();
-        if contents.is_open || !continues {
+        let continues_stored_log = contents.last.is_none() || export(log, contents.end(), head).await.is_ok();
+        if contents.is_open || !continues_stored_log {
             contents.check_cluster(cluster)?;
         }
         session.close(Guard { cluster: &contents.cluster, is_open: false }, cluster).await?;
@@ -283,12 +289,14 @@ pub async fn copy_to(
         push(log, &session, Guard { cluster, is_open: contents.is_open }, contents.end(), head).await?;
     }
 
+    // The uncommitted entries are kept if another voter has copied them, and are cut otherwise.
     if tail != head && session.inspect(tail.into()).await?.has_own && !contents.is_open {
         log.commit(tail.index);
     }
     cut_uncommitted(log).await?;
 
-    // Two open logs must not remain. The former database may be gone, or be this one under another URL.
+    // The member leaves its former database, so that two open logs do not remain. Errors are ignored: that database may
+    // be gone, or be this one under another URL.
     if let Some(from) = from.filter(|from| from.url() != target.url())
         && let Ok(old) = Session::open(from, 0, TIMEOUT, future::ok).await
     {

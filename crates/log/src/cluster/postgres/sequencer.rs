@@ -440,7 +440,7 @@ impl Sequencer<'_> {
         self.progress_at = Some(self.quiet_since);
     }
 
-    /// Follows, and leads when it may, until the connection has to be replaced.
+    /// Copies what the leader writes, and takes over when this member may. Returns when the connection must be replaced.
     async fn follow(&mut self, session: &Session) -> Result<Infallible, DatabaseError> {
         let mut check_at = Instant::now();
         loop {
@@ -454,13 +454,13 @@ impl Sequencer<'_> {
                 self.copy(session, mark).await?;
             }
 
-            // An operator's request is void without its reason: it was reported as failed.
+            // A request to lead counts only while its reason is valid. After that, the operator was told that it has failed.
             let is_requested =
                 wants_lead && lock(&self.start.reason).as_ref().is_some_and(EpochReason::holds);
             if is_requested || check_at <= Instant::now() {
                 check_at = Instant::now() + self.interval();
-                if let Some(last) = self.check(session, is_requested).await? {
-                    let outcome = self.take_over(session, &last, is_requested).await;
+                if let Some(contents) = self.check(session, is_requested).await? {
+                    let outcome = self.take_over(session, &contents, is_requested).await;
                     lock(&self.postgres.0.inbox).wants_lead = false;
                     if let Err(error) = outcome {
                         lock(&self.postgres.0.seen).write_error = Some((Instant::now(), error.clone()));
@@ -470,11 +470,15 @@ impl Sequencer<'_> {
                 }
             }
 
-            let is_recent = self
+            // The member that opened the last epoch counts as the leader only while it is seen to write.
+            let has_recent_writes = self
                 .progress_at
                 .is_some_and(|progress_at| progress_at.elapsed() < self.start.options.election.1 * 2);
             let leader = self.start.epochs.borrow().map(|epoch| epoch.node);
-            self.set_role(ServerState::Follower, leader.filter(|node| is_recent && *node != self.node()));
+            self.set_role(
+                ServerState::Follower,
+                leader.filter(|node| has_recent_writes && *node != self.node()),
+            );
             tokio::select! {
                 () = self.postgres.0.wake.notified() => {}
                 () = sleep_until(check_at) => {}
@@ -482,7 +486,8 @@ impl Sequencer<'_> {
         }
     }
 
-    /// Reads the heartbeat and copies what it proves. Returns the contents if this member should take over.
+    /// Reads the heartbeat, and copies the entries that it proves. Returns what the database has if this member should
+    /// take over now.
     async fn check(
         &mut self,
         session: &Session,
@@ -504,16 +509,17 @@ impl Sequencer<'_> {
 
         let member = member(self.start).await;
         let options = &self.start.options;
-        let led_last = self.led_last(&contents);
-        // The pause differs between members. Unfit ones wait for the others.
+        let was_last_leader = self.led_last(&contents);
+        // Each member waits for a different time, and an unfit one waits longer, so that the others come first.
         let pause = self.start.pause() - options.election.1 + options.election.0;
         let pause = if member.unfit().is_none() { pause } else { pause * 4 };
-        let is_due = self.quiet_since.elapsed() >= pause || (led_last && self.progress_at.is_none());
-        let may_stand = options.failover == Failover::Automatic || led_last;
+        let is_due = self.quiet_since.elapsed() >= pause || (was_last_leader && self.progress_at.is_none());
+        let may_stand = options.failover == Failover::Automatic || was_last_leader;
         if !(is_requested || is_due && may_stand) || member.may_sequence().is_err() {
             return Ok(None);
         }
 
+        // The other members are asked whether one of them leads, or has more entries than the database.
         let member = &member;
         let others = self.members.nodes().filter(|(id, _)| **id != self.node());
         let ask_position = async |(id, other): (&NodeId, &Member)| {
@@ -528,7 +534,7 @@ impl Sequencer<'_> {
         self.reported =
             self.reported.max(positions.iter().map(|(id, position)| (position.committed, *id)).max());
 
-        // Read after the answers, so that it has all that they name.
+        // The database is read after the answers, so it must have every entry that they report.
         let contents = self.postgres.inspect(session, self.tail).await?;
         let has_moved = progress != (contents.beats, contents.end().index);
         if !is_requested && (has_moved || positions.iter().any(|(_, position)| position.leads)) {
@@ -536,8 +542,10 @@ impl Sequencer<'_> {
             return Ok(None);
         }
 
-        let ahead = self.reported.filter(|(index, _)| *index > contents.end().index).map(|(_, id)| id);
-        match ahead.or_else(|| self.witness(member)) {
+        // If a member has entries that the database lacks, the database has lost writes, and no member may
+        // lead.
+        let member_ahead = self.reported.filter(|(index, _)| *index > contents.end().index).map(|(_, id)| id);
+        match member_ahead.or_else(|| self.witness(member)) {
             Some(id) => Err(self.stopped_by(id)),
             None => Ok(Some(contents)),
         }
@@ -598,7 +606,7 @@ impl Sequencer<'_> {
         let last = Mark::from(contents.end());
         self.set_role(ServerState::Candidate, None);
 
-        // While the standby is away this fails, and no rows pile up.
+        // A heartbeat is written first. While the standby is away it fails, so that no epoch rows pile up.
         self.progress = Some((session.beat(self.postgres.guard(), last, self.tail.index).await?, last.index));
         self.copy(session, last).await?;
 
@@ -608,14 +616,15 @@ impl Sequencer<'_> {
             return Ok(());
         }
 
-        let was_named = self.start.epochs.borrow().is_none_or(|epoch| epoch.node == node);
-        let is_elected = was_named || self.start.options.failover == Failover::Automatic;
+        let opened_last_epoch = self.start.epochs.borrow().is_none_or(|epoch| epoch.node == node);
+        let is_elected = opened_last_epoch || self.start.options.failover == Failover::Automatic;
         let default_reason = if is_elected { REASON_ELECTED } else { REASON_PROMOTION_INTERRUPTED };
         let payload = epoch_payload(node, reason.as_ref().map_or(default_reason, |reason| &reason.why[..]));
         let term = self.tail.term.max(self.start.log.vote().term).next();
         let epoch = [RawEntry { kind: Kind::Epoch, term, leader: node, payload }.after(&self.tail)];
 
-        let sent = Instant::now();
+        // If the entry was certainly not written, the next attempt may use the reason.
+        let sent_at = Instant::now();
         if let Err(error) = session.append(self.postgres.guard(), last, &epoch).await {
             if let DatabaseError::NotWritten(_) = error {
                 *lock(&self.start.reason) = reason;
@@ -628,7 +637,7 @@ impl Sequencer<'_> {
         self.progress_at = None;
         lock(&self.postgres.0.seen).write_error = None;
         self.set_role(ServerState::Leader, Some(node));
-        self.confirm(sent);
+        self.confirm(sent_at);
         let leader = Leader { term: term.get(), node };
         self.start.set_authority(Some((Authority { epoch: self.tail.epoch, term }, leader)));
 
@@ -659,11 +668,11 @@ impl Sequencer<'_> {
     async fn lead(&mut self, session: &Session) -> Result<(), DatabaseError> {
         let postgres = self.postgres;
         let gate = &self.start.gate;
-        let mut beat_at = Instant::now();
-        let mut inspect_at = Instant::now() + INSPECT_INTERVAL;
+        let mut next_beat_at = Instant::now();
+        let mut next_inspection_at = Instant::now() + INSPECT_INTERVAL;
         while self.start.log.fenced().is_none() && self.is_voter() {
-            if inspect_at <= Instant::now() {
-                inspect_at = Instant::now() + INSPECT_INTERVAL;
+            if next_inspection_at <= Instant::now() {
+                next_inspection_at = Instant::now() + INSPECT_INTERVAL;
                 postgres.inspect(session, self.tail).await?;
                 if let Some(id) = self.witness(&member(self.start).await) {
                     return Err(self.stopped_by(id));
@@ -675,35 +684,40 @@ impl Sequencer<'_> {
                 (std::mem::take(&mut inbox.wants_heartbeat), inbox.change.take())
             };
 
-            let sent = Instant::now();
-            let next =
-                if beat_at > sent && change.is_none() { lock(gate).begin(gate, postgres) } else { None };
+            let sent_at = Instant::now();
+
+            // A change of the members and a heartbeat that is due both come before appends.
+            let next = if next_beat_at > sent_at && change.is_none() {
+                lock(gate).begin(gate, postgres)
+            } else {
+                None
+            };
             if let Some((next, answers)) = next {
                 self.append(session, next.payload, answers).await?;
-            } else if let Some((change, result)) = change {
+            } else if let Some((change, reply)) = change {
                 let members = changed(&self.members, change).map(|members| encode_members(&members));
                 let entry = members.map(|members| [self.entry(Kind::Membership, members)]);
                 if let Ok(entry) = &entry {
                     session.append(postgres.guard(), self.tail.into(), entry).await?;
                     self.apply(entry).await?;
                 }
-                let _gone = result.send(entry.as_ref().map(|_| self.tail.index).map_err(String::clone));
+                let _gone = reply.send(entry.as_ref().map(|_| self.tail.index).map_err(String::clone));
                 if entry.is_err() {
                     continue;
                 }
-            } else if wants_heartbeat || beat_at <= sent {
+            } else if wants_heartbeat || next_beat_at <= sent_at {
                 let beats = session.beat(postgres.guard(), self.tail.into(), self.tail.index).await?;
-                // From its end, so that appends get their turn also when commits are slow.
-                beat_at = Instant::now() + self.interval();
+                // The interval counts from the end of the heartbeat, so that appends get their turn when commits are slow.
+                next_beat_at = Instant::now() + self.interval();
                 self.progress = Some((beats, self.tail.index));
             } else {
                 tokio::select! {
                     () = postgres.0.wake.notified() => {}
-                    () = sleep_until(beat_at) => {}
+                    () = sleep_until(next_beat_at) => {}
                 }
                 continue;
             }
-            self.confirm(sent);
+            self.confirm(sent_at);
         }
         Ok(())
     }
@@ -771,7 +785,8 @@ fn changed(
     Membership::new(vec![voters], nodes).map_err(|error| error.to_string())
 }
 
-/// Tells the other members what is proven, so that they need not wait for a heartbeat, and notes how far they are.
+/// Tells the other members which entries are proven, so that they need not wait for a heartbeat. Records how far each
+/// has copied.
 async fn announce(start: &Start, postgres: &Postgres) -> Infallible {
     let announce_to = async |(id, other): (&NodeId, &Member)| {
         let mut confirmed = postgres.0.confirmed.subscribe();
@@ -785,6 +800,7 @@ async fn announce(start: &Start, postgres: &Postgres) -> Infallible {
                 Ok(index) => matched = index,
                 Err(_) => sleep(start.options.election.0).await,
             }
+            // The closure returns false so that no watcher is woken.
             postgres.0.metrics.send_if_modified(|metrics| {
                 metrics.replication.get_or_insert_default().insert(*id, log_id(matched, Term::ZERO, *id));
                 false
@@ -792,16 +808,18 @@ async fn announce(start: &Start, postgres: &Postgres) -> Infallible {
         }
     };
 
+    // The announcements start again whenever the members change.
     let mut metrics = postgres.metrics();
     loop {
         let members = Arc::clone(&metrics.borrow_watched().membership_config);
-        let others = join_all(members.nodes().filter(|(id, _)| **id != start.log.node()).map(&announce_to));
-        let replaced = async {
+        let announcements =
+            join_all(members.nodes().filter(|(id, _)| **id != start.log.node()).map(&announce_to));
+        let members_changed = async {
             while metrics.changed().await.is_ok() && metrics.borrow_watched().membership_config == members {}
         };
         tokio::select! {
-            () = replaced => {}
-            never = async { others.await; std::future::pending().await } => return never,
+            () = members_changed => {}
+            never = async { announcements.await; std::future::pending().await } => return never,
         }
     }
 }

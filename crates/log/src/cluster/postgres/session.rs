@@ -239,12 +239,14 @@ impl Session {
         Err(decisive.unwrap_or_else(|| DatabaseError::Unavailable(unavailable.join("; "))))
     }
 
+    /// Connects to one host, and checks that it is a primary that syncs its commits and has a schema that is known here.
     async fn connect(target: &Target, endpoint: &Endpoint, timeout: Duration) -> Result<Self, DatabaseError> {
         let (config, tls) = endpoint.load(target).map_err(DatabaseError::Refused)?;
         let wait = config.get_connect_timeout().map_or(timeout, |given| timeout.max(*given));
         let connected = tokio::time::timeout(wait, config.connect(tls.clone())).await;
         let (client, mut connection) = connected.map_err(|_| silent(wait))??;
 
+        // This task drives the connection, and keeps the last notice from the server.
         let warning = Arc::new(Mutex::new(None));
         let last_notice = Arc::clone(&warning);
         let connection = holdfast_rt::spawn(async move {
@@ -258,7 +260,7 @@ impl Session {
         });
         let mut session = Self { client, tls, timeout, warning, connection, version: 0 };
 
-        // Asked, because a pooler repeats the greeting that it saw first.
+        // The settings are queried, and not read from the greeting: a pooler repeats the greeting that it saw first.
         let sql = "SELECT current_setting('transaction_read_only') = 'on', current_setting('fsync') = 'off', \
             to_regclass('holdfast_cluster') IS NOT NULL";
         let row = session.one(sql, &[]).await?;
@@ -378,7 +380,7 @@ impl Session {
         }
     }
 
-    /// What the database has, and whether `own` is part of it.
+    /// Reads the state of the log in the database, and whether it contains the entry `own`.
     pub async fn inspect(&self, own: Mark) -> Result<Contents, DatabaseError> {
         match self.version {
             0 => return Err(no_log()),
@@ -397,24 +399,24 @@ impl Session {
             WHERE version = $3 AND current_setting('transaction_read_only') = 'off' AND current_setting('fsync') = 'on'";
         let index = number(own.index);
         let chain = &own.chain[..];
-        let front = (FIELDS + own.chain.len()) as i32;
+        let header_length = (FIELDS + own.chain.len()) as i32;
         let parameters: &Parameters = &[
             (&index, Type::INT8),
             (&chain, Type::BYTEA),
             (&SCHEMA_VERSION, Type::INT4),
-            (&front, Type::INT4),
+            (&header_length, Type::INT4),
         ];
         let row = self.one(sql, parameters).await?;
 
-        let decode_header = |front: &[u8]| {
-            let (fields, chain) = front.split_at_checked(FIELDS)?;
+        let decode_header = |header_bytes: &[u8]| {
+            let (fields, chain) = header_bytes.split_at_checked(FIELDS)?;
             Some(EntryHeader { chain: chain.try_into().ok()?, ..EntryHeader::from_fields(fields)? })
         };
         let last = column::<Option<&[u8]>>(&row, 6)?
-            .map(|front| decode_header(front).ok_or_else(|| damaged("its last row")));
-        let index = Index::new(column::<i64>(&row, 4)?.cast_unsigned());
+            .map(|header_bytes| decode_header(header_bytes).ok_or_else(|| damaged("its last row")));
+        let proven_index = Index::new(column::<i64>(&row, 4)?.cast_unsigned());
         let proven = column::<Option<&[u8]>>(&row, 5)?
-            .and_then(|chain| Some(Mark { index, chain: chain.try_into().ok()? }));
+            .and_then(|chain| Some(Mark { index: proven_index, chain: chain.try_into().ok()? }));
 
         Ok(Contents {
             cluster: column(&row, 0)?,

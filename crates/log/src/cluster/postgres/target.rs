@@ -195,19 +195,21 @@ impl Target {
         Ok(Some(String::from_utf8_lossy(&read(path)?).trim_end_matches(['\r', '\n']).to_owned()))
     }
 
-    /// The hosts, in the order of the URL.
+    /// Returns the connection settings of each host, in the order of the URL.
     pub(super) fn endpoints(&self) -> Result<Vec<Endpoint>, String> {
         let mut parts = Parts::of(&self.url)?;
         parts.parameters.retain(|key, _| !IGNORED.contains(key));
+        // The TLS parameters are handled here, and are not passed to the PostgreSQL client.
         let mut own: BTreeMap<_, _> =
             FILES.into_iter().filter_map(|key| Some((key, decode(&parts.parameters.remove(key)?)))).collect();
 
-        let is_system = own.get("sslrootcert").is_some_and(|root| root == "system");
+        let uses_system_roots = own.get("sslrootcert").is_some_and(|root| root == "system");
         let requested_mode = parts.parameters.remove("sslmode").unwrap_or_else(|| "prefer".into());
-        // As in libpq, a root certificate is always checked, and anyone can get one of the system's authorities.
+        // As in libpq, a root certificate that is given is always checked. With the system's authorities the host name is
+        // checked too, since they issue certificates to everyone.
         let mode = match &*requested_mode {
             "disable" => "disable",
-            "allow" | "prefer" | "require" | "verify-ca" if is_system => "verify-full",
+            "allow" | "prefer" | "require" | "verify-ca" if uses_system_roots => "verify-full",
             "allow" | "prefer" | "require" if own.contains_key("sslrootcert") => "verify-ca",
             "allow" | "prefer" => "prefer",
             "verify-ca" if !own.contains_key("sslrootcert") => "verify-full",
