@@ -137,8 +137,8 @@ impl Servers {
         }
     }
 
-    /// The URLs that the known servers would have on these hosts. Only servers with a fingerprint are included: it proves
-    /// that a server belongs to the cluster, before the node sends its credential.
+    /// The URLs that the known servers would have on these hosts. Only servers with a fingerprint are included:
+    /// it proves that a server belongs to the cluster, before the node sends its credential.
     fn guesses(&self, hosts: &[IpAddr]) -> Vec<String> {
         let known_urls = self.known.all();
         let mut guesses = Vec::new();

@@ -274,13 +274,19 @@ fn named(names: &[SecretKey]) -> String {
 
 /// The difference between a version and the previous one.
 fn what(row: &SecretsVersionRow, older: Option<&SecretsVersionRow>) -> String {
-    let before = older.iter().flat_map(|older| &older.names);
-    let unset: Vec<SecretKey> = before.filter(|name| !row.names.contains(name)).cloned().collect();
-    let parts = [("set", &row.set), ("restored", &row.restored), ("unset", &unset)]
-        .into_iter()
-        .filter(|(_, names)| !names.is_empty());
-    let text = parts.map(|(verb, names)| format!("{verb} {}", named(names))).collect::<Vec<_>>().join(", ");
-    let text = if text.is_empty() { "no new values".to_owned() } else { text };
+    let mut unset: Vec<SecretKey> = Vec::new();
+    if let Some(older) = older {
+        unset.extend(older.names.iter().filter(|name| !row.names.contains(name)).cloned());
+    }
+
+    let mut parts = Vec::new();
+    for (verb, names) in [("set", &row.set), ("restored", &row.restored), ("unset", &unset)] {
+        if !names.is_empty() {
+            parts.push(format!("{verb} {}", named(names)));
+        }
+    }
+
+    let text = if parts.is_empty() { "no new values".to_owned() } else { parts.join(", ") };
     match row.back_to {
         Some(0) => format!("back to none: {text}"),
         Some(earlier) => format!("back to version {earlier}: {text}"),

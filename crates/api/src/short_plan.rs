@@ -263,9 +263,10 @@ impl Field<'_> {
 
 /// An image reference with a short digest. An image that was sent to the cluster has no other name than that digest.
 fn short_image(reference: &str) -> String {
-    let digest =
-        reference.split_once('@').filter(|(name, _)| name.split('/').next() == Some(CLUSTER_REGISTRY));
-    short_id(digest.map_or(reference, |(_, digest)| digest))
+    match reference.split_once('@') {
+        Some((name, digest)) if name.split('/').next() == Some(CLUSTER_REGISTRY) => short_id(digest),
+        _ => short_id(reference),
+    }
 }
 
 /// Shortens the hash by which a plan shows a file or a long text.

@@ -170,8 +170,11 @@ pub fn produce(
         let written = write(&mut writer).and_then(|()| writer.flush());
         // After a failure, what is buffered must not make the archive look whole.
         drop(writer.into_parts());
-        let last = written.map_or_else(|error| Frame::Failed(error.to_string()), |()| Frame::End);
-        let _receiver_dropped = sender.blocking_send(last);
+        let last_frame = match written {
+            Ok(()) => Frame::End,
+            Err(error) => Frame::Failed(error.to_string()),
+        };
+        let _receiver_dropped = sender.blocking_send(last_frame);
     });
     encode(frames)
 }

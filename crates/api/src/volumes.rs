@@ -524,16 +524,14 @@ impl VolumeRow {
     /// `PostgreSQL 18, 1.2 GiB, 4 of 100 connections` and `restorable from … to 4 s ago, proven 6 h ago`.
     pub fn database_summary(&self, now: Timestamp) -> Option<[String; 2]> {
         let database = self.database.as_ref()?;
-        let connections = database.connections.zip(database.max_connections);
-        let state = [
-            Some(format!("PostgreSQL {}", database.version)),
-            database.size.map(rounded_size),
-            connections.map(|(open, max)| format!("{open} of {max} connections")),
-        ];
-        Some([
-            state.into_iter().flatten().collect::<Vec<_>>().join(", "),
-            self.restorable_text(database, now),
-        ])
+        let mut state = vec![format!("PostgreSQL {}", database.version)];
+        if let Some(size) = database.size {
+            state.push(rounded_size(size));
+        }
+        if let (Some(open), Some(max)) = (database.connections, database.max_connections) {
+            state.push(format!("{open} of {max} connections"));
+        }
+        Some([state.join(", "), self.restorable_text(database, now)])
     }
 
     /// Says to which time the database can be restored, and whether that copy was proven.

@@ -360,15 +360,19 @@ fn origin_of(key: &Key, name: &str, bytes: &[u8]) -> Origin {
     struct Header {
         cluster: String,
     }
+
     let text = match encryption::peek(key, bytes, BACKUP_MANIFEST) {
+        Ok(text) => text,
         Err(encryption::OpenError::OtherKey(other)) => return Origin::Key(other),
-        text => text.ok(),
+        Err(_) => return Origin::Damaged,
     };
-    let header = text.and_then(|text| serde_json::from_slice::<Header>(&text).ok());
-    let proven = header.filter(|Header { cluster }| {
-        encryption::open(key, Binding { cluster, name }, bytes, BACKUP_MANIFEST).is_ok()
-    });
-    proven.map_or(Origin::Damaged, |header| Origin::Cluster(header.cluster))
+    let Ok(Header { cluster }) = serde_json::from_slice(&text) else { return Origin::Damaged };
+
+    // Peeking proves nothing, so the manifest must also open as one of the cluster that it names.
+    match encryption::open(key, Binding { cluster: &cluster, name }, bytes, BACKUP_MANIFEST) {
+        Ok(_) => Origin::Cluster(cluster),
+        Err(_) => Origin::Damaged,
+    }
 }
 
 /// A backup that is in a store.

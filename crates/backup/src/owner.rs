@@ -56,12 +56,15 @@ impl Store {
         if text.starts_with(PRERELEASE_TITLE.as_bytes()) {
             return Err(ObjectError::Prerelease { store: self.to_string(), object: name.into() });
         }
-        let text = std::str::from_utf8(&text).ok().and_then(|text| text.strip_prefix(TITLE));
-        let cluster = text.and_then(|text| text.strip_prefix("cluster ")?.strip_suffix('\n'));
-        let cluster = cluster
-            .map(str::to_owned)
-            .ok_or_else(|| self.damaged(name, 0, "it names no owner, or a newer holdfast wrote it"))?;
-        Ok(Owner { cluster, since })
+
+        if let Ok(text) = std::str::from_utf8(&text)
+            && let Some(line) = text.strip_prefix(TITLE)
+            && let Some(rest) = line.strip_prefix("cluster ")
+            && let Some(cluster) = rest.strip_suffix('\n')
+        {
+            return Ok(Owner { cluster: cluster.to_owned(), since });
+        }
+        Err(self.damaged(name, 0, "it names no owner, or a newer holdfast wrote it"))
     }
 
     /// Marks the store as owned by this cluster, replacing any other owner.

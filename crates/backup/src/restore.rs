@@ -223,6 +223,8 @@ impl Destination<'_> {
     }
 }
 
+/// Restores the backup `id`, or else the newest, into a new log that ends at `to`. A failure removes the partial
+/// log.
 pub(crate) async fn restore_into(
     store: &Store,
     key: &Key,
@@ -368,6 +370,7 @@ impl<F: Fn(&Record) -> Option<Timestamp>> Filling<'_, F> {
         }
     }
 
+    /// Appends the entries of one part to the new log. Returns [`Walk::Stop`] when the target is reached.
     fn take(&mut self, part: &Part, name: &str) -> Result<Walk, RestoreError> {
         self.destination.check_space(part.content.len())?;
 

@@ -160,6 +160,8 @@ mod armed {
         Some((name, times, action.unwrap_or_default()))
     }
 
+    /// Kills, stops, hangs or panics here if the file in `HOLDFAST_KILL_AT` names this failpoint and its count has
+    /// run out.
     pub(super) fn trigger(failpoint: Failpoint) {
         static FILE: OnceLock<Option<PathBuf>> = OnceLock::new();
         // Serializes the counting of failpoints that are reached concurrently.

@@ -75,13 +75,14 @@ impl TokenFile {
         let Some((_, value)) = headers.find(|(name, _)| name.eq_ignore_ascii_case("authorization")) else {
             return Some(Audience::Anyone);
         };
-        let (scheme, given) = value.trim().split_once(' ')?;
-        let stored = self.disk.read(&self.path).ok()?;
+        let (scheme, token) = value.trim().split_once(' ')?;
+        let stored_token = self.disk.read(&self.path).ok()?;
+
         // Hashes are compared, so that the time of the comparison says nothing about the token.
-        let given = digest(&SHA256, given.trim().as_bytes());
-        let stored = digest(&SHA256, stored.trim_ascii());
-        (scheme.eq_ignore_ascii_case("bearer") && given.as_ref() == stored.as_ref())
-            .then_some(Audience::Operator)
+        let given_hash = digest(&SHA256, token.trim().as_bytes());
+        let stored_hash = digest(&SHA256, stored_token.trim_ascii());
+        let is_valid = scheme.eq_ignore_ascii_case("bearer") && given_hash.as_ref() == stored_hash.as_ref();
+        is_valid.then_some(Audience::Operator)
     }
 }
 

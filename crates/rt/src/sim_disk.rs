@@ -237,6 +237,7 @@ impl DiskState {
         self.capacity.map_or(u64::MAX, |capacity| capacity.saturating_sub(self.used()))
     }
 
+    /// Simulates a power cut: the changes that were not synced are all lost, all kept, or torn at random.
     fn crash(&mut self) {
         let outcome = match self.random.below(10) {
             0 => Outcome::Lost,

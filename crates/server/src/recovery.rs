@@ -332,7 +332,7 @@ async fn move_volumes_to(
     Ok(())
 }
 
-/// The volumes that can be restored, each with its backups in the store.
+/// Finds the backups of every current volume. Fails if a volume has none, unless the host allows empty volumes.
 async fn find_backups(
     core: &Core,
     host: &Host,
@@ -378,8 +378,9 @@ async fn find_backups(
     Ok(restorable)
 }
 
-/// The backups in the newest repository of a volume that has any. They may be empty if the volume was restored, and
-/// has made no backup since.
+/// Reads the backups of a volume from its newest repository that has any.
+///
+/// The result may be empty if the volume was restored, and has made no backup since.
 async fn backups_of(
     store: &Store,
     repositories: &[(RepositoryName, String)],
@@ -461,7 +462,8 @@ async fn later_volumes(core: &Core, cluster: &str) -> Result<Vec<String>> {
     Ok(warnings)
 }
 
-/// Removes all nodes, and enrols this machine. It gets the labels of the agent that was there, if there was only one.
+/// Revokes all nodes, and enrols this machine as a new one. If there was exactly one agent, the new node gets its
+/// labels.
 async fn replace_nodes(core: &Core, host: Host) -> Result<Enrolled> {
     let state = core.state();
     for node in state.nodes.keys().copied() {

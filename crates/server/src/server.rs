@@ -285,6 +285,7 @@ impl Server {
         Box::pin(self.serve_until(shutdown))
     }
 
+    /// Starts all parts of the server, and stops them in order at shutdown or when one of them ends.
     async fn serve_until(self, shutdown: CancellationToken) -> Result<(), ServerError> {
         let Self { config, core, cluster, address, tls, listener, mut writer, stop_peers, owner: _ } = self;
         let stop = shutdown.child_token();
@@ -506,7 +507,7 @@ fn url(listen: SocketAddr, pin: Option<Fingerprint>) -> String {
     ServerAddress { url: format!("https://{reached}"), pin }.to_string()
 }
 
-/// Opens the log; during a repair `listener` reports the progress.
+/// Opens the log. While a damaged log is repaired, a status server on `listener` reports the progress.
 async fn open(
     config: &Config,
     address: SocketAddr,

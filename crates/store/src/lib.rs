@@ -207,8 +207,8 @@ pub fn directory_of(url: &str) -> Option<&Path> {
 
 /// Builds the settings of a bucket from variables that a user gave. The environment of the process is not read.
 ///
-/// Unknown variables are ignored, since they could make the client send a file of the host as a token. Without an access
-/// key, requests are not signed: the client would otherwise use the role of the host.
+/// Unknown variables are ignored, since they could make the client send a file of the host as a token. Without an
+/// access key, requests are not signed: the client would otherwise use the role of the host.
 pub fn settings_from(variables: &BTreeMap<String, String>) -> AmazonS3Builder {
     use AmazonS3ConfigKey as Key;
     let mut settings = AmazonS3Builder::new();

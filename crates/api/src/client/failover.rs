@@ -168,7 +168,8 @@ impl Failover {
         let retry_request = request.try_clone();
         let servers = self.known.all();
 
-        // The first request probes the servers. One on this machine needs no probe, since it fails at once if it is down.
+        // The first request probes the servers. One on this machine needs no probe, since it fails at once if it
+        // is down.
         let fails_fast = retry_request.is_some() && first.is_loopback();
         let needs_probe = servers.len() > 1 && !fails_fast;
         let is_first_request = !self.is_reachable.initialized();

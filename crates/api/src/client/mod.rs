@@ -305,6 +305,7 @@ impl Wire {
         }
     }
 
+    /// Sends a request to this wire's server, without failover. A response with an error status becomes an error.
     async fn send_here(&self, request: RequestBuilder) -> Result<Response, ClientError> {
         if let Some((address, socket)) = self.local.as_deref()
             && let Err(why) = local_socket::check(socket)

@@ -33,17 +33,22 @@ impl Client {
     /// Opens a session, with the `device` of an earlier one if there is one.
     pub async fn login(&self, request: &LoginRequest, device: Option<&str>) -> Result<Session, ClientError> {
         let wire = self.wire.clone().without_secret();
-        let call = wire.call(Method::POST, routes::LOGIN.path()).json(request);
-        let call = device.into_iter().fold(call, |call, device| call.header(header::COOKIE, device));
+        let mut call = wire.call(Method::POST, routes::LOGIN.path()).json(request);
+        if let Some(device) = device {
+            call = call.header(header::COOKIE, device);
+        }
         let response = wire.send(call).await?;
-        let status = response.status();
         let wire = wire.current();
-        let cookies = response.headers().get_all(header::SET_COOKIE).iter();
+
+        // The first cookie is that of the session, and the second that of the device.
+        let headers = response.headers().get_all(header::SET_COOKIE);
         let mut cookies =
-            cookies.filter_map(|value| Some(value.to_str().ok()?.split(';').next()?.to_owned()));
-        let cookie = cookies.next();
+            headers.iter().filter_map(|value| Some(value.to_str().ok()?.split(';').next()?.to_owned()));
+        let Some(cookie) = cookies.next() else {
+            return Err(wire.bad(response.status(), "missing session cookie".into()));
+        };
         let device = cookies.next();
-        let Some(cookie) = cookie else { return Err(wire.bad(status, "missing session cookie".into())) };
+
         let answer = wire.answer(response).await?;
         Ok(Session { wire, cookie: Cookie(cookie), device, answer })
     }

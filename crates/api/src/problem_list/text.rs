@@ -50,7 +50,7 @@ impl FaultText {
 }
 
 impl Fault {
-    /// The fault in words.
+    /// Describes the fault for people, with what to do about it.
     pub fn text(&self) -> FaultText {
         match self {
             Self::Unchecked { check, detail, hint } => {

@@ -398,7 +398,8 @@ impl Start {
         let payload = epoch_payload(leader.node, why.unwrap_or(default_reason));
         let data = Data { code: Kind::Epoch.code(), payload };
 
-        // The reply is `Err(true)` if the entry was refused before it reached any log, and `Err(false)` for other errors.
+        // The reply is `Err(true)` if the entry was refused before it reached any log, and `Err(false)` for other
+        // errors.
         let (sender, reply) = oneshot::channel();
         let callback = Callback(Box::new(move |result: ClientWriteResult<TypeConfig>| {
             let is_refused = matches!(result, Err(ClientWriteError::ForwardToLeader(_)));

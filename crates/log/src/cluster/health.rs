@@ -126,7 +126,8 @@ impl Monitor {
         Self { mistake, ..Self::default() }
     }
 
-    /// Compares the clock of this member, `own`, with those that the others have reported. `steady` is the monotonic time.
+    /// Compares the clock of this member, `own`, with those that the others have reported. `steady` is the
+    /// monotonic time.
     fn clocks(
         &mut self,
         node: NodeId,

@@ -177,7 +177,8 @@ impl ClusterLog {
         let configs = members.get_joint_config().clone();
         let verdict = match self.postgres() {
             None => judge(self.node(), own, &answers, &configs),
-            // With PostgreSQL no other vote is needed: the database decides, and it fences a leader that is only cut off.
+            // With PostgreSQL no other vote is needed: the database decides, and it fences a leader that is only
+            // cut off.
             Some(postgres) => {
                 let only_this_node = [members.voter_ids().filter(|id| *id == self.node()).collect()];
                 judge(self.node(), own, &answers, &only_this_node)

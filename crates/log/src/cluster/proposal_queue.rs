@@ -140,7 +140,8 @@ impl ProposalQueue {
 
     /// Queues an append that must follow the event `expected`.
     ///
-    /// `committed_head` is called only if no append is in flight, and `describe_leader` only if this node has no authority.
+    /// `committed_head` is called only if no append is in flight, and `describe_leader` only if this node has no
+    /// authority.
     pub(super) fn take(
         &mut self,
         expected: EventId,

@@ -294,7 +294,8 @@ fn each_holder((address, env): Holders) -> [Holder; 2] {
 impl Candidate {
     /// Sorts the connection that is closed first before the others with the same holders.
     fn closing_order(&self) -> (Stage, u64) {
-        // Of silent connections the oldest is closed first, since a new one may be about to speak. Of others, the newest.
+        // Of silent connections the oldest is closed first, since a new one may be about to speak. Of others, the
+        // newest.
         let order = if self.stage == Stage::Silent { self.number } else { u64::MAX - self.number };
         (self.stage, order)
     }

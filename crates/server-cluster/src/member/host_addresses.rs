@@ -37,6 +37,7 @@ impl Cluster {
         }
     }
 
+    /// Asks every server for its addresses, and writes the changed ones of servers and nodes to the log.
     async fn record_addresses(&self, core: &Core, rate_limit: &Announcements) {
         let mut members = self.log().status().members;
         members.insert(self.node_id(), self.settings().member());
@@ -52,7 +53,8 @@ impl Cluster {
         let now = core.heartbeat_time();
         let mut changed =
             core.heartbeats().with_leases(|leases| hosts::changes(&state, leases, &servers, now));
-        // A log that has not adopted a node does not write for it.
+        // A host is skipped if it has changed too often, or if it is a node that still holds the plan of another
+        // log.
         changed.retain(|(id, _)| {
             rate_limit.allows(*id, core.steady()) && core.foreign_plan_error(*id).is_none()
         });

@@ -244,7 +244,7 @@ pub struct Joined {
     pub before: bool,
 }
 
-/// Makes the directory a member of the cluster whose member is reached at `address`.
+/// Joins a cluster through the member at `address`, and stores what the new member needs in `data_dir`.
 ///
 /// # Errors
 /// See [`JoinError`].
@@ -271,7 +271,7 @@ pub async fn join(
 
     let master_keys = master_key.names().await?;
     let mut settings = Settings { joined: true, ..settings };
-    // The database is stored once it has been checked.
+    // The settings are saved without the database, which is not checked yet.
     Settings { postgres: None, ..settings.clone() }.save(data_dir)?;
 
     let (request, nonce) = request_id_and_nonce(data_dir, &settings, votes, invitation)?;
@@ -311,7 +311,7 @@ pub async fn join(
     settings.election_ms = admission.election_ms;
     settings.save(data_dir)?;
 
-    // Last: from here on the directory belongs to a member.
+    // The log is created last, because its existence marks the join as finished.
     Wal::create_member(&disk, &log_dir, cluster, *node)?;
     disk.remove(&data_dir.join(FILE))?;
     Ok(Joined { cluster: cluster.clone(), node: *node, before: false })
@@ -346,7 +346,8 @@ fn unreadable(error: postcard::Error) -> JoinError {
     JoinError::Unclear(format!("invalid response: {error}"))
 }
 
-/// The database for a new member, after a check: its `own` URL, or the one that the cluster has `shared`.
+/// Chooses and checks the database of a new member: its `own` URL if it has one, or else the `shared` one of the
+/// cluster.
 async fn database(
     own: Option<Target>,
     shared: Option<Database>,
@@ -373,7 +374,8 @@ async fn database(
     Ok(Some(target))
 }
 
-/// The request id and the nonce: the same for every run with the same settings and secret.
+/// Returns the id and the nonce of the join request. They are stored, so that a repeated run with the same settings
+/// and secret sends the same ones.
 fn request_id_and_nonce(
     data_dir: &Path,
     settings: &Settings,
@@ -436,6 +438,7 @@ impl Cluster {
         answer
     }
 
+    /// Admits a new server to the log, and returns its certificates, keys and options, sealed with its public key.
     async fn answer_join(
         &self,
         core: &holdfast_server_core::Core,
@@ -450,7 +453,7 @@ impl Cluster {
             postcard::take_from_bytes(after_body).map_err(invalid_request)?;
         let token = join_token(core, &body)?;
 
-        // Version 1.0 does not say which format it reads.
+        // A server of version 1.0 sends no event format, and reads format 1.
         let format: u32 = postcard::from_bytes(after_offer).unwrap_or(1);
         if format < core.state().format {
             let required = core.state().required_version();
@@ -460,9 +463,10 @@ impl Cluster {
         }
 
         let body_bytes = &join[..join.len() - after_body.len()];
-        let mut hash = Sha256::new().chain_update(body_bytes);
-        hash.update(offer.nonce.to_be_bytes());
+        let request_hash =
+            Sha256::new().chain_update(body_bytes).chain_update(offer.nonce.to_be_bytes()).finalize();
 
+        // Only a voter gets the master keys.
         let master_keys = match core.keyring() {
             Ok(keyring) if body.votes => keyring
                 .for_joiner(offer.master_keys.as_deref())
@@ -470,7 +474,7 @@ impl Cluster {
             _ => None,
         };
 
-        let node = admit_to_log(core, token, hash.finalize().into(), body).await?;
+        let node = admit_to_log(core, token, request_hash.into(), body).await?;
         Failpoint::MemberAdmitted.reached();
 
         let admission = self.admission(core, node)?;
@@ -516,8 +520,8 @@ fn refused(why: &str) -> AdmissionError {
     AdmissionError::Refused(JoinRefusal::Other { detail: why.to_owned() })
 }
 
-/// The token of a request. A used one is found by the request that used it, so that a repeated request gets the same
-/// answer.
+/// Finds the token that a join request names. A token that is used up is found through the request that used it, so
+/// that a repeated request gets the same answer.
 fn join_token(core: &holdfast_server_core::Core, params: &Join) -> Result<TokenId, AdmissionError> {
     let hash = Secret::from_text(&params.secret).hash();
     let state = core.state();

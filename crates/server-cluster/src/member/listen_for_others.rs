@@ -110,11 +110,12 @@ impl Cluster {
         self.identity().fingerprint().ok().map(Fingerprint)
     }
 
-    /// Makes this leader reachable for nodes and servers, at `advertise` or else where it is already or where its
-    /// default route begins. Returns its peer address once the log has it.
+    /// Makes this leader reachable for nodes and servers, and returns its peer address once the log has it.
+    ///
+    /// Without `advertise`, the server keeps its address, or uses the source address of its default route.
     ///
     /// # Errors
-    /// Why not, and what to do.
+    /// See [`OpenToOthersError`].
     pub async fn open_to_others(
         &self,
         core: &Core,
@@ -147,7 +148,7 @@ impl Cluster {
             tracing::info!(api = %after.api, peer = %after.peer, "listening for other machines");
         }
 
-        // A member that is admitted before the founder would never learn where that is.
+        // No member may join until the log has this address: it would never learn where this server is.
         let deadline = tokio::time::Instant::now() + Duration::from(RECORD_TIMEOUT);
         while !self.is_peer_address_recorded(core, &after.peer) {
             if tokio::time::Instant::now() > deadline {
@@ -238,7 +239,8 @@ async fn check_can_bind(new: Option<SocketAddr>, old: Option<SocketAddr>) -> Res
     Ok(())
 }
 
-/// The settings with addresses for other machines. Those that it has stay, unless `advertise` is given.
+/// Returns the settings with addresses that other machines can reach. Existing addresses stay, unless `advertise`
+/// is given.
 fn opened(
     before: &Settings,
     local: &StartOptions,
@@ -248,7 +250,8 @@ fn opened(
     let listen = local.listen;
     let mut after = before.clone();
     let is_loopback = listen.ip().is_loopback();
-    let is_open_already = !(before.peer.is_empty() || is_loopback && before.api.is_empty());
+    let is_api_reachable = !is_loopback || !before.api.is_empty();
+    let is_open_already = !before.peer.is_empty() && is_api_reachable;
     if advertise.is_none() && is_open_already {
         return Ok(after);
     }
@@ -261,7 +264,7 @@ fn opened(
     let local_ip = own.local_address_for(ip).ok_or(OpenToOthersError::ForeignAddress(ip))?;
 
     if advertise.is_some() || before.peer.is_empty() {
-        // On all addresses, because a server that cannot bind this port does not start.
+        // The peer listener binds all addresses: if it bound one that disappears, the server would not start.
         let wildcard =
             if ip.is_ipv4() { IpAddr::from(Ipv4Addr::UNSPECIFIED) } else { Ipv6Addr::UNSPECIFIED.into() };
         let peer_listener = before.listen.unwrap_or(SocketAddr::new(wildcard, peer_port(listen)));

@@ -21,8 +21,10 @@ const TICK: Duration = Duration::from_millis(500);
 const STARTING_TICK: Duration = Duration::from_millis(100);
 
 impl Cluster {
-    /// Adapts the consensus membership while this member leads, and reserves the names of the members and those that
-    /// are `configured` here, until shutdown.
+    /// Keeps the members of consensus in line with the log, until shutdown.
+    ///
+    /// The leader changes the membership, and the other members announce new addresses. Each reserves the host
+    /// names of all members, and the `configured` ones.
     pub async fn keep_members(self, core: Core, configured: Vec<HostName>, shutdown: CancellationToken) {
         let mut changes = core.relevant_changes();
         while !shutdown.is_cancelled() {
@@ -46,6 +48,7 @@ impl Cluster {
                 return;
             }
 
+            // After a change, the next one may be possible at once.
             if has_progressed {
                 continue;
             }
@@ -57,14 +60,21 @@ impl Cluster {
         }
     }
 
-    /// Keeps routes from the host names of servers. They come from consensus: the log has only each member's first
-    /// addresses.
+    /// Reserves the host names of the servers, so that no route takes them. The names come from consensus, because the
+    /// log has only the first addresses of each member.
     pub fn reserve_names(&self, core: &Core, configured: &[HostName]) {
         let mut members = self.log().status().members;
         members.insert(self.node_id(), self.settings().member());
-        let addresses = members.values().flat_map(|member| [&member.api, &member.peer]);
-        let names = addresses.filter_map(|address| HostName::from_wire(host_of(address)).ok());
-        core.heartbeats().set_server_names(names.chain(configured.iter().cloned()).collect());
+
+        let mut names = configured.to_vec();
+        for member in members.values() {
+            for address in [&member.api, &member.peer] {
+                if let Ok(name) = HostName::from_wire(host_of(address)) {
+                    names.push(name);
+                }
+            }
+        }
+        core.heartbeats().set_server_names(names.into_iter().collect());
     }
 
     /// Asks the members that are to get a vote whether they can have it now.

@@ -196,12 +196,13 @@ impl Cluster {
         Some(self.why_no_leader())
     }
 
-    /// Why there is no leader to write to.
+    /// Explains to an operator why there is no leader to write to.
     pub fn why_no_leader(&self) -> String {
         let status = self.0.log.status();
         let sequencer = self.0.log.sequencer();
 
-        // The error names hosts and roles, and `/health/ready` needs no token.
+        // The database's error is not shown: it names hosts and roles, and `/health/ready` shows this text without
+        // a token.
         if self.database_error().is_some() {
             return "the database cannot be used; the cluster status has its error".to_owned();
         }
@@ -251,7 +252,7 @@ impl Cluster {
         let recorded = self.0.log.status().members;
         let mut changed: BTreeMap<NodeId, Member> = {
             let mut moves = self.0.moved_members.lock();
-            // A newer address has replaced it.
+            // A move is forgotten once consensus no longer has the address from before it.
             moves.retain(|node, (_, before)| recorded.get(node) == Some(before));
             moves.iter().map(|(node, (after, _))| (*node, after.clone())).collect()
         };

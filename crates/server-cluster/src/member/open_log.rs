@@ -97,7 +97,9 @@ impl Cluster {
         Self::open_as(data_dir, runtime, Settings::load(data_dir)?, repairing)
     }
 
-    /// Opens the member with these settings instead of the stored ones.
+    /// Opens the member's log with these settings, and founds a cluster if the directory has no log.
+    ///
+    /// With `repairing`, a damaged log is first repaired from the other members.
     pub fn open_as(
         data_dir: &Path,
         runtime: Handle,

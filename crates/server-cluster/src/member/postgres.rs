@@ -28,7 +28,7 @@ pub async fn use_database(data_dir: &Path, settings: &Settings) -> Result<(), Op
     // The directory uses a database already: only its URL or password can change.
     if let Some(stored) = Settings::load(data_dir)?.and_then(|stored| stored.postgres) {
         let cluster = cluster.ok_or(OpenError::NoCopy)?;
-        // A server starts also while its database is down.
+        // An unchanged database is not checked, so that a server can start while it is down.
         if identity(&stored) != identity(target) {
             postgres::check(target, Some(&cluster), false).await.map_err(CopyError::from)?;
         }
@@ -36,6 +36,7 @@ pub async fn use_database(data_dir: &Path, settings: &Settings) -> Result<(), Op
         return Ok(settings.save(data_dir)?);
     }
 
+    // An embedded log can be replaced only while it is empty.
     if cluster.is_some() {
         let has_history =
             settings.joined || wal::position(&disk, &dir).map_err(CopyError::from)?.tail.event.get() > 0;

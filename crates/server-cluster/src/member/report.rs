@@ -47,7 +47,7 @@ pub struct MemberReport {
 }
 
 impl Cluster {
-    /// The status of this member.
+    /// Collects the status that this member reports to the others.
     pub fn report(&self) -> MemberReport {
         let log = self.log();
         let status = log.status();
@@ -63,7 +63,8 @@ impl Cluster {
             installation = self.versions().installer.installation.borrow().clone();
         }
 
-        // On PostgreSQL no majority is needed, so a second voter costs nothing.
+        // A standby is a learner that gets no vote. On PostgreSQL there is none, since a second voter costs
+        // nothing there.
         let is_standby = status.state == MemberRole::Learner
             && self.settings().standby
             && self.settings().postgres.is_none();
@@ -97,10 +98,13 @@ impl Cluster {
 /// The newest snapshot's event, from its file name, and its time.
 fn newest_snapshot(dir: &Path) -> Option<(EventId, Timestamp)> {
     let names = RealDisk.list(dir).ok()?;
-    let events =
-        names.iter().filter_map(|name| name.strip_suffix(".snap")?.parse::<u64>().ok().zip(Some(name)));
-    let (event, name) = events.max()?;
-    let made = std::fs::metadata(dir.join(name)).ok()?.modified().ok()?;
-    let since = made.duration_since(std::time::UNIX_EPOCH).ok()?;
-    Some((EventId::new(event), Timestamp::from_ms(u64::try_from(since.as_millis()).ok()?)))
+    let snapshots = names.iter().filter_map(|name| {
+        let event: u64 = name.strip_suffix(".snap")?.parse().ok()?;
+        Some((event, name))
+    });
+    let (event, name) = snapshots.max()?;
+
+    let modified = std::fs::metadata(dir.join(name)).ok()?.modified().ok()?;
+    let since_epoch = modified.duration_since(std::time::UNIX_EPOCH).ok()?;
+    Some((EventId::new(event), Timestamp::from_ms(u64::try_from(since_epoch.as_millis()).ok()?)))
 }

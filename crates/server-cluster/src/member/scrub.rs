@@ -24,6 +24,7 @@ impl Cluster {
         shutdown.run_until_cancelled(passes).await;
     }
 
+    /// Reads every archived segment of the log, and records damage for the status of this member.
     async fn scrub_once(&self) {
         let mut after = Index::ZERO;
         let mut is_intact = true;

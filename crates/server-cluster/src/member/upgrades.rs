@@ -11,7 +11,7 @@ use holdfast_domain::{
 use holdfast_log::wal;
 use holdfast_rt::RealDisk;
 use holdfast_server_core::Core;
-use holdfast_server_storage::backups::{Backups, before_upgrade};
+use holdfast_server_storage::backups::before_upgrade;
 use holdfast_types::{
     limits,
     upgrade::{AttemptState, Installation, ProgramVersion},
@@ -220,10 +220,15 @@ impl Cluster {
 
     async fn back_up(&self, core: &Core, upgrade: &Upgrade) -> Step {
         // The cluster's store gets a backup too, but the upgrade does not depend on it.
-        self.backups().into_iter().for_each(Backups::request);
+        if let Some(backups) = self.backups() {
+            backups.request();
+        }
+
         let own = Process::Server(self.node_id());
-        let host = upgrade.plan.hosts.iter().find(|host| host.processes.contains(&own));
-        let host = host.map_or_else(|| self.settings().name.clone(), |host| host.name.clone());
+        let host = match upgrade.plan.hosts.iter().find(|host| host.processes.contains(&own)) {
+            Some(host) => host.name.clone(),
+            None => self.settings().name.clone(),
+        };
         match before_upgrade::make(core, Arc::new(self.log().clone()), self.data_dir()).await {
             Ok(dir) => Step::BackedUp { location: format!("{host}:{}", dir.display()) },
             Err(error) => {

@@ -133,7 +133,13 @@ impl ApiCertificates {
     pub fn of_console(&self, hello: &ClientHello<'_>) -> Option<Arc<ServerConfig>> {
         let name = HostName::from_wire(hello.server_name()?).ok()?;
         let is_pinned = hello.alpn().is_some_and(|mut offered| offered.any(|name| name == PINNED_PROTOCOL));
-        self.1.lock().as_ref().filter(|console| console.host == name && !is_pinned)?.config.clone()
+        if is_pinned {
+            return None;
+        }
+
+        let console = self.1.lock();
+        let console = console.as_ref()?;
+        if console.host == name { console.config.clone() } else { None }
     }
 }
 

@@ -85,7 +85,9 @@ enum CloseReason {
 }
 
 impl PeerConnection {
-    /// Sends requests until no more can come.
+    /// Connects whenever a request arrives, and sends requests until their queue is closed.
+    ///
+    /// After a failure, requests fail at once for a growing pause.
     pub async fn run(mut self) {
         let mut pause = RetryPause::default();
         while let Some(request) = self.requests.recv().await {

@@ -154,6 +154,7 @@ impl Reader {
         }
     }
 
+    /// Reads the chunk that follows this header. Returns the message if the chunk completes one.
     async fn read_chunk(
         &mut self,
         header: [u8; HEADER],
@@ -250,7 +251,7 @@ impl Outbox {
     }
 }
 
-/// Sends queued messages until no more can come.
+/// Writes the queued messages to the connection, until both queues are closed.
 pub(super) async fn write(mut queue: Queue, mut to: impl AsyncWrite + Unpin) -> io::Result<()> {
     let mut long: Option<Frame> = None;
     let mut scratch = Vec::with_capacity(HEADER);
@@ -294,7 +295,10 @@ pub(super) async fn write(mut queue: Queue, mut to: impl AsyncWrite + Unpin) -> 
 
 /// Marks a message as sent, unless its caller is gone.
 fn begin(frame: Frame) -> Option<Frame> {
-    frame.send_state.as_ref().is_none_or(|send_state| send_state.start_sending()).then_some(frame)
+    match &frame.send_state {
+        Some(send_state) if !send_state.start_sending() => None,
+        _ => Some(frame),
+    }
 }
 
 async fn write_chunk(

@@ -121,9 +121,15 @@ impl Membership {
     /// those that could tell it. So only the leader, or a member that heard the leader lately, is certain. Without a
     /// leader, removed members may connect; their logs are behind, so they are never elected (Ongaro 2014, 4.2.3).
     fn excludes(&self, peer: NodeId, has_recent_contact: impl Fn(NodeId) -> bool) -> bool {
-        let is_known = self.members.is_empty() || self.members.contains(&peer);
-        let leader = self.leader.filter(|leader| self.members.contains(leader) && Some(*leader) != self.own);
-        !is_known && (self.leads || leader.is_some_and(has_recent_contact))
+        if self.members.is_empty() || self.members.contains(&peer) {
+            return false;
+        }
+        if self.leads {
+            return true;
+        }
+
+        let Some(leader) = self.leader else { return false };
+        self.members.contains(&leader) && Some(leader) != self.own && has_recent_contact(leader)
     }
 }
 
@@ -191,7 +197,7 @@ impl Contacts {
             .lock()
             .last_requests
             .get(&peer)
-            .is_some_and(|at| at.elapsed() < Duration::from(MEMBER_LIST_TTL))
+            .is_some_and(|requested_at| requested_at.elapsed() < Duration::from(MEMBER_LIST_TTL))
     }
 
     fn record_refusal(&self, from: SocketAddr, why: &str) {
@@ -276,6 +282,8 @@ struct PeerServer {
 }
 
 impl PeerServer {
+    /// Runs the TLS and the Holdfast handshake of one connection, and then serves it as a member's or as a join
+    /// request.
     async fn handle(self, stream: TcpStream, from: SocketAddr, permit: &ConnectionPermit) {
         // Short responses must not wait for more data.
         let _best_effort = stream.set_nodelay(true);
@@ -390,7 +398,8 @@ impl PeerServer {
         let (mut reading, mut writing) = tokio::io::split(stream);
         let (outbox, queue) = outbox();
 
-        // One message is buffered, because a cancelled read loses data.
+        // Frames are read in a future of their own and passed through a channel, because a cancelled read loses
+        // data.
         let (sender, received) = mpsc::channel(1);
         let ended = tokio::select! {
             error = receive_requests(&mut reading, sender) => error,
@@ -399,8 +408,9 @@ impl PeerServer {
             }
             why = self.answer(peer, received, &outbox) => Err(why),
         };
-        // The peer is told why, and may reconnect at once.
-        let is_lost = matches!(ended, Ok(FrameError::Timeout));
+        // The peer is told why the connection ends, and may reconnect at once. A timeout does not count as a
+        // refusal.
+        let has_timed_out = matches!(ended, Ok(FrameError::Timeout));
         let why = match ended {
             Ok(FrameError::Broken(error)) => {
                 return tracing::debug!(%peer, %error, "a member closed the connection");
@@ -409,7 +419,7 @@ impl PeerServer {
             Err(why) => why,
         };
 
-        if !is_lost {
+        if !has_timed_out {
             self.contacts.record_refusal(from, &why);
         }
         let close_frame = Frame::new(0, Kind::Parting, why.into_bytes());

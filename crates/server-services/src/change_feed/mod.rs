@@ -99,7 +99,9 @@ impl ChangeFeed {
         }))
     }
 
-    /// Starts a watch, for a client if one is named. State and view must include the namespace and the start event.
+    /// Starts a watch of a namespace at `position`. A named `client` gets the staged releases that include it.
+    ///
+    /// The caller makes sure that the state and the view have the namespace and the start event.
     pub fn watch(
         &self,
         caller: Actor,
@@ -150,7 +152,7 @@ impl ChangeFeed {
         own
     }
 
-    /// Joins the watches of a topic.
+    /// Adds a watch to a topic, and creates the topic if it has none yet.
     fn subscribe(&self, topic_key: &TopicKey) -> Arc<Topic> {
         let mut topics = self.0.topics.lock();
 
@@ -211,7 +213,8 @@ struct ChangedTopic {
 }
 
 impl FeedState {
-    /// Finds topics with changes; none if nothing is watched any more.
+    /// Advances the feed to the end of the history, and returns the topics that have changed. Returns `None` if
+    /// nothing is watched any more.
     fn changed_topics(&self) -> Option<(History, Vec<ChangedTopic>)> {
         let history = History::of(&self.core);
         let mut topics = self.topics.lock();
@@ -326,7 +329,8 @@ impl Topics {
     }
 }
 
-/// Follows state and views while anything is watched. Holds the feed only while it processes changes.
+/// Updates the topics whenever the state or the views change, as long as anything is watched. It holds no strong
+/// reference to the feed while it waits.
 async fn follow(feed: Weak<FeedState>) {
     let Some(shared) = feed.upgrade() else { return };
     let mut applied = shared.core.applied();

@@ -104,7 +104,7 @@ struct Draft {
     cost: u64,
 }
 
-/// The next changes after a position, up to the size of a batch. Blocks.
+/// Reads the next changes of a topic after the position `from`, up to the size of a batch. Blocks.
 ///
 /// # Errors
 /// A value cannot be read.
@@ -243,10 +243,13 @@ fn draft(history: &History, topic: &TopicKey, part: Part) -> Draft {
 
 /// The keys that an event published in any layer, or released to more clients, in order.
 fn changed_keys(history: &History, topic: &TopicKey, part: &Part) -> Vec<ConfigKey> {
-    let published = history.at(topic.namespace, part.event);
-    let published =
-        published.layers().filter_map(|(_, row)| Some(row.release_of(part.event)?.touched.clone()));
-    let mut keys: Vec<ConfigKey> = published.flat_map(|keys| keys.to_vec()).collect();
+    let mut keys: Vec<ConfigKey> = Vec::new();
+    for (_, layer) in history.at(topic.namespace, part.event).layers() {
+        if let Some(release) = layer.release_of(part.event) {
+            keys.extend(release.touched.iter().cloned());
+        }
+    }
+
     keys.retain(|key| key.as_str().starts_with(&*topic.prefix) && Some(key) > part.last.as_ref());
     keys.sort_unstable();
     keys

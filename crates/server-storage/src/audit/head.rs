@@ -46,6 +46,7 @@ impl Head {
         if hex::encode(Sha256::digest(record)) != sum {
             return None;
         }
+
         let record: Noted = serde_json::from_str(record).ok().filter(|record: &Noted| record.v == VERSION)?;
         let before = match record.before {
             Some(before) => Some(hex::decode(&before)?),

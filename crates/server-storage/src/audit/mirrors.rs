@@ -25,14 +25,17 @@ struct Mirror {
 impl Mirrors {
     /// Stores the lines of a journal that follow the line `after`.
     pub fn note(&self, node: NodeId, after: u64, page: &JournalPage, now: Timestamp) {
-        let mut all = self.0.lock().unwrap_or_else(PoisonError::into_inner);
-        let mirror = all.entry(node).or_default();
+        let mut mirrors = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        let mirror = mirrors.entry(node).or_default();
         mirror.read = now;
+
+        // A mirror has no gaps, so it starts again if the page does not continue it.
         if after > mirror.to || mirror.rows.is_empty() {
             *mirror = Mirror { from: after, to: after, rows: VecDeque::new(), read: now };
         }
-        let fresh = page.rows.iter().filter(|row| row.seq > mirror.to).cloned();
-        mirror.rows.extend(fresh.collect::<Vec<_>>());
+
+        let new_rows = page.rows.iter().filter(|row| row.seq > mirror.to).cloned();
+        mirror.rows.extend(new_rows.collect::<Vec<_>>());
         mirror.to = mirror.to.max(page.reached);
         while mirror.rows.len() > JOURNAL_CACHED_LINES_MAX {
             mirror.from = mirror.rows.pop_front().map_or(mirror.from, |row| row.seq);
@@ -46,12 +49,13 @@ impl Mirrors {
         seq: Option<u64>,
         filter: &Filter,
     ) -> Option<(JournalPage, u64, Timestamp)> {
-        let all = self.0.lock().unwrap_or_else(PoisonError::into_inner);
-        let mirror = all.get(&node)?;
+        let mirrors = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        let mirror = mirrors.get(&node)?;
         let seq = seq.unwrap_or(mirror.from);
         if seq < mirror.from {
             return Some((JournalPage { reached: seq, ..JournalPage::default() }, mirror.to, mirror.read));
         }
+
         let rows = mirror.rows.iter().filter(|row| row.seq > seq && filter.fits(row));
         let page = JournalPage {
             rows: rows.cloned().collect(),

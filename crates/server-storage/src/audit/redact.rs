@@ -27,7 +27,9 @@ const SECRET_KEY_PARTS: [&str; 9] = [
 /// Texts that start like this are secrets in every field.
 const SECRET_PREFIXES: [&str; 4] = ["hf_", "act_", "off_", "rec_"];
 
-/// A request as recorded, and the texts that were removed from it. `whole`: the complete body was read.
+/// Builds the audit record of a request without its secrets. Returns the record, and the texts that were removed.
+///
+/// `whole` says whether the complete body was read.
 pub fn request(
     id: Option<RequestId>,
     method: &str,
@@ -121,7 +123,7 @@ fn is_secret_key(key: &str) -> bool {
         || key == "code"
         || key == "enrolment"
         || key.ends_with("apikey")
-|| words.any(|word| word == "key" || word == "pin")
+        || words.any(|word| word == "key" || word == "pin")
 }
 
 fn is_secret_text(text: &str) -> bool {

@@ -196,7 +196,10 @@ impl ChainReader {
         each: impl FnMut(Entry),
     ) -> Result<(), JournalError> {
         self.enter(&segment.start);
-        let until = next.filter(|next| next.start.lost.is_some()).map_or(u64::MAX, |next| next.start.first);
+        let until = match next {
+            Some(next) if next.start.lost.is_some() => next.start.first,
+            _ => u64::MAX,
+        };
         self.lines(&segment.path, &disk.read(&segment.path)?, Some(until), each)
     }
 
@@ -214,25 +217,26 @@ impl ChainReader {
         Ok(start)
     }
 
-    /// Where the current segment starts: after the newest sealed one. If that was moved away, the head file or the
-    /// first line tells.
+    /// Finds where the current segment starts, which is normally after the newest sealed one. If that one was moved
+    /// away, the head file or the first line of `content` shows it.
     fn start_of(&self, content: &[u8], head: Option<&Head>) -> Start {
-        let behind = Start {
-            first: self.verified.entries + 1,
-            before: self.before.or((!self.is_started).then_some([0; 32])),
-            lost: None,
-        };
-        let line = content.split(|byte| *byte == b'\n').next().and_then(|line| entry::read(line).ok());
-        let first = line.map(|entry| entry.seq);
-        match (head, first) {
-            (Some(head), first) if first.is_none_or(|first| first == head.start.first) => {
-                if head.start.first > behind.first { head.start } else { behind }
+        // The chain before the very first line is zero.
+        let before = if self.is_started { self.before } else { Some(self.before.unwrap_or([0; 32])) };
+        let after_sealed = Start { first: self.verified.entries + 1, before, lost: None };
+
+        let first_line = content.split(|byte| *byte == b'\n').next().unwrap_or_default();
+        let first_seq = entry::read(first_line).ok().map(|entry| entry.seq);
+        if let Some(head) = head {
+            let matches_content = first_seq.is_none_or(|seq| seq == head.start.first);
+            if matches_content && head.start.first > after_sealed.first {
+                return head.start;
             }
-            (None, Some(first)) if first > behind.first => {
-                Start { first, before: None, lost: Some(behind.first) }
-            }
-            _ => behind,
+        } else if let Some(first) = first_seq
+            && first > after_sealed.first
+        {
+            return Start { first, before: None, lost: Some(after_sealed.first) };
         }
+        after_sealed
     }
 
     /// Records lines that are missing at the end.
@@ -243,7 +247,9 @@ impl ChainReader {
         self.verified.chain = head.chain;
     }
 
-    /// Reads the lines of one segment up to `until`. Only the last segment has no bound and may have a torn end.
+    /// Verifies the lines of one segment before the number `until`, and passes them to `each`.
+    ///
+    /// `until` is `None` for the last segment, which is the only one that may have a torn end.
     pub(super) fn lines(
         &mut self,
         path: &Path,
@@ -286,7 +292,8 @@ impl ChainReader {
         }
 
         self.verified.torn = rest.len() as u64;
-        // A restored copy may end anywhere, since the next segment says what was lost before it.
+        // A sealed segment must end with a whole line. A restored copy has a bound below `u64::MAX`, and may end
+        // anywhere.
         if until == Some(u64::MAX) && !rest.is_empty() {
             let seq = self.verified.entries + 1;
             let why = "the last line of this sealed segment is incomplete".to_owned();

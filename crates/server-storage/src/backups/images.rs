@@ -82,18 +82,26 @@ impl Worker {
         let mut saved = BTreeSet::new();
         let count = images.len();
         let mut failure = None;
+
         for (repository, digest) in images {
-            // This server has not copied it from another yet, or has lost it.
+            // An image is skipped if this server has not copied it from another one yet, or has lost it.
             let Ok(blobs) = blobs_of(&self.images, &repository, &digest).await else { continue };
             needed.extend(blobs.iter().map(|(blob, _)| file_of(&repository, blob)));
             match upload(&mut files, &self.images, &repository, &blobs).await {
-                Ok(()) => drop(saved.insert((repository, digest))),
+                Ok(()) => {
+                    saved.insert((repository, digest));
+                }
                 Err(error) => failure = Some(error),
             }
         }
+
         let is_complete = saved.len() == count;
         self.backups.0.now.lock().saved_images = saved;
-        failure.map_or(Ok(is_complete.then_some((files, needed))), Err)
+        match failure {
+            Some(error) => Err(error),
+            None if is_complete => Ok(Some((files, needed))),
+            None => Ok(None),
+        }
     }
 }
 

@@ -135,11 +135,13 @@ impl Worker {
         }
     }
 
+    /// Backs up the log, the master keys and the images. Returns the note that records the backup in the log.
     async fn make(&self, reuse: Reuse) -> Result<Option<BackupNote>, StepError> {
         let store = self.store()?;
         let newest = holdfast_backup::newest(&store, &self.key, &self.cluster()?).await?;
         let state = self.core.state();
         let before = state.backups.made.as_ref().filter(|made| made.place == self.place);
+        // A store that has become empty is probably a disk that is not mounted.
         if newest.is_none()
             && let Some(before) = before
         {

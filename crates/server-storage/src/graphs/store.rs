@@ -250,11 +250,13 @@ impl Store {
         self.dir.join(id.name())
     }
 
-    /// The best frame of each step, and all other files.
+    /// Lists the best frame of each step, and the paths of all other files.
     fn list(&self) -> io::Result<(Index, Vec<PathBuf>)> {
         let mut index = Index::new();
         let mut others = Vec::new();
-        for entry in skip_lost(fs::read_dir(&self.dir))?.into_iter().flatten() {
+
+        let Some(entries) = skip_lost(fs::read_dir(&self.dir))? else { return Ok((index, others)) };
+        for entry in entries {
             let entry = entry?;
             let Some(id) = entry.file_name().to_str().and_then(FrameId::parse) else {
                 others.push(entry.path());
@@ -268,7 +270,10 @@ impl Store {
         Ok((index, others))
     }
 
-    /// Makes a coarse frame of each step that has ended, and again if more of its fine frames have arrived since.
+    /// Merges the frames of the tier `fine` into one frame of the tier `coarse` for each of its steps that has
+    /// ended.
+    ///
+    /// A coarse frame is written again if more of its fine frames have arrived since.
     fn downsample(
         &self,
         index: &mut Index,
@@ -278,7 +283,8 @@ impl Store {
     ) -> io::Result<()> {
         let step = coarse.step_ms();
         let mut steps = BTreeMap::<u64, Vec<FrameId>>::new();
-        // A coarse frame that has made room is not made again.
+        // Expired frames from before the oldest coarse one are skipped: their coarse frame was deleted to make
+        // room.
         let oldest_ms = index.values().find(|id| id.tier == coarse).map_or(0, |id| id.start_ms);
         for id in index.values().filter(|id| id.tier == fine) {
             let step_number = id.start_ms / step;

@@ -394,10 +394,10 @@ impl PushedImages {
         }
     }
 
-    /// Whether this server knows every image that is older than a push takes.
+    /// Whether the state of this server is recent enough to decide which images are not needed.
     fn is_current(&self, core: &Core) -> bool {
-        let age = self.cluster.as_ref().map_or(Some(Duration::ZERO), |cluster| cluster.age(core));
-        age.is_some_and(|age| age <= Duration::from(STALE_AFTER))
+        let Some(cluster) = &self.cluster else { return true };
+        cluster.age(core).is_some_and(|age| age <= Duration::from(STALE_AFTER))
     }
 
     async fn sweep(&self, core: &Core) {
@@ -566,7 +566,7 @@ fn chunk(file: &std::fs::File, offset: u64, size: u64) -> io::Result<Bytes> {
     file.read_exact_at(&mut chunk, offset.min(size)).map(|()| chunk.into())
 }
 
-/// A manifest that is damaged is deleted.
+/// Reads a manifest and the blobs that it names. A manifest that does not match its digest is deleted.
 fn read_manifest(store: &Store, repository: &Repository, digest: &Digest) -> Option<(Vec<u8>, References)> {
     let (file, _) = store.blob(repository, digest)?;
     let mut bytes = Vec::new();

@@ -202,13 +202,13 @@ impl Store {
     }
 
     fn count(&self, repository: &Repository, used: &mut BTreeMap<Repository, u64>) {
-        match entries(&self.dir(repository))
-            .filter_map(|entry| Some(entry.metadata().ok()?.len() + FILE_BYTES))
-            .sum()
-        {
-            0 => used.remove(repository),
-            bytes => used.insert(repository.clone(), bytes),
-        };
+        let files = entries(&self.dir(repository)).filter_map(|entry| entry.metadata().ok());
+        let bytes: u64 = files.map(|metadata| metadata.len() + FILE_BYTES).sum();
+        if bytes == 0 {
+            used.remove(repository);
+        } else {
+            used.insert(repository.clone(), bytes);
+        }
     }
 
     fn unlink(&self, repository: &Repository, path: &Path) {

@@ -440,7 +440,8 @@ impl Sequencer<'_> {
         self.progress_at = Some(self.quiet_since);
     }
 
-    /// Copies what the leader writes, and takes over when this member may. Returns when the connection must be replaced.
+    /// Copies what the leader writes, and takes over when this member may. Returns when the connection must be
+    /// replaced.
     async fn follow(&mut self, session: &Session) -> Result<Infallible, DatabaseError> {
         let mut check_at = Instant::now();
         loop {
@@ -454,7 +455,8 @@ impl Sequencer<'_> {
                 self.copy(session, mark).await?;
             }
 
-            // A request to lead counts only while its reason is valid. After that, the operator was told that it has failed.
+            // A request to lead counts only while its reason is valid. After that, the operator was told that it
+            // has failed.
             let is_requested =
                 wants_lead && lock(&self.start.reason).as_ref().is_some_and(EpochReason::holds);
             if is_requested || check_at <= Instant::now() {
@@ -707,7 +709,8 @@ impl Sequencer<'_> {
                 }
             } else if wants_heartbeat || next_beat_at <= sent_at {
                 let beats = session.beat(postgres.guard(), self.tail.into(), self.tail.index).await?;
-                // The interval counts from the end of the heartbeat, so that appends get their turn when commits are slow.
+                // The interval counts from the end of the heartbeat, so that appends get their turn when commits
+                // are slow.
                 next_beat_at = Instant::now() + self.interval();
                 self.progress = Some((beats, self.tail.index));
             } else {

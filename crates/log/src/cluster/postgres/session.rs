@@ -239,7 +239,8 @@ impl Session {
         Err(decisive.unwrap_or_else(|| DatabaseError::Unavailable(unavailable.join("; "))))
     }
 
-    /// Connects to one host, and checks that it is a primary that syncs its commits and has a schema that is known here.
+    /// Connects to one host, and checks that it is a primary that syncs its commits and has a schema that is
+    /// known here.
     async fn connect(target: &Target, endpoint: &Endpoint, timeout: Duration) -> Result<Self, DatabaseError> {
         let (config, tls) = endpoint.load(target).map_err(DatabaseError::Refused)?;
         let wait = config.get_connect_timeout().map_or(timeout, |given| timeout.max(*given));

@@ -205,8 +205,8 @@ impl Target {
 
         let uses_system_roots = own.get("sslrootcert").is_some_and(|root| root == "system");
         let requested_mode = parts.parameters.remove("sslmode").unwrap_or_else(|| "prefer".into());
-        // As in libpq, a root certificate that is given is always checked. With the system's authorities the host name is
-        // checked too, since they issue certificates to everyone.
+        // As in libpq, a root certificate that is given is always checked. With the system's authorities the host
+        // name is checked too, since they issue certificates to everyone.
         let mode = match &*requested_mode {
             "disable" => "disable",
             "allow" | "prefer" | "require" | "verify-ca" if uses_system_roots => "verify-full",

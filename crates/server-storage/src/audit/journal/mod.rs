@@ -310,7 +310,8 @@ impl Journal {
         Err(JournalError::Broken { path: self.dir.join(NAME), why })
     }
 
-    /// Writes durable lines. Returns false if the file was moved away meanwhile: then none of them is written.
+    /// Appends the notes as lines, and syncs them. Returns false if the file was moved away meanwhile: then none of
+    /// them counts as written.
     fn write(
         &self,
         end: &mut Tail,
@@ -332,12 +333,12 @@ impl Journal {
         }
 
         if let Err(error) = end.file.write_at(end.length, text.as_bytes()) {
-            // A full disk accepts nothing, or a part that can be cut off.
+            // A full disk may have taken a part of the text, which is cut off again.
             end.is_broken = end.file.set_len(end.length).is_err();
             return Err(error.into());
         }
 
-        // Until the end of this function the lines may or may not be durable.
+        // The journal counts as broken until the lines are known to be durable and in the right file.
         end.is_broken = true;
         end.file.sync_data()?;
         let length = end.length + text.len() as u64;
@@ -355,7 +356,7 @@ impl Journal {
             end.recent.pop_front();
         }
 
-        // The head file only helps the next start; a durable line is not refused for it.
+        // The head file only helps the next start, so a failure to write it does not fail the lines.
         if let Err(error) = end.head().note(self.disk.as_ref(), &self.dir) {
             tracing::debug!(%error, "the head file of the journal was not written");
         }

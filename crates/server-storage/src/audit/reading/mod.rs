@@ -115,6 +115,8 @@ impl Audit {
     }
 }
 
+/// Reads one page of the journal lines after `seq` that match the filter. The number of scanned lines is limited
+/// too.
 fn after(
     journal: &Arc<Journal>,
     mut seq: u64,
@@ -175,8 +177,9 @@ fn last(journal: &Arc<Journal>, limit: usize, filter: &Filter) -> Result<Journal
 /// Whether this line or an earlier one may match: not if it is too old or was moved away.
 fn may_fit(journal: &Arc<Journal>, seq: u64, filter: &Filter) -> Result<bool, JournalError> {
     let Some(before) = seq.checked_sub(1) else { return Ok(false) };
-    let line = journal.after(before)?.first().filter(|line| line.seq == seq).cloned();
-    Ok(line.is_some_and(|line| filter.since.is_none_or(|since| line.at >= since)))
+    let lines = journal.after(before)?;
+    let Some(line) = lines.first() else { return Ok(false) };
+    Ok(line.seq == seq && filter.since.is_none_or(|since| line.at >= since))
 }
 
 /// The last matching actions in the log, within the search limit of one page. Blocks.
@@ -209,8 +212,10 @@ pub fn last_of_log(
 /// Estimated events per action.
 const EVENTS_PER_ACTION: u64 = 16;
 
-/// Actions in the log between two events: one row for each request, and one for each event that a user caused without a
-/// request. Events of the platform itself are skipped. Blocks.
+/// Reads one page of the actions in the log after the event `after` and up to `head`. Blocks.
+///
+/// Each request gives one row, and so does each event that a user caused without a request. Events of the platform
+/// itself are skipped.
 pub fn of_log(
     core: &Core,
     head: EventId,
@@ -258,6 +263,7 @@ pub fn of_log(
         }
     }
 
+    // If no limit has ended the scan, the page covers every event that was read.
     if page.rows.len() < limit && scanned < limits::AUDIT_SCAN {
         page.reached = cursor.get();
         page.reached_event = cursor;
@@ -285,7 +291,7 @@ fn request_row(events: Vec<Envelope>, decided: &Envelope) -> Option<(Envelope, A
     }
     row.confirmation = events.iter().find_map(|envelope| confirmation(&envelope.event));
 
-    // What it changed decides who may read it.
+    // The last event is returned with the row, because what it changed decides who may read the row.
     let last_event = events.into_iter().next_back().unwrap_or_else(|| decided.clone());
     Some((last_event, row))
 }
@@ -340,6 +346,7 @@ fn confirmation(event: &Event) -> Option<AuditConfirmation> {
         };
         return confirmed.map(confirmed_by);
     }
+
     // Every event with a confirmation has it in this field.
     let value = match event {
         Event::Volume(event) => serde_json::to_value(event).ok()?,

@@ -365,7 +365,9 @@ impl Recorder {
         }
     }
 
-    /// Writes queued attempts and everything that is due; without a time, everything that is pending.
+    /// Writes the queued attempts, and the notes about floods and abandoned confirmations that are due at `now`.
+    ///
+    /// At shutdown `now` is `None`, and all pending notes are written.
     async fn process(&mut self, queued: Vec<Queued>, now: Option<Timestamp>) {
         let Ok(journal) = self.audit.journal().cloned() else { return };
         let at = self.core.now();
@@ -404,6 +406,7 @@ impl Recorder {
         } else {
             self.write(journal, lines, lost).await
         }
+        // Dropping the senders tells the callers that their attempts are processed.
         drop(waiting);
     }
 
@@ -426,7 +429,7 @@ impl Recorder {
                 state.clear_error();
             }
             Err(why) => {
-                // What was lost before is still lost, and is counted only once.
+                // Earlier losses stay pending. The note about them is not counted as a further loss.
                 state.lost = match (lost, state.lost.take()) {
                     (Some(earlier), Some(later)) => Some(merge(earlier, later)),
                     (earlier, later) => earlier.or(later),

@@ -48,7 +48,8 @@ impl Journal {
         Ok(true)
     }
 
-    /// Writes the current segment again under its name, from the open file and from memory.
+    /// Writes the current segment again after its file was moved, deleted or truncated. The lines come from the
+    /// open file and from memory.
     pub(super) fn restore(&self, end: &mut Tail) -> Result<(), JournalError> {
         let path = self.dir.join(NAME);
         if !self.disk.exists(&self.dir)? {
@@ -60,7 +61,8 @@ impl Journal {
 
         let next_start = Start { first: end.entries + 1, before: Some(end.chain), lost: None };
         let sealed_path = self.dir.join(end.start.name());
-        // A rename failed half way: nothing was moved away.
+        // If the lines are under the name of a sealed segment, only the sealing has failed half way, and nothing
+        // is lost.
         let is_sealed = end.length > 0 && self.has_line_ends(&sealed_path, &[(end.length, end.chain)])?;
         let rescued = if is_sealed {
             Rescued { sealed: None, start: next_start, content: Vec::new() }
@@ -74,7 +76,8 @@ impl Journal {
             self.disk.rename(&self.dir.join(NEXT), &self.dir.join(start.name()))?;
         }
         self.prepare(&rescued.content)?;
-        // Before the rename: a segment after lost lines cannot be placed without the head file.
+        // The head file is written before the rename: without it, a start cannot tell where a segment after lost
+        // lines begins.
         Head { start: rescued.start, ..end.head() }.keep(self.disk.as_ref(), &self.dir)?;
         self.disk.rename(&self.dir.join(NEXT), &path)?;
         self.disk.sync_dir(&self.dir)?;
@@ -108,16 +111,16 @@ impl Journal {
         end.files.taken += 1;
     }
 
-    /// The lines of the current segment, wherever its file is now.
+    /// Collects the lines of the current segment from its open file and from memory.
     fn rescue(&self, end: &Tail) -> Rescued {
-        // A refused write is not part of it.
+        // What a refused write has left after the last line is cut off.
         if end.file.size().is_ok_and(|size| size > end.length) {
             let _best_effort = end.file.set_len(end.length);
         }
         let mut content = self.in_use(end).unwrap_or_default();
         let mut reader = ChainReader::default();
         reader.enter(&end.start);
-        // As far as it is intact.
+        // The content is kept up to its first damaged line.
         let _damaged = reader.lines(end.file.path(), &content, None, |_| {});
         content
             .truncate(usize::try_from(reader.verified.length).expect("it is no longer than what was read"));
@@ -211,8 +214,10 @@ impl Tail {
     }
 }
 
-/// Reads the last two segments, creates the current one if necessary, and cuts off a torn end. Lost lines are
-/// skipped: a new segment starts after them. Also returns what was found before that.
+/// Opens the journal: reads its last two segments, creates the current one if necessary, and cuts off a torn end.
+///
+/// If lines are lost, a new segment starts after them. Returns the end of the journal, and what the files had
+/// before that.
 pub(super) fn load(disk: &dyn Disk, dir: &Path) -> Result<(Tail, Verified), JournalError> {
     let path = dir.join(NAME);
     if !disk.exists(&path)? {
@@ -222,7 +227,7 @@ pub(super) fn load(disk: &dyn Disk, dir: &Path) -> Result<(Tail, Verified), Jour
             disk.create(&path)?.sync_data()?
         }
     }
-    // Also for an existing file: its creator may have crashed before the name was durable.
+    // The directory is synced also if the file exists: its creator may have crashed before the name was durable.
     disk.sync_dir(dir)?;
 
     let mut recent = VecDeque::new();
@@ -245,7 +250,7 @@ pub(super) fn load(disk: &dyn Disk, dir: &Path) -> Result<(Tail, Verified), Jour
         tracing::warn!(file = %path.display(), bytes = torn, "truncated a torn write in the journal");
         file.set_len(length)?;
     }
-    // What was read may only be in the cache of a machine whose last process was killed.
+    // The lines may be only in the page cache if the last process was killed, so they are synced.
     file.sync_data()?;
 
     reader.finish(head.as_ref());
