@@ -10,7 +10,7 @@ use super::{
 };
 use crate::{
     Clocks,
-    cluster_time::{Known, Reading},
+    cluster_time::{ClockReadings, Reading},
     wal::Mistake,
 };
 use futures_util::{StreamExt, stream::FuturesUnordered};
@@ -73,10 +73,10 @@ impl Unfit {
 
 impl fmt::Display for Unfit {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let known = Self::DESCRIPTIONS.into_iter().filter(|(one, _)| self.has(*one));
-        let known: Vec<_> = known.map(|(_, description)| description).collect();
-        f.write_str(if known.is_empty() { "unknown reason" } else { "" })?;
-        f.write_str(&known.join("; "))
+        let descriptions = Self::DESCRIPTIONS.into_iter().filter(|(flag, _)| self.has(*flag));
+        let descriptions: Vec<_> = descriptions.map(|(_, description)| description).collect();
+        f.write_str(if descriptions.is_empty() { "unknown reason" } else { "" })?;
+        f.write_str(&descriptions.join("; "))
     }
 }
 
@@ -126,7 +126,8 @@ impl Monitor {
         Self { mistake, ..Self::default() }
     }
 
-    /// Compares the clocks of all members.
+    /// Compares the clock of this member, `own`, with those that the others have reported. `steady` is the
+    /// monotonic time.
     fn clocks(
         &mut self,
         node: NodeId,
@@ -137,27 +138,33 @@ impl Monitor {
         if self.mistake == Some(Mistake::OwnTime) {
             return Clocks::of_one(own);
         }
-        let ms = |span: Duration| DurationMs::from_ms(span.as_millis() as u64);
-        let carried = |checked: &Checked| {
-            // Steady time continues while this machine is suspended, as wall clocks do.
+
+        let to_duration_ms = |span: Duration| DurationMs::from_ms(span.as_millis() as u64);
+        let current_reading = |checked: &Checked| {
+            // A reported clock is advanced by the steady time since the report. That time continues while this machine
+            // is suspended, as wall clocks do.
             Reading {
                 reached: checked.health.clock.plus(steady.since(checked.steady)),
-                uncertainty: ms(checked.took),
+                uncertainty: to_duration_ms(checked.took),
             }
         };
+
         let mut all: BTreeMap<_, _> =
-            self.checked.iter().map(|(id, checked)| (*id, carried(checked))).collect();
+            self.checked.iter().map(|(id, checked)| (*id, current_reading(checked))).collect();
         all.insert(node, Reading { reached: own, uncertainty: DurationMs::default() });
+
         let before = &self.off;
-        let mut clocks = Clocks::of(&Known { node, all, voters, before });
+        let mut clocks = Clocks::of(&ClockReadings { node, all, voters, before });
         self.off.clone_from(&clocks.off);
+
         if !voters.contains(&node) {
             self.last_time = None;
         } else if let Some(time) = clocks.time {
             self.last_time = Some((time, steady));
         } else {
-            // A new voter has not reported its clock yet. Without a time, a leader would use its own clock.
-            clocks.time = self.last_time.map(|(time, then)| time.plus(steady.since(then)));
+            // A new voter has not reported its clock yet. The last cluster time is advanced instead, since a leader
+            // without a time would use its own clock.
+            clocks.time = self.last_time.map(|(time, steady_then)| time.plus(steady.since(steady_then)));
         }
         clocks
     }
@@ -298,21 +305,22 @@ impl ClusterLog {
 /// pending check is not asked again, and does not delay the others.
 pub(super) async fn check_others<M: Send + Sync>(
     mut metrics: WatchReceiverOf<TypeConfig, M>,
-    leader_in: fn(&M) -> Option<NodeId>,
+    leader_of: fn(&M) -> Option<NodeId>,
     own: Arc<OnceLock<Weak<Inner>>>,
 ) {
     let mut leader = None;
     let mut in_flight = BTreeSet::new();
     let mut answers = FuturesUnordered::new();
     loop {
-        let changed = async {
-            while leader_in(&metrics.borrow_watched()) == leader {
+        // Neither future ends unless the leader changes: the second only drives the checks that are in flight.
+        let leader_changed = async {
+            while leader_of(&metrics.borrow_watched()) == leader {
                 if metrics.changed().await.is_err() {
                     std::future::pending::<()>().await;
                 }
             }
         };
-        let answered = async {
+        let collect_answers = async {
             while let Some(node) = answers.next().await {
                 in_flight.remove(&node);
             }
@@ -320,11 +328,12 @@ pub(super) async fn check_others<M: Send + Sync>(
         };
         tokio::select! {
             biased;
-            () = answered => {}
-            () = changed => {}
+            () = collect_answers => {}
+            () = leader_changed => {}
             () = tokio::time::sleep(limits::MEMBER_HEALTH_CHECK_INTERVAL.into()) => {}
         }
-        leader = leader_in(&metrics.borrow_watched());
+
+        leader = leader_of(&metrics.borrow_watched());
         let Some(inner) = own.get().and_then(Weak::upgrade) else { continue };
         let log = ClusterLog::borrowed(inner);
         let members = log.status().members;

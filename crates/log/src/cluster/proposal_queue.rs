@@ -138,28 +138,31 @@ impl ProposalQueue {
         answers
     }
 
-    /// Queues an append. `head` returns the committed head; `other` describes the leader if this node
-    /// has no authority.
+    /// Queues an append that must follow the event `expected`.
+    ///
+    /// `committed_head` is called only if no append is in flight, and `describe_leader` only if this node has no
+    /// authority.
     pub(super) fn take(
         &mut self,
         expected: EventId,
         batch: Batch,
-        head: impl FnOnce() -> EventId,
-        other: impl FnOnce() -> String,
+        committed_head: impl FnOnce() -> EventId,
+        describe_leader: impl FnOnce() -> String,
     ) -> Result<AppendFuture, AppendError> {
         if self.closed {
             return Err(AppendError::Stopped);
         }
         if self.authority.is_none() {
-            return Err(AppendError::NoAuthority { why: other() });
+            return Err(AppendError::NoAuthority { why: describe_leader() });
         }
         if let Some(to) = self.transfer_target {
             return Err(AppendError::NoAuthority {
                 why: format!("leadership is being transferred to node {to}"),
             });
         }
+
         if self.in_flight == 0 {
-            self.sent = head();
+            self.sent = committed_head();
             self.end = self.sent;
         }
         if expected != self.end {
@@ -168,6 +171,7 @@ impl ProposalQueue {
         if self.in_flight >= limits::BATCHES_IN_FLIGHT {
             return Err(AppendError::Busy { waiting: self.in_flight });
         }
+
         let (pending, future) = AppendFuture::pending();
         self.in_flight += 1;
         self.end = expected.plus(batch.events.len() as u64);
@@ -184,6 +188,7 @@ impl ProposalQueue {
         if self.entries >= ENTRIES_IN_FLIGHT || self.queue.is_empty() || !has_company {
             return None;
         }
+
         let mut events = Vec::new();
         let mut parts = Vec::new();
         let mut bytes = PROPOSAL + FRAME;
@@ -196,6 +201,7 @@ impl ProposalQueue {
             parts.push(Part { events: waiting.events.len() as u64, pending: waiting.pending });
             events.extend(waiting.events);
         }
+
         let payload = entry::proposal(self.sent, authority.epoch, &events);
         self.sent = self.sent.plus(events.len() as u64);
         self.entries += 1;
@@ -232,6 +238,7 @@ pub(super) fn hand_over(gate: &Arc<Mutex<ProposalQueue>>, raft: &Raft<TypeConfig
             queue.sending = true;
             begun
         };
+
         let call = Callback(Box::new(move |result| answers.settle(result)) as Box<dyn FnOnce(_) + Send>);
         let data = Data { code: Kind::Proposal.code(), payload: next.payload };
         // The channel to openraft has room for more entries than may be in flight, so this never
@@ -282,21 +289,24 @@ impl<B: Backend> PendingAnswers<B> {
         if std::mem::replace(&mut self.is_settled, true) {
             return;
         }
-        let (parts, behind) = {
+
+        // If the entry has failed, the appends that are queued behind it are refused too.
+        let (parts, refusals) = {
             let mut gate = lock(&self.gate);
             let parts = std::mem::take(&mut *lock(&self.parts));
             gate.entries -= 1;
             gate.answered = parts.len();
             gate.in_flight -= parts.len();
-            let behind = match &answer {
+            let refusals = match &answer {
                 Ok(_) => Answers(Vec::new()),
                 Err(AppendError::HeadMoved { head }) => gate.refuse(&AppendError::HeadMoved { head: *head }),
                 Err(_) => gate.refuse(&AppendError::NoAuthority {
                     why: "an earlier append was not written on this node".into(),
                 }),
             };
-            (parts, behind)
+            (parts, refusals)
         };
+
         let mut answers = Vec::with_capacity(parts.len());
         let mut before = answer.as_ref().map_or(EventId::ZERO, |(before, _)| *before);
         for part in parts {
@@ -306,7 +316,7 @@ impl<B: Backend> PendingAnswers<B> {
             answers.push((part.pending, appended));
         }
         Answers(answers).send();
-        behind.send();
+        refusals.send();
         self.backend.propose(&self.gate);
     }
 }

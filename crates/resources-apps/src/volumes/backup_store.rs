@@ -216,7 +216,7 @@ pub(super) async fn open(http: &Http, state: &State, org: OrgId) -> Result<Optio
 /// The command that sets the store of an org or of the cluster.
 pub async fn command(core: &Core, org: Option<OrgId>, store: &Store) -> Result<Command> {
     if org.is_none() {
-        catalog::key_of(store).map_err(|why| invalid("password", why))?;
+        catalog::key_of(store).map_err(|why| invalid("password", why.to_string()))?;
     }
     let text = serde_json::to_string(store).expect("a store is plain data");
     let sealed = core.encrypt_password(org.unwrap_or(CLUSTER), ENCRYPTION_CONTEXT, &text).await;

@@ -37,6 +37,7 @@ impl Cluster {
         }
     }
 
+    /// Asks every server for its addresses, and writes the changed ones of servers and nodes to the log.
     async fn record_addresses(&self, core: &Core, rate_limit: &Announcements) {
         let mut members = self.log().status().members;
         members.insert(self.node_id(), self.settings().member());
@@ -47,11 +48,13 @@ impl Cluster {
         if let Some(database) = self.log().database() {
             servers.insert(DATABASE, Host { public: database.addresses, ..Host::default() });
         }
+
         let state = core.state();
         let now = core.heartbeat_time();
         let mut changed =
             core.heartbeats().with_leases(|leases| hosts::changes(&state, leases, &servers, now));
-        // A log that has not adopted a node does not write for it.
+        // A host is skipped if it has changed too often, or if it is a node that still holds the plan of another
+        // log.
         changed.retain(|(id, _)| {
             rate_limit.allows(*id, core.steady()) && core.foreign_plan_error(*id).is_none()
         });
@@ -59,9 +62,14 @@ impl Cluster {
         if changed.is_empty() {
             return;
         }
+
         let command = Command::Cluster(ClusterCommand::RecordAddresses { hosts: changed.clone() });
         match core.submit(command, Actor::System, None).await.failure() {
-            None => changed.iter().for_each(|(id, _)| rate_limit.count(*id, core.steady())),
+            None => {
+                for (id, _) in &changed {
+                    rate_limit.count(*id, core.steady());
+                }
+            }
             Some(why) => tracing::debug!(why, "the addresses of hosts are not recorded yet"),
         }
     }

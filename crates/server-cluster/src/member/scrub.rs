@@ -24,6 +24,7 @@ impl Cluster {
         shutdown.run_until_cancelled(passes).await;
     }
 
+    /// Reads every archived segment of the log, and records damage for the status of this member.
     async fn scrub_once(&self) {
         let mut after = Index::ZERO;
         let mut is_intact = true;
@@ -39,6 +40,7 @@ impl Cluster {
                 }
             };
             after = end;
+
             let Err(error) = result else { continue };
             tracing::error!(%error, "an archived segment of the log is damaged or unreadable");
             is_intact = false;
@@ -48,6 +50,7 @@ impl Cluster {
                 self.0.data_dir.display()
             ));
         }
+
         if is_intact {
             *self.0.archive_damage.lock() = None;
         }

@@ -11,7 +11,7 @@ use holdfast_domain::{
 use holdfast_log::wal;
 use holdfast_rt::RealDisk;
 use holdfast_server_core::Core;
-use holdfast_server_storage::backups::{Backups, before_upgrade};
+use holdfast_server_storage::backups::before_upgrade;
 use holdfast_types::{
     limits,
     upgrade::{AttemptState, Installation, ProgramVersion},
@@ -101,7 +101,7 @@ impl Versions {
                     RELEASE_CHECK_INTERVAL
                 }
                 Err(why) => {
-                    tracing::info!(why, "cannot look for a newer release of Holdfast");
+                    tracing::info!(why = why.to_string(), "cannot look for a newer release of Holdfast");
                     RELEASE_CHECK_RETRY
                 }
             };
@@ -122,6 +122,7 @@ impl Cluster {
     /// Asks the other servers for their versions, and adds those of the nodes. Only the leader hears from nodes.
     pub async fn survey(&self, state: &State) -> Survey {
         let members = self.reports().await;
+
         let mut reports = BTreeMap::new();
         for (process, (_, report)) in self.versions().nodes.lock().iter() {
             if matches!(process, Process::Node(id, _) if !state.is_revoked(*id)) {
@@ -129,13 +130,22 @@ impl Cluster {
             }
         }
         for (id, member) in members {
-            let report = member.ok().and_then(|member| member.installation);
-            reports.extend(report.map(|report| (Process::Server(id), report)));
+            if let Ok(member) = member
+                && let Some(installation) = member.installation
+            {
+                reports.insert(Process::Server(id), installation);
+            }
         }
-        let named = |name: String| if name.is_empty() { "the server".to_owned() } else { name };
+
+        let mut servers = BTreeMap::new();
+        for (id, member) in self.log().status().members {
+            let name = if member.name.is_empty() { "the server".to_owned() } else { member.name };
+            servers.insert(id, name);
+        }
+
         Survey {
             cluster: self.name().to_owned(),
-            servers: self.log().status().members.into_iter().map(|(id, it)| (id, named(it.name))).collect(),
+            servers,
             leader: self.node_id(),
             needs_handover: self.settings().failover == Failover::Operator && self.has_other_voters(),
             reports,
@@ -144,11 +154,12 @@ impl Cluster {
 
     /// Plays this server's part in upgrades, until shutdown.
     pub async fn keep_upgrading(self, core: Core, shutdown: CancellationToken) {
-        let lead = || async {
+        let leader_duties = || async {
             tokio::join!(self.lead_upgrades(&core), self.versions().check_releases());
         };
-        let all = async { tokio::join!(self.inform_installer(&core), core.while_leading(lead, || {})) };
-        tokio::join!(shutdown.run_until_cancelled(all), self.mark_log_when_finalised(&core, &shutdown));
+        let duties =
+            async { tokio::join!(self.inform_installer(&core), core.while_leading(leader_duties, || {})) };
+        tokio::join!(shutdown.run_until_cancelled(duties), self.mark_log_when_finalised(&core, &shutdown));
     }
 
     /// Raises the version of the log's directory once the gate is open. Holdfast 1.0 then asks for the newer program.
@@ -209,10 +220,15 @@ impl Cluster {
 
     async fn back_up(&self, core: &Core, upgrade: &Upgrade) -> Step {
         // The cluster's store gets a backup too, but the upgrade does not depend on it.
-        self.backups().into_iter().for_each(Backups::request);
+        if let Some(backups) = self.backups() {
+            backups.request();
+        }
+
         let own = Process::Server(self.node_id());
-        let host = upgrade.plan.hosts.iter().find(|host| host.processes.contains(&own));
-        let host = host.map_or_else(|| self.settings().name.clone(), |host| host.name.clone());
+        let host = match upgrade.plan.hosts.iter().find(|host| host.processes.contains(&own)) {
+            Some(host) => host.name.clone(),
+            None => self.settings().name.clone(),
+        };
         match before_upgrade::make(core, Arc::new(self.log().clone()), self.data_dir()).await {
             Ok(dir) => Step::BackedUp { location: format!("{host}:{}", dir.display()) },
             Err(error) => {
