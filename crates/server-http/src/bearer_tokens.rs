@@ -6,11 +6,11 @@ use crate::{
     caller::{Caller, Credential, Principal},
     response::{ApiError, Result, refused},
 };
-use axum::http::{HeaderMap, header};
+use axum::http::{HeaderMap, HeaderValue, header};
 use base64::prelude::{BASE64_STANDARD, Engine as _};
 use holdfast_api::Code;
 use holdfast_domain::{
-    Role, State as Decided,
+    Role, State,
     state::{Holder, Token},
 };
 use holdfast_server_core::Secret;
@@ -25,19 +25,20 @@ fn unauthenticated(why: &str, hint: &str) -> ApiError {
 }
 
 /// The caller whose token the request has.
-pub(crate) fn authenticate(state: &Decided, headers: &HeaderMap, now: Timestamp) -> Result<Caller> {
-    let Some(given) = headers.get(header::AUTHORIZATION) else {
+pub(crate) fn authenticate(state: &State, headers: &HeaderMap, now: Timestamp) -> Result<Caller> {
+    let Some(authorization) = headers.get(header::AUTHORIZATION) else {
         return Err(unauthenticated("the request carries no token", NEW_TOKEN));
     };
-    let secret = given.to_str().ok().and_then(bearer);
-    let Some(secret) = secret else {
+    let Some(secret) = authorization.to_str().ok().and_then(bearer) else {
         return Err(unauthenticated(
             "the Authorization header is not `Bearer <token>`",
             "send `Authorization: Bearer hf_…`",
         ));
     };
-    let token = state.token_hashes.get(&Secret::from_text(secret).hash()).copied();
-    bearer_of(state, token.ok_or_else(unknown)?, now)
+
+    let hash = Secret::from_text(secret).hash();
+    let token_id = state.token_hashes.get(&hash).ok_or_else(unknown)?;
+    bearer_of(state, *token_id, now)
 }
 
 fn unknown() -> ApiError {
@@ -45,20 +46,24 @@ fn unknown() -> ApiError {
 }
 
 /// The caller with this token, if it is valid.
-pub(crate) fn bearer_of(state: &Decided, id: TokenId, now: Timestamp) -> Result<Caller> {
+pub(crate) fn bearer_of(state: &State, id: TokenId, now: Timestamp) -> Result<Caller> {
     let token = state.tokens.get(&id).ok_or_else(unknown)?;
     if token.dead {
         return Err(unauthenticated("the token was revoked or used up", NEW_TOKEN));
     }
-    if let Some(end) = token.expires.filter(|end| now >= *end) {
+    if let Some(end) = token.expires
+        && now >= end
+    {
         let why = format!("the token expired at {end} (server time: {now})");
         return Err(unauthenticated(&why, NEW_TOKEN));
     }
-    Ok(Caller::new(Credential::Token(id), of_token(state, token)?, state))
+
+    let principal = of_token(state, token)?;
+    Ok(Caller::new(Credential::Token(id), principal, state))
 }
 
 /// The owner of a token. A token of a user is invalid once its role exceeds that of the user.
-pub(crate) fn of_token(state: &Decided, token: &Token) -> Result<Principal> {
+pub(crate) fn of_token(state: &State, token: &Token) -> Result<Principal> {
     if let Some(Holder::Person(id)) = token.holder {
         let holder = state.people.get(&id).filter(|person| person.is_present());
         if !holder.is_some_and(|person| person.granted.roles.values().any(|role| role.covers(token.role))) {
@@ -66,6 +71,7 @@ pub(crate) fn of_token(state: &Decided, token: &Token) -> Result<Principal> {
             return Err(refused(Code::Forbidden, detail));
         }
     }
+
     match (token.role, token.org, token.node) {
         (role, Some(org), _) if Role::PEOPLE.contains(&role) => Ok(Principal::Person { role, org }),
         (Role::Node, _, Some(node)) => Ok(Principal::Node(node)),
@@ -74,7 +80,7 @@ pub(crate) fn of_token(state: &Decided, token: &Token) -> Result<Principal> {
 }
 
 /// The token of a request, even if it is no longer valid.
-pub(crate) fn presented(state: &Decided, headers: &HeaderMap) -> Option<TokenId> {
+pub(crate) fn presented(state: &State, headers: &HeaderMap) -> Option<TokenId> {
     let secret = headers.get(header::AUTHORIZATION)?.to_str().ok().and_then(bearer)?;
     state.token_hashes.get(&Secret::from_text(secret).hash()).copied()
 }
@@ -83,13 +89,16 @@ pub(crate) fn presented(state: &Decided, headers: &HeaderMap) -> Option<TokenId>
 /// would repeat it for any site.
 pub(crate) fn accept_basic(headers: &mut HeaderMap) {
     let Some(value) = headers.get_mut(header::AUTHORIZATION) else { return };
-    let token = || {
-        let login = BASE64_STANDARD.decode(value.as_bytes().strip_prefix(b"Basic ")?).ok()?;
-        format!("Bearer {}", str::from_utf8(&login).ok()?.split_once(':')?.1).parse().ok()
-    };
-    if let Some(token) = token() {
-        *value = token;
+    if let Some(bearer_header) = basic_to_bearer(value) {
+        *value = bearer_header;
     }
+}
+
+fn basic_to_bearer(authorization: &HeaderValue) -> Option<HeaderValue> {
+    let encoded = authorization.as_bytes().strip_prefix(b"Basic ")?;
+    let login = BASE64_STANDARD.decode(encoded).ok()?;
+    let (_user, password) = str::from_utf8(&login).ok()?.split_once(':')?;
+    format!("Bearer {password}").parse().ok()
 }
 
 fn bearer(header: &str) -> Option<&str> {

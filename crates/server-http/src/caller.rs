@@ -7,7 +7,7 @@ use crate::{
 use axum::{extract::FromRequestParts, http::request::Parts};
 use holdfast_api::{Code, operation::Exposure};
 use holdfast_domain::{
-    Actor, Role, State as Decided,
+    Actor, Role, State,
     images::Pullable,
     state::{Holder, Scope},
 };
@@ -85,7 +85,7 @@ pub enum Principal {
 
 impl Caller {
     /// A caller that was authenticated against this state.
-    pub const fn new(by: Credential, who: Principal, state: &Decided) -> Self {
+    pub const fn new(by: Credential, who: Principal, state: &State) -> Self {
         Self {
             by,
             who,
@@ -98,7 +98,7 @@ impl Caller {
     }
 
     /// A user or a token for whom the server deploys without a request. The log checks that it is still valid.
-    pub fn deploying_as(state: &Decided, actor: Actor) -> Result<Self> {
+    pub fn deploying_as(state: &State, actor: Actor) -> Result<Self> {
         let found = match actor {
             Actor::Person(person) => state.people.get(&person).map(|user| {
                 (
@@ -118,7 +118,7 @@ impl Caller {
     }
 
     /// A valid user or token for whom the server runs code for `env` that others may have written.
-    pub fn on_behalf_of(state: &Decided, actor: Actor, env: EnvId) -> Result<Self> {
+    pub fn on_behalf_of(state: &State, actor: Actor, env: EnvId) -> Result<Self> {
         if !state.is_valid(actor, state.at) {
             return Err(refused(Code::Forbidden, "its user or token is no longer valid"));
         }
@@ -128,7 +128,7 @@ impl Caller {
     }
 
     /// The caller whose rights count for an image: the grantor, if this is a push with a grant for the image's repository.
-    pub(crate) fn for_image(&self, state: &Decided, reference: &str) -> Self {
+    pub(crate) fn for_image(&self, state: &State, reference: &str) -> Self {
         let lender = state.lender(self.actor(), &Privilege::of_image(reference));
         if lender == self.actor() {
             return *self;
@@ -137,12 +137,12 @@ impl Caller {
     }
 
     /// Whether the caller may use internal registries, and the logins and files of the cluster's machines.
-    pub fn pulls_as_operator(&self, state: &Decided) -> bool {
+    pub fn pulls_as_operator(&self, state: &State) -> bool {
         self.delegation.is_none() && state.operates_cluster(self.actor())
     }
 
     /// The pushed images of an app that the caller may pull, provided that it may deploy to some part of the app.
-    pub fn pullable_images(&self, state: &Decided, repository: &Repository) -> Pullable {
+    pub fn pullable_images(&self, state: &State, repository: &Repository) -> Pullable {
         match self.delegation {
             Some(Delegation::Preview) => state.images_of_previews(repository),
             _ => state.pullable_images(self.actor(), repository),
@@ -150,7 +150,7 @@ impl Caller {
     }
 
     /// The org that a path names. The authorization layer has checked the caller against it.
-    pub fn org(&self, state: &Decided, name: &str) -> Result<OrgId> {
+    pub fn org(&self, state: &State, name: &str) -> Result<OrgId> {
         let id = name.parse::<Name>().ok().and_then(|name| state.org_names.get(&name).copied());
         id.ok_or_else(|| missing(format_args!("org {name}")))
     }
@@ -183,7 +183,7 @@ impl Caller {
 
     /// Fails if it may not create a token with these scopes. A service principal may create only service principals with
     /// scopes that it has itself.
-    pub fn must_cover_scopes(&self, state: &Decided, given: Option<&BTreeSet<Scope>>) -> Result<()> {
+    pub fn must_cover_scopes(&self, state: &State, given: Option<&BTreeSet<Scope>>) -> Result<()> {
         let Some(own) = self.scopes(state) else { return Ok(()) };
         if given.is_some_and(|given| given.is_subset(own)) {
             return Ok(());
@@ -193,7 +193,7 @@ impl Caller {
     }
 
     /// Fails for service principals: only users manage users.
-    pub fn must_be_no_service(&self, state: &Decided) -> Result<()> {
+    pub fn must_be_no_service(&self, state: &State) -> Result<()> {
         match self.scopes(state) {
             Some(_) => {
                 let detail = "a service principal may not create or change users";
@@ -204,7 +204,7 @@ impl Caller {
     }
 
     /// Fails if it may not see secrets, which requires a service principal with the scope for it.
-    pub fn must_reveal(&self, state: &Decided) -> Result<()> {
+    pub fn must_reveal(&self, state: &State) -> Result<()> {
         if self.scopes(state).is_some_and(|own| own.iter().any(Scope::reveals_secrets)) {
             return Ok(());
         }
@@ -215,7 +215,7 @@ impl Caller {
 
     /// Fails if it is a service principal that may not confirm `act`, such as `volumes delete`. An action asks this for
     /// another one that it includes.
-    pub fn must_have_scope_of(&self, state: &Decided, act: &str) -> Result<()> {
+    pub fn must_have_scope_of(&self, state: &State, act: &str) -> Result<()> {
         let needed = Scope::of_act(act);
         if self.scopes(state).is_none_or(|own| own.contains(&needed)) {
             return Ok(());
@@ -227,7 +227,7 @@ impl Caller {
     }
 
     /// The scopes, if it is a service principal.
-    fn scopes<'a>(&self, state: &'a Decided) -> Option<&'a BTreeSet<Scope>> {
+    fn scopes<'a>(&self, state: &'a State) -> Option<&'a BTreeSet<Scope>> {
         let Credential::Token(token) = self.by else { return None };
         match &state.tokens.get(&token)?.holder {
             Some(Holder::Service(scopes)) => Some(scopes),
@@ -244,7 +244,7 @@ impl Caller {
     }
 
     /// The calling user, by a session or by a token of its own.
-    pub fn person(&self, state: &Decided) -> Option<PersonId> {
+    pub fn person(&self, state: &State) -> Option<PersonId> {
         match self.by {
             Credential::Session { person, .. } => Some(person),
             Credential::Token(token) => match state.tokens.get(&token)?.holder {

@@ -22,8 +22,7 @@ use crate::{
     write::{self, StartWrite, Write},
 };
 use axum::{
-    Json,
-    extract::State,
+    Json, extract,
     response::{IntoResponse, Response},
 };
 use futures_util::future::BoxFuture;
@@ -67,8 +66,9 @@ impl GuardedAction {
         explained: Result<ActionPreview>,
         command: impl FnOnce(Confirmed) -> Command + Send + 'static,
     ) -> Self {
-        let command = |confirmed: Option<_>| command(confirmed.expect("it is always confirmed"));
-        Self::with(Confirm::Always, name, explained, command)
+        Self::with(Confirm::Always, name, explained, |confirmed| {
+            command(confirmed.expect("it is always confirmed"))
+        })
     }
 
     pub fn with(
@@ -97,15 +97,18 @@ where
 
 /// The part that all guarded actions share, which is compiled once.
 fn mount(operation: &Declared, start: Arc<StartWrite<GuardedAction>>) -> Handler {
-    let answer = move |State(http): State<Http>, caller: Caller, path: PathParams, request: RawRequest| async move {
-        let (submission, before) = write::open(&http, &caller, &request)?;
-        if let Some(executed) = before {
-            return Ok(already_done(&executed));
-        }
-        let action = start(&http, &caller, path, &submission, &request)?.await?;
-        decide(&http, &caller, request, submission, action).await
-    };
-    Handler::new(operation, answer)
+    Handler::new(
+        operation,
+        move |http: extract::State<Http>, caller: Caller, path: PathParams, request: RawRequest| async move {
+            let (submission, earlier_result) = write::open(&http, &caller, &request)?;
+            if let Some(executed) = earlier_result {
+                return Ok(already_done(&executed));
+            }
+
+            let action = start(&http, &caller, path, &submission, &request)?.await?;
+            decide(&http, &caller, request, submission, action).await
+        },
+    )
 }
 
 /// The answer to a request that was executed before.
@@ -123,19 +126,26 @@ async fn decide(
 ) -> Result<Response> {
     let GuardedAction { name, explained, confirm, command } = action;
     let wants_explanation = confirmation::wants_explanation(&request);
-    let is_free = confirm == Confirm::Never || confirm == Confirm::IfRequested && !wants_explanation;
+    let is_confirmation_optional = match confirm {
+        Confirm::Always => false,
+        Confirm::IfRequested => !wants_explanation,
+        Confirm::Never => true,
+    };
+
     // A client with a token was told that something would be lost, so the token is checked against what is there now.
-    if is_free && !request.parts.headers.contains_key(routes::CONFIRM) {
-        return if wants_explanation {
-            Ok(Json(without_token(name, explained?)).into_response())
-        } else {
-            Ok(submit(http, caller, &submission, command(None)).await.answer?.into_response())
-        };
+    if is_confirmation_optional && !request.parts.headers.contains_key(routes::CONFIRM) {
+        if wants_explanation {
+            let explanation = without_token(name, explained?);
+            return Ok(Json(explanation).into_response());
+        }
+        let finished = submit(http, caller, &submission, command(None)).await;
+        return Ok(finished.answer?.into_response());
     }
-    let core = http.clone();
-    let own_caller = *caller;
+
+    let task_http = http.clone();
+    let task_caller = *caller;
     run(http, caller, request, name, explained, move |confirmed| async move {
-        submit(&core, &own_caller, &submission, command(Some(confirmed))).await
+        submit(&task_http, &task_caller, &submission, command(Some(confirmed))).await
     })
     .await
 }
@@ -225,32 +235,48 @@ fn run_boxed<'a>(
                 return Err(denied);
             }
         };
+
         if confirmation::wants_explanation(&request) {
-            return Ok(Json(http.confirmations.explain(caller, &request, preview)?).into_response());
+            let explanation = http.confirmations.explain(caller, &request, preview)?;
+            return Ok(Json(explanation).into_response());
         }
+
         let confirmed = http.confirmations.judge(caller, &request, &preview).await?;
+
         // The token is used up. Nothing is awaited before the task starts, so that a client that disconnects cannot stop
         // the action.
         Attempt::is_confirmed(&request.parts);
-        let http = Arc::clone(http);
-        let task = holdfast_rt::spawn(async move {
-            http.confirmations.confirm(&confirmed, &request, &preview).await?;
-            let Finished { ended, answer } = action(confirmed.clone()).await;
-            Failpoint::ActDone.reached();
-            let problem = answer.as_ref().err().map(|error| error.problem.as_ref());
-            Attempt::is_written(&request.parts);
-            // If the journal cannot be written, the action is done all the same, and its confirmation is in the journal.
-            let result =
-                ended.as_ref().map(|(ended, why)| confirmation::ActionResult { ended: *ended, why, problem });
-            if let Some(result) = result
-                && let Err(error) = http.confirmations.ended(&confirmed, &request, &preview, result).await
-            {
-                tracing::error!(why = error.problem.detail, "cannot record the outcome of a guarded action");
-            }
-            answer
-        });
-        Ok(task.await.map_err(|gone| refused(Code::Internal, gone.to_string()))??.into_response())
+        let task = holdfast_rt::spawn(run_confirmed(Arc::clone(http), confirmed, request, preview, action));
+
+        let answer = task.await.map_err(|error| refused(Code::Internal, error.to_string()))?;
+        Ok(answer?.into_response())
     })
+}
+
+/// Writes the confirmation to the journal, runs the action, and writes how it ended.
+async fn run_confirmed(
+    http: Http,
+    confirmed: Confirmed,
+    request: RawRequest,
+    preview: ActionPreview,
+    action: Action,
+) -> Result<Versioned<ActDone>> {
+    http.confirmations.confirm(&confirmed, &request, &preview).await?;
+
+    let Finished { ended, answer } = action(confirmed.clone()).await;
+    Failpoint::ActDone.reached();
+    Attempt::is_written(&request.parts);
+
+    if let Some((ended, why)) = &ended {
+        let problem = answer.as_ref().err().map(|error| error.problem.as_ref());
+        let result = confirmation::ActionResult { ended: *ended, why, problem };
+
+        // If the journal cannot be written, the action is done all the same, and its confirmation is in the journal.
+        if let Err(error) = http.confirmations.ended(&confirmed, &request, &preview, result).await {
+            tracing::error!(why = error.problem.detail, "cannot record the outcome of a guarded action");
+        }
+    }
+    answer
 }
 
 /// What the token of an action is bound to.

@@ -17,7 +17,8 @@ use std::{collections::BTreeSet, sync::Arc};
 
 /// Fails unless the caller may pull all images of a release.
 pub(crate) async fn check_release(http: &Http, caller: &Caller, org: OrgId, release: &Release) -> Result<()> {
-    check_images(http, caller, org, release, release.images.all().map(|it| &it.pinned).collect()).await
+    let images = release.images.all().map(|image| &image.pinned).collect();
+    check_images(http, caller, org, release, images).await
 }
 
 /// Fails unless the caller may pull these images of a release. Sources are asked only for those that an operator pinned.
@@ -31,6 +32,7 @@ pub(crate) async fn check_images(
     if caller.pulls_as_operator(&http.core.state()) {
         return Ok(());
     }
+
     images.retain(|image| !release.restricted.contains(image));
     let wanted = images
         .into_iter()
@@ -38,6 +40,7 @@ pub(crate) async fn check_images(
     let Err((_, mut error)) = image_pinning::resolve_all(http, caller, org, wanted.collect()).await else {
         return Ok(());
     };
+
     let detail = format!(
         "this could expose an image of release {}, so you must be able to pull it: {}",
         release.number, error.problem.detail
@@ -81,24 +84,32 @@ pub(crate) async fn check_fallback(
     restricted: &[PinnedImage],
 ) -> Result<()> {
     let state = http.core.state();
-    let (Some(org), Some(env)) = (state.org_of(env), state.envs.get(&env)) else { return Ok(()) };
+    let Some(org) = state.org_of(env) else { return Ok(()) };
+    let Some(env) = state.envs.get(&env) else { return Ok(()) };
+
     for volume in &manifest.volumes {
         let name = names.present(&volume.name);
-        let (shared, filling): (Vec<_>, Vec<_>) = mounting(manifest, images, &volume.name)
+        let (developer_images, operator_images): (Vec<_>, Vec<_>) = mounting(manifest, images, &volume.name)
             .into_iter()
             .partition(|image| restricted.contains(image));
-        let mut running = Vec::new();
-        for release in [env.serving, env.rolling].into_iter().filter_map(|deploy| state.release_of(deploy)) {
-            let all = mounting_in(release, name);
-            running.extend(all.into_iter().filter(|image| release.restricted.contains(image)));
+
+        // These images of developers get the volume back if the deploy fails.
+        let mut fallback_images = Vec::new();
+        for deploy in [env.serving, env.rolling] {
+            let Some(release) = state.release_of(deploy) else { continue };
+            let mounting_images = mounting_in(release, name);
+            fallback_images
+                .extend(mounting_images.into_iter().filter(|image| release.restricted.contains(image)));
         }
-        for image in filling {
-            let has_other = |images: &[&PinnedImage]| images.iter().any(|it| is_other_repository(image, it));
-            let (why, hint) = if has_other(&shared) {
+
+        for image in operator_images {
+            let is_shared = developer_images.iter().any(|other| is_other_repository(image, other));
+            let has_fallback = fallback_images.iter().any(|other| is_other_repository(image, other));
+            let (why, hint) = if is_shared {
                 let why =
                     format!("an image of theirs would share the volume {name}, with files of that image");
                 (why, "do not share the volume, or use images that developers may pull".to_owned())
-            } else if has_other(&running) {
+            } else if has_fallback {
                 let why = format!(
                     "their release would get the volume {name} back, with files of that image, if this deploy fails"
                 );
@@ -106,12 +117,14 @@ pub(crate) async fn check_fallback(
             } else {
                 continue;
             };
+
             match image_pinning::resolve_for_developers(http, org, image).await {
-                Err(error) if error.problem.code != Code::ImageUnavailable => {
+                Ok(()) => {}
+                Err(error) if error.problem.code == Code::ImageUnavailable => return Err(error),
+                Err(_) => {
                     let detail = format!("developers may not pull {}, and {why}", image.reference);
                     return Err(refused(Code::Forbidden, detail).with_hint(hint));
                 }
-                other => other?,
             }
         }
     }
@@ -126,8 +139,13 @@ pub(crate) fn mounting_in<'a>(release: &'a Release, name: &Name) -> BTreeSet<&'a
 
 /// The images of the processes and tasks that mount a volume.
 fn mounting<'a>(manifest: &Manifest, images: &'a Pins, volume: &Name) -> BTreeSet<&'a PinnedImage> {
-    let mounts = |name: &&Name| manifest.mounts_of(name).any(|(mounted, _)| mounted.name == *volume);
-    manifest.workloads().map(|(name, _)| name).filter(mounts).map(|name| images.of(name)).collect()
+    let mut mounting_images = BTreeSet::new();
+    for (name, _) in manifest.workloads() {
+        if manifest.mounts_of(name).any(|(mounted, _)| mounted.name == *volume) {
+            mounting_images.insert(images.of(name));
+        }
+    }
+    mounting_images
 }
 
 fn is_other_repository(one: &PinnedImage, other: &PinnedImage) -> bool {

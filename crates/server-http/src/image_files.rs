@@ -55,8 +55,13 @@ pub async fn compare(
     deadline: Instant,
 ) -> Comparison {
     let [old, new] = images;
-    let opened = async { Some((open(http, caller, org, old).await?, open(http, caller, org, new).await?)) };
-    let Ok(Some((old, new))) = timeout_at(deadline, opened).await else { return Comparison::Unavailable };
+    let opening = async {
+        let old = open(http, caller, org, old).await?;
+        let new = open(http, caller, org, new).await?;
+        Some((old, new))
+    };
+    let Ok(Some((old, new))) = timeout_at(deadline, opening).await else { return Comparison::Unavailable };
+
     match timeout_at(deadline, changed_paths(org, old, new, paths)).await {
         Ok(Some(changed)) => Comparison::Changed(changed),
         Ok(None) | Err(_) => Comparison::Incomplete,
@@ -72,8 +77,9 @@ struct OpenImage {
 impl OpenImage {
     /// The layers that the other image does not have.
     fn own_layers(&self, other: &Self) -> Vec<Descriptor> {
-        let own = self.layers.iter().filter(|layer| other.layers.iter().all(|it| it.digest != layer.digest));
-        own.cloned().collect()
+        let mut layers = self.layers.clone();
+        layers.retain(|layer| other.layers.iter().all(|other_layer| other_layer.digest != layer.digest));
+        layers
     }
 
     async fn download(&self, layers: &[Descriptor]) -> Option<Vec<Vec<u8>>> {
@@ -106,9 +112,11 @@ async fn changed_paths(
     if size > PACKED_BYTES_MAX {
         return None;
     }
+
     let permit = COMPARISONS.take(&[org]).await;
     let removed = old.download(&removed).await?;
     let added = new.download(&added).await?;
+
     let reading = tokio::task::spawn_blocking(move || {
         // The thread goes on after the deadline, and counts until it ends.
         let _permit = permit;
@@ -127,33 +135,39 @@ fn differing(removed: &[Vec<u8>], added: &[Vec<u8>], paths: Vec<String>) -> io::
 
 /// For each path, the files and links below it, by name and content. Times and owners do not count.
 fn entries(layers: &[Vec<u8>], paths: &[String]) -> io::Result<Vec<Entries>> {
-    let mut found = vec![Entries::new(); paths.len()];
-    let mut left = UNPACKED_BYTES_MAX;
+    let mut entries_by_path = vec![Entries::new(); paths.len()];
+    let mut bytes_left = UNPACKED_BYTES_MAX;
     for layer in layers {
-        let mut archive = tar::Archive::new(decompress(layer)?.take(left));
+        let mut archive = tar::Archive::new(decompress(layer)?.take(bytes_left));
+
         // Raw entries keep long names out of memory. A header still has the beginning of its name.
         for entry in archive.entries()?.raw(true) {
             let mut entry = entry?;
             let kind = entry.header().entry_type();
             let name = absolute(&entry.path()?);
             let is_content = kind.is_file() || kind.is_symlink() || kind.is_hard_link();
-            let index = paths.iter().position(|path| name.starts_with(path));
-            let Some(index) = index.filter(|_| is_content) else { continue };
+            if !is_content {
+                continue;
+            }
+            let Some(index) = paths.iter().position(|path| name.starts_with(path)) else { continue };
+
             let mut hash = Sha256::new_with_prefix(name.as_os_str().as_encoded_bytes());
             hash.update([0_u8]);
             hash.update(entry.link_name_bytes().unwrap_or_default());
             io::copy(&mut entry, &mut hash)?;
-            found[index].insert(hash.finalize().into());
-            if found[index].len() > ENTRIES_MAX {
+
+            entries_by_path[index].insert(hash.finalize().into());
+            if entries_by_path[index].len() > ENTRIES_MAX {
                 return Err(io::ErrorKind::FileTooLarge.into());
             }
         }
-        left = archive.into_inner().limit();
-        if left == 0 {
+
+        bytes_left = archive.into_inner().limit();
+        if bytes_left == 0 {
             return Err(io::ErrorKind::FileTooLarge.into());
         }
     }
-    Ok(found)
+    Ok(entries_by_path)
 }
 
 fn decompress(layer: &[u8]) -> io::Result<Box<dyn Read + '_>> {

@@ -43,6 +43,12 @@ pub(crate) struct WantedImage {
     pub(crate) digest: Option<Digest>,
 }
 
+impl WantedImage {
+    fn new(reference: &str, digest: Option<Digest>) -> Self {
+        Self { reference: reference.to_owned(), digest }
+    }
+}
+
 /// Pins the images of a manifest. `shown` gives the digest that a plan showed for one of [`Manifest::images`].
 pub fn pin<'a>(
     http: &'a Http,
@@ -52,22 +58,30 @@ pub fn pin<'a>(
     shown: impl Fn(Option<&Name>) -> Option<Digest> + Send + Sync + 'a,
 ) -> BoxFuture<'a, Result<Pins>> {
     Box::pin(async move {
-        let wanted = |name: Option<&Name>, reference: &str| WantedImage {
-            reference: reference.to_owned(),
-            digest: shown(name),
-        };
-        let all = manifest.images().map(|(name, reference)| wanted(name, reference)).collect();
-        let found = resolve_all(http, caller, org, all).await.map_err(|(failed, mut error)| {
-            let first = manifest.images().find(|(name, reference)| wanted(*name, reference) == failed);
-            if let Some((Some(name), _)) = first {
-                let path = manifest.image_path(Some(name));
-                error.problem.detail = format!("{path}: {}", error.problem.detail);
-                error.problem.path = Some(path);
+        let wanted =
+            manifest.images().map(|(name, reference)| WantedImage::new(reference, shown(name))).collect();
+        let resolved = match resolve_all(http, caller, org, wanted).await {
+            Ok(resolved) => resolved,
+            Err((failed_image, mut error)) => {
+                // The error names the first process or task that has this image.
+                let first_use = manifest
+                    .images()
+                    .find(|(name, reference)| WantedImage::new(reference, shown(*name)) == failed_image);
+                if let Some((Some(name), _)) = first_use {
+                    let path = manifest.image_path(Some(name));
+                    error.problem.detail = format!("{path}: {}", error.problem.detail);
+                    error.problem.path = Some(path);
+                }
+                return Err(error);
             }
-            error
-        })?;
+        };
+
         check_layers(http, caller, org, manifest).await?;
-        Ok(Pins::new(manifest, |name, reference| found[&wanted(name, reference)].clone()))
+
+        Ok(Pins::new(manifest, |name, reference| {
+            let image = WantedImage::new(reference, shown(name));
+            resolved[&image].clone()
+        }))
     })
 }
 
@@ -84,7 +98,11 @@ async fn check_layers(http: &Http, caller: &Caller, org: OrgId, manifest: &Manif
             layers.insert(WantedImage { reference, digest: Some(digest) });
         }
     }
-    resolve_all(http, caller, org, layers).await.map(drop).map_err(|(_, error)| error)
+
+    match resolve_all(http, caller, org, layers).await {
+        Ok(_) => Ok(()),
+        Err((_, error)) => Err(error),
+    }
 }
 
 /// Resolves references concurrently. The error is that of the first one that fails.
@@ -94,13 +112,13 @@ pub(crate) async fn resolve_all(
     org: OrgId,
     all: BTreeSet<WantedImage>,
 ) -> std::result::Result<BTreeMap<WantedImage, Arc<ResolvedImage>>, (WantedImage, ApiError)> {
-    let one = |wanted: WantedImage| async move {
+    let queries = stream::iter(all).map(|wanted| async move {
         match resolve(http, caller, org, &wanted.reference, wanted.digest.clone()).await {
             Ok(image) => Ok((wanted, image)),
             Err(error) => Err((wanted, error)),
         }
-    };
-    stream::iter(all).map(one).buffered(CONCURRENT_QUERIES).try_collect().await
+    });
+    queries.buffered(CONCURRENT_QUERIES).try_collect().await
 }
 
 /// Resolves a reference within [`limits::IMAGE_RESOLVE_TIMEOUT`].
@@ -119,21 +137,30 @@ pub async fn resolve(
                 format!("you have no role on {repository}, whose image this is"),
             ));
         }
+
         let pullable = caller.pullable_images(&http.core.state(), &repository);
-        return pushed(http, &repository, &pullable, name, (reference, pinned)).await.map(Arc::new);
+        let wanted = WantedImage::new(reference, pinned);
+        let image = resolve_pushed(http, &repository, &pullable, name, &wanted).await?;
+        return Ok(Arc::new(image));
     }
+
     let caller = &caller.for_image(&http.core.state(), reference);
     let trust = trust(http, caller, org, &registry_of(reference).unwrap_or_default());
-    let login = login(http, caller.pulls_as_operator(&http.core.state()), org, reference).await?;
+    let is_operator = caller.pulls_as_operator(&http.core.state());
+    let login = login(http, is_operator, org, reference).await?;
     let has_login = matches!(login, Login::User(_));
-    let image = ask(http, ImageQuery { reference: reference.to_owned(), pinned, trust, login }).await?;
+
+    let query = ImageQuery { reference: reference.to_owned(), pinned, trust, login };
+    let image = query_source(http, query).await?;
+
     if has_login && is_closed_to_previews(http, caller, org, &image.pinned.digest) {
         // A public image, such as that of a database, is not production's own.
         let pinned = Some(image.pinned.digest.clone());
         let anonymous = ImageQuery { reference: reference.to_owned(), pinned, trust, login: Login::None };
-        if let Err(error) = ask(http, anonymous).await {
-            let is_unknown = error.problem.code == Code::ImageUnavailable;
-            return Err(if is_unknown { error } else { not_of_previews(reference) });
+        match query_source(http, anonymous).await {
+            Ok(_) => {}
+            Err(error) if error.problem.code == Code::ImageUnavailable => return Err(error),
+            Err(_) => return Err(not_of_previews(reference)),
         }
     }
     Ok(image)
@@ -143,6 +170,7 @@ pub async fn resolve(
 pub(crate) async fn source(http: &Http, caller: &Caller, org: OrgId, image: &PinnedImage) -> Result<Source> {
     let PinnedImage { reference, digest } = image;
     resolve(http, caller, org, reference, Some(digest.clone())).await?;
+
     let source = if let Some((repository, _)) = Repository::of(reference) {
         let registries = http.registries.clone().with_cluster(Arc::new(http.pushed_images()?.clone()));
         Source::new(&repository.reference(digest), &registries, Trust::Trusted, Login::None)
@@ -169,30 +197,37 @@ fn not_of_previews(reference: &str) -> ApiError {
 }
 
 /// Resolves the tag or digest `name` of an image that was pushed to the cluster.
-async fn pushed(
+async fn resolve_pushed(
     http: &Http,
     repository: &Repository,
     pullable: &Pullable,
     name: &str,
-    (reference, pinned): (&str, Option<Digest>),
+    wanted: &WantedImage,
 ) -> Result<ResolvedImage> {
+    let reference = &wanted.reference;
+    let tag_or_digest = match &wanted.digest {
+        Some(digest) => digest.as_str(),
+        None => name,
+    };
+
     let state = http.core.state();
-    let known = state
-        .images
-        .get(repository)
-        .and_then(|known| known.find(pinned.as_ref().map_or(name, Digest::as_str)));
-    let digest = known.ok_or_else(|| {
+    let Some(digest) = state.images.get(repository).and_then(|images| images.find(tag_or_digest)) else {
         let hint = format!("push it; holdfast images --pushed --app {} lists what there is", repository.app);
-        refused(Code::ImageNotFound, format!("the servers do not have {reference}")).with_hint(hint)
-    })?;
+        return Err(
+            refused(Code::ImageNotFound, format!("the servers do not have {reference}")).with_hint(hint)
+        );
+    };
     if !pullable.contains(digest) {
         return Err(not_of_previews(reference));
     }
+
     let registries = http.registries.clone().with_cluster(Arc::new(http.pushed_images()?.clone()));
     let access = RegistryAccess { registries: &registries, trust: Trust::Trusted, login: Login::None };
-    let found = holdfast_oci::resolve(&repository.reference(digest), None, &Platform::host(), access).await;
-    let found = found.map_err(|error| problem(&error))?;
-    let mut image = found.with_defaults().await.map_err(|error| problem(&error))?;
+    let resolved = holdfast_oci::resolve(&repository.reference(digest), None, &Platform::host(), access)
+        .await
+        .map_err(|error| problem(&error))?;
+
+    let mut image = resolved.with_defaults().await.map_err(|error| problem(&error))?;
     reference.clone_into(&mut image.pinned.reference);
     Ok(image)
 }
@@ -202,13 +237,15 @@ pub(crate) async fn resolve_for_developers(http: &Http, org: OrgId, image: &Pinn
     let PinnedImage { reference, digest } = image.clone();
     let trust = if login_name(&reference).is_some() { Trust::Trusted } else { Trust::Untrusted };
     let login = login(http, false, org, &reference).await?;
-    ask(http, ImageQuery { reference, pinned: Some(digest), trust, login }).await.map(drop)
+    query_source(http, ImageQuery { reference, pinned: Some(digest), trust, login }).await?;
+    Ok(())
 }
 
-async fn ask(http: &Http, mut query: ImageQuery) -> Result<Arc<ResolvedImage>> {
+async fn query_source(http: &Http, mut query: ImageQuery) -> Result<Arc<ResolvedImage>> {
     if let Some(image) = http.resolved_images.get(&query) {
         return Ok(image);
     }
+
     let resolving = (http.images)(query.clone());
     let Ok(resolved) = tokio::time::timeout(limits::IMAGE_RESOLVE_TIMEOUT.into(), resolving).await else {
         let detail = format!(
@@ -218,6 +255,7 @@ async fn ask(http: &Http, mut query: ImageQuery) -> Result<Arc<ResolvedImage>> {
         );
         return Err(refused(Code::ImageUnavailable, detail));
     };
+
     let image = Arc::new(resolved?);
     query.pinned = Some(image.pinned.digest.clone());
     http.resolved_images.add(query, image.clone());
@@ -228,13 +266,12 @@ async fn ask(http: &Http, mut query: ImageQuery) -> Result<Arc<ResolvedImage>> {
 /// other users.
 async fn login(http: &Http, is_operator: bool, org: OrgId, reference: &str) -> Result<Login> {
     let state = http.core.state();
-    let known = login_name(reference).and_then(|name| Some((state.logins.get(org, &name)?, name)));
-    Ok(match known {
-        Some((login, name)) => {
-            let opened = http.core.decrypt_login(org, &name, login).await;
-            Login::User(opened.map_err(Problem::from)?)
-        }
-        None if is_operator => Login::Machine,
-        None => Login::None,
-    })
+    if let Some(name) = login_name(reference)
+        && let Some(login) = state.logins.get(org, &name)
+    {
+        let decrypted = http.core.decrypt_login(org, &name, login).await.map_err(Problem::from)?;
+        return Ok(Login::User(decrypted));
+    }
+
+    Ok(if is_operator { Login::Machine } else { Login::None })
 }

@@ -35,7 +35,7 @@ use holdfast_types::{
     plan::PinnedImage,
     run::RunVolumes,
 };
-use std::sync::Arc;
+use std::{collections::BTreeSet, sync::Arc};
 
 /// The way in which a caller gets at an environment.
 enum Through<'a> {
@@ -186,9 +186,9 @@ async fn check_deploy(
     check_inputs(&state, caller, env)?;
 
     if let Some(present) = keeps_images_of {
-        let old = present.images.all().map(|image| &image.pinned);
-        let kept = old.filter(|old| images.all().any(|new| new.pinned == **old)).collect();
-        image_access::check_images(http, caller, org, present, kept).await?;
+        let mut retained_images: BTreeSet<_> = present.images.all().map(|image| &image.pinned).collect();
+        retained_images.retain(|old| images.all().any(|new| new.pinned == **old));
+        image_access::check_images(http, caller, org, present, retained_images).await?;
     }
 
     for volume in &manifest.volumes {
@@ -224,9 +224,10 @@ fn check_namespace(state: &State, caller: &Caller, org: OrgId, path: &NamespaceP
 fn releases_with_volume(state: &State, env: EnvId, name: &Name) -> Vec<Arc<Release>> {
     let Some(env) = state.envs.get(&env) else { return Vec::new() };
     let last = env.volume_releases.get(name).and_then(|id| state.releases.get(id));
+
     let mut releases: Vec<Arc<Release>> = Vec::new();
-    for release in [last, state.release_of(env.serving), state.release_of(env.rolling)].into_iter().flatten()
-    {
+    for candidate in [last, state.release_of(env.serving), state.release_of(env.rolling)] {
+        let Some(release) = candidate else { continue };
         let has_volume = release.declared_volume(name).is_some();
         if has_volume && releases.iter().all(|other| other.number != release.number) {
             releases.push(Arc::clone(release));
@@ -262,9 +263,12 @@ impl<'a> Targets<'a> {
             Command::Secrets(command) => self.add_secrets(command),
             Command::Undelete(command) => self.add_undelete(command),
             Command::Volume(command) => self.add_volume(command),
+
             Command::FromProject { apply, .. } | Command::Preview(PreviewCommand::Apply { apply, .. }) => {
                 self.add_command(apply);
             }
+
+            // These run no code of the caller in an environment, and read no data there.
             Command::Preview(PreviewCommand::Age { .. })
             | Command::Access(_)
             | Command::App(_)
@@ -298,6 +302,7 @@ impl<'a> Targets<'a> {
             DeployCommand::Apply { org, env, manifest, images, .. } => {
                 let label = EnvLabel { app: manifest.app.clone(), env: env.clone() };
                 let Some(env) = state.env_of(*org, &label) else { return };
+
                 let next = NextRelease {
                     manifest,
                     images,
@@ -307,12 +312,14 @@ impl<'a> Targets<'a> {
                 };
                 self.add(env, Through::Deploy(next));
             }
+
             DeployCommand::Rollback { env, release, .. } => {
-                let default = state.envs.get(env).and_then(|env| state.rollback_target(env));
-                if let Some(release) = release.or(default) {
+                let default_release = state.envs.get(env).and_then(|env| state.rollback_target(env));
+                if let Some(release) = release.or(default_release) {
                     self.add_rollback(*env, release);
                 }
             }
+
             // These run what is deployed already.
             DeployCommand::Scale { .. }
             | DeployCommand::ScaleTogether { .. }
@@ -351,15 +358,15 @@ impl<'a> Targets<'a> {
         match step {
             GitStep::Apply { apply, .. } => self.add_command(apply),
             GitStep::Build { push } | GitStep::Approve { push } => {
-                let Some(push) = self.state.git.get(&env).and_then(|connection| connection.pushes.get(push))
-                else {
-                    return;
-                };
-                if let Some((org, label)) = self.state.org_of(env).zip(self.state.push_target(env, push.pull))
+                if let Some(connection) = self.state.git.get(&env)
+                    && let Some(push) = connection.pushes.get(push)
+                    && let Some(org) = self.state.org_of(env)
+                    && let Some(label) = self.state.push_target(env, push.pull)
                 {
                     self.add_inputs_by_name(org, &label);
                 }
             }
+
             // What these start is checked for the connection's own token.
             GitStep::Disconnect
             | GitStep::Pause

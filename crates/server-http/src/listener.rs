@@ -102,12 +102,13 @@ impl Listener {
     /// The port is not bound, or the socket cannot be made.
     pub fn with_socket(port: TcpListener) -> io::Result<Self> {
         let address = port.local_addr()?;
-        let bind = || {
-            let socket = Some(BoundSocket::bind(address)?);
-            let next_check = Instant::now();
-            Ok::<_, io::Error>(Mutex::new(BoundSocket { address, socket, next_check }))
-        };
-        Ok(Self { local: can_have_socket(address).then(bind).transpose()?, port })
+        if !can_have_socket(address) {
+            return Ok(Self { local: None, port });
+        }
+
+        let socket = BoundSocket::bind(address)?;
+        let local = BoundSocket { address, socket: Some(socket), next_check: Instant::now() };
+        Ok(Self { local: Some(Mutex::new(local)), port })
     }
 
     pub async fn accept(&self) -> io::Result<Accepted> {

@@ -89,17 +89,20 @@ pub struct Attempt(Vec<Counter>);
 impl Logins {
     /// The number of logins by outcome.
     pub fn counts(&self) -> [(&'static str, u64); 3] {
-        let of = |count: &AtomicU64| count.load(Ordering::Relaxed);
-        [("opened", of(&self.opened)), ("failed", of(&self.failed)), ("turned_away", of(&self.rejected))]
+        [
+            ("opened", self.opened.load(Ordering::Relaxed)),
+            ("failed", self.failed.load(Ordering::Relaxed)),
+            ("turned_away", self.rejected.load(Ordering::Relaxed)),
+        ]
     }
 
     /// Counts an attempt before it is made, so that parallel ones do not exceed the limit.
-    pub(crate) fn begin(&self, name: &str, from: Option<IpAddr>, known: Option<Device>) -> Result<Attempt> {
-        let mut by = vec![Counter::Name(name.to_owned())];
+    pub(crate) fn begin(&self, name: &str, from: Option<IpAddr>, device: Option<Device>) -> Result<Attempt> {
+        let mut counters = vec![Counter::Name(name.to_owned())];
         if let Some(network) = network(from) {
-            by.extend([Counter::NameFrom(name.to_owned(), network), Counter::Address(network)]);
+            counters.extend([Counter::NameFrom(name.to_owned(), network), Counter::Address(network)]);
         }
-        self.begin_by(known, by)
+        self.begin_by(device, counters)
     }
 
     /// Counts an attempt of a logged-in user to change its password.
@@ -125,24 +128,31 @@ impl Logins {
     }
 
     /// Counts an attempt to log in with a provider, whose user is not known yet.
-    pub(crate) fn begin_from(&self, address: Option<IpAddr>, known: Option<Device>) -> Result<Attempt> {
-        self.begin_by(known, network(address).map(Counter::Provider).into_iter().collect())
+    pub(crate) fn begin_from(&self, address: Option<IpAddr>, device: Option<Device>) -> Result<Attempt> {
+        let counters = Vec::from_iter(network(address).map(Counter::Provider));
+        self.begin_by(device, counters)
     }
 
     /// A device whose own counter is full counts as unknown: an app on this host may have got its cookie.
-    fn begin_by(&self, known: Option<Device>, by: Vec<Counter>) -> Result<Attempt> {
-        if let Some(Ok(counted)) = known.map(|device| self.count(vec![Counter::Device(device)])) {
-            return Ok(counted);
+    fn begin_by(&self, device: Option<Device>, counters: Vec<Counter>) -> Result<Attempt> {
+        if let Some(device) = device
+            && let Ok(attempt) = self.count(vec![Counter::Device(device)])
+        {
+            return Ok(attempt);
         }
-        self.count(by).map_err(|wait| {
+
+        self.count(counters).map_err(|wait| {
             self.rejected.fetch_add(1, Ordering::Relaxed);
             let or = ", or use a token or a browser you have logged in with before";
             rate_limited("too many logins failed under this name or from this address", wait, or)
         })
     }
 
-    fn count(&self, by: Vec<Counter>) -> std::result::Result<Attempt, Duration> {
-        locked(&self.failures).count(&by, Instant::now()).map_or(Ok(Attempt(by)), Err)
+    fn count(&self, counters: Vec<Counter>) -> std::result::Result<Attempt, Duration> {
+        match locked(&self.failures).count(&counters, Instant::now()) {
+            Some(wait) => Err(wait),
+            None => Ok(Attempt(counters)),
+        }
     }
 
     /// A session was opened.
@@ -195,9 +205,9 @@ impl Failures {
         for by in all {
             // The smallest counter is dropped: otherwise many invented names would reset that of a real one.
             if !self.0.contains_key(by) && self.0.len() >= LOGIN_THROTTLE_ENTRIES_MAX {
-                let fewest = self.0.iter().min_by_key(|(_, (since, count))| (*count, *since));
-                fewest.map(|(by, _)| by.clone()).map(|by| self.0.remove(&by));
+                self.drop_smallest();
             }
+
             let (since, count) = self.0.entry(by.clone()).or_insert((now, 0));
             if by.time_left(*since, now).is_zero() {
                 *since = now;
@@ -206,6 +216,14 @@ impl Failures {
             *count += 1;
         }
         None
+    }
+
+    fn drop_smallest(&mut self) {
+        let smallest = self.0.iter().min_by_key(|(_, (since, count))| (*count, *since));
+        if let Some((counter, _)) = smallest {
+            let counter = counter.clone();
+            self.0.remove(&counter);
+        }
     }
 
     fn forgive(&mut self, all: &[Counter]) {

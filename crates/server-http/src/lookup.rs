@@ -51,10 +51,12 @@ impl FromPath for AppRef {
     fn find(state: &State, caller: &Caller, path: &PathParams) -> Result<Self> {
         let org = OrgId::find(state, caller, path)?;
         let text = &path["app"];
-        let name = text.parse::<Name>().ok();
-        let found = name.and_then(|name| Some((*state.app_names.get(&(org, name.clone()))?, name)));
-        let (id, name) = found.ok_or_else(|| missing(format_args!("app {text}")))?;
-        Ok(Self { org, id, name })
+        if let Ok(name) = text.parse::<Name>()
+            && let Some(&id) = state.app_names.get(&(org, name.clone()))
+        {
+            return Ok(Self { org, id, name });
+        }
+        Err(missing(format_args!("app {text}")))
     }
 }
 
@@ -73,6 +75,7 @@ impl FromPath for EnvironmentRef {
         let id = text.parse::<Name>().ok().and_then(|name| state.env_names.get(&(app.id, name)).copied());
         let record = id.and_then(|id| Some((id, state.envs.get(&id)?.clone())));
         let (id, record) = record.ok_or_else(|| missing(format_args!("environment {}/{text}", app.name)))?;
+
         // The name may have been free, or a preview's, when the request was authorized.
         if caller.reaches(state, state.previews_scope(app.org, &app.name)) {
             caller.must_reach(state, state.env_scope(id))?;
@@ -100,24 +103,41 @@ pub struct NodeBuild {
 impl FromPath for NodeBuild {
     fn find(state: &State, caller: &Caller, path: &PathParams) -> Result<Self> {
         let node = caller.node()?;
-        let found = || {
-            let run: InstanceId = path["run"].parse().ok()?;
-            let build = state.build(run)?;
-            let id = state.instances.get(&run).filter(|it| it.node == node && it.is_live())?.env;
-            let record = state.envs.get(&id).filter(|_| state.may_deploy(build.by, id))?.clone();
-            if build.push.is_some_and(|(env, _)| state.lost_push_rights(env, state.at).is_some()) {
-                return None;
-            }
-            let app = state.apps.get(&record.app)?;
-            Some(Self {
-                run,
-                repository: Repository { org: state.orgs.get(&app.org)?.name.clone(), app: app.name.clone() },
-                env: EnvironmentRef { org: app.org, app: app.name.clone(), id, record },
-                owner: Caller::on_behalf_of(state, build.by, id).ok()?,
-                push: build.push,
-            })
-        };
-        found().ok_or_else(|| missing("such a build on this node"))
+        Self::running_on(state, node, &path["run"]).ok_or_else(|| missing("such a build on this node"))
+    }
+}
+
+impl NodeBuild {
+    fn running_on(state: &State, node: NodeId, run: &str) -> Option<Self> {
+        let run: InstanceId = run.parse().ok()?;
+        let build = state.build(run)?;
+        let instance = state.instances.get(&run)?;
+        if instance.node != node || !instance.is_live() {
+            return None;
+        }
+
+        // The user or the push may have lost its rights since the build started.
+        let env_id = instance.env;
+        let record = state.envs.get(&env_id)?.clone();
+        if !state.may_deploy(build.by, env_id) {
+            return None;
+        }
+        if let Some((connected_env, _)) = build.push
+            && state.lost_push_rights(connected_env, state.at).is_some()
+        {
+            return None;
+        }
+
+        let app = state.apps.get(&record.app)?;
+        let org = state.orgs.get(&app.org)?;
+        let owner = Caller::on_behalf_of(state, build.by, env_id).ok()?;
+        Some(Self {
+            run,
+            repository: Repository { org: org.name.clone(), app: app.name.clone() },
+            env: EnvironmentRef { org: app.org, app: app.name.clone(), id: env_id, record },
+            owner,
+            push: build.push,
+        })
     }
 }
 
@@ -130,9 +150,17 @@ impl FromPath for NodeId {
 
 /// A node by its name or id.
 pub fn node_named(state: &State, text: &str) -> Result<NodeId> {
-    let by_name = text.parse::<Name>().ok().and_then(|name| state.node_names.get(&name).copied());
-    let by_id = || text.parse::<NodeId>().ok().filter(|id| state.nodes.contains_key(id));
-    by_name.or_else(by_id).ok_or_else(|| missing(format_args!("node {text}")))
+    if let Ok(name) = text.parse::<Name>()
+        && let Some(id) = state.node_names.get(&name)
+    {
+        return Ok(*id);
+    }
+    if let Ok(id) = text.parse::<NodeId>()
+        && state.nodes.contains_key(&id)
+    {
+        return Ok(id);
+    }
+    Err(missing(format_args!("node {text}")))
 }
 
 /// `{webhook}` of `{org}`.
@@ -149,8 +177,8 @@ impl FromPath for WebhookId {
 /// `{id}` of a token of any user.
 impl FromPath for TokenId {
     fn find(state: &State, _: &Caller, path: &PathParams) -> Result<Self> {
-        let found = path["id"].parse().ok().filter(|id| state.tokens.contains_key(id));
-        found.ok_or_else(|| no_such_token(path))
+        let id = path["id"].parse().ok().filter(|id| state.tokens.contains_key(id));
+        id.ok_or_else(|| no_such_token(path))
     }
 }
 
@@ -162,9 +190,12 @@ impl FromPath for Repository {
     fn find(state: &State, caller: &Caller, path: &PathParams) -> Result<Self> {
         let repository = Self { org: parsed(&path["org"])?, app: parsed(&path["app"])? };
         caller.org(state, &path["org"])?;
+
         // The path may have been encoded, and the authorization layer takes it as it is.
-        let is_own = caller.reaches_into(state, &repository.scope());
-        is_own.then_some(repository).ok_or_else(|| refused(Code::Forbidden, "you have no role on this app"))
+        if !caller.reaches_into(state, &repository.scope()) {
+            return Err(refused(Code::Forbidden, "you have no role on this app"));
+        }
+        Ok(repository)
     }
 }
 

@@ -5,11 +5,11 @@ use crate::{
     state::Http,
 };
 use holdfast_api::Code;
-use holdfast_domain::State as Decided;
+use holdfast_domain::State;
 use holdfast_types::{NodeId, plan::NodeRole};
 
 /// Fails if a node was not enrolled with this role, or is revoked.
-pub fn check_role(state: &Decided, node: NodeId, role: NodeRole) -> Result<()> {
+pub fn check_role(state: &State, node: NodeId, role: NodeRole) -> Result<()> {
     let found = state.nodes.get(&node).filter(|found| !found.is_revoked);
     let found = found.ok_or_else(|| refused(Code::Forbidden, "this node is not known any more"))?;
     if found.roles.contains(&role) {

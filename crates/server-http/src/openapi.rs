@@ -60,6 +60,7 @@ fn operation(row: &Declared, types: &mut SchemaGenerator) -> Value {
     };
     let mut operation =
         json!({ "summary": row.summary, "description": who, "operationId": operation_id(row) });
+
     let parameters = parameters(row);
     if !parameters.is_empty() {
         operation["parameters"] = parameters.into();
@@ -71,6 +72,7 @@ fn operation(row: &Declared, types: &mut SchemaGenerator) -> Value {
         };
         operation["requestBody"] = json!({ "content": content, "required": true });
     }
+
     operation["responses"] = success(row.answer, types);
     operation["responses"]["default"] = json!({
         "description": "An error.",
@@ -122,6 +124,7 @@ fn success(answer: Answer, types: &mut SchemaGenerator) -> Value {
         Answer::Distribution => {
             return json!({ "2XX": { "description": "See the OCI distribution specification." } });
         }
+
         Answer::Json(shape) => json_content(shape.schema(types)),
         Answer::Either(done, alternative) => {
             json_content(json!({ "oneOf": [done.schema(types), alternative.schema(types)] }))
@@ -134,13 +137,16 @@ fn success(answer: Answer, types: &mut SchemaGenerator) -> Value {
                 "rows": { "type": "array", "items": row.schema(types) },
             },
         })),
-        Answer::Stream(page, message, other) => {
-            let mut names = Vec::new();
-            for shape in [message].into_iter().chain(other) {
-                // The description names the type, so the document has to define it.
-                shape.schema(types);
-                names.push(shape.name());
+
+        Answer::Stream(page, message, other_message) => {
+            // The description names the types, so the document has to define them.
+            message.schema(types);
+            let mut names = vec![message.name()];
+            if let Some(other_message) = other_message {
+                other_message.schema(types);
+                names.push(other_message.name());
             }
+
             let description = format!("Server-sent events; the data of each is {}.", names.join(" or "));
             let mut content = json_content(page.schema(types));
             content["text/event-stream"] = event_stream(&description);
@@ -153,6 +159,7 @@ fn success(answer: Answer, types: &mut SchemaGenerator) -> Value {
         }),
         Answer::Text(media_type) => json!({ (media_type): {} }),
     };
+
     json!({ "200": { "description": "Done.", "content": content } })
 }
 

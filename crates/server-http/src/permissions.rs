@@ -67,8 +67,11 @@ impl PermissionRoles for Permission {
 /// The role with the fewest permissions that has this one, and all of those of `held`.
 pub(crate) fn least(permission: Permission, held: Option<Role>) -> Role {
     let mut roles = permission.roles().iter().rev().copied();
-    let fits = |role: &Role| held.map_or(*role != Role::Auditor, |held| role.covers(held));
-    roles.find(fits).unwrap_or(Role::Owner)
+    let least_role = match held {
+        Some(held) => roles.find(|role| role.covers(held)),
+        None => roles.find(|role| *role != Role::Auditor),
+    };
+    least_role.unwrap_or(Role::Owner)
 }
 
 pub const fn from_api(role: TokenRole) -> Role {
@@ -89,17 +92,22 @@ fn name(role: Role) -> &'static str {
 /// Whether one of these roles has access to an operation, on some scope of the kind that it needs.
 pub fn may(roles: &[RoleRow], operation: &Declared) -> bool {
     let Access::May(permission) = operation.access else { return operation.access == Access::Open };
-    let fits = |on: &RoleScope| match (scope_of(operation), on) {
-        (ANY, _) => true,
-        (needed, RoleScope::Cluster) => needed == CLUSTER,
-        (needed, RoleScope::Org(_)) => needed != CLUSTER,
-        (needed, RoleScope::App(..)) => needed == "app" || needed == "environment",
-        (needed, RoleScope::Env(..) | RoleScope::Previews(..) | RoleScope::Preview(..)) => {
-            needed == "environment"
-        }
-        (needed, RoleScope::Namespace(..)) => needed == "namespace",
-    };
-    roles.iter().any(|RoleRow { role, on }| permission.is_of(from_api(*role)) && fits(on))
+    let needed_kind = scope_of(operation);
+    roles.iter().any(|row| permission.is_of(from_api(row.role)) && is_of_kind(&row.on, needed_kind))
+}
+
+/// Whether a role on this scope applies to some scope of a kind that [`scope_of`] returns.
+fn is_of_kind(scope: &RoleScope, kind: &str) -> bool {
+    if kind == ANY {
+        return true;
+    }
+    match scope {
+        RoleScope::Cluster => kind == CLUSTER,
+        RoleScope::Org(_) => kind != CLUSTER,
+        RoleScope::App(..) => kind == "app" || kind == "environment",
+        RoleScope::Env(..) | RoleScope::Previews(..) | RoleScope::Preview(..) => kind == "environment",
+        RoleScope::Namespace(..) => kind == "namespace",
+    }
 }
 
 const ANY: &str = "any";

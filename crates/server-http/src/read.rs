@@ -9,7 +9,6 @@ use crate::{
     state::Http,
 };
 use axum::{
-    extract::State,
     http::Uri,
     response::{IntoResponse, Response},
 };
@@ -18,7 +17,7 @@ use holdfast_api::{
     Code, Page, PageQuery,
     operation::{Declared, Operation},
 };
-use holdfast_domain::State as Decided;
+use holdfast_domain::State;
 use holdfast_types::{EnvId, EventId, OrgId, limits};
 use serde::{Deserialize, Serialize, de::DeserializeOwned};
 use std::sync::Arc;
@@ -28,7 +27,7 @@ pub struct Read<Q = PageQuery> {
     pub http: Http,
     pub caller: Caller,
     /// At least as new as the event in `?at_least`.
-    pub state: Arc<Decided>,
+    pub state: Arc<State>,
     pub path: PathParams,
     pub query: Q,
 }
@@ -62,16 +61,18 @@ type StartRead = dyn Fn(Read<Uri>) -> Result<BoxFuture<'static, Result<Response>
 
 /// The part that all reads share, which is compiled once.
 fn mount(operation: &Declared, start: Arc<StartRead>) -> Handler {
-    let answer = move |State(http): State<Http>, caller: Caller, path: PathParams, uri: Uri| async move {
-        let Freshness { at_least } = extract::query(&uri)?;
-        let state = fresh(&http, at_least).await?;
-        start(Read { http, caller, state, path, query: uri })?.await
-    };
-    Handler::new(operation, answer)
+    Handler::new(
+        operation,
+        move |http: axum::extract::State<Http>, caller: Caller, path: PathParams, uri: Uri| async move {
+            let Freshness { at_least } = extract::query(&uri)?;
+            let state = fresh(&http, at_least).await?;
+            start(Read { http: http.0, caller, state, path, query: uri })?.await
+        },
+    )
 }
 
 /// The state, once it includes the event that the client asks for.
-pub async fn fresh(http: &Http, at_least: Option<EventId>) -> Result<Arc<Decided>> {
+pub async fn fresh(http: &Http, at_least: Option<EventId>) -> Result<Arc<State>> {
     if let Some(event) = at_least
         && let Err(late) = http.core.wait_for(event).await
     {

@@ -5,6 +5,7 @@ use holdfast_api::{EventSummary, Outcome, Receipt, ResultBody};
 use holdfast_domain::{
     Done, Envelope, Event, State, Subject, runs::RunEvent, state::Release, volumes::VolumeEvent,
 };
+use holdfast_server_core::{Core, StartError};
 use holdfast_types::{EventId, RequestId, limits, microvm::MicroVm};
 use std::collections::BTreeMap;
 
@@ -17,8 +18,6 @@ pub struct Executed {
     /// The events that it caused; empty if it was replayed.
     pub(crate) caused: Vec<Envelope>,
 }
-/// The type of the event that every request causes, whatever else it does.
-const DECIDED: &str = "request.decided";
 
 /// The receipt of a write. A secret is shown in this answer only.
 pub(crate) async fn receipt(
@@ -31,28 +30,39 @@ pub(crate) async fn receipt(
     let caused = if caused.is_empty() { read_back(http, request_id, event).await } else { caused };
     let state = http.core.state();
     let events: Vec<EventSummary> = caused.iter().map(|envelope| summary(envelope, &state.cluster)).collect();
+
     let mut result = result(&state, &done);
-    let configured = of_config(&caused, &mut result);
-    of_volume(&caused, &mut result);
-    result.warnings =
-        caused.iter().filter_map(|envelope| warnings(http, &state, &envelope.event)).flatten().collect();
-    let caused_events: Vec<&Event> = caused.iter().map(|envelope| &envelope.event).collect();
-    result.warnings.extend(holdfast_domain::ended_by_grant(&state, &caused_events));
+    let config_version = add_config(&caused, &mut result);
+    add_volume(&caused, &mut result);
     result.run = caused.iter().find_map(|envelope| match envelope.event {
         Event::Run(RunEvent::Created { run, .. }) => Some(run),
         _ => None,
     });
-    let is_token = |summary: &EventSummary| summary.kind == "token.created";
-    if events.iter().all(|summary| summary.kind == DECIDED) {
+
+    let caused_events: Vec<&Event> = caused.iter().map(|envelope| &envelope.event).collect();
+    for event in &caused_events {
+        result.warnings.extend(warnings(http, &state, event).unwrap_or_default());
+    }
+    result.warnings.extend(holdfast_domain::ended_by_grant(&state, &caused_events));
+
+    // Every request causes `RequestDecided`, whatever else it does.
+    let is_unchanged = caused_events.iter().all(|event| matches!(event, Event::RequestDecided { .. }));
+    if is_unchanged {
         result.unchanged = Some(done.summary);
     } else {
         result.summary = Some(done.summary);
     }
-    if replayed && result.token.is_some() && events.iter().any(is_token) {
+
+    let has_new_token = caused_events.iter().any(|event| matches!(event, Event::TokenCreated { .. }));
+    if replayed && result.token.is_some() && has_new_token {
         result.unchanged = Some("executed before; the secret was only in the first response".to_owned());
     }
     result.secret = secret;
-    let tag = done.env.and_then(|env| state.envs.get(&env)).map(|env| env.changed).or(configured);
+
+    let tag = match done.env.and_then(|env| state.envs.get(&env)) {
+        Some(env) => Some(env.changed),
+        None => config_version,
+    };
     let body = Receipt { request_id, outcome: Outcome::Executed, event, events, result };
     Versioned { event, tag, body }
 }
@@ -60,27 +70,8 @@ pub(crate) async fn receipt(
 /// Reads the events of a request from the log. They are consecutive and end with `last`.
 async fn read_back(http: &Http, request: RequestId, last: EventId) -> Vec<Envelope> {
     let core = http.core.clone();
-    let read = tokio::task::spawn_blocking(move || {
-        let mut events: Vec<Envelope> = Vec::new();
-        // Most requests cause a few events; the largest possible window is read only if necessary.
-        for window in [16, limits::COMMAND_EVENTS as u64 + 1] {
-            let first = EventId::new(last.get().saturating_sub(window)).next();
-            let mut at = first;
-            events.clear();
-            // One read may return only a part.
-            while at <= last {
-                let more = core.events(EventId::new(at.get() - 1), (last.get() - at.get() + 1) as usize)?;
-                let Some(end) = more.last() else { break };
-                at = end.id.next();
-                events.extend(more.into_iter().filter(|envelope| envelope.request == Some(request)));
-            }
-            if events.first().is_none_or(|own| own.id > first) {
-                break;
-            }
-        }
-        Ok::<_, holdfast_server_core::StartError>(events)
-    });
-    match read.await {
+    let reading = tokio::task::spawn_blocking(move || read_events_of(&core, request, last));
+    match reading.await {
         Ok(Ok(events)) => events,
         Ok(Err(error)) => {
             tracing::error!(%error, %request, "the events of a request cannot be read for its receipt");
@@ -91,6 +82,33 @@ async fn read_back(http: &Http, request: RequestId, last: EventId) -> Vec<Envelo
             Vec::new()
         }
     }
+}
+
+fn read_events_of(core: &Core, request: RequestId, last: EventId) -> Result<Vec<Envelope>, StartError> {
+    let mut events: Vec<Envelope> = Vec::new();
+
+    // Most requests cause a few events; the largest possible window is read only if necessary.
+    for window in [16, limits::COMMAND_EVENTS as u64 + 1] {
+        let first = EventId::new(last.get().saturating_sub(window)).next();
+        events.clear();
+
+        // One read may return only a part.
+        let mut next = first;
+        while next <= last {
+            let after = EventId::new(next.get() - 1);
+            let remaining = (last.get() - after.get()) as usize;
+            let batch = core.events(after, remaining)?;
+            let Some(batch_end) = batch.last() else { break };
+            next = batch_end.id.next();
+            events.extend(batch.into_iter().filter(|envelope| envelope.request == Some(request)));
+        }
+
+        let may_begin_earlier = events.first().is_some_and(|event| event.id <= first);
+        if !may_begin_earlier {
+            break;
+        }
+    }
+    Ok(events)
 }
 
 fn summary(envelope: &Envelope, cluster: &str) -> EventSummary {
@@ -128,15 +146,16 @@ pub(crate) fn subject_id(event: &Event, cluster: &str) -> String {
 }
 
 /// What a request did to configuration, and the event that `If-Match` names from then on.
-fn of_config(caused: &[Envelope], result: &mut ResultBody) -> Option<EventId> {
-    let of_config = caused.iter().filter_map(|envelope| match &envelope.event {
+fn add_config(caused: &[Envelope], result: &mut ResultBody) -> Option<EventId> {
+    let mut config_events = caused.iter().filter_map(|envelope| match &envelope.event {
         Event::Config(event) => Some((envelope.id, event)),
         _ => None,
     });
+
     // What a release does to other changes, or how it goes out, stands beside it. Of others the last one is what
     // changed the namespace last.
-    let released = of_config.clone().find(|(_, event)| event.release().is_some());
-    let (id, event) = released.or_else(|| of_config.clone().next_back())?;
+    let release_event = config_events.clone().find(|(_, event)| event.release().is_some());
+    let (id, event) = release_event.or_else(|| config_events.next_back())?;
     result.namespace = Some(event.namespace());
     result.change = event.change();
     result.config_release = event.release();
@@ -144,7 +163,7 @@ fn of_config(caused: &[Envelope], result: &mut ResultBody) -> Option<EventId> {
 }
 
 /// The volume that a request created, resized or gave a task to, and the number of that task.
-fn of_volume(caused: &[Envelope], result: &mut ResultBody) {
+fn add_volume(caused: &[Envelope], result: &mut ResultBody) {
     for envelope in caused {
         if let Subject::Volume(id) = envelope.event.subject() {
             result.volume = Some(id);
@@ -160,41 +179,61 @@ fn of_volume(caused: &[Envelope], result: &mut ResultBody) {
 fn warnings(http: &Http, state: &State, event: &Event) -> Option<Vec<String>> {
     match event {
         Event::ScaleSet { env, process, replicas } => {
-            let found = state.envs.get(env)?;
-            let release = state.release_of(found.target())?;
-            let stopped = found.stopped.contains(process).then(|| {
+            let record = state.envs.get(env)?;
+            let release = state.release_of(record.target())?;
+
+            let mut warnings = Vec::new();
+            warnings.extend(release.manifest.scale_warning(process, *replicas));
+            if record.stopped.contains(process) {
                 let start = state.start_command(*env, &[process]);
-                format!("{process} is stopped, and gets its instances after: {start}")
-            });
-            Some(release.manifest.scale_warning(process, *replicas).into_iter().chain(stopped).collect())
+                warnings.push(format!("{process} is stopped, and gets its instances after: {start}"));
+            }
+            Some(warnings)
         }
         Event::ReleaseAvailable { release } => {
-            let lost = |it: &Release| it.manifest.data_warnings(&it.images, &BTreeMap::new());
-            let new = state.releases.get(release)?;
-            let before = state.envs.get(&new.env)?.releases.iter().take_while(|id| *id != release).last()?;
-            let known = lost(state.releases.get(before)?);
-            Some(lost(new).into_iter().filter(|warning| !known.contains(warning)).collect())
+            let new_release = state.releases.get(release)?;
+            let env = state.envs.get(&new_release.env)?;
+            let previous_id = env.releases.iter().take_while(|id| *id != release).last()?;
+            let previous_warnings = data_warnings(state.releases.get(previous_id)?);
+
+            let mut warnings = data_warnings(new_release);
+            warnings.retain(|warning| !previous_warnings.contains(warning));
+            Some(warnings)
         }
         Event::DomainSet { .. } => Some(vec![holdfast_domain::routes::generated::taken_warning(state)?]),
         Event::MicrovmsSet { org, env, required } => {
-            let mut all = holdfast_domain::microvms::warnings(state, *org, env.as_ref());
-            let with_org = env.clone().and_then(|env| state.required_microvm_in(*org, env));
-            all.extend(required.and_then(|own| unmet(http, state, with_org.unwrap_or(own))));
-            Some(all)
+            let mut warnings = holdfast_domain::microvms::warnings(state, *org, env.as_ref());
+            if let Some(own_requirement) = *required {
+                let combined_requirement = env.clone().and_then(|env| state.required_microvm_in(*org, env));
+                let requirement = combined_requirement.unwrap_or(own_requirement);
+                warnings.extend(unmet_requirement_warning(http, state, requirement));
+            }
+            Some(warnings)
         }
         _ => None,
     }
 }
 
+fn data_warnings(release: &Release) -> Vec<String> {
+    release.manifest.data_warnings(&release.images, &BTreeMap::new())
+}
+
 /// The warning of a requirement of microVMs that no node meets.
-fn unmet(http: &Http, state: &State, microvm: MicroVm) -> Option<String> {
+fn unmet_requirement_warning(http: &Http, state: &State, microvm: MicroVm) -> Option<String> {
+    // Only the leader has leases.
     let observed = http.core.heartbeats().snapshot();
+    if observed.nodes.is_empty() {
+        return None;
+    }
+
     let mut nodes = state.nodes.iter().filter(|(_, node)| node.takes_instances());
+    if nodes.any(|(id, _)| observed.microvm_obstacle(*id, microvm).is_none()) {
+        return None;
+    }
+
     let text = "no node meets this requirement, so no new instance starts there, not even to replace a lost one; see \
                 holdfast nodes";
-    // Only the leader has leases.
-    (!observed.nodes.is_empty() && nodes.all(|(id, _)| observed.microvm_obstacle(*id, microvm).is_some()))
-        .then(|| text.to_owned())
+    Some(text.to_owned())
 }
 
 fn result(state: &State, done: &Done) -> ResultBody {

@@ -10,13 +10,18 @@ use holdfast_types::RoleScope;
 pub fn is_visible(state: &State, caller: Option<&Caller>, decided: &Decided) -> bool {
     let principal = decided.principal;
     let Some(caller) = caller else { return belongs_to_server(state, principal) };
-    let may_read = |scope: RoleScope| caller.may(state, Permission::Read, &scope);
     if belongs_to_server(state, principal) {
-        return may_read(RoleScope::Cluster);
+        return caller.may(state, Permission::Read, &RoleScope::Cluster);
     }
-    state.holder_of(principal) == state.holder_of(caller.actor())
-        || caller.oversaw(state, Permission::Read, principal, decided.event)
-        || matches!(&decided.verdict, Verdict::Executed(done) if done.env.and_then(|env| state.env_scope(env)).is_some_and(may_read))
+
+    let is_own = state.holder_of(principal) == state.holder_of(caller.actor());
+    if is_own || caller.oversaw(state, Permission::Read, principal, decided.event) {
+        return true;
+    }
+
+    let Verdict::Executed(done) = &decided.verdict else { return false };
+    let Some(env_scope) = done.env.and_then(|env| state.env_scope(env)) else { return false };
+    caller.may(state, Permission::Read, &env_scope)
 }
 
 /// The org of the principal.

@@ -19,18 +19,18 @@ use holdfast_api::{
 };
 use std::sync::Arc;
 
-type Answer = dyn Fn(Request, Http) -> BoxFuture<'static, Response> + Send + Sync;
+type BoxedHandler = dyn Fn(Request, Http) -> BoxFuture<'static, Response> + Send + Sync;
 
 /// An operation, and the function that answers it.
 pub struct Handler {
     method: &'static str,
     path: &'static str,
-    answer: Arc<Answer>,
+    answer: Arc<BoxedHandler>,
 }
 
 impl Handler {
     pub fn new<H: axum::handler::Handler<T, Http>, T: 'static>(operation: &Declared, handler: H) -> Self {
-        let answer: Arc<Answer> =
+        let answer: Arc<BoxedHandler> =
             Arc::new(move |request, http| Box::pin(handler.clone().call(request, http)));
         Self { method: operation.method, path: operation.path, answer }
     }
@@ -45,12 +45,16 @@ pub fn api(http: Http, handlers: Vec<Handler>) -> Router {
         let has_handler = handlers.iter().any(|handler| handler.method == *method && handler.path == *path);
         assert!(has_handler, "{method} {path} is in no table of `handlers!`");
     }
+
     let mut router = Router::new();
     for Handler { method, path, answer } in handlers {
         let method = method.parse::<Method>().ok().and_then(|method| method.try_into().ok());
-        let answer = move |State(http): State<Http>, request: Request| answer(request, http);
-        router = router.route(path, on(method.expect("a method that routes know"), answer));
+        let method_filter = method.expect("a method that routes know");
+        let route =
+            on(method_filter, move |State(http): State<Http>, request: Request| answer(request, http));
+        router = router.route(path, route);
     }
+
     router
         .fallback(layers::error::no_such_path)
         .layer(middleware::from_fn_with_state(http.clone(), layers::error::around))

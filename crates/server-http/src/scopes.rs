@@ -18,18 +18,21 @@ use std::str::FromStr;
 
 /// The narrowest scope that a URL path names; the cluster if it names no org.
 pub fn of_path(path: &str) -> RoleScope {
-    fn after<T: FromStr>(segments: &[&str], at: usize, word: &str) -> Option<T> {
-        let value = segments.get(at + 1).filter(|_| segments[at] == word)?;
-        percent_encoding::percent_decode_str(value).decode_utf8().ok()?.parse().ok()
-    }
-    let segments: Vec<&str> = path.split('?').next().unwrap_or_default().splitn(9, '/').collect();
+    let without_query = path.split('?').next().unwrap_or_default();
+    let segments: Vec<&str> = without_query.splitn(9, '/').collect();
+
+    // The paths of the registry name an org and an app.
     if let ["", "v2", org, app, ..] = segments[..]
         && let (Ok(org), Ok(app)) = (org.parse(), app.parse())
     {
         return RoleScope::App(org, app);
     }
-    let Some(org) = after::<Name>(&segments, 2, "orgs") else { return RoleScope::Cluster };
-    match (after(&segments, 4, "apps"), after(&segments, 6, "envs"), after(&segments, 4, "config")) {
+
+    let Some(org) = parameter_after::<Name>(&segments, 2, "orgs") else { return RoleScope::Cluster };
+    let app = parameter_after(&segments, 4, "apps");
+    let env = parameter_after(&segments, 6, "envs");
+    let namespace = parameter_after(&segments, 4, "config");
+    match (app, env, namespace) {
         (Some(app), Some(env), _) => RoleScope::Env(org, app, env),
         (Some(app), None, _) => RoleScope::App(org, app),
         (None, _, Some(namespace)) => RoleScope::Namespace(org, namespace),
@@ -37,14 +40,22 @@ pub fn of_path(path: &str) -> RoleScope {
     }
 }
 
+/// Parses the segment after the one at `index`, if that one is the name of this collection.
+fn parameter_after<T: FromStr>(segments: &[&str], index: usize, collection: &str) -> Option<T> {
+    let value = segments.get(index + 1)?;
+    if segments[index] != collection {
+        return None;
+    }
+    percent_encoding::percent_decode_str(value).decode_utf8().ok()?.parse().ok()
+}
+
 /// The roles of an actor that matter to those who oversee it. Reading the status of the cluster does not.
 pub fn significant(state: &State, actor: Actor) -> impl Iterator<Item = (&RoleScope, Role)> {
     let roles = state.granted(actor).into_iter().flat_map(|granted| &granted.roles);
-    let is_only = roles.clone().count() == 1;
-    let matters = move |(scope, role): &(&RoleScope, Role)| {
-        is_only || **scope != RoleScope::Cluster || Permission::ReadServer.is_of(*role)
-    };
-    roles.map(|(scope, role)| (scope, *role)).filter(matters)
+    let has_one_role = roles.clone().count() == 1;
+    roles.map(|(scope, role)| (scope, *role)).filter(move |(scope, role)| {
+        has_one_role || **scope != RoleScope::Cluster || Permission::ReadServer.is_of(*role)
+    })
 }
 
 impl Caller {
@@ -57,10 +68,13 @@ impl Caller {
         scope: &RoleScope,
     ) -> impl Iterator<Item = Role> {
         let is_of_access = matches!(permission, Permission::Govern | Permission::ReadAccess);
-        let applies =
-            move |held: &RoleScope| held.contains(scope) || is_of_access && *held == RoleScope::Cluster;
-        let roles = state.roles_of(self.actor());
-        roles.filter(move |(held, role)| applies(held) && permission.is_of(*role)).map(|(_, role)| role)
+        state
+            .roles_of(self.actor())
+            .filter(move |(held, role)| {
+                let applies = held.contains(scope) || (is_of_access && **held == RoleScope::Cluster);
+                applies && permission.is_of(*role)
+            })
+            .map(|(_, role)| role)
     }
 
     /// Whether it has a permission on a scope.
@@ -96,9 +110,15 @@ impl Caller {
 
     /// Whether the caller oversees what an actor did at an event, when the actor may have had roles that it has lost since.
     pub fn oversaw(&self, state: &State, permission: Permission, actor: Actor, at: EventId) -> bool {
-        let earlier = state.granted(actor).filter(|granted| at <= granted.reduced);
-        let mut former = earlier.into_iter().flat_map(|granted| &granted.former);
-        self.oversees(state, permission, actor) && former.all(|scope| self.may(state, permission, scope))
+        if !self.oversees(state, permission, actor) {
+            return false;
+        }
+        match state.granted(actor) {
+            Some(granted) if at <= granted.reduced => {
+                granted.former.iter().all(|scope| self.may(state, permission, scope))
+            }
+            _ => true,
+        }
     }
 
     /// Fails if it may not grant or revoke this role on a scope.
@@ -117,12 +137,12 @@ impl Caller {
 
     /// Fails if it may not call an operation with this URL path. An org in which it has no role does not exist for it.
     pub(crate) fn must_call(&self, state: &State, operation: &Declared, path: &str) -> Result<()> {
-        let named = of_path(path);
+        let path_scope = of_path(path);
         let permission = self.permission;
-        let scope = if operation.reach == Reach::Cluster { &RoleScope::Cluster } else { &named };
-        let has_anywhere = || state.roles_of(self.actor()).any(|(_, role)| permission.is_of(role));
+        let scope = if operation.reach == Reach::Cluster { &RoleScope::Cluster } else { &path_scope };
+
         let is_allowed = match (operation.reach, scope) {
-            (Reach::Filtered, RoleScope::Cluster) => has_anywhere(),
+            (Reach::Filtered, RoleScope::Cluster) => self.reaches_anywhere(state),
             (Reach::Filtered, scope) => self.reaches_into(state, scope),
             (Reach::Path | Reach::Cluster, scope) => {
                 self.may(state, permission, scope) || self.reaches(state, state.as_preview(scope))
@@ -131,16 +151,26 @@ impl Caller {
         if is_allowed {
             return Ok(());
         }
-        let own = || state.roles_of(self.actor()).filter_map(|(scope, _)| scope.org());
-        Err(match named.org().filter(|org| has_anywhere() && !own().any(|own| own == *org)) {
-            Some(org) => {
-                let own = own().next().map_or("NAME", Name::as_str);
-                missing(format_args!("org {org}")).with_hint(format!(
-                    "add --org {own}, or set HOLDFAST_ORG={own}; holdfast orgs lists yours"
-                ))
-            }
-            None => self.refusal(state, permission, scope),
-        })
+
+        if let Some(org) = path_scope.org()
+            && self.reaches_anywhere(state)
+            && !self.orgs(state).any(|own_org| own_org == org)
+        {
+            let own = self.orgs(state).next().map_or("NAME", Name::as_str);
+            let hint = format!("add --org {own}, or set HOLDFAST_ORG={own}; holdfast orgs lists yours");
+            return Err(missing(format_args!("org {org}")).with_hint(hint));
+        }
+        Err(self.refusal(state, permission, scope))
+    }
+
+    /// Whether it has the permission of the called operation on any scope.
+    fn reaches_anywhere(&self, state: &State) -> bool {
+        state.roles_of(self.actor()).any(|(_, role)| self.permission.is_of(role))
+    }
+
+    /// The org of each of its roles.
+    fn orgs<'a>(&self, state: &'a State) -> impl Iterator<Item = &'a Name> {
+        state.roles_of(self.actor()).filter_map(|(scope, _)| scope.org())
     }
 
     /// Says which role is missing, and how to get it.
@@ -148,12 +178,14 @@ impl Caller {
         if let Principal::Node(_) = self.who {
             return refused(Code::Forbidden, "a node credential is valid only for that node's own paths");
         }
+
         let held = state.roles_on(self.actor(), scope).next();
         let needed = permission.holders("or");
         let detail = match held {
             Some(role) => format!("the role {role} may not do this; it requires {needed}"),
             None => format!("this requires the role {needed} on {scope}; holdfast whoami lists yours"),
         };
+
         let given = permissions::least(permission, held);
         // On its org and on the cluster, a user of the first org has one role by default.
         let (verb, flags) = match scope {

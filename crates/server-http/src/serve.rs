@@ -93,44 +93,51 @@ pub fn serve_with(
     Box::pin(async move {
         let slots = holdfast_rt::ConnectionPool::new("API connections", connection_limit());
         let connections = TaskTracker::new();
-        let cut = CancellationToken::new();
+        let force_close = CancellationToken::new();
+
         loop {
             slots.let_evicted_close().await;
-            let stream = tokio::select! {
+            let accepted = tokio::select! {
                 accepted = listener.accept() => accepted,
                 () = shutdown.cancelled() => break,
             };
-            match stream {
-                Ok(stream) => {
-                    let Some(from) = stream.address() else { continue };
-                    let Some(permit) = slots.admit(from.into(), None, || true) else { continue };
-                    let transport = transport.clone();
-                    let router = router.clone();
-                    let cut = cut.clone();
-                    let stopping = Stopping(shutdown.clone());
-                    let usage = Arc::clone(permit.usage());
-                    let connection = Connection { transport, router, stopping, usage };
-                    drop(connections.spawn(async move {
-                        tokio::select! {
-                            _ = cut.run_until_cancelled_owned(connection.serve(stream)) => {}
-                            () = permit.evicted() => {}
-                        }
-                    }));
-                }
+            let stream = match accepted {
+                Ok(stream) => stream,
                 Err(error) => {
-                    tracing::warn!(%error,"a connection could not be accepted");
+                    tracing::warn!(%error, "a connection could not be accepted");
                     tokio::time::sleep(ACCEPT_PAUSE).await;
+                    continue;
                 }
-            }
+            };
+
+            let Some(client_address) = stream.address() else { continue };
+            let Some(permit) = slots.admit(client_address.into(), None, || true) else { continue };
+
+            let connection = Connection {
+                transport: transport.clone(),
+                router: router.clone(),
+                stopping: Stopping(shutdown.clone()),
+                usage: Arc::clone(permit.usage()),
+            };
+            let force_close = force_close.clone();
+            drop(connections.spawn(async move {
+                tokio::select! {
+                    _ = force_close.run_until_cancelled_owned(connection.serve(stream)) => {}
+                    () = permit.evicted() => {}
+                }
+            }));
         }
+
+        // Requests that have begun get some time to finish.
         drop(listener);
         connections.close();
         let drained = tokio::time::timeout(limits::SERVER_DRAIN.into(), connections.wait()).await;
         if drained.is_err() {
             tracing::warn!("closing connections still open after {}", limits::SERVER_DRAIN);
         }
+
         // No connection may outlive the server, since the next server needs its log.
-        cut.cancel();
+        force_close.cancel();
         connections.wait().await;
     })
 }
@@ -165,33 +172,38 @@ impl Connection {
         let stream = match stream {
             Accepted::Port(stream) => stream,
             Accepted::Local(stream) => {
-                let here = Some(Peer(IpAddr::from(Ipv4Addr::LOCALHOST)));
-                return self.serve_http(stream, here, None).await;
+                let localhost = Peer(IpAddr::from(Ipv4Addr::LOCALHOST));
+                return self.serve_http(stream, Some(localhost), None).await;
             }
         };
+
         // Small answers are sent at once.
         let _best_effort = stream.set_nodelay(true);
         let peer = stream.peer_addr().ok().map(|peer| Peer(peer.ip()));
+
         let (tls, is_plain_served) = match &self.transport {
             Transport::Plain => return self.serve_http(stream, peer, None).await,
             Transport::Either(certificates) => (certificates.clone(), true),
             Transport::Tls(certificates) => (certificates.clone(), false),
         };
+
         let handshake = tokio::time::timeout(REQUEST_HEAD_WAIT.into(), negotiate(&tls, stream));
-        match self.stopping.0.run_until_cancelled(handshake).await {
-            Some(Ok(Ok(Negotiated::Encrypted(stream, client)))) => {
+        let Some(outcome) = self.stopping.0.run_until_cancelled(handshake).await else { return };
+        let Ok(negotiated) = outcome else {
+            tracing::debug!("TLS handshake timed out");
+            return;
+        };
+
+        match negotiated {
+            Ok(Negotiated::Encrypted(stream, client)) => {
                 self.serve_http(stream, client.or(peer), Some(Encrypted)).await
             }
-            Some(Ok(Ok(Negotiated::Plain(stream)))) if is_plain_served => {
-                self.serve_http(stream, peer, None).await
-            }
-            Some(Ok(Ok(Negotiated::Plain(stream)))) => {
+            Ok(Negotiated::Plain(stream)) if is_plain_served => self.serve_http(stream, peer, None).await,
+            Ok(Negotiated::Plain(stream)) => {
                 let router = Router::new().fallback(tls_required);
                 Self { router, ..self }.serve_http(stream, peer, None).await;
             }
-            Some(Ok(Err(error))) => tracing::debug!(%error,"TLS handshake failed"),
-            Some(Err(_)) => tracing::debug!("TLS handshake timed out"),
-            None => {}
+            Err(error) => tracing::debug!(%error, "TLS handshake failed"),
         }
     }
 
@@ -206,16 +218,22 @@ impl Connection {
         let service = self.router.map_request(move |mut request: hyper::Request<hyper::body::Incoming>| {
             usage.set_spoken();
             request.extensions_mut().insert(stopping.clone());
-            peer.map(|peer| request.extensions_mut().insert(peer));
-            encrypted.map(|encrypted| request.extensions_mut().insert(encrypted));
+            if let Some(peer) = peer {
+                request.extensions_mut().insert(peer);
+            }
+            if let Some(encrypted) = encrypted {
+                request.extensions_mut().insert(encrypted);
+            }
             request
         });
+
         let reader = WriteTimeout::new(stream, READER_STALL.into());
         let connection = http1::Builder::new()
             .timer(TokioTimer::new())
             .header_read_timeout(Duration::from(REQUEST_HEAD_WAIT))
             .serve_connection(TokioIo::new(reader), TowerToHyperService::new(service));
         let mut connection = std::pin::pin!(connection.with_upgrades());
+
         let ended = tokio::select! {
             ended = connection.as_mut() => ended,
             () = self.stopping.stopped() => {
@@ -236,14 +254,21 @@ async fn negotiate(tls: &ApiCertificates, mut stream: TcpStream) -> io::Result<N
     if first[0].is_ascii_uppercase() {
         return Ok(Negotiated::Plain(stream));
     }
+
     let address = stream.local_addr().ok().map(|address| address.ip().to_canonical());
     let is_from_edge = first[0] == proxy_header::FIRST_BYTE;
     let client = if is_from_edge { read_proxy_header(&mut stream).await? } else { None };
+
     let handshake = LazyConfigAcceptor::new(rustls::server::Acceptor::default(), stream).await?;
-    let of_console = tls.of_console(&handshake.client_hello());
-    let config = of_console.map_or_else(|| tls.to(address), Ok).map_err(io::Error::other)?;
+    let config = match tls.of_console(&handshake.client_hello()) {
+        Some(console_config) => console_config,
+        None => tls.to(address).map_err(io::Error::other)?,
+    };
     let stream = handshake.into_stream(config).await?;
-    Ok(Negotiated::Encrypted(Box::new(stream), client.filter(|_| tls.has_console())))
+
+    // Edges pass through only the clients of the console.
+    let client = if tls.has_console() { client } else { None };
+    Ok(Negotiated::Encrypted(Box::new(stream), client))
 }
 
 /// Reads the header with which an edge passes a client of the console through. Anyone can send one, so it names the
@@ -253,8 +278,12 @@ async fn read_proxy_header(stream: &mut TcpStream) -> io::Result<Option<Peer>> {
     stream.read_exact(&mut first).await?;
     let mut remaining = vec![0; proxy_header::remaining(&first).ok_or(io::ErrorKind::InvalidData)?];
     stream.read_exact(&mut remaining).await?;
+
     let is_local = stream.peer_addr()?.ip().to_canonical() == stream.local_addr()?.ip().to_canonical();
-    Ok(proxy_header::client(&remaining).filter(|_| is_local).map(Peer))
+    if !is_local {
+        return Ok(None);
+    }
+    Ok(proxy_header::client(&remaining).map(Peer))
 }
 
 /// The answer to plain HTTP on a TLS port. There is no redirect: clients would keep sending their token in plain text
@@ -278,10 +307,16 @@ pub(crate) struct Encrypted;
 
 /// The connection data of a request, for a request that is made on its behalf.
 pub fn connection_of(request: &Extensions) -> Extensions {
-    let mut known = Extensions::new();
-    request.get::<Stopping>().cloned().map(|value| known.insert(value));
-    request.get::<Peer>().copied().map(|value| known.insert(value));
-    request.get::<Encrypted>().copied().map(|value| known.insert(value));
-    request.get::<hyper::upgrade::OnUpgrade>().cloned().map(|value| known.insert(value));
-    known
+    let mut connection = Extensions::new();
+    copy_extension::<Stopping>(request, &mut connection);
+    copy_extension::<Peer>(request, &mut connection);
+    copy_extension::<Encrypted>(request, &mut connection);
+    copy_extension::<hyper::upgrade::OnUpgrade>(request, &mut connection);
+    connection
+}
+
+fn copy_extension<T: Clone + Send + Sync + 'static>(source: &Extensions, target: &mut Extensions) {
+    if let Some(value) = source.get::<T>() {
+        target.insert(value.clone());
+    }
 }

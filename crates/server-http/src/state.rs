@@ -171,9 +171,15 @@ impl ApiState {
     pub fn can_build(&self) -> bool {
         let (observed, _) = self.core.observed();
         let state = self.core.state();
-        let mut agents = state.nodes.iter().filter(|(_, node)| node.takes_instances());
-        let reported = |id| observed.nodes.get(id)?.agent.as_ref();
-        !self.core.leads() || agents.any(|(id, _)| reported(id).is_none_or(|agent| agent.builds.is_some()))
+        if !self.core.leads() {
+            return true;
+        }
+
+        let mut nodes = state.nodes.iter().filter(|(_, node)| node.takes_instances());
+        nodes.any(|(id, _)| {
+            let agent = observed.nodes.get(id).and_then(|report| report.agent.as_ref());
+            agent.is_none_or(|agent| agent.builds.is_some())
+        })
     }
 
     pub fn pushed_images(&self) -> Result<&PushedImages> {
@@ -185,9 +191,13 @@ impl ApiState {
 
 /// Creates the state that all handlers share.
 pub fn shared(core: Core, options: Options) -> Http {
-    let providers = options.providers.as_ref().map(|settings| Providers::new(settings, &options.egress));
+    let providers = match &options.providers {
+        Some(settings) => Providers::new(settings, &options.egress),
+        None => Providers::default(),
+    };
+
     Arc::new(ApiState {
-        auth: Authenticator::new(core.clone(), options.audit.clone(), providers.unwrap_or_default()),
+        auth: Authenticator::new(core.clone(), options.audit.clone(), providers),
         confirmations: confirmation::Confirmations::new(core.clone(), options.audit.clone()),
         audit: options.audit,
         mirrors: Mirrors::default(),
@@ -196,6 +206,7 @@ pub fn shared(core: Core, options: Options) -> Http {
         core,
         pin: options.pin,
         ranges: options.ranges,
+
         pushed_images: options.image_store.map(|store| match &options.cluster {
             Some(cluster) => cluster.pushed_images(store),
             None => PushedImages { store, cluster: None },
@@ -205,6 +216,7 @@ pub fn shared(core: Core, options: Options) -> Http {
         images: options.images.unwrap_or_else(|| image_resolver::from_registries(options.registries.clone())),
         registries: options.registries,
         resolved_images: ResolvedImages::default(),
+
         log_relay: LogRelay::default(),
         git: GitPolls::new(options.egress),
         rate_limiter: rate_limit::RateLimiter::new(options.requests_per_second, options.requests_burst),
@@ -216,6 +228,7 @@ pub fn shared(core: Core, options: Options) -> Http {
         status_cache: Default::default(),
         search_turns: Default::default(),
         graph_turns: Default::default(),
+
         streams: streams::Slots::new(options.streams),
         node_streams: streams::NodeSlots::new("streams of plans", options.node_streams),
         overlay_polls: streams::NodeSlots::new("polls for overlay plans", OVERLAY_POLLS),

@@ -67,22 +67,26 @@ impl StatusCache {
         make: impl FnOnce() -> OrgStatus,
     ) -> Result<Arc<OrgStatus>> {
         let head = state.head;
+
         // A view knows who deployed. If it is stuck, the rest is shown all the same.
         let _late = core.wait_for(head).await;
         // While a tenant writes, each of its reads can need a new status.
         let _turn =
             if freshness == Freshness::Current { Some(self.turns.take(caller, state).await?) } else { None };
+
         let mut all = self.orgs.lock().await;
         let now = core.steady();
         let leads = core.leads();
         let heartbeats = *core.heartbeats().changed().borrow();
         all.retain(|_, cached| now.since(cached.made) < STATUS_TTL && cached.leads == leads);
-        let is_current = |cached: &Cached| cached.head >= head && cached.heartbeats == heartbeats;
-        if let Some(cached) = all.get(&org)
-            && (freshness == Freshness::Recent || is_current(cached))
-        {
-            return Ok(Arc::clone(&cached.status));
+
+        if let Some(cached) = all.get(&org) {
+            let is_current = cached.head >= head && cached.heartbeats == heartbeats;
+            if is_current || freshness == Freshness::Recent {
+                return Ok(Arc::clone(&cached.status));
+            }
         }
+
         let status = Arc::new(make());
         all.insert(org, Cached { made: now, head, heartbeats, leads, status: Arc::clone(&status) });
         Ok(status)

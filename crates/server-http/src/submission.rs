@@ -66,11 +66,13 @@ impl Submission {
             let hint = "send a fresh ULID or UUIDv7, and reuse it for retries";
             return Err(refused(Code::InvalidRequest, detail).with_hint(hint));
         };
+
         let text = value.to_str().unwrap_or("not text");
         let id = text.parse().map_err(|error: holdfast_types::ParseError| {
             let problem = Problem::new(Code::InvalidRequestId, error.to_string());
             problem.with_hint("use a fresh ULID or UUIDv7 for each write")
         })?;
+
         let hash = fingerprint(request)?;
         let copy = Arc::new(http.in_flight.enter(id));
         Ok(Self { id, precondition: Precondition::of(headers)?, copy, actor, judged, hash })
@@ -87,6 +89,7 @@ impl Submission {
             let detail = format!("request {} was already used for a different operation", self.id);
             return Err(refusal(Code::RequestIdReused, detail, None, None));
         }
+
         match &decided.verdict {
             Verdict::Executed(done) => {
                 let done = done.clone();
@@ -94,7 +97,7 @@ impl Submission {
                 Ok(Some(Executed { done, event: decided.event, replayed: true, caused }))
             }
             Verdict::Refused { code, text, path } => {
-                Err(refusal(known(code), text.clone(), path.clone(), Some(decided.event)))
+                Err(refusal(problem_code(code), text.clone(), path.clone(), Some(decided.event)))
             }
             Verdict::Voided => unreachable!("answered above"),
         }
@@ -105,21 +108,23 @@ impl Submission {
         Box::pin(async move {
             Failpoint::WriteReceived.reached();
             let command = http.core.encrypt_values(command).await.map_err(Problem::from)?;
-            let actor = self.actor;
-            let judged = self.judged;
+
             let request = Some((self.id, self.hash));
-            let decided = self.decide(http, Proposal { command, actor, judged, request, cause: None });
-            let Ok(answer) = tokio::time::timeout(VERDICT_WAIT.into(), decided).await else {
+            let proposal = Proposal { command, actor: self.actor, judged: self.judged, request, cause: None };
+            let deciding = self.decide(http, proposal);
+            let Ok(answer) = tokio::time::timeout(VERDICT_WAIT.into(), deciding).await else {
                 return Err(self.unknown(no_answer()));
             };
             Failpoint::WriteAnswered.reached();
+
             match answer {
                 Answer::Executed { done, event, replayed, caused } => {
                     Ok(Executed { done, event, replayed, caused })
                 }
                 Answer::Refused { code, text, path, event, retry_after, .. } => {
-                    let mut refused = with_wait(refusal(known(&code), text, path, event), retry_after);
+                    let mut refused = with_wait(refusal(problem_code(&code), text, path, event), retry_after);
                     add_clock_hint(http, &mut refused.problem);
+
                     // This copy did not run, but an earlier one may have.
                     if refused.problem.code == Code::RequestExpired
                         && http.core.state().requests.may_have_forgotten(self.id)
@@ -146,16 +151,19 @@ impl Submission {
             {
                 continue;
             }
-            let waits = matches!(&answer, Answer::Refused { code, .. } if known(code) == Code::Unavailable);
-            if !waits || started.elapsed() >= Duration::from(CONFIG_SCHEMA_COMPILE_TIMEOUT) {
+
+            let needs_schemas =
+                matches!(&answer, Answer::Refused { code, .. } if problem_code(code) == Code::Unavailable);
+            if !needs_schemas || started.elapsed() >= Duration::from(CONFIG_SCHEMA_COMPILE_TIMEOUT) {
                 return answer;
             }
+
             let state = http.core.state();
             let proposal = proposal.clone();
             let now = http.core.now();
-            let parse = move || parse_schemas(&state, &proposal, now, started);
             // If this fails, the next answer is a refusal.
-            let _parsed = tokio::task::spawn_blocking(parse).await;
+            let _parsed =
+                tokio::task::spawn_blocking(move || parse_schemas(&state, &proposal, now, started)).await;
         }
     }
 
@@ -190,13 +198,15 @@ impl Precondition {
                 _ => Err(refused(Code::InvalidRequest, "If-None-Match of a write can only be *")),
             };
         }
+
         let Some(value) = headers.get(header::IF_MATCH) else { return Ok(Self::None) };
         let text = value.to_str().map_err(|_| refused(Code::InvalidRequest, "If-Match is not text"))?;
         if text.trim() == "*" {
             return Ok(Self::Exists);
         }
-        let tag = |tag: &str| tag.trim().trim_start_matches("W/").trim_matches('"').to_owned();
-        Ok(Self::OneOf(text.split(',').map(tag).collect()))
+
+        let tags = text.split(',').map(|tag| tag.trim().trim_start_matches("W/").trim_matches('"'));
+        Ok(Self::OneOf(tags.map(str::to_owned).collect()))
     }
 
     /// Compares it with the version of the resource, before the command is queued. The order of the log decides between
@@ -242,11 +252,12 @@ pub fn decide(
             Actor::Node(node) => Some(http.node_shares.take_command(&http.core, node, &command)?),
             Actor::System | Actor::Token(_) | Actor::Person(_) => None,
         };
+
         let proposal = Proposal { command, actor, judged, request: None, cause: None };
         match tokio::time::timeout(VERDICT_WAIT.into(), http.core.propose(proposal)).await {
             Ok(Answer::Executed { event, .. }) => Ok(event),
             Ok(Answer::Refused { code, text, retry_after, .. }) => {
-                Err(with_wait(refused(known(&code), text), retry_after))
+                Err(with_wait(refused(problem_code(&code), text), retry_after))
             }
             Ok(Answer::Unavailable { storage_full, why }) => Err(unavailable(storage_full, why).into()),
             Ok(Answer::Unknown { why }) => Err(refused(Code::UnknownOutcome, why)),
@@ -263,11 +274,15 @@ fn no_answer() -> String {
 fn refusal(code: Code, text: String, path: Option<String>, event: Option<EventId>) -> ApiError {
     let mut problem = Problem::new(code, text).with_outcome(Outcome::NotExecuted);
     problem.hint = hint(code).map(str::to_owned);
-    problem.retry_after_s = (code == Code::RateLimited).then(|| limits::VERDICT_RETENTION_MIN.as_ms() / 1000);
     problem.path = path;
+    if code == Code::RateLimited {
+        problem.retry_after_s = Some(limits::VERDICT_RETENTION_MIN.as_ms() / 1000);
+    }
+
     // These are final for every copy of the request; other refusals without an event may pass.
-    let lasting = [Code::RequestIdReused, Code::RequestVoided, Code::RequestExpired, Code::Unauthenticated];
-    ApiError { event, settled: event.is_some() || lasting.contains(&code), ..problem.into() }
+    let final_codes =
+        [Code::RequestIdReused, Code::RequestVoided, Code::RequestExpired, Code::Unauthenticated];
+    ApiError { event, settled: event.is_some() || final_codes.contains(&code), ..problem.into() }
 }
 
 /// Sets `Retry-After`, if the domain knows how long the caller has to wait.
@@ -281,7 +296,7 @@ fn with_wait(mut error: ApiError, wait: Option<holdfast_types::DurationMs>) -> A
 /// Says so if a request id is refused for its time because the log's time is wrong.
 fn add_clock_hint(http: &Http, problem: &mut Problem) {
     let is_of_time = [Code::RequestAhead, Code::RequestExpired].contains(&problem.code);
-    if let Some(why) = clock_warnings::of_log(http.core.clocks().log_ahead()).filter(|_| is_of_time) {
+    if is_of_time && let Some(why) = clock_warnings::of_log(http.core.clocks().log_ahead()) {
         problem.detail.push_str(&format!("; {why}"));
         problem.hint = Some("try again later with a new request id".to_owned());
     }
@@ -323,12 +338,12 @@ fn parse_schemas(state: &State, proposal: &Proposal, now: Timestamp, started: In
 
 /// The error of a command that the domain would refuse.
 pub fn would_be_refused(rejection: &Rejection) -> ApiError {
-    let error = refusal(known(rejection.code()), rejection.to_string(), rejection.path(), None);
+    let error = refusal(problem_code(rejection.code()), rejection.to_string(), rejection.path(), None);
     with_wait(error, rejection.retry_after())
 }
 
 /// The problem code of a refusal.
-fn known(code: &str) -> Code {
+fn problem_code(code: &str) -> Code {
     code.parse().unwrap_or_else(|_| {
         tracing::error!(code, "unknown refusal code");
         Code::Conflict

@@ -14,13 +14,13 @@ use crate::{
     state::Http,
     submission::{Precondition, Submission},
 };
-use axum::extract::State;
+use axum::extract;
 use futures_util::future::BoxFuture;
 use holdfast_api::{
     Receipt,
     operation::{Declared, Operation},
 };
-use holdfast_domain::{Command, State as Decided, config::ConfigCommand};
+use holdfast_domain::{Command, State, config::ConfigCommand};
 use holdfast_types::NamespacePath;
 use serde::de::DeserializeOwned;
 use std::sync::Arc;
@@ -30,7 +30,7 @@ use tokio::sync::OwnedMutexGuard;
 pub struct Write<I = ()> {
     pub http: Http,
     pub caller: Caller,
-    pub state: Arc<Decided>,
+    pub state: Arc<State>,
     pub path: PathParams,
     pub body: I,
     /// Already checked, if the resource has a version.
@@ -151,15 +151,18 @@ pub(crate) type StartWrite<T> = dyn Fn(&Http, &Caller, PathParams, &Submission, 
 
 /// The part that all writes share, which is compiled once.
 fn mount(operation: &Declared, start: Arc<StartWrite<Prepared>>) -> Handler {
-    let answer = move |State(http): State<Http>, caller: Caller, path: PathParams, request: RawRequest| async move {
-        let (submission, before) = open(&http, &caller, &request)?;
-        if let Some(executed) = before {
-            return Ok(submission.receipt(&http, executed, None).await);
-        }
-        let prepared = start(&http, &caller, path, &submission, &request)?.await?;
-        execute(&http, &caller, &submission, prepared).await
-    };
-    Handler::new(operation, answer)
+    Handler::new(
+        operation,
+        move |http: extract::State<Http>, caller: Caller, path: PathParams, request: RawRequest| async move {
+            let (submission, earlier_result) = open(&http, &caller, &request)?;
+            if let Some(executed) = earlier_result {
+                return Ok(submission.receipt(&http, executed, None).await);
+            }
+
+            let prepared = start(&http, &caller, path, &submission, &request)?.await?;
+            execute(&http, &caller, &submission, prepared).await
+        },
+    )
 }
 
 /// Reads the headers of a write, and the verdict that it got before.
@@ -178,14 +181,16 @@ fn execute<'a>(
     Box::pin(async move {
         let Prepared { command, secret, lock, namespace, warnings } = prepared;
         instance_access::check_command(http, caller, &command).await?;
+
         let executed = submission.submit(http, command).await;
         let executed = executed.map_err(|refused| match &namespace {
             Some(path) => refused.about(path),
             None => refused,
         })?;
         drop(lock);
+
         // If another copy of the request was executed first, this secret is not the valid one.
-        let secret = secret.filter(|_| !executed.replayed);
+        let secret = if executed.replayed { None } else { secret };
         let mut receipt = submission.receipt(http, executed, secret).await;
         receipt.body.result.warnings.extend(warnings);
         Ok(receipt)

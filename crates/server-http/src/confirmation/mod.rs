@@ -133,7 +133,8 @@ impl Confirmations {
     ) -> Result<Explained> {
         caller.must_guard()?;
         let fields: ConfirmationFields = request.json()?;
-        bounded(&fields)?;
+        check_field_limits(&fields)?;
+
         let bound = bound(&preview)?;
         let token = format!("act_{:032x}", self.core.random().u128());
         let issued = Token {
@@ -144,13 +145,16 @@ impl Confirmations {
             made: Instant::now(),
             at: self.core.now(),
         };
-        let until = issued.at.plus(CONFIRMATION_TTL);
-        let at = hashed(&token);
-        let ended = self.issue(&token, issued);
-        ended.inspect(|oldest| self.audit.abandon(&self.core, oldest));
+        let expires_at = issued.at.plus(CONFIRMATION_TTL);
+        if let Some(evicted_hash) = self.issue(&token, issued) {
+            self.audit.abandon(&self.core, &evicted_hash);
+        }
+
+        // The journal gets this note only if the token is never used.
         let note = note(Ended::Abandoned, self.label(caller.actor()), request, &preview.act, "");
-        self.audit.add_explained(&self.core, at, note, until);
+        self.audit.add_explained(&self.core, hashed(&token), note, expires_at);
         Failpoint::ActExplained.reached();
+
         let ActionPreview { act, will, remarks, touches, irreversible, invariants, overrides, facts, .. } =
             preview;
         let will = [will, remarks].concat();
@@ -164,20 +168,16 @@ impl Confirmations {
         let now = self.core.now();
         let mut all = self.lock();
         all.tokens.retain(|_, token| token.lives(now));
-        let mut counts = BTreeMap::<Actor, usize>::new();
-        all.tokens.values().for_each(|token| *counts.entry(token.actor).or_default() += 1);
-        let busiest = counts.iter().max_by_key(|(_, count)| **count).map(|(actor, _)| *actor);
-        let evicted_actor = match counts.get(&issued.actor) {
-            Some(count) if *count >= CONFIRMATIONS_PER_ACTOR => Some(issued.actor),
-            _ => busiest.filter(|_| all.tokens.len() >= CONFIRMATIONS),
-        };
-        let candidates = all.tokens.iter().filter(|(_, token)| Some(token.actor) == evicted_actor);
-        let ended = candidates.min_by_key(|(_, token)| token.number).map(|(hash, _)| *hash);
-        ended.inspect(|hash| drop(all.tokens.remove(hash)));
+
+        let evicted_hash = all.token_to_evict(issued.actor);
+        if let Some(hash) = &evicted_hash {
+            all.tokens.remove(hash);
+        }
+
         all.count += 1;
         let number = all.count;
         all.tokens.insert(hashed(token), Token { number, ..issued });
-        ended
+        evicted_hash
     }
 
     /// Compares a confirmation with the current explanation, and uses up its token. A refusal is in the journal when this
@@ -189,7 +189,7 @@ impl Confirmations {
         preview: &ActionPreview,
     ) -> Result<Confirmed> {
         caller.must_guard()?;
-        match self.judged(caller, request, preview) {
+        match self.redeem_token(caller, request, preview) {
             Ok(confirmed) => Ok(confirmed),
             Err(refused) if refused.problem.code == Code::ConfirmationRequired => Err(refused),
             Err(refused) => {
@@ -216,8 +216,10 @@ impl Confirmations {
         let confirmation = Some(confirmed_by(confirmed));
         let bare =
             note(Ended::Confirmed, self.label(confirmed.actor), request, &preview.act, &confirmed.reason);
-        let written = self.write_journal(Note { confirmation, ..bare }).await;
-        written.inspect_err(|_| Attempt::is_written(&request.parts))?;
+        if let Err(error) = self.write_journal(Note { confirmation, ..bare }).await {
+            Attempt::is_written(&request.parts);
+            return Err(error);
+        }
         Failpoint::ActConfirmed.reached();
         Ok(())
     }
@@ -268,56 +270,60 @@ impl Confirmations {
     }
 
     async fn write_journal(&self, note: Note) -> Result<()> {
-        let unwritten = |why: String| -> ApiError {
+        self.audit.write(&self.core, note).await.map_err(|why| {
             tracing::error!(why, "the journal cannot be written; guarded actions are refused");
             refused(Code::Unavailable, format!("cannot record the guarded action: {why}"))
                 .with_hint("fix the disk under audit/ in the server's data directory; nothing was done")
-        };
-        self.audit.write(&self.core, note).await.map_err(unwritten)
+        })
     }
 
     /// Checks a confirmation and uses up its token. Under one lock, so that only one of two equal requests is confirmed.
-    fn judged(&self, caller: &Caller, request: &RawRequest, preview: &ActionPreview) -> Result<Confirmed> {
+    fn redeem_token(
+        &self,
+        caller: &Caller,
+        request: &RawRequest,
+        preview: &ActionPreview,
+    ) -> Result<Confirmed> {
         let fields: ConfirmationFields = request.json()?;
-        bounded(&fields)?;
+        check_field_limits(&fields)?;
         let Some(token) = request.parts.headers.get(routes::CONFIRM) else {
             return Err(required(request, preview));
         };
+
         let hash = hashed(token.to_str().unwrap_or_default());
         let kind = self.kind(caller, request, preview)?;
         let request_hash = fingerprint(request)?;
         let bound = bound(preview)?;
         let now = self.core.now();
+
         let mut all = self.lock();
         all.tokens.retain(|_, token| token.lives(now));
+
         // A token is used up only by its owner.
-        let Some(issued) = all.tokens.get(&hash).filter(|token| token.actor == caller.actor()).cloned()
-        else {
-            let ttl = CONFIRMATION_TTL;
-            return Err(invalid(
-                request,
-                format!(
-                    "unknown confirmation: it was used, is older than {ttl}, was given to another user, or \
-                     the server was restarted"
-                ),
-            ));
+        let own_token = all.tokens.get(&hash).filter(|token| token.actor == caller.actor());
+        let Some(issued) = own_token.cloned() else {
+            let detail = format!(
+                "unknown confirmation: it was used, is older than {CONFIRMATION_TTL}, was given to another user, or \
+                 the server was restarted"
+            );
+            return Err(invalid(request, detail));
         };
+
         if issued.request != request_hash {
-            all.tokens.remove(&hash);
-            self.audit.forget_explained(&hash);
+            self.use_up(&mut all, &hash);
             return Err(invalid(request, "the confirmation was given for another request".to_owned()));
         }
         if issued.bound != bound {
-            all.tokens.remove(&hash);
-            self.audit.forget_explained(&hash);
-            let moved = moved(&issued.bound, &bound);
-            return Err(refused(Code::ConfirmationStale, format!("since it was explained, {moved}"))
+            self.use_up(&mut all, &hash);
+            let changes = describe_changes(&issued.bound, &bound);
+            return Err(refused(Code::ConfirmationStale, format!("since it was explained, {changes}"))
                 .with_hint(explain_hint(request)));
         }
+
         // A wrong acknowledgement does not use up the token.
-        acknowledged(&fields, preview)?;
-        all.tokens.remove(&hash);
-        self.audit.forget_explained(&hash);
+        check_acknowledgements(&fields, preview)?;
+        self.use_up(&mut all, &hash);
+
         Ok(Confirmed {
             actor: caller.actor(),
             kind,
@@ -325,6 +331,11 @@ impl Confirmations {
             reason: fields.reason.trim().to_owned(),
             at: now,
         })
+    }
+
+    fn use_up(&self, all: &mut Tokens, hash: &[u8; 32]) {
+        all.tokens.remove(hash);
+        self.audit.forget_explained(hash);
     }
 
     /// The kind of confirmation. A service principal needs the scope for this action.
@@ -359,6 +370,30 @@ impl Confirmations {
     }
 }
 
+impl Tokens {
+    /// The hash of the token that has to make room for a new token of this actor, if a limit is reached.
+    fn token_to_evict(&self, actor: Actor) -> Option<[u8; 32]> {
+        let mut counts = BTreeMap::<Actor, usize>::new();
+        for token in self.tokens.values() {
+            *counts.entry(token.actor).or_default() += 1;
+        }
+
+        let own_count = counts.get(&actor).copied().unwrap_or(0);
+        let evicted_actor = if own_count >= CONFIRMATIONS_PER_ACTOR {
+            actor
+        } else if self.tokens.len() >= CONFIRMATIONS {
+            let (busiest_actor, _) = counts.iter().max_by_key(|(_, count)| **count)?;
+            *busiest_actor
+        } else {
+            return None;
+        };
+
+        let candidates = self.tokens.iter().filter(|(_, token)| token.actor == evicted_actor);
+        let (oldest_hash, _) = candidates.min_by_key(|(_, token)| token.number)?;
+        Some(*oldest_hash)
+    }
+}
+
 impl Token {
     fn lives(&self, now: Timestamp) -> bool {
         let ttl = CONFIRMATION_TTL;
@@ -388,6 +423,7 @@ fn fingerprint(request: &RawRequest) -> Result<[u8; 32]> {
     }
     let mut query: Vec<&str> = query(request).filter(|part| !is_flag(part)).collect();
     query.sort_unstable();
+
     let mut hash = Sha256::new();
     for text in [request.parts.method.as_str(), request.parts.uri.path(), &query.join("&")] {
         hash.update(text);
@@ -415,6 +451,7 @@ pub fn bound(preview: &ActionPreview) -> Result<Value> {
         "what has to be acknowledged": overrides,
         "the state": state,
     });
+
     let size = value.to_string().len();
     if size > CONFIRMATION_STATE_BYTES {
         let detail = format!("explanation too large: {size} bytes (maximum {})", CONFIRMATION_STATE_BYTES);
@@ -424,12 +461,18 @@ pub fn bound(preview: &ActionPreview) -> Result<Value> {
 }
 
 /// The differences between two states in one sentence.
-fn moved(before: &Value, now: &Value) -> String {
+fn describe_changes(before: &Value, now: &Value) -> String {
     let mut changes = Vec::new();
     compare("", &before["the state"], &now["the state"], &mut changes);
-    if changes.is_empty() {
-        let texts = before.as_object().into_iter().flatten().filter(|(name, text)| now[name] != **text);
-        changes.extend(texts.map(|(name, _)| format!("{name} has changed")));
+
+    if changes.is_empty()
+        && let Some(texts) = before.as_object()
+    {
+        for (name, text) in texts {
+            if now[name] != *text {
+                changes.push(format!("{name} has changed"));
+            }
+        }
     }
     changes.join("; ")
 }
@@ -438,62 +481,78 @@ fn compare(path: &str, before: &Value, now: &Value, changes: &mut Vec<String>) {
     if before == now {
         return;
     }
-    if let (Value::Object(was), Value::Object(is)) = (before, now) {
-        let names: std::collections::BTreeSet<&String> = was.keys().chain(is.keys()).collect();
+
+    if let (Value::Object(old_fields), Value::Object(new_fields)) = (before, now) {
+        let names: BTreeSet<&String> = old_fields.keys().chain(new_fields.keys()).collect();
         for name in names {
             let path = if path.is_empty() { name.clone() } else { format!("{path} {name}") };
             compare(&path, &before[name], &now[name], changes);
         }
         return;
     }
-    let word = |value: &Value| match value {
+
+    let path = if path.is_empty() { "the state" } else { path };
+    changes.push(format!("{path} was {} and is {}", describe_value(before), describe_value(now)));
+}
+
+fn describe_value(value: &Value) -> String {
+    match value {
         Value::Null => "nothing".to_owned(),
         Value::String(text) => text.clone(),
         other => other.to_string(),
-    };
-    let path = if path.is_empty() { "the state" } else { path };
-    changes.push(format!("{path} was {} and is {}", word(before), word(now)));
+    }
 }
 
-fn bounded(fields: &ConfirmationFields) -> Result<()> {
-    let wrong =
-        |path: &str, detail: String| Err(refused(Code::InvalidRequest, detail).with_path(path.to_owned()));
+fn check_field_limits(fields: &ConfirmationFields) -> Result<()> {
     if fields.reason.chars().count() > limits::REASON_CHARS {
-        return wrong("reason", format!("the reason has more than {} characters", limits::REASON_CHARS));
+        let detail = format!("the reason has more than {} characters", limits::REASON_CHARS);
+        return Err(field_error(Code::InvalidRequest, "reason", &detail));
     }
     if fields.reason.chars().any(char::is_control) {
-        return wrong("reason", "the reason must be one line of text, without control characters".to_owned());
+        let detail = "the reason must be one line of text, without control characters";
+        return Err(field_error(Code::InvalidRequest, "reason", detail));
     }
+
     let longest = fields.acknowledge.iter().map(|text| text.chars().count()).max().unwrap_or(0);
     if fields.acknowledge.len() > limits::ACKNOWLEDGEMENTS || longest > limits::ACKNOWLEDGEMENT_CHARS {
         let count = limits::ACKNOWLEDGEMENTS;
         let chars = limits::ACKNOWLEDGEMENT_CHARS;
         let detail = format!("at most {count} acknowledgements of {chars} characters each");
-        return wrong("acknowledge", detail);
+        return Err(field_error(Code::InvalidRequest, "acknowledge", &detail));
     }
     Ok(())
 }
 
 /// Fails unless every override, and nothing else, is acknowledged, and a required reason is given.
-fn acknowledged(fields: &ConfirmationFields, preview: &ActionPreview) -> Result<()> {
-    let wrong = |code, path: &str, detail: String| Err(refused(code, detail).with_path(path.to_owned()));
-    let missing = preview.overrides.iter().filter(|each| !fields.acknowledge.contains(&each.type_this));
-    let missing: Vec<String> =
-        missing.map(|each| format!("{:?} (overrides {})", each.type_this, each.invariant)).collect();
+fn check_acknowledgements(fields: &ConfirmationFields, preview: &ActionPreview) -> Result<()> {
+    let mut missing = Vec::new();
+    for required in &preview.overrides {
+        if !fields.acknowledge.contains(&required.type_this) {
+            missing.push(format!("{:?} (overrides {})", required.type_this, required.invariant));
+        }
+    }
     if !missing.is_empty() {
         let detail = format!("the action must still be acknowledged with: {}", missing.join(", "));
-        return wrong(Code::AcknowledgementRequired, "acknowledge", detail);
+        return Err(field_error(Code::AcknowledgementRequired, "acknowledge", &detail));
     }
-    let is_required = |text: &&String| preview.overrides.iter().any(|each| each.type_this == **text);
-    if let Some(text) = fields.acknowledge.iter().find(|text| !is_required(text)) {
-        let detail = format!("unexpected acknowledgement {text:?}: no such override in this action");
-        return wrong(Code::AcknowledgementRequired, "acknowledge", detail);
+
+    for text in &fields.acknowledge {
+        let is_required = preview.overrides.iter().any(|required| required.type_this == *text);
+        if !is_required {
+            let detail = format!("unexpected acknowledgement {text:?}: no such override in this action");
+            return Err(field_error(Code::AcknowledgementRequired, "acknowledge", &detail));
+        }
     }
-    let needed = preview.reason == Reason::Required || !preview.overrides.is_empty();
-    if needed && fields.reason.trim().is_empty() {
-        return wrong(Code::InvalidRequest, "reason", "this action requires a reason".to_owned());
+
+    let needs_reason = preview.reason == Reason::Required || !preview.overrides.is_empty();
+    if needs_reason && fields.reason.trim().is_empty() {
+        return Err(field_error(Code::InvalidRequest, "reason", "this action requires a reason"));
     }
     Ok(())
+}
+
+fn field_error(code: Code, field: &str, detail: &str) -> ApiError {
+    refused(code, detail).with_path(field.to_owned())
 }
 
 /// Name and scopes of a service principal; none for other actors.

@@ -39,24 +39,31 @@ const UNLOGGED: [&str; 8] = [
 
 /// The layer between errors and authorization.
 pub(crate) async fn watch(http: &Http, call: &Call, request: Request, next: Next) -> Response {
-    let is_watched = |operation: &&Declared| operation.method != "GET" || operation.path == at::EXEC.path();
-    let Some(operation) = call.operation.filter(is_watched) else {
+    let Some(operation) = call.operation.filter(|operation| is_audited(operation)) else {
         return authorization::authorize(http, call, request, next).await;
     };
+
     let attempt = Attempt::default();
     let (mut parts, body) = request.into_parts();
     let mut watched =
         Watched { http: http.clone(), operation, attempt: attempt.clone(), parts: Some(head(&parts)) };
     parts.extensions.insert(attempt.clone());
+
     // Layers do not belong into the journal.
     let body = if matches!(operation.answer, Answer::Distribution) { body } else { attempt.capture(body) };
     let request = Request::from_parts(parts, body);
     let response = authorization::authorize(http, call, request, next).await;
-    let parts = watched.parts.take();
-    if let Some(attempted) = parts.and_then(|parts| watched.ended(&parts, &response)) {
+
+    if let Some(parts) = watched.parts.take()
+        && let Some(attempted) = watched.ended(&parts, &response)
+    {
         http.audit.record(&http.core, attempted).await;
     }
     response
+}
+
+fn is_audited(operation: &Declared) -> bool {
+    operation.method != "GET" || operation.path == at::EXEC.path()
 }
 
 /// The parts of a request that the journal needs.
@@ -65,8 +72,13 @@ fn head(parts: &Parts) -> Parts {
     head.method = parts.method.clone();
     head.uri = parts.uri.clone();
     head.headers = parts.headers.clone();
-    parts.extensions.get::<Peer>().map(|peer| head.extensions.insert(*peer));
-    parts.extensions.get::<Forwarded>().map(|by| head.extensions.insert(*by));
+
+    if let Some(peer) = parts.extensions.get::<Peer>() {
+        head.extensions.insert(*peer);
+    }
+    if let Some(forwarded) = parts.extensions.get::<Forwarded>() {
+        head.extensions.insert(*forwarded);
+    }
     head
 }
 
@@ -81,23 +93,24 @@ struct Watched {
 impl Drop for Watched {
     fn drop(&mut self) {
         let Some(parts) = self.parts.take() else { return };
-        let captured = {
+        let is_whole = {
             let captured = self.attempt.captured();
-            (captured.is_confirmed, captured.is_written, captured.is_whole)
+            if captured.is_confirmed || captured.is_written {
+                return;
+            }
+            captured.is_whole
         };
-        let (false, false, is_whole) = captured else { return };
         if is_dry_run(self.operation, &parts) {
             return;
         }
-        let (kind, why, outcome) = match (std::thread::panicking(), is_whole || !self.has_body()) {
-            (true, _) => (Ended::Failed, "the server failed while handling the request", Outcome::Unknown),
-            (false, false) => {
-                let why = "the client disconnected before the whole request had arrived";
-                (Ended::Abandoned, why, Outcome::NotExecuted)
-            }
-            (false, true) => {
-                (Ended::Abandoned, "the client disconnected before there was an outcome", Outcome::Unknown)
-            }
+
+        let (kind, why, outcome) = if std::thread::panicking() {
+            (Ended::Failed, "the server failed while handling the request", Outcome::Unknown)
+        } else if self.has_body() && !is_whole {
+            let why = "the client disconnected before the whole request had arrived";
+            (Ended::Abandoned, why, Outcome::NotExecuted)
+        } else {
+            (Ended::Abandoned, "the client disconnected before there was an outcome", Outcome::Unknown)
         };
         let attempted = self.attempted(&parts, kind, None, why.to_owned(), outcome);
         self.http.audit.enqueue(&self.http.core, attempted);
@@ -114,11 +127,14 @@ impl Watched {
         if self.attempt.captured().is_written || response.extensions().get::<FromOtherServer>().is_some() {
             return None;
         }
+
         let Some(PendingProblem { problem, .. }) = response.extensions().get::<PendingProblem>() else {
-            let is_done = response.status().is_success() && UNLOGGED.contains(&self.operation.path);
-            let done = || self.attempted(parts, Ended::Executed, None, String::new(), Outcome::Executed);
-            return is_done.then(done);
+            if response.status().is_success() && UNLOGGED.contains(&self.operation.path) {
+                return Some(self.attempted(parts, Ended::Executed, None, String::new(), Outcome::Executed));
+            }
+            return None;
         };
+
         let kind = kind(problem)?;
         if kind != Ended::Denied && is_dry_run(self.operation, parts) {
             return None;
@@ -137,6 +153,7 @@ impl Watched {
     ) -> AuditedAttempt {
         let core = &self.http.core;
         let headers = &parts.headers;
+
         let (body, is_whole) = self.attempt.body();
         let is_whole = is_whole || !self.has_body();
         // A raw value may look like JSON and still be a secret.
@@ -145,50 +162,69 @@ impl Watched {
         } else {
             body
         };
+
         let path = parts.uri.path_and_query().map_or("/", |whole| whole.as_str());
         let id = request_id(headers);
         let (request, secrets) = audit::request(id, parts.method.as_str(), path, &body, is_whole);
-        let authenticated = self.attempt.captured().actor;
-        let known = authenticated.or_else(|| {
-            bearer_tokens::authenticate(&core.state(), headers, core.now()).ok().map(|caller| caller.actor())
-        });
-        let actor = known.or_else(|| bearer_tokens::presented(&core.state(), headers).map(Actor::Token));
-        let actor = actor.map_or("nobody".to_owned(), |actor| actor.to_string());
+
+        let authenticated_actor = self.authenticated_actor(parts);
+        let actor_name = if let Some(actor) = authenticated_actor {
+            actor.to_string()
+        } else if let Some(invalid_token) = bearer_tokens::presented(&core.state(), headers) {
+            Actor::Token(invalid_token).to_string()
+        } else {
+            "nobody".to_owned()
+        };
+
         let source = source(parts);
-        let flood = self.flood(kind, code, known, source.as_deref());
+        let flood = self.flood(kind, code, authenticated_actor, source.as_deref());
         let reason = audit::scrubbed(why, &request, &secrets);
-        let note = Note { source, code, reason, ..Note::new(kind, actor, request, outcome) };
+        let note = Note { source, code, reason, ..Note::new(kind, actor_name, request, outcome) };
         AuditedAttempt { at: core.now(), note, flood }
     }
 
+    /// The user of the request's session, or else the holder of its token, if that is valid.
+    fn authenticated_actor(&self, parts: &Parts) -> Option<Actor> {
+        if let Some(actor) = self.attempt.captured().actor {
+            return Some(actor);
+        }
+
+        let core = &self.http.core;
+        let caller = bearer_tokens::authenticate(&core.state(), &parts.headers, core.now()).ok()?;
+        Some(caller.actor())
+    }
+
     /// Under which name lines are counted that may become too many: those of nodes, of clients without a valid token, and
-    /// of clients over the rate limit. Executed requests always get a line. `known`: the authenticated actor.
+    /// of clients over the rate limit. Executed requests always get a line.
     fn flood(
         &self,
         kind: Ended,
         code: Option<Code>,
-        known: Option<Actor>,
+        authenticated_actor: Option<Actor>,
         source: Option<&str>,
     ) -> Option<String> {
-        match (kind, known) {
-            (Ended::Executed, _) => None,
-            (_, Some(actor)) if code == Some(Code::RateLimited) => Some(actor.to_string()),
-            (Ended::Denied, _) | (_, None) => Some(source.unwrap_or("unknown sources").to_owned()),
-            _ if self.operation.access == Access::Node => {
-                Some(source.unwrap_or("unknown sources").to_owned())
-            }
-            _ => None,
+        if kind == Ended::Executed {
+            return None;
         }
+        if let Some(actor) = authenticated_actor
+            && code == Some(Code::RateLimited)
+        {
+            return Some(actor.to_string());
+        }
+        if kind == Ended::Denied || authenticated_actor.is_none() || self.operation.access == Access::Node {
+            return Some(source.unwrap_or("unknown sources").to_owned());
+        }
+        None
     }
 }
 
 /// Whether it only asks what would happen.
 fn is_dry_run(operation: &Declared, parts: &Parts) -> bool {
-    let is_flag = |pair: &str| {
+    let Some(query) = parts.uri.query() else { return false };
+    query.split('&').any(|pair| {
         let (key, value) = pair.split_once('=').unwrap_or((pair, ""));
         [at::EXPLAIN_FLAG, "plan"].contains(&key) && operation.query.contains(&key) && value != "false"
-    };
-    parts.uri.query().is_some_and(|query| query.split('&').any(is_flag))
+    })
 }
 
 /// Records the grant of an exec session. Fails if the line is not durable.

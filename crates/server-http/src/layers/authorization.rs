@@ -22,24 +22,26 @@ use holdfast_api::{
     operation::{Access, Declared, Exposure},
     routes,
 };
-use holdfast_domain::state::Person;
 use holdfast_types::RequestId;
 
 /// Passes a request to its handler if the caller is authorized, and completes the problem of an answer.
 pub(crate) async fn authorize(http: &Http, call: &error::Call, mut request: Request, next: Next) -> Response {
     // Without a matched path only the fallback follows.
     let Some(mounted) = request.extensions().get::<MatchedPath>() else { return next.run(request).await };
-    let (Some(operation), request_id) = (call.operation, call.request_id) else {
+    let request_id = call.request_id;
+    let Some(operation) = call.operation else {
         let problem = error::method_not_allowed(request.method(), mounted.as_str());
         return ApiError::from(problem).into_response();
     };
+
     if let Err(refused) = sessions::authenticate(&http.auth, operation, &mut request) {
         return with_outcome(http, None, request_id, refused.into_response());
     }
     if let Some(Ok(caller)) = sessions::authenticated(&http.auth, request.extensions()) {
         Attempt::is_of(request.extensions(), caller.actor());
     }
-    let mut request = if forwarding::is_here(http, operation, &request) {
+
+    let request = if forwarding::is_here(http, operation, &request) {
         request
     } else {
         // Boxed, since most requests are not forwarded.
@@ -48,38 +50,60 @@ pub(crate) async fn authorize(http: &Http, call: &error::Call, mut request: Requ
             Err(response) => return *response,
         }
     };
-    let current = forwarding::current(http);
-    let authorized = authenticated(http, operation, request.uri(), request.headers(), request.extensions());
-    let caller = authorized.as_ref().ok().copied().flatten();
+
+    let current_as_of = forwarding::current(http);
+    let (caller, admission) =
+        match authenticated(http, operation, request.uri(), request.headers(), request.extensions()) {
+            Ok(caller) => (caller, admit_node(http, operation, caller.as_ref(), request.headers())),
+            Err(refused) => (None, Err(refused)),
+        };
     let wants_servers = caller.is_some() && request.headers().contains_key(routes::HOLDFAST_SERVERS);
-    let admitted = authorized
-        .and_then(|_| node_credentials::admit(http, operation, caller.as_ref()))
-        .and_then(|()| node_credentials::check_version(http, operation, caller.as_ref(), request.headers()));
-    let response = match admitted {
-        Ok(()) => {
-            if let Some(caller) = caller {
-                request.extensions_mut().insert(caller);
-            }
-            let response = match caller {
-                // Boxed, since few requests are about the files of a volume.
-                Some(caller) if operation.exposure == Exposure::Volume => {
-                    Box::pin(run_if_volume_is_open(http, &caller, request, next)).await
-                }
-                _ => next.run(request).await,
-            };
-            node_credentials::check(http, operation, caller.as_ref())
-                .map_or_else(IntoResponse::into_response, |()| response)
-        }
+
+    let response = match admission {
+        Ok(()) => run_handler(http, operation, caller, request, next).await,
         Err(refused) => refused.into_response(),
     };
+
     let mut response = with_outcome(http, caller.as_ref(), request_id, response);
-    if let Some(age) = forwarding::age(http, current) {
+    if let Some(age) = forwarding::age(http, current_as_of) {
         response.headers_mut().insert(routes::HOLDFAST_AGE, age);
     }
     if wants_servers && let Ok(servers) = HeaderValue::from_str(&http.api_addresses().join(",")) {
         response.headers_mut().insert(routes::HOLDFAST_SERVERS, servers);
     }
     response
+}
+
+/// Checks the credential and the version of a caller that is a node.
+fn admit_node(http: &Http, operation: &Declared, caller: Option<&Caller>, headers: &HeaderMap) -> Result<()> {
+    node_credentials::admit(http, operation, caller)?;
+    node_credentials::check_version(http, operation, caller, headers)
+}
+
+async fn run_handler(
+    http: &Http,
+    operation: &Declared,
+    caller: Option<Caller>,
+    mut request: Request,
+    next: Next,
+) -> Response {
+    if let Some(caller) = caller {
+        request.extensions_mut().insert(caller);
+    }
+
+    let response = match caller {
+        // Boxed, since few requests are about the files of a volume.
+        Some(caller) if operation.exposure == Exposure::Volume => {
+            Box::pin(run_if_volume_is_open(http, &caller, request, next)).await
+        }
+        _ => next.run(request).await,
+    };
+
+    // The credential of a node may have ended while the handler ran.
+    match node_credentials::check(http, operation, caller.as_ref()) {
+        Ok(()) => response,
+        Err(refused) => refused.into_response(),
+    }
 }
 
 /// Passes a request to its handler, unless the volume in its path is closed to the caller.
@@ -144,11 +168,13 @@ fn authenticated(
     if operation.access == Access::Open {
         return Ok(None);
     }
+
     let mut caller = match sessions::authenticated(&http.auth, extensions) {
         Some(session_caller) => session_caller?,
         None => authenticate(&http.core.state(), headers, http.core.now())?,
     };
     http.rate_limiter.take(caller.share_holder(&http.core.state()))?;
+
     match operation.access {
         Access::Open => {}
         Access::May(permission) => {
@@ -172,13 +198,15 @@ impl Caller {
         if state.granted(self.actor()).is_some_and(|granted| granted.reduced > self.judged) {
             return false;
         }
+
         match self.by {
-            Credential::Token(id) => state.tokens.get(&id).is_some_and(|token| {
-                token.lives(now) && matches!(of_token(&state,token),Ok(who)if who==self.who)
-            }),
+            Credential::Token(id) => {
+                let Some(token) = state.tokens.get(&id) else { return false };
+                token.lives(now) && of_token(&state, token).is_ok_and(|principal| principal == self.who)
+            }
             Credential::Session { person, proof } => {
-                let same = |user: &Person| self.who == Principal::Person { role: user.role, org: user.org };
-                sessions::user_of(&state, person, proof).is_some_and(same)
+                let Some(user) = sessions::user_of(&state, person, proof) else { return false };
+                self.who == Principal::Person { role: user.role, org: user.org }
             }
         }
     }

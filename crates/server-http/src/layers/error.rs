@@ -84,47 +84,63 @@ impl Call {
 pub(crate) async fn leave(http: &Http, call: &Call, answer: impl Future<Output = Response>) -> Response {
     let Call { ref method, path, operation, request_id, is_registry } = *call;
     let started = Instant::now();
-    let answered = AssertUnwindSafe(answer).catch_unwind().await;
-    let mut response = answered.unwrap_or_else(|_| {
+
+    let outcome = AssertUnwindSafe(answer).catch_unwind().await;
+    let mut response = outcome.unwrap_or_else(|_| {
         tracing::error!(%method,path,"a handler panicked");
         let text = "the server failed while handling the request; it may have been executed";
         let problem = Problem { request_id, ..Problem::new(Code::Internal, text) };
         ApiError::from(problem).into_response()
     });
+
+    let is_from_other_server = response.extensions().get::<forwarding::FromOtherServer>().is_some();
+    let is_error = response.status().is_client_error() || response.status().is_server_error();
     if let Some(pending) = response.extensions_mut().remove::<PendingProblem>() {
-        let problem = *pending.problem;
-        let errors = is_registry.then(|| with_registry_errors(&problem, pending.missing_content));
-        write_out(&mut response, problem);
-        if let Some(errors) = errors {
-            *response.body_mut() = errors;
-            if let Some(challenge) = response.headers_mut().get_mut(header::WWW_AUTHENTICATE) {
-                *challenge = HeaderValue::from_static("Basic realm=\"holdfast\"");
-            }
+        if is_registry {
+            write_out_for_registry(&mut response, pending);
+        } else {
+            write_out(&mut response, *pending.problem);
         }
-        // The time of the cluster, with which the client can check its clock. The clock of this machine may be wrong.
-        let now = UNIX_EPOCH + Duration::from_millis(http.core.now().as_ms());
-        let date = HeaderValue::from_str(&httpdate::fmt_http_date(now));
-        response.headers_mut().insert(header::DATE, date.expect("a date can stand in a header"));
-    } else if response.extensions().get::<forwarding::FromOtherServer>().is_some() {
-        // Another server has written it.
-    } else if response.status().is_client_error() || response.status().is_server_error() {
+        set_cluster_date(http, &mut response);
+    } else if is_error && !is_from_other_server {
+        // The HTTP library has made this error. Another server would have written its problem already.
         let problem = from_status(response.status(), method, path);
         write_out(&mut response, problem);
     }
+
     if response.status() == StatusCode::METHOD_NOT_ALLOWED
         && let Some(path) = path
         && let Ok(allow) = HeaderValue::from_str(&operation_by_path::methods(path))
     {
         response.headers_mut().insert(header::ALLOW, allow);
     }
+
     http.metrics.count(method, path, response.status());
-    let is_short = |operation: &Declared| {
-        !matches!(operation.answer, Answer::Stream(..) | Answer::Log | Answer::Text(_) | Answer::Distribution)
-    };
-    if operation.is_some_and(is_short) {
+    if operation.is_some_and(has_short_answer) {
         http.metrics.observe(started.elapsed());
     }
     response
+}
+
+fn write_out_for_registry(response: &mut Response, pending: PendingProblem) {
+    let body = with_registry_errors(&pending.problem, pending.missing_content);
+    write_out(response, *pending.problem);
+    *response.body_mut() = body;
+
+    if let Some(challenge) = response.headers_mut().get_mut(header::WWW_AUTHENTICATE) {
+        *challenge = HeaderValue::from_static("Basic realm=\"holdfast\"");
+    }
+}
+
+/// Sends the time of the cluster, with which the client can check its clock. The clock of this machine may be wrong.
+fn set_cluster_date(http: &Http, response: &mut Response) {
+    let now = UNIX_EPOCH + Duration::from_millis(http.core.now().as_ms());
+    let date = HeaderValue::from_str(&httpdate::fmt_http_date(now));
+    response.headers_mut().insert(header::DATE, date.expect("a date can stand in a header"));
+}
+
+fn has_short_answer(operation: &Declared) -> bool {
+    !matches!(operation.answer, Answer::Stream(..) | Answer::Log | Answer::Text(_) | Answer::Distribution)
 }
 
 /// A problem that is also an error of the OCI distribution specification, whose message Docker and others print.
@@ -139,8 +155,11 @@ fn with_registry_errors(problem: &Problem, missing: Option<RegistryContent>) -> 
         (Code::RateLimited, _) => "TOOMANYREQUESTS",
         _ => "UNKNOWN",
     };
-    let message =
-        problem.hint.iter().fold(problem.detail.clone(), |detail, hint| format!("{detail}; {hint}"));
+    let message = match &problem.hint {
+        Some(hint) => format!("{}; {hint}", problem.detail),
+        None => problem.detail.clone(),
+    };
+
     let mut body = serde_json::json!(problem);
     body["errors"] = serde_json::json!([{ "code": code, "message": message }]);
     body.to_string().into()

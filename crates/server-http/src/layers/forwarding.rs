@@ -124,7 +124,10 @@ fn is_recent(age: Option<Duration>) -> bool {
 /// another server. [`holdfast_api::AGE_UNKNOWN`] if it is not known.
 pub fn cut_off(http: &Http) -> Option<DurationMs> {
     let age = http.cluster.as_ref()?.age(&http.core);
-    (!is_recent(age)).then(|| age.map_or(holdfast_api::AGE_UNKNOWN, in_ms))
+    if is_recent(age) {
+        return None;
+    }
+    Some(age.map_or(holdfast_api::AGE_UNKNOWN, in_ms))
 }
 
 fn in_ms(span: Duration) -> DurationMs {
@@ -160,7 +163,11 @@ pub(crate) async fn dispatch(
 async fn try_leader(http: &Http, cluster: &Cluster, parts: &Parts) -> Option<Response> {
     let is_plain = !parts.uri.query().is_some_and(|query| query.contains(CONSISTENCY));
     let may_forward = is_plain && !http.core.leads() && parts.extensions.get::<Forwarded>().is_none();
-    let leader = cluster.leader().filter(|_| may_forward)?;
+    if !may_forward {
+        return None;
+    }
+
+    let leader = cluster.leader()?;
     let rpc = to_rpc(cluster, parts, Bytes::new());
     let answer = cluster.forward(leader.node, &leader.member, rpc, LEADER_WAIT.into()).await;
     answer.ok().map(response).filter(|answer| !answer.status().is_server_error())
@@ -212,7 +219,8 @@ async fn read(
     mut request: Request,
 ) -> Result<Dispatch> {
     let mut freshness = freshness(&mut request)?;
-    let forwarded = request.extensions().get::<Forwarded>().is_some();
+    let is_forwarded = request.extensions().get::<Forwarded>().is_some();
+
     if freshness == Freshness::Recent {
         freshness = match read_source(http, cluster).await {
             Some(ReadSource::Here) => return here(request),
@@ -221,9 +229,10 @@ async fn read(
             None => return Err(no_quorum(cluster.age(&http.core))),
         };
     }
+
     match freshness {
         Freshness::Stale | Freshness::Recent => here(request),
-        Freshness::Leader | Freshness::Linearizable if !http.core.leads() && !forwarded => {
+        Freshness::Leader | Freshness::Linearizable if !http.core.leads() && !is_forwarded => {
             let consistency = match freshness {
                 Freshness::Linearizable => "linearizable",
                 _ => "leader",
@@ -234,21 +243,26 @@ async fn read(
         Freshness::Leader if http.core.leads() => here(request),
         Freshness::Leader => Err(no_leader("this member is not the leader")),
         Freshness::Linearizable => {
-            let barrier = cluster.log().linearizable();
-            let confirmed = tokio::time::timeout(LINEARIZABLE_WAIT.into(), barrier).await;
-            let wait = LINEARIZABLE_WAIT;
-            let why = match confirmed {
-                Ok(Ok(event)) => match http.core.wait_for(event).await {
-                    Ok(()) => return here(request),
-                    Err(late) => late.to_string(),
-                },
-                Ok(Err(why)) => why,
-                Err(_) => format!("no answer within {wait}"),
-            };
-            Err(refused(Code::NoQuorum, format!("the linearizable read was not confirmed: {why}"))
-                .with_hint(STALE_READ_HINT))
+            wait_until_linearizable(http, cluster).await?;
+            here(request)
         }
     }
+}
+
+/// Waits until a majority has confirmed that this server leads, and readers see all events up to that moment.
+async fn wait_until_linearizable(http: &Http, cluster: &Cluster) -> Result<()> {
+    let barrier = cluster.log().linearizable();
+    let event = match tokio::time::timeout(LINEARIZABLE_WAIT.into(), barrier).await {
+        Ok(Ok(event)) => event,
+        Ok(Err(why)) => return Err(read_not_confirmed(why)),
+        Err(_) => return Err(read_not_confirmed(format!("no answer within {LINEARIZABLE_WAIT}"))),
+    };
+    http.core.wait_for(event).await.map_err(read_not_confirmed)
+}
+
+fn read_not_confirmed(why: impl std::fmt::Display) -> ApiError {
+    refused(Code::NoQuorum, format!("the linearizable read was not confirmed: {why}"))
+        .with_hint(STALE_READ_HINT)
 }
 
 /// Removes [`CONSISTENCY`] from the query, since handlers do not know it.
@@ -257,6 +271,7 @@ fn freshness(request: &mut Request) -> Result<Freshness> {
     let (consistency, others): (Vec<&str>, Vec<&str>) =
         query.split('&').partition(|pair| pair.split('=').next() == Some(CONSISTENCY));
     let Some(consistency) = consistency.last() else { return Ok(Freshness::default()) };
+
     let freshness = match consistency.split_once('=').map_or("", |(_, value)| value) {
         "stale" => Freshness::Stale,
         "leader" => Freshness::Leader,
@@ -266,6 +281,7 @@ fn freshness(request: &mut Request) -> Result<Freshness> {
             return Err(refused(Code::InvalidRequest, detail));
         }
     };
+
     let others = others.join("&");
     set_query(request, &others);
     Ok(freshness)
@@ -299,37 +315,40 @@ pub async fn to_leader(
     if leads_for(http, cluster, operation) {
         return here(request);
     }
+
     // A server that is cut off must not use up the lease of a node, which tries another after a few refusals.
-    let waited = cluster.age(&http.core).filter(|_| operation.path == at::LEASE.path());
-    let deadline = Instant::now() + Duration::from(LEADER_WAIT).saturating_sub(waited.unwrap_or_default());
+    let mut leader_wait = Duration::from(LEADER_WAIT);
+    if operation.path == at::LEASE.path()
+        && let Some(age) = cluster.age(&http.core)
+    {
+        leader_wait = leader_wait.saturating_sub(age);
+    }
+    let deadline = Instant::now() + leader_wait;
+
     let forwarded = request.extensions().get::<Forwarded>().copied();
     let wants_redirect = request.headers().get(at::HOLDFAST_FORWARD).is_some_and(|value| value == "redirect");
     let (parts, body) = request.into_parts();
     let body = extract::body(&parts.headers, body).await?;
     let rpc = to_rpc(cluster, &parts, body.clone());
+
     // During an election requests wait instead of failing.
     loop {
         if leads_for(http, cluster, operation) {
             return here(Request::from_parts(parts, Body::from(body)));
         }
-        let late = Instant::now() > deadline;
+
+        let is_late = Instant::now() > deadline;
         match (cluster.leader(), forwarded) {
-            (_, Some(by)) if late && !http.core.leads() => {
-                return Err(no_leader(&format!(
-                    "member {} forwarded the request here, but this member is not the leader",
-                    by.by
-                )));
-            }
-            (None, _) | (_, Some(_)) if late => return Err(no_leader(&cluster.why_no_leader())),
             (Some(leader), None) if wants_redirect => {
-                return redirect(&leader, &parts.uri).map(|response| Dispatch::Answered(Box::new(response)));
+                let redirection = redirect(&leader, &parts.uri)?;
+                return Ok(Dispatch::Answered(Box::new(redirection)));
             }
             (Some(leader), None) => {
                 let wait = FORWARD_WAIT.into();
                 match cluster.forward(leader.node, &leader.member, rpc.clone(), wait).await {
                     Ok(answer) => return Ok(Dispatch::Answered(Box::new(response(answer)))),
                     // The request certainly did not arrive, and another server may lead soon.
-                    Err(TransportError::Unreachable(_)) if !late => {}
+                    Err(TransportError::Unreachable(_)) if !is_late => {}
                     Err(error) => {
                         let id =
                             if operation.has_verdict { extract::request_id(&parts.headers) } else { None };
@@ -337,8 +356,19 @@ pub async fn to_leader(
                     }
                 }
             }
+
+            // There is no leader, or the request was forwarded once already.
+            (_, Some(forwarded)) if is_late && !http.core.leads() => {
+                let why = format!(
+                    "member {} forwarded the request here, but this member is not the leader",
+                    forwarded.by
+                );
+                return Err(no_leader(&why));
+            }
+            _ if is_late => return Err(no_leader(&cluster.why_no_leader())),
             _ => {}
         }
+
         tokio::time::sleep(LEADER_POLL_INTERVAL).await;
     }
 }
@@ -393,19 +423,27 @@ fn forwarded_headers(parts: &Parts) -> Vec<(String, Vec<u8>)> {
         header::UPGRADE,
         header::TE,
     ];
-    let kept = parts.headers.iter().filter(|(name, _)| !HOP_BY_HOP.contains(*name));
-    let kept = kept.map(|(name, value)| (name.to_string(), value.as_bytes().to_vec()));
-    let source =
-        audit_attempt::source(parts).map(|source| (at::HOLDFAST_SOURCE.to_owned(), source.into_bytes()));
-    kept.chain(source).collect()
+
+    let mut headers = Vec::new();
+    for (name, value) in &parts.headers {
+        if !HOP_BY_HOP.contains(name) {
+            headers.push((name.to_string(), value.as_bytes().to_vec()));
+        }
+    }
+    if let Some(source) = audit_attempt::source(parts) {
+        headers.push((at::HOLDFAST_SOURCE.to_owned(), source.into_bytes()));
+    }
+    headers
 }
 
 fn response(answer: HttpResponse) -> Response {
     let mut response = Response::new(Body::from(answer.body));
     *response.status_mut() = StatusCode::from_u16(answer.status).unwrap_or(StatusCode::BAD_GATEWAY);
     for (name, value) in answer.headers {
-        let header = HeaderName::from_bytes(name.as_bytes()).ok().zip(HeaderValue::from_bytes(&value).ok());
-        if let Some((name, value)) = header.filter(|(name, _)| *name != header::CONTENT_LENGTH) {
+        if let Ok(name) = HeaderName::from_bytes(name.as_bytes())
+            && let Ok(value) = HeaderValue::from_bytes(&value)
+            && name != header::CONTENT_LENGTH
+        {
             response.headers_mut().append(name, value);
         }
     }

@@ -51,7 +51,7 @@ use holdfast_api::{
     routes,
 };
 use holdfast_domain::{
-    Actor, State as Decided,
+    Actor, State,
     state::{Identity, Person},
 };
 use holdfast_server_cluster::Forwarded;
@@ -181,15 +181,20 @@ impl Sessions {
     fn add(&self, key: SessionKey, session: Session, now: Timestamp) {
         let mut all = self.open.lock();
         all.retain(|_, session| session.lives(now));
+
         let owner = session.by.owner();
-        let oldest = |(_, other): &(&SessionKey, &Session)| other.used;
-        let owned = all.iter().filter(|(_, other)| other.by.owner() == owner);
-        let full = match owned.clone().count() >= SESSIONS_PER_PRINCIPAL_MAX {
-            true => owned.min_by_key(oldest).map(|(key, _)| *key),
-            false if all.len() >= SESSIONS => all.iter().min_by_key(oldest).map(|(key, _)| *key),
-            false => None,
+        let own_sessions = all.iter().filter(|(_, other)| other.by.owner() == owner);
+        let evicted = if own_sessions.clone().count() >= SESSIONS_PER_PRINCIPAL_MAX {
+            own_sessions.min_by_key(|(_, other)| other.used)
+        } else if all.len() >= SESSIONS {
+            all.iter().min_by_key(|(_, other)| other.used)
+        } else {
+            None
         };
-        full.map(|key| all.remove(&key));
+        if let Some((&evicted_key, _)) = evicted {
+            all.remove(&evicted_key);
+        }
+
         all.insert(key, session);
     }
 
@@ -220,7 +225,9 @@ impl Sessions {
 
     /// Ends a session, if there is one.
     fn end(&self, key: Option<SessionKey>) {
-        if key.and_then(|key| self.open.lock().remove(&key)).is_some() {
+        let Some(key) = key else { return };
+        let was_open = self.open.lock().remove(&key).is_some();
+        if was_open {
             self.ended.notify_waiters();
         }
     }
@@ -236,17 +243,21 @@ struct Authenticated {
 /// Finds the session of a request and adds its user for the answering member. A bearer token takes precedence over a
 /// cookie.
 pub(crate) fn authenticate(auth: &Authenticator, row: &Declared, request: &mut Request) -> Result<()> {
-    let forwarded = request.headers_mut().remove(FORWARDED_SESSION);
+    // Any client can send this header, so it counts only in a request that a member has forwarded.
+    let forwarded_session = request.headers_mut().remove(FORWARDED_SESSION);
     if request.extensions().get::<Forwarded>().is_some() {
-        let authenticated = forwarded.as_ref().and_then(read_forwarded);
-        authenticated.map(|authenticated| request.extensions_mut().insert(authenticated));
+        if let Some(authenticated) = forwarded_session.as_ref().and_then(read_forwarded) {
+            request.extensions_mut().insert(authenticated);
+        }
         return Ok(());
     }
+
     let headers = request.headers();
     let Access::May(permission) = row.access else { return Ok(()) };
     if headers.contains_key(header::AUTHORIZATION) || !has_session_cookie(headers, request.extensions()) {
         return Ok(());
     }
+
     let Some(session) = find(auth, headers, request.extensions()) else {
         let detail =
             format!("the session has ended, or its CSRF token is not in the header {}", routes::CSRF);
@@ -255,27 +266,35 @@ pub(crate) fn authenticate(auth: &Authenticator, row: &Declared, request: &mut R
     if row.method != "GET" {
         check_origin(headers)?;
     }
+
     if row.needs_reauthentication && !session.is_reauthenticated {
         Attempt::is_of(request.extensions(), session.owner());
+
+        // A new login would not help a user who lacks the role, so that refusal comes first.
         let state = auth.core.state();
-        let caller = Caller { permission, ..caller(&state, session.by, auth.core.now())? };
-        caller.must_call(&state, row, request.uri().path())?;
+        let mut user = caller(&state, session.by, auth.core.now())?;
+        user.permission = permission;
+        user.must_call(&state, row, request.uri().path())?;
+
         let problem = Problem::new(Code::LoginRequired, "this action needs a new login");
         let hint = format!("log in again, and repeat this within {REAUTHENTICATION_TTL}");
         return Err(problem.with_hint(hint).into());
     }
-    let authenticated = Authenticated { by: session.by, key: Some(session.key) };
-    let value = match session.by {
+
+    // Only this server needs the secrets.
+    request.headers_mut().insert(FORWARDED_SESSION, write_forwarded(session.by));
+    request.headers_mut().remove(header::COOKIE);
+    request.headers_mut().remove(routes::CSRF);
+    request.extensions_mut().insert(Authenticated { by: session.by, key: Some(session.key) });
+    Ok(())
+}
+
+fn write_forwarded(credential: Credential) -> HeaderValue {
+    let text = match credential {
         Credential::Session { person, proof } => format!("{person} {proof}"),
         Credential::Token(token) => token.to_string(),
     };
-    let value = HeaderValue::from_str(&value);
-    request.headers_mut().insert(FORWARDED_SESSION, value.expect("an id and a number can stand in a header"));
-    // Only this server needs the secrets.
-    request.headers_mut().remove(header::COOKIE);
-    request.headers_mut().remove(routes::CSRF);
-    request.extensions_mut().insert(authenticated);
-    Ok(())
+    HeaderValue::from_str(&text).expect("an id and a number can stand in a header")
 }
 
 fn read_forwarded(value: &HeaderValue) -> Option<Authenticated> {
@@ -296,7 +315,7 @@ pub(crate) fn authenticated(auth: &Authenticator, extensions: &Extensions) -> Op
     Some(caller.map(|caller| Caller { session: key, ..caller }))
 }
 
-fn caller(state: &Decided, by: Credential, now: Timestamp) -> Result<Caller> {
+fn caller(state: &State, by: Credential, now: Timestamp) -> Result<Caller> {
     match by {
         Credential::Token(token) => bearer_tokens::bearer_of(state, token, now),
         Credential::Session { person, proof } => {
@@ -308,7 +327,7 @@ fn caller(state: &Decided, by: Credential, now: Timestamp) -> Result<Caller> {
 }
 
 /// The user of a session, if the password or identity link that opened it is unchanged and still enough.
-pub fn user_of(state: &Decided, id: PersonId, proof: EventId) -> Option<&Person> {
+pub fn user_of(state: &State, id: PersonId, proof: EventId) -> Option<&Person> {
     let person = state.people.get(&id).filter(|person| person.proves(proof))?;
     if proof == person.password && state.must_enrol(person) {
         return None;
@@ -324,9 +343,11 @@ pub(crate) fn find(
 ) -> Option<ActiveSession> {
     let csrf = headers.get(routes::CSRF)?.as_bytes();
     let is_use = !headers.contains_key(UNATTENDED);
+
     // Without TLS a sibling name can add cookies of the same name.
     let mut keys = COOKIE.values(headers, is_encrypted(connection)).map(|secret| key_of(secret, csrf));
     let session = keys.find_map(|key| auth.sessions.get(key, auth.core.steady(), is_use))?;
+
     match caller(&auth.core.state(), session.by, auth.core.now()) {
         Err(refused) if refused.problem.code == Code::Unauthenticated => {
             auth.sessions.end(Some(session.key));
@@ -370,22 +391,27 @@ pub fn is_browser(headers: &HeaderMap) -> bool {
 ///
 /// `Sec-Fetch-Site` takes precedence: with `no-referrer` browsers send `Origin: null`.
 pub fn check_origin(headers: &HeaderMap) -> Result<()> {
-    let text = |name: HeaderName| headers.get(name).map(|value| value.to_str().unwrap_or_default());
-    let host = text(header::HOST).unwrap_or_default();
-    let is_own = |origin: &str| {
-        let authority = origin.strip_prefix("https://").or_else(|| origin.strip_prefix("http://"));
-        !host.is_empty() && authority == Some(host)
-    };
-    let comes_from_here = match (text(SEC_FETCH_SITE), text(header::ORIGIN)) {
-        (Some(site), _) => site == "same-origin",
-        (None, Some(origin)) => is_own(origin),
-        (None, None) => false,
-    };
-    if comes_from_here {
+    if comes_from_own_page(headers) {
         return Ok(());
     }
     let problem = Problem::new(Code::Forbidden, "the request does not come from a page of this server");
     Err(problem.with_hint("open the page on this server and submit the form there").into())
+}
+
+fn comes_from_own_page(headers: &HeaderMap) -> bool {
+    if let Some(site) = header_text(headers, SEC_FETCH_SITE) {
+        return site == "same-origin";
+    }
+
+    let Some(origin) = header_text(headers, header::ORIGIN) else { return false };
+    let authority = origin.strip_prefix("https://").or_else(|| origin.strip_prefix("http://"));
+    let host = header_text(headers, header::HOST).unwrap_or_default();
+    !host.is_empty() && authority == Some(host)
+}
+
+/// The value of a header; empty if it is not text.
+fn header_text(headers: &HeaderMap, name: HeaderName) -> Option<&str> {
+    headers.get(name).map(|value| value.to_str().unwrap_or_default())
 }
 
 /// Opens a session for a token and ends the browser's previous one.

@@ -56,25 +56,31 @@ pub struct QueueSlot {
 
 impl Default for Hashers {
     fn default() -> Self {
-        let of = |permits| Arc::new(Semaphore::new(permits));
         Self {
-            all: of(PASSWORD_HASHERS),
-            unknown_devices: of(PASSWORD_HASHERS - 1),
-            queues: [of(PASSWORD_HASH_QUEUE_MAX), of(PASSWORD_HASH_QUEUE_MAX)],
+            all: semaphore(PASSWORD_HASHERS),
+            unknown_devices: semaphore(PASSWORD_HASHERS - 1),
+            queues: [semaphore(PASSWORD_HASH_QUEUE_MAX), semaphore(PASSWORD_HASH_QUEUE_MAX)],
             changes: SharedPool::new("password changes", PASSWORD_HASH_QUEUE_MAX / 2),
         }
     }
 }
 
+fn semaphore(permits: usize) -> Arc<Semaphore> {
+    Arc::new(Semaphore::new(permits))
+}
+
 impl Hashers {
     /// Fails if the queue is full.
     pub(crate) fn reserve(&self, lane: Lane) -> Result<QueueSlot> {
-        let full = |_| {
+        let Ok(permit) = self.queues[lane as usize].clone().try_acquire_owned() else {
             let detail = format!("{} password checks are already queued", PASSWORD_HASH_QUEUE_MAX);
-            refused(Code::Unavailable, detail)
+            return Err(refused(Code::Unavailable, detail));
         };
-        let permit = self.queues[lane as usize].clone().try_acquire_owned().map_err(full)?;
-        let unknown_devices = (lane == Lane::Unknown).then(|| self.unknown_devices.clone());
+
+        let unknown_devices = match lane {
+            Lane::Known => None,
+            Lane::Unknown => Some(self.unknown_devices.clone()),
+        };
         Ok(QueueSlot { all: self.all.clone(), unknown_devices, permit, share: None })
     }
 
@@ -91,9 +97,11 @@ impl QueueSlot {
     async fn run<T: Send + 'static>(self, work: impl FnOnce() -> T + Send + 'static) -> Result<T> {
         let Self { all, unknown_devices, permit, share } = self;
         let mut permits = Vec::with_capacity(2);
-        for hashers in unknown_devices.into_iter().chain([all]) {
-            permits.push(hashers.acquire_owned().await.expect("the semaphore is never closed"));
+        if let Some(unknown_devices) = unknown_devices {
+            permits.push(unknown_devices.acquire_owned().await.expect("the semaphore is never closed"));
         }
+        permits.push(all.acquire_owned().await.expect("the semaphore is never closed"));
+
         let task = tokio::task::spawn_blocking(move || {
             let _until_done = (permit, share, permits);
             work()
@@ -106,11 +114,12 @@ impl QueueSlot {
         let is_known = hash.is_some();
         let password = password.clone();
         let hash = hash.unwrap_or_else(dummy_hash);
-        let fits = self.run(move || {
-            let short = password.reveal().len() <= limits::PASSWORD_MAX_BYTES;
-            short && fits(password.reveal(), &hash)
+        let comparison = self.run(move || {
+            let is_within_limit = password.reveal().len() <= limits::PASSWORD_MAX_BYTES;
+            is_within_limit && matches_hash(password.reveal(), &hash)
         });
-        Ok(fits.await? && is_known)
+        let is_match = comparison.await?;
+        Ok(is_match && is_known)
     }
 }
 
@@ -125,7 +134,7 @@ fn hashed(password: &str, salt: [u8; 16]) -> String {
     hash.expect("the password's length is bounded").to_string()
 }
 
-fn fits(password: &str, hash: &str) -> bool {
+fn matches_hash(password: &str, hash: &str) -> bool {
     let parsed = PasswordHash::new(hash);
     parsed.is_ok_and(|hash| argon2().verify_password(password.as_bytes(), &hash).is_ok())
 }

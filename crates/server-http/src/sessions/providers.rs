@@ -108,14 +108,20 @@ impl Provider {
 
 /// Parses an HTTPS URL, or an HTTP URL of a loopback address.
 fn secure(what: &'static str, text: &str) -> Result<Url, SettingsError> {
-    let wrong = |why: String| SettingsError::Url { what, url: text.to_owned(), why };
-    let url = Url::parse(text).map_err(|error| wrong(error.to_string()))?;
-    if !(url.scheme() == "https" || url.scheme() == "http" && is_loopback(&url)) {
-        return Err(wrong("must use https; plain http is only allowed for a loopback address".to_owned()));
+    parse_secure(text).map_err(|why| SettingsError::Url { what, url: text.to_owned(), why })
+}
+
+fn parse_secure(text: &str) -> Result<Url, String> {
+    let url = Url::parse(text).map_err(|error| error.to_string())?;
+
+    let is_local_http = url.scheme() == "http" && is_loopback(&url);
+    if url.scheme() != "https" && !is_local_http {
+        return Err("must use https; plain http is only allowed for a loopback address".to_owned());
     }
-    let has_more = url.query().is_some() || url.fragment().is_some();
-    if has_more || !url.username().is_empty() || url.password().is_some() {
-        return Err(wrong("must not have a user, query or fragment".to_owned()));
+
+    let has_user = !url.username().is_empty() || url.password().is_some();
+    if has_user || url.query().is_some() || url.fragment().is_some() {
+        return Err("must not have a user, query or fragment".to_owned());
     }
     Ok(url)
 }

@@ -42,6 +42,19 @@ struct Grant {
     issued: Timestamp,
 }
 
+impl Shells {
+    fn take_grant(&mut self, hash: [u8; 32]) -> Option<Grant> {
+        let index = self.grants.iter().position(|grant| grant.hash == hash)?;
+        self.grants.remove(index)
+    }
+}
+
+impl Grant {
+    fn is_valid_for(&self, path: &str, now: Timestamp) -> bool {
+        self.path == path && now.since(self.issued) < SHELL_GRANT_TTL
+    }
+}
+
 impl Sessions {
     fn with_shells<T>(&self, key: SessionKey, change: impl FnOnce(&mut Shells) -> T) -> Option<T> {
         self.open.lock().get_mut(&key).map(|session| change(&mut session.shells))
@@ -68,6 +81,7 @@ pub(crate) fn issue(
     let state = auth.core.state();
     let user = Caller { permission: Permission::Exec, ..caller(&state, session.by, auth.core.now())? };
     user.must_call(&state, &routes::EXEC.declared(), path)?;
+
     let secret = Secret::make(auth.core.random());
     let grant = Grant { hash: secret.hash(), path: path.to_owned(), instance, issued: auth.core.steady() };
     let added = auth.sessions.with_shells(session.key, |shells| {
@@ -85,18 +99,16 @@ pub fn redeem(auth: &Authenticator, user: &Caller, parts: &Parts) -> Result<Inst
     let protocols = parts.headers.get(header::SEC_WEBSOCKET_PROTOCOL).and_then(|value| value.to_str().ok());
     let secret = protocols.and_then(|all| all.rsplit(',').next()).unwrap_or_default();
     let hash = Secret::from_text(secret.trim()).hash();
-    let take = |shells: &mut Shells| {
-        let index = shells.grants.iter().position(|grant| grant.hash == hash)?;
-        shells.grants.remove(index)
+
+    let grant = match user.session {
+        Some(key) => auth.sessions.with_shells(key, |shells| shells.take_grant(hash)).flatten(),
+        None => None,
     };
-    let grant = user.session.and_then(|key| auth.sessions.with_shells(key, take)).flatten();
-    let is_valid = |grant: &Grant| {
-        grant.path == parts.uri.path() && auth.core.steady().since(grant.issued) < SHELL_GRANT_TTL
-    };
-    let Some(grant) = grant.filter(is_valid) else {
+    let Some(grant) = grant.filter(|grant| grant.is_valid_for(parts.uri.path(), auth.core.steady())) else {
         let detail = "a browser needs a grant for a shell, and this one is missing, used or expired";
         return Err(refused(Code::Forbidden, detail).with_hint("open a new shell in the console"));
     };
+
     if !has_own_origin(&parts.headers, is_encrypted(&parts.extensions)) {
         let hint = "a proxy in front of the server must pass on the headers Host and Origin unchanged";
         return Err(
@@ -111,10 +123,10 @@ fn has_own_origin(headers: &HeaderMap, encrypted: bool) -> bool {
     let (Some(origin), Some(host)) = (headers.get(header::ORIGIN), headers.get(header::HOST)) else {
         return false;
     };
-    let has_scheme =
-        |scheme: &str| origin.as_bytes().strip_prefix(scheme.as_bytes()) == Some(host.as_bytes());
+    let Some(scheme) = origin.as_bytes().strip_suffix(host.as_bytes()) else { return false };
+
     // TLS may have ended at a proxy.
-    has_scheme("https://") || (!encrypted && has_scheme("http://"))
+    scheme == b"https://" || (!encrypted && scheme == b"http://")
 }
 
 #[cfg(test)]

@@ -100,26 +100,31 @@ impl Client {
         device: Option<Device>,
         from: Option<IpAddr>,
     ) -> Result<(SemaphorePermit<'_>, Option<Permit<ClientAddress>>)> {
-        let address = ClientAddress::from(from.unwrap_or(IpAddr::V4(Ipv4Addr::UNSPECIFIED)));
-        let share = device.is_none().then(|| self.shares.try_take(address)).transpose();
-        let share = share.map_err(|over| self.unavailable(over))?;
-        let slot = match device {
-            None => self.slots.try_acquire().ok(),
-            Some(_) => tokio::time::timeout(PROVIDER_WAIT.into(), self.slots.acquire())
-                .await
-                .ok()
-                .map(|slot| slot.expect("the semaphore is never closed")),
+        let mut share = None;
+        let slot = if device.is_some() {
+            match tokio::time::timeout(PROVIDER_WAIT.into(), self.slots.acquire()).await {
+                Ok(slot) => Some(slot.expect("the semaphore is never closed")),
+                Err(_) => None,
+            }
+        } else {
+            let address = ClientAddress::from(from.unwrap_or(IpAddr::V4(Ipv4Addr::UNSPECIFIED)));
+            share = Some(self.shares.try_take(address).map_err(|error| self.unavailable(error))?);
+            self.slots.try_acquire().ok()
         };
-        let full = || {
-            self.unavailable(format_args!("{} other logins are waiting for it", PROVIDER_PENDING_LOGINS_MAX))
+
+        let Some(slot) = slot else {
+            return Err(self.unavailable(format_args!(
+                "{} other logins are waiting for it",
+                PROVIDER_PENDING_LOGINS_MAX
+            )));
         };
-        Ok((slot.ok_or_else(full)?, share))
+        Ok((slot, share))
     }
 
     /// The cached metadata unless it is too old. Times are monotonic.
     pub(crate) fn cached_metadata(&self, now: Timestamp) -> Option<Arc<Metadata>> {
-        let metadata = self.metadata.lock().clone();
-        metadata.filter(|(_, at)| now.since(*at) < PROVIDER_CACHE_TTL).map(|(metadata, _)| metadata)
+        let (metadata, fetched_at) = self.metadata.lock().clone()?;
+        if now.since(fetched_at) < PROVIDER_CACHE_TTL { Some(metadata) } else { None }
     }
 
     /// The metadata, requested again if it is too old.
@@ -132,26 +137,31 @@ impl Client {
 
     async fn discover(&self, now: Timestamp) -> Result<Arc<Metadata>> {
         let issuer = &self.settings.issuer;
-        let document = format!("{}/.well-known/openid-configuration", issuer.trim_end_matches('/'));
-        let document: Document = serde_json::from_slice(&self.read(&document).await?)
+        let discovery_url = format!("{}/.well-known/openid-configuration", issuer.trim_end_matches('/'));
+        let discovery_json = self.read(&discovery_url).await?;
+        let document: Document = serde_json::from_slice(&discovery_json)
             .map_err(|error| self.unavailable(format_args!("its metadata is invalid: {error}")))?;
         if document.issuer != *issuer {
             let message =
                 format_args!("its metadata names the issuer {}, expected {issuer}", document.issuer);
             return Err(self.unavailable(message));
         }
-        let keys = self.read(&document.jwks_uri).await?;
-        let keys = Keys::read(&keys)
+
+        let keys_json = self.read(&document.jwks_uri).await?;
+        let keys = Keys::read(&keys_json)
             .map_err(|error| self.unavailable(format_args!("its key set is invalid: {error}")))?;
-        let supports =
-            |method| document.token_endpoint_auth_methods_supported.iter().any(|taken| taken == method);
+
+        let auth_methods = &document.token_endpoint_auth_methods_supported;
+        let supports_form = auth_methods.iter().any(|method| method == "client_secret_post");
+        let supports_header = auth_methods.iter().any(|method| method == "client_secret_basic");
         let metadata = Arc::new(Metadata {
             authorization: self.url(&document.authorization_endpoint)?,
             token: self.url(&document.token_endpoint)?,
-            secret_in_form: supports("client_secret_post") && !supports("client_secret_basic"),
+            secret_in_form: supports_form && !supports_header,
             keys,
         });
         self.fetch.may_send_to(&metadata.authorization).map_err(|error| self.unavailable(error))?;
+
         *self.metadata.lock() = Some((metadata.clone(), now));
         Ok(metadata)
     }
@@ -201,6 +211,7 @@ impl Client {
         let _slot = self.slot(login.device, from).await?;
         let metadata = self.metadata(auth.core.steady()).await?;
         let token = self.exchange(&metadata, code, &login.verifier).await?;
+
         let now = auth.core.now();
         let Provider { issuer, client_id: client, .. } = &self.settings;
         let expected = Expected { issuer, client, nonce: &login.nonce, now };
@@ -208,10 +219,12 @@ impl Client {
             // The provider may have new keys. They are requested once: the token came from the provider, so strangers
             // cannot trigger this.
             Err(InvalidToken::Key) => {
-                expected.subject(&token, &self.discover(auth.core.steady()).await?.keys)
+                let new_metadata = self.discover(auth.core.steady()).await?;
+                expected.subject(&token, &new_metadata.keys)
             }
-            judged => judged,
+            result => result,
         };
+
         subject.map_err(|error| {
             let mut refused = self.refused(&error);
             if let InvalidToken::Clock { .. } = error {
@@ -224,9 +237,10 @@ impl Client {
 
     /// Exchanges a code for an ID token.
     async fn exchange(&self, metadata: &Metadata, code: &str, verifier: &str) -> Result<String> {
-        let (form, by) = self.form(metadata, code, verifier);
-        let response = self.fetch.post(&metadata.token, form, by).await;
+        let (form, basic_auth) = self.form(metadata, code, verifier);
+        let response = self.fetch.post(&metadata.token, form, basic_auth).await;
         let Response { status, body } = response.map_err(|error| self.unavailable(error))?;
+
         let response = serde_json::from_slice::<TokenResponse>(&body);
         match (status.as_u16(), response) {
             (200, Ok(TokenResponse { id_token, .. })) => {
@@ -252,10 +266,12 @@ impl Client {
             ("redirect_uri", &self.callback),
             ("code_verifier", verifier),
         ]);
-        // RFC 6749, section 2.3.1: form-encoded in the header too.
-        let encoded = |text: &str| byte_serialize(text.as_bytes()).collect();
+
         if !metadata.secret_in_form {
-            return (form.finish(), Some((encoded(id), encoded(secret))));
+            // RFC 6749, section 2.3.1: form-encoded in the header too.
+            let encoded_id = byte_serialize(id.as_bytes()).collect();
+            let encoded_secret = byte_serialize(secret.as_bytes()).collect();
+            return (form.finish(), Some((encoded_id, encoded_secret)));
         }
         form.extend_pairs([("client_id", id), ("client_secret", secret)]);
         (form.finish(), None)

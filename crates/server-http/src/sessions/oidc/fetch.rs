@@ -38,8 +38,8 @@ pub(crate) struct Fetch {
 impl Fetch {
     /// The client for the provider with this URL.
     pub(crate) fn new(issuer: &Url, policy: &Policy) -> Self {
-        let here = issuer.scheme() == "http" && is_loopback(issuer);
-        let policy = if here {
+        let is_local = issuer.scheme() == "http" && is_loopback(issuer);
+        let policy = if is_local {
             policy.clone().allowing(["127.0.0.0/8", "::1"].map(|own| own.parse().expect("a network")))
         } else {
             policy.clone().naming(issuer)
@@ -48,7 +48,7 @@ impl Fetch {
             let wait = PROVIDER_WAIT.into();
             builder.connect_timeout(wait).timeout(wait).pool_max_idle_per_host(0)
         });
-        Self { client, allows_loopback: here }
+        Self { client, allows_loopback: is_local }
     }
 
     /// Whether browsers may be redirected to a URL.
@@ -88,23 +88,22 @@ impl Fetch {
     }
 
     async fn request(&self, method: Method, url: &Url) -> Result<RequestBuilder, FetchError> {
-        let refused = |why: &str| Err(FetchError(format!("refusing to contact {url}: {why}")));
-        match (self.allows_loopback, url.scheme()) {
-            (true, _) if !is_loopback(url) => refused("all endpoints of a local provider must be local"),
-            (false, scheme) if scheme != "https" => refused("providers are only contacted over TLS"),
-            _ => self.client.request(method, url.clone(), None).await.map_err(|error| refusal(url, &error)),
+        if self.allows_loopback && !is_loopback(url) {
+            return Err(forbidden_url(url, "all endpoints of a local provider must be local"));
         }
+        if !self.allows_loopback && url.scheme() != "https" {
+            return Err(forbidden_url(url, "providers are only contacted over TLS"));
+        }
+        self.client.request(method, url.clone(), None).await.map_err(|error| refusal(url, &error))
     }
 
     /// Sends a request once.
     async fn send(&self, url: &Url, request: RequestBuilder) -> Result<Response, FetchError> {
-        let failed = |error: reqwest::Error| match Refused::of(&error) {
-            Some(refused) => refusal(url, refused),
-            None => FetchError(error_chain(&error)),
-        };
-        let mut answer = request.header(ACCEPT, "application/json").send().await.map_err(failed)?;
+        let request = request.header(ACCEPT, "application/json");
+        let mut answer = request.send().await.map_err(|error| request_error(url, &error))?;
+
         let mut response = Response { status: answer.status(), body: Vec::new() };
-        while let Some(chunk) = answer.chunk().await.map_err(failed)? {
+        while let Some(chunk) = answer.chunk().await.map_err(|error| request_error(url, &error))? {
             if response.body.len() + chunk.len() > PROVIDER_RESPONSE_BYTES {
                 let max = PROVIDER_RESPONSE_BYTES;
                 return Err(FetchError(format!("{url} returned more than {max} bytes")));
@@ -115,13 +114,24 @@ impl Fetch {
     }
 }
 
+fn request_error(url: &Url, error: &reqwest::Error) -> FetchError {
+    match Refused::of(error) {
+        Some(refused) => refusal(url, refused),
+        None => FetchError(error_chain(error)),
+    }
+}
+
 fn refusal(url: &Url, error: &Refused) -> FetchError {
     match error {
         Refused::Inside { .. } => FetchError(format!(
             "{url} is not on the internet; to allow it, start servers with --egress-allow NETWORK"
         )),
-        other => FetchError(format!("refusing to contact {url}: {other}")),
+        other => forbidden_url(url, other),
     }
+}
+
+fn forbidden_url(url: &Url, why: impl std::fmt::Display) -> FetchError {
+    FetchError(format!("refusing to contact {url}: {why}"))
 }
 
 #[cfg(test)]

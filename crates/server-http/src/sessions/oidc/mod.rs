@@ -67,8 +67,8 @@ impl Providers {
     }
 
     fn find(&self, name: &str) -> Result<&Client> {
-        let found = self.all.iter().find(|client| client.settings.name.as_str() == name);
-        found.ok_or_else(|| missing(format_args!("login provider {name}")))
+        let client = self.all.iter().find(|client| client.settings.name.as_str() == name);
+        client.ok_or_else(|| missing(format_args!("login provider {name}")))
     }
 
     /// The `Set-Cookie` header that stores a login in the browser, or deletes it.
@@ -144,6 +144,7 @@ impl ProviderLogin<'_> {
         let client = self.auth.providers.find(name)?;
         let previous = sessions::current_key(auth, self.headers, self.connection);
         let device = Device::of(&auth.core, self.headers, self.connection).await;
+
         let now = auth.core.steady();
         let metadata = match client.cached_metadata(now) {
             Some(metadata) => metadata,
@@ -152,14 +153,15 @@ impl ProviderLogin<'_> {
                 client.metadata(now).await?
             }
         };
+
         let random = auth.core.random();
-        let make = || Secret::make(random).reveal().to_owned();
-        let state = make();
-        let nonce = make();
-        let verifier = make();
+        let state = Secret::make(random).reveal().to_owned();
+        let nonce = Secret::make(random).reveal().to_owned();
+        let verifier = Secret::make(random).reveal().to_owned();
         let provider = client.settings.name.clone();
         let to = if to.len() > RETURN_TO_BYTES { "/".to_owned() } else { to };
         let login = PendingLogin { provider, device, previous, nonce, verifier, to, begun: now };
+
         let location = client.authorization_url(&metadata, &state, &login);
         let location = HeaderValue::from_str(&location).map_err(|error| client.unavailable(error))?;
         let cookie = auth.providers.cookie(&auth.providers.pending.seal(random, &state, &login));
@@ -187,7 +189,12 @@ impl ProviderLogin<'_> {
     }
 
     /// Opens a session for the user that is linked to the identity, which is returned in any case.
-    async fn open(&self, name: &str, callback: &Callback, known: &mut Option<Identity>) -> Result<LoggedIn> {
+    async fn open(
+        &self,
+        name: &str,
+        callback: &Callback,
+        verified_identity: &mut Option<Identity>,
+    ) -> Result<LoggedIn> {
         let auth = self.auth;
         let client = self.auth.providers.find(name)?;
         let cookie = COOKIE.values(self.headers, auth.providers.secure).next().unwrap_or_default();
@@ -199,6 +206,7 @@ impl ProviderLogin<'_> {
             );
             return Err(Problem::new(Code::LoginExpired, detail).with_hint("start the login again").into());
         };
+
         // RFC 9207: the response of another provider.
         if callback.iss.as_ref().is_some_and(|iss| *iss != client.settings.issuer) {
             return Err(client.refused("the response is from another provider"));
@@ -207,15 +215,21 @@ impl ProviderLogin<'_> {
             let why = format!("{} {}", callback.error, callback.error_description);
             return Err(client.refused(why.trim()));
         }
+
         // Only codes cost a request to the provider.
         let attempt = auth.logins.begin_from(self.address(), login.device)?;
         let subject = client.subject(auth, &callback.code, &login, self.address()).await?;
         auth.logins.forgive(&attempt);
-        let identity = known.insert(Identity { issuer: client.settings.issuer.clone(), subject });
-        let opened = sessions::open_linked(auth, identity, login.previous, self.connection);
-        let (person, Secrets { cookie, csrf }) = opened.ok_or_else(|| unlinked(client, identity))?;
-        let device = Device::cookie(&auth.core, person, self.connection).await;
-        let cookies = std::iter::once(cookie).chain(device).collect();
+
+        let identity = verified_identity.insert(Identity { issuer: client.settings.issuer.clone(), subject });
+        let Some((person, Secrets { cookie, csrf })) =
+            sessions::open_linked(auth, identity, login.previous, self.connection)
+        else {
+            return Err(unlinked(client, identity));
+        };
+
+        let mut cookies = vec![cookie];
+        cookies.extend(Device::cookie(&auth.core, person, self.connection).await);
         Ok(LoggedIn { person, cookies, csrf, to: login.to })
     }
 
@@ -232,6 +246,7 @@ impl ProviderLogin<'_> {
             .map(|Identity { issuer, subject }| serde_json::json!({ "issuer": issuer, "subject": subject }));
         let request =
             AuditRequest { method: "GET".into(), path: sanitized(&path), body, ..AuditRequest::default() };
+
         let (kind, actor, outcome) = match ended {
             Ok(person) => (Ended::Executed, Actor::Person(person).to_string(), Outcome::Executed),
             Err(problem) => (kind(problem).unwrap_or(Ended::Denied), "nobody".to_owned(), problem.outcome),
@@ -262,8 +277,8 @@ fn unlinked(client: &Client, identity: &Identity) -> ApiError {
 
 /// Quotes an argument for a shell: users copy the command.
 fn quoted(word: &str) -> String {
-    let plain = |c: char| c.is_ascii_alphanumeric() || "-_=.:/@+,%".contains(c);
-    if word.chars().all(plain) { word.to_owned() } else { format!("'{}'", word.replace('\'', r"'\''")) }
+    let is_plain = word.chars().all(|c| c.is_ascii_alphanumeric() || "-_=.:/@+,%".contains(c));
+    if is_plain { word.to_owned() } else { format!("'{}'", word.replace('\'', r"'\''")) }
 }
 
 /// Whether a login was started from a page of this server or by entering the address.

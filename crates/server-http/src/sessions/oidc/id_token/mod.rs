@@ -21,6 +21,8 @@ const PROVIDER_KEYS: usize = 64;
 /// Maximum clock difference in seconds for `nbf`.
 const NBF_LEEWAY_SECS: f64 = 60.0;
 
+const MALFORMED: InvalidToken = InvalidToken::Unreadable("it is malformed");
+
 /// Why an ID token is invalid.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub(crate) enum InvalidToken {
@@ -78,8 +80,8 @@ impl Keys {
             keys: Vec<Value>,
         }
         let Set { keys } = serde_json::from_slice(text)?;
-        let known = keys.into_iter().filter_map(|key| serde_json::from_value(key).ok());
-        Ok(Self(known.take(PROVIDER_KEYS).collect()))
+        let readable_keys = keys.into_iter().filter_map(|key| serde_json::from_value(key).ok());
+        Ok(Self(readable_keys.take(PROVIDER_KEYS).collect()))
     }
 }
 
@@ -149,30 +151,34 @@ impl Expected<'_> {
     /// # Errors
     /// Why it is invalid.
     pub(crate) fn subject(&self, token: &str, keys: &Keys) -> Result<String, InvalidToken> {
-        let claims: Claims = serde_json::from_slice(&signed(token, keys)?)
+        let payload = verified_payload(token, keys)?;
+        let claims: Claims = serde_json::from_slice(&payload)
             .map_err(|_| InvalidToken::Unreadable("its claims are invalid"))?;
         if claims.iss != self.issuer {
             return Err(InvalidToken::Claim("is from another provider"));
         }
+
         // A token for several clients could be replayed by each of them.
-        let for_this_client = match &claims.aud {
-            Audience::One(one) => one == self.client,
-            Audience::Many(many) => !many.is_empty() && many.iter().all(|one| one == self.client),
+        let is_for_this_client = match &claims.aud {
+            Audience::One(client) => client == self.client,
+            Audience::Many(clients) => {
+                !clients.is_empty() && clients.iter().all(|client| client == self.client)
+            }
         };
-        if !for_this_client || claims.azp.is_some_and(|party| party != self.client) {
+        if !is_for_this_client || claims.azp.is_some_and(|party| party != self.client) {
             return Err(InvalidToken::Claim("is for another client"));
         }
-        let now = self.now.as_ms() as f64 / 1000.0;
-        let clock = |word, seconds: f64| {
-            let bound = Timestamp::from_ms((seconds * 1000.0) as u64);
-            Err(InvalidToken::Clock { bounds: format!("{word} {bound}"), now: self.now })
-        };
-        if now >= claims.exp {
-            return clock("until", claims.exp);
+
+        let now_secs = self.now.as_ms() as f64 / 1000.0;
+        if now_secs >= claims.exp {
+            return Err(self.clock_error("until", claims.exp));
         }
-        if let Some(begins) = claims.nbf.filter(|begins| now + NBF_LEEWAY_SECS < *begins) {
-            return clock("from", begins);
+        if let Some(not_before) = claims.nbf
+            && now_secs + NBF_LEEWAY_SECS < not_before
+        {
+            return Err(self.clock_error("from", not_before));
         }
+
         if claims.nonce.as_deref() != Some(self.nonce) {
             return Err(InvalidToken::Claim("is for another login"));
         }
@@ -181,34 +187,44 @@ impl Expected<'_> {
         }
         Ok(claims.sub)
     }
+
+    fn clock_error(&self, word: &str, bound_secs: f64) -> InvalidToken {
+        let bound = Timestamp::from_ms((bound_secs * 1000.0) as u64);
+        InvalidToken::Clock { bounds: format!("{word} {bound}"), now: self.now }
+    }
 }
 
 /// The payload of a token if one of these keys signed it (RFC 7515, section 5.2).
-fn signed(token: &str, keys: &Keys) -> Result<Vec<u8>, InvalidToken> {
-    let shape = || InvalidToken::Unreadable("it is malformed");
-    let (message, signature) = token.rsplit_once('.').ok_or_else(shape)?;
-    let (head, claims) = message.split_once('.').ok_or_else(shape)?;
-    let [head, claims, signature] = [head, claims, signature].map(decoded);
-    let head: Head = serde_json::from_slice(&head.ok_or_else(shape)?).map_err(|_| shape())?;
+fn verified_payload(token: &str, keys: &Keys) -> Result<Vec<u8>, InvalidToken> {
+    let (message, encoded_signature) = token.rsplit_once('.').ok_or(MALFORMED)?;
+    let (encoded_head, encoded_claims) = message.split_once('.').ok_or(MALFORMED)?;
+
+    let head_json = decoded(encoded_head).ok_or(MALFORMED)?;
+    let head: Head = serde_json::from_slice(&head_json).map_err(|_| MALFORMED)?;
     if head.crit.is_some() {
         return Err(InvalidToken::Unreadable("it has unknown critical extensions"));
     }
     let algorithm = algorithm(&head.alg).ok_or_else(|| InvalidToken::Algorithm(head.alg.clone()))?;
-    let claims = claims.ok_or_else(shape)?;
-    let signature = signature.ok_or_else(shape)?;
-    let is_candidate = |key: &&Key| {
-        (head.kid.is_none() || key.kid == head.kid)
-            && key.alg.as_ref().is_none_or(|alg| *alg == head.alg)
-            && key.usage.as_ref().is_none_or(|usage| usage == "sig")
-    };
-    let is_valid =
-        keys.0.iter().filter(is_candidate).any(|key| key.signed(algorithm, message, &signature).is_some());
-    if is_valid { Ok(claims) } else { Err(InvalidToken::Key) }
+
+    let claims = decoded(encoded_claims).ok_or(MALFORMED)?;
+    let signature = decoded(encoded_signature).ok_or(MALFORMED)?;
+    for key in &keys.0 {
+        if key.is_candidate_for(&head) && key.verify(algorithm, message, &signature).is_some() {
+            return Ok(claims);
+        }
+    }
+    Err(InvalidToken::Key)
 }
 
 impl Key {
+    fn is_candidate_for(&self, head: &Head) -> bool {
+        (head.kid.is_none() || self.kid == head.kid)
+            && self.alg.as_ref().is_none_or(|alg| *alg == head.alg)
+            && self.usage.as_ref().is_none_or(|usage| usage == "sig")
+    }
+
     /// Verifies a signature; none if the key has another type or did not sign it.
-    fn signed(&self, algorithm: Algorithm, message: &str, signature: &[u8]) -> Option<()> {
+    fn verify(&self, algorithm: Algorithm, message: &str, signature: &[u8]) -> Option<()> {
         let message = message.as_bytes();
         match algorithm {
             Algorithm::Rsa(parameters) if self.kty == "RSA" => {
@@ -219,8 +235,12 @@ impl Key {
             Algorithm::Ecdsa(curve, name, size) if self.kty == "EC" && self.crv == name => {
                 let x = decoded(&self.x)?;
                 let y = decoded(&self.y)?;
-                let fits = x.len() == size && y.len() == size;
-                let point = fits.then(|| [&[4][..], &x, &y].concat())?;
+                if x.len() != size || y.len() != size {
+                    return None;
+                }
+
+                // The byte 4 marks an uncompressed point.
+                let point = [&[4][..], &x, &y].concat();
                 UnparsedPublicKey::new(curve, point).verify(message, signature).ok()
             }
             Algorithm::Ed25519 if self.kty == "OKP" && self.crv == "Ed25519" => {
