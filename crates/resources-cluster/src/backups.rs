@@ -15,50 +15,61 @@ pub(crate) fn status<'a>(
     let state = core.state();
     let head = core.head().event;
     let now = core.now();
-    let known = &state.backups;
-    let live = reports.find(|report| report.sequences).and_then(|report| report.backup.clone());
-    if live.is_none() && known.made.is_none() && known.failed.is_empty() {
+    let recorded = &state.backups;
+    let leader_report = reports.find(|report| report.sequences).and_then(|report| report.backup.clone());
+    if leader_report.is_none() && recorded.made.is_none() && recorded.failed.is_empty() {
         return None;
     }
-    let row = |id: &String, event: EventId, at: Timestamp| {
-        let age_ms = now.since(at).as_ms();
-        BackupRow { id: id.clone(), event, at, age_ms }
-    };
-    let archive = live.as_ref().and_then(|live| live.archived).map(|(event, complete)| ArchiveRow {
-        event,
-        behind_events: head.get().saturating_sub(event.get()),
-        age_ms: now.since(complete).as_ms(),
-    });
-    let failing = live.iter().flat_map(|live| live.failing.clone());
-    let mut failures: Vec<BackupFailure> =
-        failing.map(|(step, why, at)| BackupFailure { step, why, at, goes_on: true }).collect();
-    for (&step, failed) in &known.failed {
-        let why = failed.why.clone();
-        let at = failed.at;
-        if !failures.iter().any(|other| other.step == step) {
-            failures.push(BackupFailure { step, why, at, goes_on: failed.over.is_none() });
+
+    let mut archive = None;
+    let mut failures = Vec::new();
+    if let Some(report) = &leader_report {
+        archive = report.archived.map(|(event, completed_at)| ArchiveRow {
+            event,
+            behind_events: head.get().saturating_sub(event.get()),
+            age_ms: now.since(completed_at).as_ms(),
+        });
+        for (step, why, at) in report.failing.clone() {
+            failures.push(BackupFailure { step, why, at, goes_on: true });
         }
     }
+
+    // The log adds the failures of steps that the leader does not report.
+    for (&step, failure) in &recorded.failed {
+        if !failures.iter().any(|other| other.step == step) {
+            let goes_on = failure.over.is_none();
+            failures.push(BackupFailure { step, why: failure.why.clone(), at: failure.at, goes_on });
+        }
+    }
+
     Some(BackupStatus {
-        place: live.as_ref().map(|live| live.place.clone()),
-        last: known.made.as_ref().map(|made| row(&made.id, made.event, made.at)),
-        drill: known.drilled.as_ref().map(|drilled| row(&drilled.id, drilled.event, drilled.at)),
+        place: leader_report.as_ref().map(|report| report.place.clone()),
+        last: recorded.made.as_ref().map(|backup| backup_row(&backup.id, backup.event, backup.at, now)),
+        drill: recorded.drilled.as_ref().map(|drill| backup_row(&drill.id, drill.event, drill.at, now)),
         archive,
-        busy: live.and_then(|live| live.busy),
+        busy: leader_report.and_then(|report| report.busy),
         failures,
     })
+}
+
+fn backup_row(id: &str, event: EventId, at: Timestamp, now: Timestamp) -> BackupRow {
+    BackupRow { id: id.to_owned(), event, at, age_ms: now.since(at).as_ms() }
 }
 
 /// `POST /v1/cluster/backup`
 pub(crate) async fn ask(State(http): State<Http>) -> Result<Versioned<BackupAsked>> {
     let backups = http.cluster.as_ref().and_then(|cluster| cluster.backups());
     let has_store = http.core.state().volumes.cluster_store.is_some();
-    let backups = backups.filter(|_| !http.core.state().volumes.is_rehearsal);
-    let Some(backups) = backups.filter(|backups| has_store || backups.has_destination()) else {
-        let problem = Problem::new(Code::Conflict, "the leader has no destination for backups");
-        let hint = "holdfast backups enable URL, or back it up from outside with --to";
-        return Err(problem.with_hint(hint).into());
+    let is_rehearsal = http.core.state().volumes.is_rehearsal;
+    let backups = match backups {
+        Some(backups) if !is_rehearsal && (has_store || backups.has_destination()) => backups,
+        _ => {
+            let problem = Problem::new(Code::Conflict, "the leader has no destination for backups");
+            let hint = "holdfast backups enable URL, or back it up from outside with --to";
+            return Err(problem.with_hint(hint).into());
+        }
     };
+
     let event = http.core.head().event;
     let at = http.core.now();
     let receipt = BackupAsked { outcome: Outcome::Executed, event, at };

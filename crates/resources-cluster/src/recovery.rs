@@ -25,6 +25,7 @@ pub(crate) async fn status(read: &Read) -> RecoveryStatus {
     let now = read.http.core.now();
     let store = state.volumes.cluster_store.as_ref().map(|store| store.url.clone());
     let mut status = RecoveryStatus { store, ..RecoveryStatus::default() };
+
     if state.volumes.is_rehearsal {
         let what = "this is a rehearsal: backups, scheduled tasks, webhooks, notifications and ACME are off"
             .to_owned();
@@ -34,11 +35,18 @@ pub(crate) async fn status(read: &Read) -> RecoveryStatus {
         status.problems.push(VolumeProblem::new(what, hint));
         return status;
     }
+
     // Other servers have the log, the master key and the images.
-    if http.cluster.as_ref().is_none_or(|cluster| cluster.log().status().voters.len() < 2) {
-        of_server(http, state, now, &mut status);
+    let has_other_servers =
+        http.cluster.as_ref().is_some_and(|cluster| cluster.log().status().voters.len() >= 2);
+    if !has_other_servers {
+        add_server_losses(http, state, now, &mut status);
     }
-    of_volumes(state, &Rooms::of(&http.core.heartbeats().snapshot()), now, &mut status);
+
+    let rooms = Rooms::of(&http.core.heartbeats().snapshot());
+    add_volume_losses(state, &rooms, now, &mut status);
+
+    // A store on the server's own machine is lost together with it.
     let stores = state.volumes.stores.values().chain(&state.volumes.cluster_store);
     let urls: BTreeSet<String> = stores.map(|store| store.url.clone()).collect();
     for url in urls {
@@ -56,17 +64,23 @@ pub(crate) async fn status(read: &Read) -> RecoveryStatus {
     status
 }
 
-fn of_server(http: &Http, state: &State, now: Timestamp, status: &mut RecoveryStatus) {
+fn add_server_losses(http: &Http, state: &State, now: Timestamp, status: &mut RecoveryStatus) {
     let backups = http.cluster.as_ref().and_then(|cluster| cluster.backups());
     let report = backups.and_then(|backups| backups.report());
-    let made = state.backups.made.as_ref();
-    let made = made.filter(|made| report.as_ref().is_none_or(|report| report.place == made.place));
-    match report.as_ref().and_then(|report| report.archived).or(made.map(|made| (made.event, made.at))) {
+
+    // A backup in another place than the current one does not count.
+    let last_backup = state
+        .backups
+        .made
+        .as_ref()
+        .filter(|backup| report.as_ref().is_none_or(|report| report.place == backup.place));
+    let archived = report.as_ref().and_then(|report| report.archived);
+    let saved_until = archived.or(last_backup.map(|backup| (backup.event, backup.at)));
+    match saved_until {
         Some((event, _)) if event >= state.head => {}
-        Some((_, at)) => {
-            status
-                .losses
-                .push(format!("{} of changes to apps and settings", rounded_duration(now.since(at))));
+        Some((_, saved_at)) => {
+            let span = rounded_duration(now.since(saved_at));
+            status.losses.push(format!("{span} of changes to apps and settings"));
         }
         None => {
             status.losses.push("all apps and settings".to_owned());
@@ -75,6 +89,7 @@ fn of_server(http: &Http, state: &State, now: Timestamp, status: &mut RecoverySt
             status.problems.push(VolumeProblem::new(what, hint));
         }
     }
+
     if status.store.is_none() && state.secrets.keys().next().is_some() {
         status.losses.push("all secrets, unless you keep a copy of the master key".to_owned());
     }
@@ -86,7 +101,7 @@ fn of_server(http: &Http, state: &State, now: Timestamp, status: &mut RecoverySt
 }
 
 /// Names the volumes that would lose most.
-fn of_volumes(state: &State, rooms: &Rooms, now: Timestamp, status: &mut RecoveryStatus) {
+fn add_volume_losses(state: &State, rooms: &Rooms, now: Timestamp, status: &mut RecoveryStatus) {
     let mut all: Vec<(Option<Timestamp>, &Volume)> = Vec::new();
     for (id, volume) in &state.volumes.all {
         if volume.is_current() && !state.is_disposable(volume.env, &volume.name) {

@@ -117,60 +117,56 @@ pub(crate) async fn live() -> Json<Live> {
 }
 
 /// The problem with the disk of this server's log, and what to do if operators decide who leads.
-fn disk(http: &Http) -> Option<String> {
+fn disk_warning(http: &Http) -> Option<String> {
     let cluster = http.cluster.as_ref();
     let why = match cluster.and_then(Cluster::disk_warning) {
         Some(hangs) if http.core.leads() => format!("{hangs}, and writes wait for it"),
         Some(hangs) => return Some(hangs),
-        None => http.core.is_full().then(|| FULL.to_owned())?,
+        None if http.core.is_full() => FULL.to_owned(),
+        None => return None,
     };
-    let by_operator = |cluster: &Cluster| {
-        cluster.settings().failover == holdfast_api::Failover::Operator && cluster.has_other_voters()
-    };
-    Some(if cluster.is_some_and(by_operator) {
-        format!("{why}; another member can accept writes: holdfast cluster handover NODE --reason TEXT")
-    } else {
-        why
-    })
+
+    if let Some(cluster) = cluster
+        && cluster.settings().failover == holdfast_api::Failover::Operator
+        && cluster.has_other_voters()
+    {
+        return Some(format!(
+            "{why}; another member can accept writes: holdfast cluster handover NODE --reason TEXT"
+        ));
+    }
+    Some(why)
 }
 
 /// `GET /health/ready`: whether it takes writes, as far as can be checked without writing.
 pub(crate) async fn ready(State(http): State<Http>) -> Result<Versioned<Ready>> {
     let head = http.core.head();
     let applied = *http.core.viewed().borrow();
+
     if http.core.state().cluster.is_empty() {
         return Err(refused(Code::Unavailable, "the log is not initialized yet"));
     }
     if !http.core.is_open() {
         return Err(refused(Code::Unavailable, "the log writer has stopped"));
     }
-    if let Some(why) = http.cluster.as_ref().and_then(|cluster| cluster.why_not_ready(http.core.leads())) {
+    if let Some(cluster) = &http.cluster
+        && let Some(why) = cluster.why_not_ready(http.core.leads())
+    {
         return Err(refused(Code::NoQuorum, why)
             .with_hint("holdfast cluster status shows which members are reachable"));
     }
     if http.core.queued() >= COMMAND_QUEUE {
         return Err(refused(Code::Unavailable, "the command queue is full"));
     }
-    let quarantined = http.core.with_views(|views| {
-        let reason =
-            |name: &str| Some(format!("view {name} is quarantined: {}", views.quarantined(name)?.fault));
-        view::NAMES.iter().find_map(|name| reason(name))
-    });
-    let reason = disk(&http).or(quarantined).or_else(|| http.core.snapshot_trouble());
-    let reason = reason.or_else(|| http.cluster.as_ref().and_then(Cluster::damage_warning));
-    let times = http.core.clocks();
-    let reason = reason
-        .or_else(|| clock_warnings::warning(&times.all))
-        .or_else(|| clock_warnings::of_log(times.log_ahead()));
-    let closed = http.core.key_error().await;
-    let is_sealed = closed.is_some();
-    let reason = match (reason, closed.map(|closed| format!("no secret opens here: {closed}"))) {
-        (Some(reason), Some(closed)) => Some(format!("{reason}; {closed}")),
-        (reason, closed) => reason.or(closed),
-    };
-    let unwritten = |why| format!("the audit log cannot be written, and guarded actions are refused: {why}");
-    let reason =
-        reason.or_else(|| http.audit.error().map(unwritten)).or_else(|| http.audit.missing_warning());
+
+    // The server is ready, but may still have a problem to report.
+    let mut warnings = Vec::from_iter(most_urgent_warning(&http));
+    let key_error = http.core.key_error().await;
+    let is_sealed = key_error.is_some();
+    if let Some(error) = key_error {
+        warnings.push(format!("no secret opens here: {error}"));
+    }
+    let reason = if warnings.is_empty() { audit_warning(&http) } else { Some(warnings.join("; ")) };
+
     let body = Ready {
         ready: true,
         role: match &http.cluster {
@@ -184,6 +180,33 @@ pub(crate) async fn ready(State(http): State<Http>) -> Result<Versioned<Ready>> 
         reason,
     };
     Ok(Versioned::new(applied, body))
+}
+
+/// The first problem of the disk, the views, the snapshots, the log's files or the clocks.
+fn most_urgent_warning(http: &Http) -> Option<String> {
+    let clocks = http.core.clocks();
+    disk_warning(http)
+        .or_else(|| quarantine_warning(http))
+        .or_else(|| http.core.snapshot_trouble())
+        .or_else(|| http.cluster.as_ref().and_then(Cluster::damage_warning))
+        .or_else(|| clock_warnings::warning(&clocks.all))
+        .or_else(|| clock_warnings::of_log(clocks.log_ahead()))
+}
+
+fn quarantine_warning(http: &Http) -> Option<String> {
+    http.core.with_views(|views| {
+        view::NAMES.iter().find_map(|name| {
+            let quarantine = views.quarantined(name)?;
+            Some(format!("view {name} is quarantined: {}", quarantine.fault))
+        })
+    })
+}
+
+fn audit_warning(http: &Http) -> Option<String> {
+    match http.audit.error() {
+        Some(why) => Some(format!("the audit log cannot be written, and guarded actions are refused: {why}")),
+        None => http.audit.missing_warning(),
+    }
 }
 
 /// `GET /v1/version`

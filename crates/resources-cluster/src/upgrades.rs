@@ -7,7 +7,7 @@ use holdfast_api::{
 };
 use holdfast_domain::{
     Command, State,
-    upgrades::{self, End, Host, Next, Obstacle, Plan, Survey, Upgrade, UpgradeCommand},
+    upgrades::{self, End, Next, Obstacle, Plan, Survey, Upgrade, UpgradeCommand},
 };
 use holdfast_log::Log as _;
 use holdfast_server_cluster::{Cluster, releases};
@@ -31,19 +31,24 @@ pub(crate) async fn status(read: Read, (): ()) -> Result<UpgradeStatus> {
     let state = &read.state;
     let survey = survey_with_refused_nodes(&read.http, state).await?;
     let hosts = survey.hosts(state);
-    // A server that does not answer has a row of its own, beside that of the node on its machine.
-    let is_second_row = |host: &Host| {
-        matches!(host.processes[..], [upgrades::Process::Server(_)])
-            && hosts.iter().filter(|other| other.name == host.name).count() > 1
-    };
-    let row = |host: &Host| HostVersion {
-        leads: survey.leads(host),
-        is_installing: survey.is_installing(host),
-        name: if is_second_row(host) { format!("{} (server)", host.name) } else { host.name.clone() },
-        version: host.version,
-    };
+
+    let mut rows = Vec::new();
+    for host in &hosts {
+        // A server that does not answer has a row of its own, beside that of the node on its machine.
+        let is_only_server = matches!(host.processes[..], [upgrades::Process::Server(_)]);
+        let shares_name = hosts.iter().filter(|other| other.name == host.name).count() > 1;
+        let name =
+            if is_only_server && shares_name { format!("{} (server)", host.name) } else { host.name.clone() };
+        rows.push(HostVersion {
+            leads: survey.leads(host),
+            is_installing: survey.is_installing(host),
+            name,
+            version: host.version,
+        });
+    }
+
     Ok(UpgradeStatus {
-        hosts: hosts.iter().map(row).collect(),
+        hosts: rows,
         oldest: oldest_version(&survey, state),
         newest: cluster.versions().newest(),
         release_url: known_url(cluster, state),
@@ -76,12 +81,10 @@ fn oldest_version(survey: &Survey, state: &State) -> Option<ProgramVersion> {
 }
 
 fn known_url(cluster: &Cluster, state: &State) -> Option<String> {
-    cluster
-        .versions()
-        .releases
-        .get()
-        .map(|settings| settings.url.clone())
-        .or_else(|| state.upgrades.release_url.clone())
+    match cluster.versions().releases.get() {
+        Some(settings) => Some(settings.url.clone()),
+        None => state.upgrades.release_url.clone(),
+    }
 }
 
 fn progress(upgrade: &Upgrade, survey: &Survey, now: Timestamp) -> UpgradeProgress {
@@ -109,23 +112,36 @@ fn progress(upgrade: &Upgrade, survey: &Survey, now: Timestamp) -> UpgradeProgre
 
 /// What the list of problems says about versions. It is silent while an upgrade runs.
 pub(crate) fn faults(state: &State, survey: &Survey, newest: Option<ProgramVersion>) -> Vec<VersionFault> {
-    let versions = || survey.reports.values().map(|report| report.version);
-    let Some(running) = versions().max().filter(|_| state.upgrades.running().is_none()) else {
+    if state.upgrades.running().is_some() {
         return Vec::new();
-    };
-    let newer_than = |version| newest.filter(|newest| *newest > version).map(VersionFault::NewRelease);
-    if let Some(Upgrade { end: Some(End::Stopped { why }), plan, .. }) = &state.upgrades.last
-        && versions().any(|version| version != plan.to)
-    {
-        let stopped = VersionFault::UpgradeStopped(why.clone());
-        return [stopped].into_iter().chain(newer_than(running.max(plan.to))).collect();
     }
-    if versions().any(|version| version != running) {
+    let versions: Vec<ProgramVersion> = survey.reports.values().map(|report| report.version).collect();
+    let Some(&running) = versions.iter().max() else { return Vec::new() };
+
+    if let Some(Upgrade { end: Some(End::Stopped { why }), plan, .. }) = &state.upgrades.last
+        && versions.iter().any(|version| *version != plan.to)
+    {
+        let mut faults = vec![VersionFault::UpgradeStopped(why.clone())];
+        if let Some(newest) = newest
+            && newest > running.max(plan.to)
+        {
+            faults.push(VersionFault::NewRelease(newest));
+        }
+        return faults;
+    }
+
+    if versions.iter().any(|version| *version != running) {
         return vec![VersionFault::Mixed(running)];
     }
+    if let Some(newest) = newest
+        && newest > running
+    {
+        return vec![VersionFault::NewRelease(newest)];
+    }
+
     let is_final =
         survey.oldest(state).is_none_or(|oldest| oldest >= running) && state.format >= limits::EVENT_FORMAT;
-    Vec::from_iter(newer_than(running).or((!is_final).then_some(VersionFault::NotFinalised(running))))
+    if is_final { Vec::new() } else { vec![VersionFault::NotFinalised(running)] }
 }
 
 /// `POST /v1/cluster/upgrade`
@@ -138,20 +154,23 @@ pub(crate) async fn start(write: Write<UpgradeRequest>, (): ()) -> Result<Guarde
     })?;
     let url =
         holdfast_api::upgrades::parse_release_url(&url).map_err(|why| refused(Code::InvalidRequest, why))?;
+
     let survey = cluster.survey(state).await;
     let to = target(&survey, &url, write.body.to).await?;
     let name = format!("cluster upgrade {to}");
     match survey.plan(state, to, url) {
         Ok(plan) => {
-            let explained = explain(&plan, &survey, state);
-            let command = |confirmed| Command::Upgrade(UpgradeCommand::Start { plan, confirmed });
-            Ok(GuardedAction::new(name, Ok(explained), command))
+            let preview = explain(&plan, &survey, state);
+            Ok(GuardedAction::new(name, Ok(preview), |confirmed| {
+                Command::Upgrade(UpgradeCommand::Start { plan, confirmed })
+            }))
         }
         Err(Obstacle::UpToDate(version)) => {
             let will = vec![format!("Nothing changes, because {}.", Obstacle::UpToDate(version))];
-            let explained = ActionPreview { will, ..ActionPreview::default() };
-            let command = move |_| Command::Upgrade(UpgradeCommand::Keep { version });
-            Ok(GuardedAction::with(Confirm::Never, name, Ok(explained), command))
+            let preview = ActionPreview { will, ..ActionPreview::default() };
+            Ok(GuardedAction::with(Confirm::Never, name, Ok(preview), move |_| {
+                Command::Upgrade(UpgradeCommand::Keep { version })
+            }))
         }
         Err(obstacle) => Err(refusal(&obstacle)),
     }
@@ -163,13 +182,19 @@ async fn target(survey: &Survey, url: &str, wanted: Option<ProgramVersion>) -> R
     if let Some(version) = wanted.filter(|wanted| Some(*wanted) <= running) {
         return Ok(version);
     }
+
     let published = releases::look_up(url, wanted).await.map_err(|why| {
         refused(Code::Conflict, format!("the release cannot be found at {why}"))
             .with_hint("check the version, and that the leader can reach that address")
     })?;
-    let of_leader =
-        survey.reports.get(&upgrades::Process::Server(survey.leader)).map(|report| report.version);
-    Ok(wanted.or(of_leader.filter(|version| *version > published)).unwrap_or(published))
+    if let Some(wanted) = wanted {
+        return Ok(wanted);
+    }
+
+    match survey.reports.get(&upgrades::Process::Server(survey.leader)) {
+        Some(leader) if leader.version > published => Ok(leader.version),
+        _ => Ok(published),
+    }
 }
 
 fn explain(plan: &Plan, survey: &Survey, state: &State) -> ActionPreview {
@@ -180,12 +205,14 @@ fn explain(plan: &Plan, survey: &Survey, state: &State) -> ActionPreview {
         let leader = if survey.leads(host) && plan.hosts.len() > 1 { " (the leader)" } else { "" };
         will.extend(host.version.map(|from| format!("  {number}. {}  {from} → {to}{leader}", host.name)));
     }
+
     let silent = survey.hosts(state).into_iter().filter(|host| host.version.is_none()).take(LISTED_HOSTS_MAX);
     will.extend(silent.map(|host| format!("{} is offline, and is left out.", host.name)));
     will.push("Apps keep running. Each host refuses new connections for a moment, and closes old ones after 30 seconds.".to_owned());
     will.push(format!(
         "If {to} does not become ready on a host, that host goes back, and the upgrade stops."
     ));
+
     let digest = Sha256::digest(json!(plan).to_string());
     ActionPreview {
         will,
@@ -213,8 +240,9 @@ pub(crate) async fn finalise(write: Write<ActRequest>, (): ()) -> Result<Guarded
         return Err(refused(Code::Conflict, "not every server has confirmed that it reads the new format")
             .with_hint("holdfast cluster status"));
     }
+
     let is_final = survey.oldest(&write.state) == Some(version) && format <= write.state.format;
-    let explained = if is_final {
+    let preview = if is_final {
         let will =
             vec![format!("Holdfast {version} is final already. This only dismisses the last upgrade.")];
         ActionPreview { will, ..ActionPreview::default() }
@@ -228,8 +256,10 @@ pub(crate) async fn finalise(write: Write<ActRequest>, (): ()) -> Result<Guarded
             ..ActionPreview::default()
         }
     };
-    let command = move |confirmed| Command::Upgrade(UpgradeCommand::Finalise { version, format, confirmed });
-    Ok(GuardedAction::new(format!("cluster finalise {version}"), Ok(explained), command))
+
+    Ok(GuardedAction::new(format!("cluster finalise {version}"), Ok(preview), move |confirmed| {
+        Command::Upgrade(UpgradeCommand::Finalise { version, format, confirmed })
+    }))
 }
 
 fn refusal(obstacle: &Obstacle) -> ApiError {

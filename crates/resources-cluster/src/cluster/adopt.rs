@@ -8,10 +8,10 @@ use crate::nodes::{
     foreign_nodes::{self, ADOPT_NODES, Apart},
     plans::ADOPT_DRAIN_TIMEOUT,
 };
-use axum::{extract::State, response::Response};
+use axum::{extract, response::Response};
 use holdfast_api::{ActDone, ApartRow, ClusterActRequest, Code};
 use holdfast_domain::{
-    ClusterCommand, Command, State as Decided,
+    ClusterCommand, Command, State,
     state::{AdoptedLog, InstanceState},
 };
 use holdfast_server_core::LISTED_NAMES_MAX;
@@ -25,7 +25,11 @@ use serde_json::{Value, json};
 use sha2::{Digest, Sha256};
 use std::collections::BTreeMap;
 
-pub(crate) async fn adopt(State(http): State<Http>, caller: Caller, request: RawRequest) -> Result<Response> {
+pub(crate) async fn adopt(
+    extract::State(http): extract::State<Http>,
+    caller: Caller,
+    request: RawRequest,
+) -> Result<Response> {
     let body: ClusterActRequest = request.json()?;
     if let Some(cluster) = &http.cluster
         && let Some(answer) = forward_to_executor(&http, cluster, &request, Executor::Leader, true).await?
@@ -35,26 +39,29 @@ pub(crate) async fn adopt(State(http): State<Http>, caller: Caller, request: Raw
     if body.node.is_some() {
         return Err(refused(Code::InvalidRequest, "adoption applies to all nodes; do not name one"));
     }
-    let (submission, before) = write::open(&http, &caller, &request)?;
-    if let Some(executed) = before {
+
+    let (submission, earlier_result) = write::open(&http, &caller, &request)?;
+    if let Some(executed) = earlier_result {
         return Ok(already_done(&executed));
     }
+
     let state = http.core.state();
     let plan = Plan::of(&state, http.core.cluster_id(), foreign_nodes::known(&http.core));
-    let shown = if plan.apart.rows.is_empty() { Err(nothing_to_adopt()) } else { Ok(plan.shown(&state)) };
-    let core = http.clone();
+    let preview = if plan.apart.rows.is_empty() { Err(nothing_to_adopt()) } else { Ok(plan.shown(&state)) };
+
+    let task_http = http.clone();
     let act = "cluster adopt".to_owned();
-    guarded_action::run(&http, &caller, request, act, shown, move |confirmed| async move {
+    guarded_action::run(&http, &caller, request, act, preview, move |confirmed| async move {
         let Plan { identity, taken, absent, .. } = plan;
         let command = Command::Cluster(ClusterCommand::Adopt { cluster: identity, taken, absent, confirmed });
-        let executed = match submission.submit(&core, command).await {
-            Ok(executed) => executed,
+        let event = match submission.submit(&task_http, command).await {
+            Ok(executed) => executed.event,
             Err(refused) => return Finished::refused(refused),
         };
-        let event = executed.event;
-        let done = "adopted: nodes receive this log's plans on their next request";
-        let epoch = Some(core.core.head().epoch);
-        let done = ActDone { epoch, event: Some(event), ..ActDone::executed(done) };
+
+        let summary = "adopted: nodes receive this log's plans on their next request";
+        let epoch = task_http.core.head().epoch;
+        let done = ActDone { epoch: Some(epoch), event: Some(event), ..ActDone::executed(summary) };
         Finished::in_log(Versioned::new(event, done))
     })
     .await
@@ -76,27 +83,33 @@ pub struct Plan {
 }
 
 impl Plan {
-    pub fn of(state: &Decided, identity: String, mut apart: Apart) -> Self {
+    pub fn of(state: &State, identity: String, mut apart: Apart) -> Self {
         // The first nodes are listed one by one, so those that stop instances, or have not reported them, come first.
-        let is_harmless = |row: &ApartRow| row.stops.is_empty() && !apart.silent.contains(&row.node);
-        apart.rows.sort_by_key(is_harmless);
+        apart.rows.sort_by_key(|row| row.stops.is_empty() && !apart.silent.contains(&row.node));
+
         let mut taken: BTreeMap<String, AdoptedLog> = BTreeMap::new();
         for row in &apart.rows {
             // A plan without the name of a log was made by this log or an older copy of it.
-            let cluster = Some(row.holds.cluster.clone()).filter(|name| !name.is_empty());
-            let cluster = cluster.unwrap_or_else(|| identity.clone());
+            let cluster =
+                if row.holds.cluster.is_empty() { identity.clone() } else { row.holds.cluster.clone() };
             let generation = row.holds.generation;
             let epoch = row.holds.epoch;
-            let each = taken.entry(cluster.clone()).or_insert(AdoptedLog { cluster, generation, epoch });
-            if generation > each.generation {
-                each.generation = generation;
-                each.epoch = epoch;
+            let log = taken.entry(cluster.clone()).or_insert(AdoptedLog { cluster, generation, epoch });
+            if generation > log.generation {
+                log.generation = generation;
+                log.epoch = epoch;
             }
         }
-        let is_ready = |id: &InstanceId| {
-            state.instances.get(id).is_some_and(|instance| instance.state == InstanceState::Ready)
-        };
-        let absent = apart.rows.iter().flat_map(|row| &row.starts).copied().filter(is_ready).collect();
+
+        let mut absent = Vec::new();
+        for id in apart.rows.iter().flat_map(|row| &row.starts) {
+            if let Some(instance) = state.instances.get(id)
+                && instance.state == InstanceState::Ready
+            {
+                absent.push(*id);
+            }
+        }
+
         Self { identity, taken: taken.into_values().collect(), absent, apart }
     }
 
@@ -105,41 +118,41 @@ impl Plan {
         self.taken.iter().map(|each| each.generation).max().unwrap_or_default()
     }
 
-    pub fn shown(&self, state: &Decided) -> ActionPreview {
+    pub fn shown(&self, state: &State) -> ActionPreview {
         let Self { identity, taken, apart, .. } = self;
-        let first = apart.rows.iter().take(LISTED_NAMES_MAX);
+        let nodes = join_names(apart.rows.iter().map(node_label));
+        let touches = vec![
+            format!("These nodes replace their current plan with the plan of log {identity}: {nodes}."),
+            "Connections to stopped instances are closed after the grace period.".to_owned(),
+        ];
+
+        let adopted_logs = join_names(taken.iter().map(|log| format!("log {}", log.cluster)));
+        let irreversible = vec![
+            "Stopped instances are removed from their nodes, and this log cannot restart them.".to_owned(),
+            format!("From then on these nodes refuse plans of {adopted_logs}."),
+        ];
+
+        let highest = self.highest();
+        let invariants = vec![
+            proof(
+                "generation_never_falls",
+                format!("plan generations continue above {highest}, the highest on any of these nodes"),
+            ),
+            proof(
+                "partial_view_removes_nothing",
+                "only instances that agents report are stopped; nodes that have not reported are listed",
+            ),
+        ];
+
+        let listed_rows = apart.rows.iter().take(LISTED_NAMES_MAX);
         let plans: BTreeMap<String, String> =
-            first.map(|row| (node_label(row), row.holds.to_string())).collect();
+            listed_rows.map(|row| (node_label(row), row.holds.to_string())).collect();
+
         ActionPreview {
             will: self.will(state),
-            touches: vec![
-                format!(
-                    "These nodes replace their current plan with the plan of log {identity}: {}.",
-                    join_names(apart.rows.iter().map(node_label))
-                ),
-                "Connections to stopped instances are closed after the grace period.".to_owned(),
-            ],
-            irreversible: vec![
-                "Stopped instances are removed from their nodes, and this log cannot restart them."
-                    .to_owned(),
-                format!(
-                    "From then on these nodes refuse plans of {}.",
-                    join_names(taken.iter().map(|each| format!("log {}", each.cluster)))
-                ),
-            ],
-            invariants: vec![
-                proof(
-                    "generation_never_falls",
-                    format!(
-                        "plan generations continue above {}, the highest on any of these nodes",
-                        self.highest()
-                    ),
-                ),
-                proof(
-                    "partial_view_removes_nothing",
-                    "only instances that agents report are stopped; nodes that have not reported are listed",
-                ),
-            ],
+            touches,
+            irreversible,
+            invariants,
             facts: self.facts(),
             state: json!({
                 "the log": format!("{identity} in epoch {}", state.epoch_of(state.head)),
@@ -154,38 +167,41 @@ impl Plan {
     /// The facts about each node. The token is bound to their fingerprint only.
     fn facts(&self) -> Value {
         let rows = &self.apart.rows;
-        let fact = |row: &ApartRow| {
-            json!({
+        let mut facts = Vec::new();
+        for row in rows.iter().take(ADOPT_NODES) {
+            facts.push(json!({
                 "node": row.name,
                 "role": role(row.role),
                 "holds": row.holds.to_string(),
                 "this log has": row.here.to_string(),
-                "stops": row.stops.len(), "starts": row.starts.len(), "keeps": row.keeps.len(),
-            })
-        };
-        let mut facts: Vec<Value> = rows.iter().take(ADOPT_NODES).map(fact).collect();
-        let more = &rows[facts.len()..];
-        if !more.is_empty() {
-            let (stops, starts, keeps) = totals(more.iter());
-            let node = format!("and {} more", more.len());
+                "stops": row.stops.len(),
+                "starts": row.starts.len(),
+                "keeps": row.keeps.len(),
+            }));
+        }
+
+        let unlisted = &rows[facts.len()..];
+        if !unlisted.is_empty() {
+            let Totals { stops, starts, keeps } = Totals::of(unlisted);
+            let node = format!("and {} more", unlisted.len());
             facts.push(json!({ "node": node, "stops": stops, "starts": starts, "keeps": keeps }));
         }
         json!(facts)
     }
 
-    fn will(&self, state: &Decided) -> Vec<String> {
+    fn will(&self, state: &State) -> Vec<String> {
         let Self { taken, apart, .. } = self;
-        let mut will = vec![format!(
-            "This takes over {}. New plans start above generation {}.",
-            join_names(
-                taken.iter().map(|each| format!("plans up to {} of log {}", each.generation, each.cluster))
-            ),
-            self.highest(),
-        )];
-        self.on_agents(state, &mut will);
+        let plans = join_names(
+            taken.iter().map(|log| format!("plans up to {} of log {}", log.generation, log.cluster)),
+        );
+        let mut will =
+            vec![format!("This takes over {plans}. New plans start above generation {}.", self.highest())];
+        self.describe_agents(state, &mut will);
         will.extend(apart.unknown_volumes.iter().cloned());
-        let edges = apart.rows.iter().filter(|row| row.role == NodeRole::Edge).map(|row| &row.name);
-        if edges.clone().next().is_some() {
+
+        let edges: Vec<_> =
+            apart.rows.iter().filter(|row| row.role == NodeRole::Edge).map(|row| &row.name).collect();
+        if !edges.is_empty() {
             will.push(format!(
                 "The edges on {} serve only the {} routes of this log. Agents wait up to {} for edges to \
                  drain instances before stopping them.",
@@ -194,6 +210,7 @@ impl Plan {
                 ADOPT_DRAIN_TIMEOUT,
             ));
         }
+
         if !apart.unheard.is_empty() {
             will.push(format!(
                 "These nodes have not reported yet: {}. Their plans from these logs, up to the same \
@@ -205,39 +222,35 @@ impl Plan {
     }
 
     /// What agents stop, start and keep: one by one for the first, as totals for the rest.
-    fn on_agents(&self, state: &Decided, will: &mut Vec<String>) {
-        let label = |id: &InstanceId| match state.instances.get(id) {
-            Some(instance) => format!("{id} ({}/{})", state.env_label(instance.env), instance.process),
-            None => format!("{id} (not known to this log)"),
-        };
-        let agents = || self.apart.rows.iter().filter(|row| row.role == NodeRole::Agent);
-        let is_silent = |row: &ApartRow| self.apart.silent.contains(&row.node);
-        for row in agents().take(LISTED_NAMES_MAX) {
-            let mut line = |what: &str, ids: &[InstanceId]| {
+    fn describe_agents(&self, state: &State, will: &mut Vec<String>) {
+        let Apart { rows, silent, .. } = &self.apart;
+        let agents: Vec<&ApartRow> = rows.iter().filter(|row| row.role == NodeRole::Agent).collect();
+        let (listed, unlisted) = agents.split_at(agents.len().min(LISTED_NAMES_MAX));
+
+        for row in listed {
+            for (verb, ids) in
+                [("stops and removes", &row.stops), ("starts", &row.starts), ("keeps", &row.keeps)]
+            {
                 if !ids.is_empty() {
-                    let count = ids.len();
-                    let ids = join_names(ids.iter().map(label));
-                    will.push(format!("{} {what} {count}: {ids}", row.name));
+                    let instances = join_names(ids.iter().map(|id| instance_label(state, id)));
+                    will.push(format!("{} {verb} {}: {instances}", row.name, ids.len()));
                 }
-            };
-            line("stops and removes", &row.stops);
-            line("starts", &row.starts);
-            line("keeps", &row.keeps);
-            if is_silent(row) {
+            }
+            if silent.contains(&row.node) {
                 will.push(format!(
                     "{} stops all instances that this log does not know. Its agent has not reported which they are.",
                     row.name
                 ));
             }
         }
-        let more = || agents().skip(LISTED_NAMES_MAX);
-        if more().next().is_some() {
-            let (stops, starts, keeps) = totals(more());
-            let silent = more().filter(|row| is_silent(row)).count();
+
+        if !unlisted.is_empty() {
+            let Totals { stops, starts, keeps } = Totals::of(unlisted.iter().copied());
+            let silent_count = unlisted.iter().filter(|row| silent.contains(&row.node)).count();
             will.push(format!(
                 "{} more agents stop and remove {stops} instances, start {starts} and keep {keeps}. Of \
-                 these agents, {silent} have not reported their instances.",
-                more().count(),
+                 these agents, {silent_count} have not reported their instances.",
+                unlisted.len(),
             ));
         }
     }
@@ -260,10 +273,30 @@ const fn role(role: NodeRole) -> &'static str {
 }
 
 /// The number of instances that are stopped, started and kept.
-fn totals<'a>(rows: impl Iterator<Item = &'a ApartRow>) -> (usize, usize, usize) {
-    rows.fold((0, 0, 0), |(stops, starts, keeps), row| {
-        (stops + row.stops.len(), starts + row.starts.len(), keeps + row.keeps.len())
-    })
+#[derive(Default)]
+struct Totals {
+    stops: usize,
+    starts: usize,
+    keeps: usize,
+}
+
+impl Totals {
+    fn of<'a>(rows: impl IntoIterator<Item = &'a ApartRow>) -> Self {
+        let mut totals = Self::default();
+        for row in rows {
+            totals.stops += row.stops.len();
+            totals.starts += row.starts.len();
+            totals.keeps += row.keeps.len();
+        }
+        totals
+    }
+}
+
+fn instance_label(state: &State, id: &InstanceId) -> String {
+    match state.instances.get(id) {
+        Some(instance) => format!("{id} ({}/{})", state.env_label(instance.env), instance.process),
+        None => format!("{id} (not known to this log)"),
+    }
 }
 
 fn node_label(row: &ApartRow) -> String {

@@ -14,7 +14,7 @@ use holdfast_server_http::{
     refused,
 };
 use holdfast_server_storage::audit::Ended;
-use holdfast_types::{EventId, NodeId};
+use holdfast_types::NodeId;
 use serde_json::json;
 
 /// `POST /v1/cluster/handover`: the leader does it. If the leader's disk does not answer, its journal cannot store the
@@ -26,34 +26,46 @@ pub(crate) async fn handover(
 ) -> Result<Response> {
     let body: ClusterActRequest = request.json()?;
     let cluster = cluster(&http)?;
-    let to = named(cluster, &body)?;
-    let hanging = cluster.hanging_leader();
-    let by = match &hanging {
+    let successor = named(cluster, &body)?;
+
+    let hanging_leader = cluster.hanging_leader();
+    let executor = match &hanging_leader {
         None => Executor::Leader,
-        Some(leader) if leader.node == cluster.node_id() => Executor::Member(to),
+        Some(leader) if leader.node == cluster.node_id() => Executor::Member(successor),
         Some(_) => Executor::Member(cluster.node_id()),
     };
-    if let Some(answer) = forward_to_executor(&http, cluster, &request, by, false).await? {
+    if let Some(answer) = forward_to_executor(&http, cluster, &request, executor, false).await? {
         return Ok(answer);
     }
-    let name = name_of(cluster, to);
-    let run = cluster.clone();
+
+    let name = name_of(cluster, successor);
+    let task_cluster = cluster.clone();
     let act = format!("cluster handover {name}");
-    if let Some(leader) = hanging.filter(|leader| leader.node != cluster.node_id()) {
-        let shown = explained(cluster, leader.node, to, true);
-        return guarded_action::run(&http, &caller, request, act, shown, move |confirmed| async move {
-            let result = run.request_handover(&leader, to, in_epoch(&confirmed)).await;
-            let result =
-                result.map_err(|error| (matches!(error, TransportError::Lost(_)), error.to_string()));
-            to_outcome(result, &name, run.log().head().event)
+
+    if let Some(leader) = hanging_leader
+        && leader.node != cluster.node_id()
+    {
+        let preview = handover_preview(cluster, leader.node, successor, true);
+        return guarded_action::run(&http, &caller, request, act, preview, move |confirmed| async move {
+            match task_cluster.request_handover(&leader, successor, in_epoch(&confirmed)).await {
+                Ok(result) => handover_succeeded(&task_cluster, &result, &name),
+                Err(error @ TransportError::Lost(_)) => {
+                    handover_failed(Code::UnknownOutcome, error.to_string())
+                }
+                Err(error) => handover_failed(Code::Conflict, error.to_string()),
+            }
         })
         .await;
     }
-    let shown = explained(cluster, cluster.node_id(), to, false);
-    guarded_action::run(&http, &caller, request, act, shown, move |confirmed| async move {
-        let result = run.log().hand_over(to, &in_epoch(&confirmed), LEADER_TRANSFER_TIMEOUT.into()).await;
-        let result = result.map_err(|error| (error.is_unknown(), error.to_string()));
-        to_outcome(result, &name, run.log().head().event)
+
+    let preview = handover_preview(cluster, cluster.node_id(), successor, false);
+    guarded_action::run(&http, &caller, request, act, preview, move |confirmed| async move {
+        let timeout = LEADER_TRANSFER_TIMEOUT.into();
+        match task_cluster.log().hand_over(successor, &in_epoch(&confirmed), timeout).await {
+            Ok(result) => handover_succeeded(&task_cluster, &result, &name),
+            Err(error) if error.is_unknown() => handover_failed(Code::UnknownOutcome, error.to_string()),
+            Err(error) => handover_failed(Code::Conflict, error.to_string()),
+        }
     })
     .await
 }
@@ -63,66 +75,61 @@ pub(crate) fn in_epoch(confirmed: &Confirmed) -> Vec<u8> {
     serde_json::to_vec(confirmed).expect("a confirmation is plain data")
 }
 
-/// `result`: or whether the outcome is unknown, and why.
-fn to_outcome(
-    result: std::result::Result<HandedOver, (bool, String)>,
-    name: &str,
-    head: EventId,
-) -> Finished {
-    match result {
-        Ok(result) => {
-            let done = ActDone::executed(format!("{name} is the leader in epoch {}", result.epoch));
-            let gap_ms = u64::try_from(result.gap.as_millis()).ok();
-            let done = ActDone { epoch: Some(result.epoch), event: Some(head), gap_ms, ..done };
-            Finished::executed(format!("epoch {}", result.epoch), Versioned::new(head, done))
-        }
-        Err((is_unknown, why)) => {
-            let code = if is_unknown { Code::UnknownOutcome } else { Code::Conflict };
-            let problem = Problem::new(code, why.clone()).with_hint("holdfast cluster status");
-            Finished::failed(Ended::Failed, why, problem.into())
-        }
-    }
+fn handover_succeeded(cluster: &Cluster, result: &HandedOver, name: &str) -> Finished {
+    let head = cluster.log().head().event;
+    let done = ActDone {
+        epoch: Some(result.epoch),
+        event: Some(head),
+        gap_ms: u64::try_from(result.gap.as_millis()).ok(),
+        ..ActDone::executed(format!("{name} is the leader in epoch {}", result.epoch))
+    };
+    Finished::executed(format!("epoch {}", result.epoch), Versioned::new(head, done))
+}
+
+fn handover_failed(code: Code, why: String) -> Finished {
+    let problem = Problem::new(code, why.clone()).with_hint("holdfast cluster status");
+    Finished::failed(Ended::Failed, why, problem.into())
 }
 
 /// What a handover would do. If `hangs`, the disk of the current leader does not answer.
-fn explained(cluster: &Cluster, leader: NodeId, to: NodeId, hangs: bool) -> Result<ActionPreview> {
+fn handover_preview(cluster: &Cluster, leader: NodeId, to: NodeId, hangs: bool) -> Result<ActionPreview> {
     let status = cluster.log().status();
     let head = cluster.log().head();
     let from = name_of(cluster, leader);
     let name = name_of(cluster, to);
+
     if to == leader {
         return Err(refused(Code::Conflict, format!("{from} is already the leader")));
     }
     if !status.voters.contains(&to) {
         return Err(refused(Code::Conflict, format!("{name} does not vote, so it cannot lead")));
     }
-    let (will, proven_by) = if hangs {
-        (
-            vec![
-                format!("{from} steps down at once, since its disk does not answer."),
-                format!("{name} is elected and opens the epoch after {}.", head.epoch),
-                format!(
-                    "Clients that wait for a write at {from} get an unknown outcome. Completed writes are in the log."
-                ),
-            ],
-            format!("{name} has everything that {from} sent to the others before the election"),
-        )
+
+    let epoch = head.epoch;
+    let will = if hangs {
+        vec![
+            format!("{from} steps down at once, since its disk does not answer."),
+            format!("{name} is elected and opens the epoch after {epoch}."),
+            format!(
+                "Clients that wait for a write at {from} get an unknown outcome. Completed writes are in the log."
+            ),
+        ]
     } else {
-        (
-            vec![
-                format!(
-                    "{from} stops accepting writes, finishes those in flight, and waits until {name} has caught up."
-                ),
-                format!(
-                    "{name} is elected and opens the epoch after {}. Until then writes wait.",
-                    head.epoch
-                ),
-                format!("If anything fails before the election, {from} continues as before."),
-            ],
-            format!("{name} has every entry before the election"),
-        )
+        vec![
+            format!(
+                "{from} stops accepting writes, finishes those in flight, and waits until {name} has caught up."
+            ),
+            format!("{name} is elected and opens the epoch after {epoch}. Until then writes wait."),
+            format!("If anything fails before the election, {from} continues as before."),
+        ]
     };
-    let lag = status.matched.get(&to).map(|at| head.index.get().saturating_sub(at.get()));
+    let proven_by = if hangs {
+        format!("{name} has everything that {from} sent to the others before the election")
+    } else {
+        format!("{name} has every entry before the election")
+    };
+
+    let lag = status.matched.get(&to).map(|matched| head.index.get().saturating_sub(matched.get()));
     Ok(ActionPreview {
         will,
         touches: vec![
@@ -150,27 +157,31 @@ pub(crate) async fn fence(State(http): State<Http>, caller: Caller, request: Raw
     {
         return Ok(answer);
     }
-    let shown = fencing(cluster, http.core.leads());
+
+    let preview = fence_preview(cluster, http.core.leads());
     let name = name_of(cluster, node);
-    let run = cluster.clone();
+    let task_cluster = cluster.clone();
     let act = format!("cluster fence {name}");
-    guarded_action::run(&http, &caller, request, act, Ok(shown), move |_| fenced(run, name)).await
+    guarded_action::run(&http, &caller, request, act, Ok(preview), move |_| write_fence(task_cluster, name))
+        .await
 }
 
 /// What a fence would do.
-fn fencing(cluster: &Cluster, sequences: bool) -> ActionPreview {
+fn fence_preview(cluster: &Cluster, is_leader: bool) -> ActionPreview {
     let head = cluster.log().head();
     let name = name_of(cluster, cluster.node_id());
+
     let mut will = vec![format!(
         "{name} writes a marker to its disk and cannot lead until an epoch after {} is committed here.",
         head.epoch
     )];
-    if sequences {
+    if is_leader {
         will.push(
             "It is the leader, so no server accepts writes until another one is elected or promoted."
                 .to_owned(),
         );
     }
+
     let mut irreversible = vec!["Only a higher epoch clears the marker.".to_owned()];
     if cluster.log().status().voters.len() < 2 {
         irreversible.push(
@@ -179,6 +190,7 @@ fn fencing(cluster: &Cluster, sequences: bool) -> ActionPreview {
                 .to_owned(),
         );
     }
+
     ActionPreview {
         will,
         touches: vec![format!(
@@ -186,17 +198,22 @@ fn fencing(cluster: &Cluster, sequences: bool) -> ActionPreview {
         )],
         irreversible,
         invariants: vec![proof("one_authority", "a fenced node cannot lead, even after a restart")],
-        facts: json!({ "epoch": head.epoch.get(), "last event": head.event.get(), "last entry": head.index.get(), "sequences now": sequences }),
-        state: json!({ "epoch": head.epoch.get(), "it sequences now": sequences }),
+        facts: json!({
+            "epoch": head.epoch.get(),
+            "last event": head.event.get(),
+            "last entry": head.index.get(),
+            "sequences now": is_leader,
+        }),
+        state: json!({ "epoch": head.epoch.get(), "it sequences now": is_leader }),
         reason: Reason::Required,
         ..ActionPreview::default()
     }
 }
 
-async fn fenced(cluster: Cluster, name: String) -> Finished {
+async fn write_fence(cluster: Cluster, name: String) -> Finished {
     let log = cluster.log().clone();
-    let fenced = holdfast_rt::blocking(move || (log.fence(), log.head())).await;
-    let (why, code) = match fenced {
+    let result = holdfast_rt::blocking(move || (log.fence(), log.head())).await;
+    let why = match result {
         Ok((Ok(epoch), head)) => {
             let done = format!(
                 "{name} is fenced in epoch {epoch}, at entry {} and event {}",
@@ -205,8 +222,8 @@ async fn fenced(cluster: Cluster, name: String) -> Finished {
             let done = ActDone { epoch: Some(epoch), event: Some(head.event), ..ActDone::executed(done) };
             return Finished::executed(format!("epoch {epoch}"), Versioned::new(head.event, done));
         }
-        Ok((Err(error), _)) => (format!("the marker could not be written: {error}"), Code::Internal),
-        Err(gone) => (gone.to_string(), Code::Internal),
+        Ok((Err(error), _)) => format!("the marker could not be written: {error}"),
+        Err(error) => error.to_string(),
     };
-    Finished::failed(Ended::Failed, why.clone(), refused(code, why))
+    Finished::failed(Ended::Failed, why.clone(), refused(Code::Internal, why))
 }

@@ -47,16 +47,23 @@ pub(crate) fn cluster(http: &Http) -> Result<&Cluster> {
 /// The member with this name or id.
 fn member(cluster: &Cluster, named: &str) -> Result<NodeId> {
     let members = cluster.log().status().members;
-    let by_name = || members.iter().find(|(_, member)| member.name == named).map(|(node, _)| *node);
-    let by_id = named.parse::<NodeId>().ok().filter(|node| members.contains_key(node));
-    by_id.or_else(by_name).ok_or_else(|| {
-        missing(format_args!("member {named}")).with_hint("holdfast cluster status lists the members")
-    })
+    if let Ok(node) = named.parse::<NodeId>()
+        && members.contains_key(&node)
+    {
+        return Ok(node);
+    }
+    if let Some((node, _)) = members.iter().find(|(_, member)| member.name == named) {
+        return Ok(*node);
+    }
+    Err(missing(format_args!("member {named}")).with_hint("holdfast cluster status lists the members"))
 }
 
 /// The member that an action is about; by default this server.
 fn named(cluster: &Cluster, body: &ClusterActRequest) -> Result<NodeId> {
-    body.node.as_deref().map_or(Ok(cluster.node_id()), |named| member(cluster, named))
+    match &body.node {
+        Some(name) => member(cluster, name),
+        None => Ok(cluster.node_id()),
+    }
 }
 
 /// The other members that do not report the current master key.
@@ -66,11 +73,11 @@ pub(crate) async fn without_key(http: &Http) -> Vec<String> {
     let sealed = http.core.head().event;
     let others = status.members.iter().filter(|(node, _)| **node != status.own);
     let requests = others.map(|(node, member)| async move {
-        let wait_for_key = tokio::time::timeout(
-            MASTER_KEY_POLL_TIMEOUT.into(),
-            wait_for_key(cluster, *node, member, sealed),
-        );
-        wait_for_key.await.is_err().then(|| name_of(cluster, *node))
+        let waiting = wait_for_key(cluster, *node, member, sealed);
+        match tokio::time::timeout(MASTER_KEY_POLL_TIMEOUT.into(), waiting).await {
+            Ok(()) => None,
+            Err(_) => Some(name_of(cluster, *node)),
+        }
     });
     futures_util::future::join_all(requests).await.into_iter().flatten().collect()
 }
@@ -130,8 +137,10 @@ async fn forward_to_executor(
 /// The name of a member for users.
 fn name_of(cluster: &Cluster, node: NodeId) -> String {
     let members = cluster.log().status().members;
-    let name = members.get(&node).map(|member| member.name.clone()).filter(|name| !name.is_empty());
-    name.map_or(node.to_string(), |name| format!("{name} ({node})"))
+    match members.get(&node) {
+        Some(member) if !member.name.is_empty() => format!("{} ({node})", member.name),
+        _ => node.to_string(),
+    }
 }
 
 /// `GET /v1/cluster`
@@ -144,35 +153,48 @@ pub(crate) async fn status_of(http: &Http) -> Result<ClusterStatus> {
     let cluster = cluster(http)?;
     let status = cluster.log().status();
     let mut reports = cluster.reports().await;
-    let newest = reports.values().flatten().map(|report| report.event).max().unwrap_or_default();
+    let newest_event = reports.values().flatten().map(|report| report.event).max().unwrap_or_default();
     let contacts = cluster.contacts().all();
     let health = cluster.transport().health();
     let now = http.core.steady();
     let clocks = http.core.clocks().all;
-    let heard = |node: &NodeId| {
-        let last_contact = contacts.get(node).map(|contact| contact.last_heard);
-        last_contact.max(health.get(node).and_then(|health| health.last_heard))
-    };
-    let answers = |node: &&NodeId| matches!(reports.get(*node),Some(Ok(report))if report.takes_part());
-    let answering = status.voters.iter().filter(answers).count();
+
+    let answering_voters = status.voters.iter().filter(|node| takes_part(reports.get(node))).count();
     let backup = backups::status(&http.core, reports.values().flatten());
-    let members = status.members.iter().map(|(node, member)| {
+
+    let mut members = Vec::new();
+    for (node, member) in &status.members {
         let local_time = clock_warnings::of(&clocks, *node);
-        let row = row(*node, member, reports.remove(node), newest.get(), local_time);
-        let troubles = [row.trouble, clock_warnings::trouble(&clocks, *node)].into_iter().flatten();
-        MemberRow {
-            votes: status.stable_voters.contains(node),
-            clock_ahead_ms: clocks.members.get(node).copied(),
-            heard_ms: if *node == status.own { Some(0) } else { heard(node).map(|at| now.since(at).as_ms()) },
-            trouble: troubles.reduce(|one, other| format!("{one}; {other}")),
-            ..row
+        let mut row = row(*node, member, reports.remove(node), newest_event.get(), local_time);
+        row.votes = status.stable_voters.contains(node);
+        row.clock_ahead_ms = clocks.members.get(node).copied();
+
+        if *node == status.own {
+            row.heard_ms = Some(0);
+        } else {
+            let last_contact = contacts.get(node).map(|contact| contact.last_heard);
+            let last_answer = health.get(node).and_then(|health| health.last_heard);
+            row.heard_ms = last_contact.max(last_answer).map(|time| now.since(time).as_ms());
         }
-    });
-    let mut members: Vec<MemberRow> = members.collect();
-    members.sort_by(|one, other| (&one.name, one.node).cmp(&(&other.name, other.node)));
+
+        if let Some(clock_trouble) = clock_warnings::trouble(&clocks, *node) {
+            row.trouble = match row.trouble {
+                Some(trouble) => Some(format!("{trouble}; {clock_trouble}")),
+                None => Some(clock_trouble),
+            };
+        }
+        members.push(row);
+    }
+    members.sort_by(|left, right| (&left.name, left.node).cmp(&(&right.name, right.node)));
+
     let head = http.core.head();
     let refused = cluster.contacts().refused();
     let database = cluster.database();
+    let has_quorum = match &database {
+        Some(database) => database.error.is_none(),
+        None => answering_voters > status.voters.len() / 2,
+    };
+
     Ok(ClusterStatus {
         cluster: cluster.name().to_owned(),
         fingerprint: cluster.identity().fingerprint().ok().map(|print| Fingerprint(print).to_string()),
@@ -181,7 +203,7 @@ pub(crate) async fn status_of(http: &Http) -> Result<ClusterStatus> {
         leader: members.iter().find(|row| row.leads).map(|row| row.node),
         epoch: head.epoch,
         term: status.term,
-        quorum: database.as_ref().map_or(answering > status.voters.len() / 2, |it| it.error.is_none()),
+        quorum: has_quorum,
         head: head.event,
         members,
         refused: refused.map(|last| PeerRefused { from: last.from.to_string(), why: last.why, at: last.at }),
@@ -189,6 +211,11 @@ pub(crate) async fn status_of(http: &Http) -> Result<ClusterStatus> {
         apart: foreign_nodes::first(&http.core),
         database,
     })
+}
+
+/// Whether a member has answered with a report that says it takes part.
+fn takes_part(report: Option<&std::result::Result<MemberReport, TransportError>>) -> bool {
+    matches!(report, Some(Ok(report)) if report.takes_part())
 }
 
 /// The name of a member without a name.
@@ -202,35 +229,60 @@ fn row(
     newest: u64,
     now: Timestamp,
 ) -> MemberRow {
-    let (report, unreachable) = match report.transpose() {
-        Ok(report) => (report, None),
-        Err(TransportError::Unreachable(why)) => (None, Some(format!("cannot be reached: {why}"))),
-        Err(TransportError::Lost(why)) => (None, Some(format!("does not answer: {why}"))),
-        Err(TransportError::Refused(why)) => (None, Some(format!("refuses: {why}"))),
-    };
-    let known = report.as_ref();
-    let standby = known.is_some_and(|report| report.is_standby);
-    MemberRow {
+    let mut row = MemberRow {
         node,
         name: member.name.parse().unwrap_or_else(|_| UNNAMED.parse().expect("a valid name")),
         peer: member.peer.clone(),
         api: member.api.clone(),
         votes: false,
-        leads: known.is_some_and(|report| report.sequences),
-        epoch: known.map(|report| report.epoch),
-        applied_event: known.map(|report| report.applied),
-        index: known.map(|report| report.index),
-        lag_events: known.map(|report| newest.saturating_sub(report.event.get())),
+        leads: false,
+        epoch: None,
+        applied_event: None,
+        index: None,
+        lag_events: None,
         heard_ms: None,
-        disk_free: known.and_then(|report| report.disk_free).map(ByteSize::from_bytes),
-        snapshot_event: known.and_then(|report| report.snapshot).map(|(event, _)| event),
-        snapshot_age_ms: known.and_then(|report| report.snapshot).map(|(_, at)| now.since(at).as_ms()),
+        disk_free: None,
+        snapshot_event: None,
+        snapshot_age_ms: None,
         clock_ahead_ms: None,
-        fenced: known.is_some_and(|report| report.fenced),
-        short_of_space: known.is_some_and(|report| report.short_of_space),
-        aside: known.map(|report| report.aside.clone()).unwrap_or_default(),
-        trouble: report.and_then(|report| report.trouble).or(unreachable),
-        standby,
+        fenced: false,
+        short_of_space: false,
+        aside: Default::default(),
+        trouble: None,
+        standby: false,
+    };
+
+    let report = match report {
+        Some(Ok(report)) => report,
+        Some(Err(error)) => return MemberRow { trouble: Some(describe_transport_error(&error)), ..row },
+        None => return row,
+    };
+
+    if let Some((event, made_at)) = report.snapshot {
+        row.snapshot_event = Some(event);
+        row.snapshot_age_ms = Some(now.since(made_at).as_ms());
+    }
+    MemberRow {
+        leads: report.sequences,
+        epoch: Some(report.epoch),
+        applied_event: Some(report.applied),
+        index: Some(report.index),
+        lag_events: Some(newest.saturating_sub(report.event.get())),
+        disk_free: report.disk_free.map(ByteSize::from_bytes),
+        fenced: report.fenced,
+        short_of_space: report.short_of_space,
+        aside: report.aside,
+        trouble: report.trouble,
+        standby: report.is_standby,
+        ..row
+    }
+}
+
+fn describe_transport_error(error: &TransportError) -> String {
+    match error {
+        TransportError::Unreachable(why) => format!("cannot be reached: {why}"),
+        TransportError::Lost(why) => format!("does not answer: {why}"),
+        TransportError::Refused(why) => format!("refuses: {why}"),
     }
 }
 
@@ -246,19 +298,22 @@ pub(crate) async fn join_token(
         let hint = "holdfast nodes join-token --roles server (gives it one, without a restart)";
         return Err(refused(Code::Conflict, detail).with_hint(hint));
     }
+
     let body: MemberJoinRequest = request.json()?;
-    let (submission, before) = write::open(&http, &caller, &request)?;
-    if before.is_some() {
+    let (submission, earlier_result) = write::open(&http, &caller, &request)?;
+    if earlier_result.is_some() {
         return Err(refused(
             Code::Conflict,
             "this request already created a secret, which was returned only in the first response",
         ));
     }
+
     let secret = Secret::make(http.core.random());
     let expires = http.core.now().plus(token_lifetime::lifetime(body.expires_in)?);
     let name = "member-join".parse().expect("a valid name");
     let token = NewToken { name, hash: secret.hash(), expires: Some(expires) };
     let executed = submission.submit(&http, Command::Cluster(ClusterCommand::CreateJoin { token })).await?;
+
     let authority = cluster.identity().fingerprint().map_err(|error| internal(&error))?;
     let secret = Invitation { secret, authority }.to_string();
     Ok(Versioned::new(executed.event, MemberJoinSecret { outcome: Outcome::Executed, secret, expires }))

@@ -13,6 +13,7 @@ use holdfast_server_http::{
     proof, refused,
 };
 use holdfast_server_storage::audit::Ended;
+use holdfast_types::NodeId;
 use serde_json::{Value, json};
 
 /// The named server does it.
@@ -28,17 +29,20 @@ pub(crate) async fn promote(
     {
         return Ok(answer);
     }
+
     let name = name_of(cluster, node);
-    let run = cluster.clone();
     let validation = cluster.log().validate().await;
-    let shown = match &validation.verdict {
-        Ok(()) if cluster.settings().postgres.is_some() => Ok(shown_for_database(cluster, &validation)),
-        Ok(()) => Ok(shown(cluster, &validation)),
+    let preview = match &validation.verdict {
+        Ok(()) if cluster.settings().postgres.is_some() => Ok(preview_with_database(cluster, &validation)),
+        Ok(()) => Ok(preview(cluster, &validation)),
         Err(denied) => Err(denial(denied)),
     };
+
+    let task_cluster = cluster.clone();
     let act = format!("cluster promote {name}");
-    guarded_action::run(&http, &caller, request, act, shown, move |confirmed| async move {
-        to_outcome(run.log().promote(&in_epoch(&confirmed)).await, &run, &name)
+    guarded_action::run(&http, &caller, request, act, preview, move |confirmed| async move {
+        let promotion = task_cluster.log().promote(&in_epoch(&confirmed)).await;
+        to_outcome(promotion, &task_cluster, &name)
     })
     .await
 }
@@ -92,43 +96,54 @@ fn denial(denied: &Denied) -> ApiError {
     refused(Code::Denied, detail).with_hint(hint)
 }
 
-fn shown(cluster: &Cluster, validation: &Validation) -> ActionPreview {
+fn preview(cluster: &Cluster, validation: &Validation) -> ActionPreview {
     let own = cluster.node_id();
     let status = cluster.log().status();
     let head = cluster.log().head();
     let name = name_of(cluster, own);
-    let before = cluster.log().sequencer().map_or("nobody".to_owned(), |node| name_of(cluster, node));
-    let promises =
-        validation.answers.values().filter(|answer| matches!(answer, PreVote::Would(_))).count() + 1;
+    let previous_leader = match cluster.log().sequencer() {
+        Some(node) => name_of(cluster, node),
+        None => "nobody".to_owned(),
+    };
+
+    let mut promising_voters = Vec::new();
+    let mut silent_voters = Vec::new();
+    for (node, answer) in &validation.answers {
+        match answer {
+            PreVote::Would(_) => promising_voters.push(node.to_string()),
+            PreVote::Silent(_) => silent_voters.push(name_of(cluster, *node)),
+            _ => {}
+        }
+    }
+
+    // This server votes for itself.
+    let promises = promising_voters.len() + 1;
     let voters = status.voters.len();
-    let needed = status.voters.len() / 2 + 1;
-    let silent: Vec<String> = validation
-        .answers
-        .iter()
-        .filter(|(_, answer)| matches!(answer, PreVote::Silent(_)))
-        .map(|(node, _)| name_of(cluster, *node))
-        .collect();
-    let lost = if silent.is_empty() {
+    let needed = voters / 2 + 1;
+
+    let losses = if silent_voters.is_empty() {
         "Nothing is lost: every voter promises its vote and none has more entries.".to_owned()
     } else {
         format!(
             "Nothing that was acknowledged is lost. Unacknowledged entries that {} did not replicate to \
              a majority are set aside there when it returns.",
-            silent.join(" and ")
+            silent_voters.join(" and ")
         )
     };
+    let will = vec![
+        format!("{name} asks every voter again for its promise. Nothing is written before that."),
+        format!(
+            "It stands for election: {promises} of {voters} voters promise their votes, and {needed} are needed."
+        ),
+        format!(
+            "One entry opens the epoch after {}, and {name} becomes the leader (previous leader: {previous_leader}).",
+            head.epoch
+        ),
+        losses,
+    ];
+
     ActionPreview {
-        will: vec![
-            format!("{name} asks every voter again for its promise. Nothing is written before that."),
-            format!(
-                "It stands for election: {promises} of {voters} voters promise their votes, and {needed} are needed."
-            ),
-            format!(
-                "One entry opens the epoch after {}, and {name} becomes the leader (previous leader: {before}).",
-                head.epoch
-            ),
-            lost,
-        ],
+        will,
         touches: vec![
             "Only the leader changes. Running instances, routes and open connections are not affected."
                 .to_owned(),
@@ -141,7 +156,7 @@ fn shown(cluster: &Cluster, validation: &Validation) -> ActionPreview {
                 "one_authority",
                 format!(
                     "{promises} of {voters} voters promise their votes, and none hears from a leader \
-                     (previous leader: {before})"
+                     (previous leader: {previous_leader})"
                 ),
             ),
             proof(
@@ -156,9 +171,9 @@ fn shown(cluster: &Cluster, validation: &Validation) -> ActionPreview {
         facts: facts(cluster, validation),
         state: json!({
             "epoch": head.epoch.get(),
-            "the node that sequences": before,
+            "the node that sequences": previous_leader,
             "this node's last entry": validation.own.last.map(|id| id.index + 1),
-            "who promises": validation.answers.iter().filter(|(_, answer)| matches!(answer, PreVote::Would(_))).map(|(node, _)| node.to_string()).collect::<Vec<_>>(),
+            "who promises": promising_voters,
         }),
         reason: Reason::Required,
         ..ActionPreview::default()
@@ -166,7 +181,7 @@ fn shown(cluster: &Cluster, validation: &Validation) -> ActionPreview {
 }
 
 /// With the log on PostgreSQL no votes are needed.
-fn shown_for_database(cluster: &Cluster, validation: &Validation) -> ActionPreview {
+fn preview_with_database(cluster: &Cluster, validation: &Validation) -> ActionPreview {
     let name = name_of(cluster, cluster.node_id());
     let epoch = cluster.log().head().epoch;
     ActionPreview {
@@ -182,28 +197,30 @@ fn shown_for_database(cluster: &Cluster, validation: &Validation) -> ActionPrevi
             ),
         ],
         state: json!({ "epoch": epoch.get() }),
-        ..shown(cluster, validation)
+        ..preview(cluster, validation)
     }
 }
 
 /// What each member has reported.
 fn facts(cluster: &Cluster, validation: &Validation) -> Value {
-    let row = |node, answer: &str, position: Option<&Position>| {
-        json!({
-            "member": name_of(cluster, node),
-            "says": answer,
-            "last_entry": position.and_then(|at| at.last).map(|id| id.index + 1),
-            "committed": position.map(|at| at.committed.get()),
-            "epoch": position.map(|at| at.epoch.get()),
-            "term": position.map(|at| at.term.get()),
-        })
-    };
-    let mut facts = vec![row(cluster.node_id(), "is to be promoted", Some(&validation.own))];
-    facts.extend(validation.answers.iter().map(|(node, answer)| {
-        let (describe_vote, position) = describe_vote(answer);
-        row(*node, &describe_vote, position)
-    }));
+    let mut facts =
+        vec![member_facts(cluster, cluster.node_id(), "is to be promoted", Some(&validation.own))];
+    for (node, answer) in &validation.answers {
+        let (vote, position) = describe_vote(answer);
+        facts.push(member_facts(cluster, *node, &vote, position));
+    }
     json!(facts)
+}
+
+fn member_facts(cluster: &Cluster, node: NodeId, vote: &str, position: Option<&Position>) -> Value {
+    json!({
+        "member": name_of(cluster, node),
+        "says": vote,
+        "last_entry": position.and_then(|position| position.last).map(|id| id.index + 1),
+        "committed": position.map(|position| position.committed.get()),
+        "epoch": position.map(|position| position.epoch.get()),
+        "term": position.map(|position| position.term.get()),
+    })
 }
 
 fn describe_vote(answer: &PreVote) -> (String, Option<&Position>) {

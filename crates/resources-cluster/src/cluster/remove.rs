@@ -1,9 +1,9 @@
 //! Removes a member.
 
-use super::{ACTION_TIMEOUT, Executor, cluster, forward_to_executor, name_of, named};
-use axum::{extract::State, response::Response};
+use super::{ACTION_TIMEOUT, Executor, cluster, forward_to_executor, name_of, named, takes_part};
+use axum::{extract, response::Response};
 use holdfast_api::{ActDone, ClusterActRequest, Code};
-use holdfast_domain::{ClusterCommand, Command, State as Decided};
+use holdfast_domain::{ClusterCommand, Command, State};
 use holdfast_server_cluster::Cluster;
 use holdfast_server_http::{
     ActionPreview, Caller, Finished, Http, RawRequest, Reason, Result, Versioned,
@@ -16,7 +16,7 @@ use std::{collections::BTreeSet, time::Duration};
 
 /// `POST /v1/cluster/remove`: permanent.
 pub(crate) async fn remove(
-    State(http): State<Http>,
+    extract::State(http): extract::State<Http>,
     caller: Caller,
     request: RawRequest,
 ) -> Result<Response> {
@@ -25,31 +25,34 @@ pub(crate) async fn remove(
     if let Some(answer) = forward_to_executor(&http, cluster, &request, Executor::Leader, true).await? {
         return Ok(answer);
     }
-    let (submission, before) = write::open(&http, &caller, &request)?;
-    if let Some(executed) = before {
+
+    let (submission, earlier_result) = write::open(&http, &caller, &request)?;
+    if let Some(executed) = earlier_result {
         return Ok(already_done(&executed));
     }
+
     let node = named(cluster, &body)?;
     let name = name_of(cluster, node);
-    let shown = removal(&http, cluster, node).await;
+    let preview = removal_preview(&http, cluster, node).await;
+
     let act = format!("cluster remove {name}");
-    let core = http.clone();
-    let run = cluster.clone();
-    guarded_action::run(&http, &caller, request, act, shown, move |confirmed| async move {
+    let task_http = http.clone();
+    let task_cluster = cluster.clone();
+    guarded_action::run(&http, &caller, request, act, preview, move |confirmed| async move {
         let command = Command::Cluster(ClusterCommand::RemoveMember { node, confirmed });
-        let executed = match submission.submit(&core, command).await {
-            Ok(executed) => executed,
+        let event = match submission.submit(&task_http, command).await {
+            Ok(executed) => executed.event,
             Err(refused) => return Finished::refused(refused),
         };
-        let event = executed.event;
-        let done = if wait_until_removed(&run, node).await {
+
+        let summary = if wait_until_removed(&task_cluster, node).await {
             format!("{name} is no longer a member; its messages are refused")
         } else {
             format!(
                 "{name} is removed by event {event}; the membership changes as soon as a majority answers"
             )
         };
-        let done = ActDone { event: Some(event), ..ActDone::executed(done) };
+        let done = ActDone { event: Some(event), ..ActDone::executed(summary) };
         Finished::in_log(Versioned::new(event, done))
     })
     .await
@@ -68,40 +71,50 @@ async fn wait_until_removed(cluster: &Cluster, node: NodeId) -> bool {
 }
 
 /// The voters without this one, and without those that the log has removed already.
-pub fn remaining_voters(node: NodeId, voters: &BTreeSet<NodeId>, state: &Decided) -> Vec<NodeId> {
-    let leaves = |voter: &NodeId| state.members.get(voter).is_some_and(|member| !member.is_present());
-    voters.iter().copied().filter(|voter| *voter != node && !leaves(voter)).collect()
+pub fn remaining_voters(node: NodeId, voters: &BTreeSet<NodeId>, state: &State) -> Vec<NodeId> {
+    let mut remaining = Vec::new();
+    for voter in voters {
+        let is_removed = state.members.get(voter).is_some_and(|member| !member.is_present());
+        if *voter != node && !is_removed {
+            remaining.push(*voter);
+        }
+    }
+    remaining
 }
 
-async fn removal(http: &Http, cluster: &Cluster, node: NodeId) -> Result<ActionPreview> {
+/// How many of these voters a write needs. With the log on PostgreSQL, one is enough.
+fn write_quorum(cluster: &Cluster, voters: usize) -> usize {
+    if cluster.settings().postgres.is_some() { 1 } else { voters / 2 + 1 }
+}
+
+async fn removal_preview(http: &Http, cluster: &Cluster, node: NodeId) -> Result<ActionPreview> {
     let status = cluster.log().status();
     let name = name_of(cluster, node);
-    let left = remaining_voters(node, &status.voters, &http.core.state());
-    if left.is_empty() {
+    let remaining = remaining_voters(node, &status.voters, &http.core.state());
+    if remaining.is_empty() {
         let detail = format!("{name} is the only voter and cannot be removed");
         return Err(refused(Code::Conflict, detail));
     }
+
     let reports = cluster.reports().await;
-    let answering = left
-        .iter()
-        .filter(|voter| matches!(reports.get(voter),Some(Ok(report))if report.takes_part()))
-        .count();
-    let quorum = |voters: usize| if cluster.settings().postgres.is_some() { 1 } else { voters / 2 + 1 };
-    let needed = quorum(left.len());
+    let answering = remaining.iter().filter(|voter| takes_part(reports.get(voter))).count();
+    let voters_after = remaining.len();
+    let needed = write_quorum(cluster, voters_after);
     if status.voters.contains(&node) && answering < needed {
         let detail = format!(
-            "denied by acked_is_durable: removing {name} leaves {} voters; writes require {needed} of them, \
-             and {answering} are reachable",
-            left.len()
+            "denied by acked_is_durable: removing {name} leaves {voters_after} voters; writes require {needed} of them, \
+             and {answering} are reachable"
         );
         return Err(refused(Code::Denied, detail)
             .with_hint("start the members that do not answer, or remove one of those first"));
     }
-    http.pushed_images()?.check_removal(&http.core.state(), node, &left).await.map_err(|image| {
-        refused(Code::Denied, format!("denied by acked_is_durable: only {name} has {image}"))
-            .with_hint("wait until the others have copied it; their logs say why they cannot")
-    })?;
-    let spare = left.len() - needed;
+
+    let images = http.pushed_images()?;
+    if let Err(image) = images.check_removal(&http.core.state(), node, &remaining).await {
+        return Err(refused(Code::Denied, format!("denied by acked_is_durable: only {name} has {image}"))
+            .with_hint("wait until the others have copied it; their logs say why they cannot"));
+    }
+
     let mut will = vec![format!("{name} loses its vote and leaves the cluster. Its messages are refused.")];
     if node == status.own {
         will.push("It is the leader, so another server takes over first.".to_owned());
@@ -109,26 +122,31 @@ async fn removal(http: &Http, cluster: &Cluster, node: NodeId) -> Result<ActionP
     if cluster.settings().postgres.is_some() {
         will.push("It still knows the password of the database, so change that password.".to_owned());
     }
-    let before = status.voters.len();
-    let spare_before = before - quorum(before);
+
+    let voters_now = status.voters.len();
+    let spare_now = voters_now - write_quorum(cluster, voters_now);
+    let spare_after = voters_after - needed;
+    let mut voter_ids: Vec<String> = remaining.iter().map(ToString::to_string).collect();
+    voter_ids.push(node.to_string());
+
     Ok(ActionPreview {
         will,
         touches: vec![format!(
-            "Now {spare_before} of {before} servers may fail. Afterwards {spare} of {} may fail.",
-            left.len()
+            "Now {spare_now} of {voters_now} servers may fail. Afterwards {spare_after} of {voters_after} may fail."
         )],
         irreversible: vec![format!(
             "The id {node} is never used again. The machine can rejoin with a new id."
         )],
         invariants: vec![proof(
             "acked_is_durable",
-            format!("{answering} of the {} remaining voters are reachable, {needed} are needed", left.len()),
+            format!("{answering} of the {voters_after} remaining voters are reachable, {needed} are needed"),
         )],
-        facts: json!({ "voters now": before, "voters afterwards": left.len(), "epoch": http.core.head().epoch.get() }),
-        state: json!({
-            "who votes": left.iter().chain([&node]).map(ToString::to_string).collect::<Vec<_>>(),
+        facts: json!({
+            "voters now": voters_now,
+            "voters afterwards": voters_after,
             "epoch": http.core.head().epoch.get(),
         }),
+        state: json!({ "who votes": voter_ids, "epoch": http.core.head().epoch.get() }),
         reason: Reason::Required,
         ..ActionPreview::default()
     })

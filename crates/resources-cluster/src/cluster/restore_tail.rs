@@ -25,11 +25,12 @@ pub(crate) async fn restore_tail(
     {
         return Ok(answer);
     }
+
     let name = name_of(cluster, node);
     let log = cluster.log().clone();
     let act = format!("cluster restore-tail {name}");
-    let shown = shown(cluster, &name);
-    guarded_action::run(&http, &caller, request, act, shown, move |_| async move {
+    let preview = preview(cluster, &name);
+    guarded_action::run(&http, &caller, request, act, preview, move |_| async move {
         match log.restore_tail().await {
             Ok(end) => {
                 let done = format!("the database has the entries of {name}, up to event {}", end.event);
@@ -41,11 +42,8 @@ pub(crate) async fn restore_tail(
                     CopyError::Refused(_) => (Code::Conflict, DIVERGED),
                     _ => (Code::UnknownOutcome, "the same command: it continues where it stopped"),
                 };
-                Finished::failed(
-                    Ended::Failed,
-                    error.to_string(),
-                    refused(code, error.to_string()).with_hint(hint),
-                )
+                let why = error.to_string();
+                Finished::failed(Ended::Failed, why.clone(), refused(code, why).with_hint(hint))
             }
         }
     })
@@ -54,7 +52,7 @@ pub(crate) async fn restore_tail(
 
 const DIVERGED: &str = "another server has written since; accept that state: holdfast cluster recover --data-dir DIR --log URL --reason TEXT";
 
-fn shown(cluster: &Cluster, name: &str) -> Result<ActionPreview> {
+fn preview(cluster: &Cluster, name: &str) -> Result<ActionPreview> {
     let Some(status) = cluster.log().database() else {
         return Err(refused(Code::Conflict, "this cluster uses the embedded log"));
     };
@@ -64,6 +62,7 @@ fn shown(cluster: &Cluster, name: &str) -> Result<ActionPreview> {
             refused(Code::Conflict, detail).with_hint("holdfast cluster status shows which server does")
         );
     };
+
     Ok(ActionPreview {
         will: vec![
             format!(
@@ -88,7 +87,10 @@ fn shown(cluster: &Cluster, name: &str) -> Result<ActionPreview> {
             ),
             proof("acked_is_durable", "a server's copy has only entries that the database had acknowledged"),
         ],
-        facts: json!({ "last event in the database": database.event.get(), "last event in the copy": own.event.get() }),
+        facts: json!({
+            "last event in the database": database.event.get(),
+            "last event in the copy": own.event.get(),
+        }),
         state: json!({ "the database ends at": database.index.get(), "the copy ends at": own.index.get() }),
         reason: Reason::Required,
         ..ActionPreview::default()

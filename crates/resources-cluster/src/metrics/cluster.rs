@@ -1,36 +1,36 @@
 //! Authority, members and disk: the metrics behind `holdfast cluster status`.
 
-use super::Page;
+use super::{Page, or_infinity};
 use holdfast_server_cluster::{Cluster, log_sizes::PARTS, peer::MEMBER_LIST_TTL};
 use holdfast_server_http::ApiState;
-use holdfast_types::MemberRole;
+use holdfast_types::{MemberRole, NodeId};
 use std::{sync::atomic::Ordering::Relaxed, time::Duration};
 
 pub(crate) fn authority(http: &ApiState, page: &mut Page) {
     let head = http.core.head();
     let leads = http.core.leads();
     let status = http.cluster.as_ref().map(|cluster| cluster.log().status());
-    let state = status.as_ref().map_or(MemberRole::Leader, |status| status.state);
-    let roles = MemberRole::ALL.map(|role| (role.as_str(), u8::from(role == state)));
+
+    let own_role = status.as_ref().map_or(MemberRole::Leader, |status| status.state);
+    let roles = MemberRole::ALL.map(|role| (role.as_str(), u8::from(role == own_role)));
     page.by("role", "gauge", "1 for the current role of this member.", "role", roles);
     page.gauge("leads", "1 if this member is the leader.", u8::from(leads));
+
+    let term = status.as_ref().map_or(head.term, |status| status.term);
     page.gauge("log_epoch", "The current epoch.", head.epoch);
-    page.gauge(
-        "log_term",
-        "The latest election term known to this member.",
-        status.as_ref().map_or(head.term, |it| it.term),
-    );
+    page.gauge("log_term", "The latest election term known to this member.", term);
     let help = "Epochs opened in this log, one per leader change.";
     page.counter("leader_changes_total", help, head.epoch);
     let begun = http.core.metrics().leads_begun.load(Relaxed);
     page.counter("leads_begun_total", "Times this process became the leader.", begun);
+
     // If the leader's disk hangs, a majority still answers it, but it can read nothing new.
-    let is_heard = status
-        .as_ref()
-        .and_then(|it| it.last_contact)
-        .is_some_and(|heard| heard < Duration::from(MEMBER_LIST_TTL));
-    let quorum = is_heard || http.cluster.as_ref().is_none_or(|cluster| is_current(http, cluster));
-    page.gauge("quorum", "1 if a leader with a quorum was recently in contact.", u8::from(quorum));
+    let contact_age = status.as_ref().and_then(|status| status.last_contact);
+    let has_recent_contact = contact_age.is_some_and(|age| age < Duration::from(MEMBER_LIST_TTL));
+    let has_quorum =
+        has_recent_contact || http.cluster.as_ref().is_none_or(|cluster| is_current(http, cluster));
+    page.gauge("quorum", "1 if a leader with a quorum was recently in contact.", u8::from(has_quorum));
+
     let not_ready = http.cluster.as_ref().and_then(|cluster| cluster.why_not_ready(leads));
     let hangs = http.cluster.as_ref().is_some_and(|cluster| cluster.hanging_leader().is_some());
     let writable = not_ready.is_none() && http.core.is_open() && !http.core.is_full() && !hangs;
@@ -45,6 +45,7 @@ fn is_current(http: &ApiState, cluster: &Cluster) -> bool {
 pub(crate) fn members(http: &ApiState, page: &mut Page) {
     let Some(cluster) = &http.cluster else { return };
     let status = cluster.log().status();
+
     page.gauge("members", "Members of the cluster.", status.members.len());
     page.gauge("voters", "Voting members.", status.voters.len());
     let help = "1 if this member is fenced until it learns a higher epoch.";
@@ -52,55 +53,54 @@ pub(crate) fn members(http: &ApiState, page: &mut Page) {
     page.gauge("aside_files", "Files of uncommitted entries kept on this member.", status.aside.len());
     let help = "1 if damaged files of the log are kept here.";
     page.gauge("log_damaged", help, u8::from(cluster.damage_warning().is_some()));
+
     if let Some(database) = cluster.database() {
-        page.gauge(
-            "database_up",
-            "1 if this member can use the database of the log.",
-            u8::from(database.error.is_none()),
-        );
+        let help = "1 if this member can use the database of the log.";
+        page.gauge("database_up", help, u8::from(database.error.is_none()));
+
+        let is_unprotected = database.durability == holdfast_api::Durability::Unprotected;
         let help =
             "1 if a failover of the database may lose acknowledged writes, and no operator has declared why.";
-        page.gauge(
-            "database_unprotected",
-            help,
-            u8::from(database.durability == holdfast_api::Durability::Unprotected),
-        );
+        page.gauge("database_unprotected", help, u8::from(is_unprotected));
     }
-    let age = cluster.age(&http.core).map_or("+Inf".to_owned(), |age| age.as_secs_f64().to_string());
-    page.gauge("read_age_seconds", "Maximum staleness of reads on this member; +Inf if unknown.", age);
-    let labels = |node: &holdfast_types::NodeId| {
-        let name = status.members.get(node).map(|member| member.name.clone()).unwrap_or_default();
-        (node.to_string(), name)
-    };
-    page.head(
-        "member_behind_entries",
-        "gauge",
-        "Entries that a member has not stored yet, as seen by the leader.",
-    );
-    for (node, matched) in status.matched.iter().filter(|(node, _)| status.members.contains_key(node)) {
-        let (id, name) = labels(node);
+
+    let read_age = cluster.age(&http.core).map(|age| age.as_secs_f64());
+    let help = "Maximum staleness of reads on this member; +Inf if unknown.";
+    page.gauge("read_age_seconds", help, or_infinity(read_age));
+
+    let help = "Entries that a member has not stored yet, as seen by the leader.";
+    page.head("member_behind_entries", "gauge", help);
+    for (node, matched) in &status.matched {
+        let Some(member) = status.members.get(node) else { continue };
         let behind = status.committed.get().saturating_sub(matched.get());
-        page.line("member_behind_entries", &[("member", &id), ("name", &name)], behind);
+        member_line(page, "member_behind_entries", *node, &member.name, behind);
     }
+
     let contacts = cluster.contacts().all();
     let health = cluster.transport().health();
     let now = http.core.steady();
     page.head("member_contact_age_seconds", "gauge", "Seconds since the last contact with another member.");
-    for node in status.members.keys().filter(|node| **node != status.own) {
+    for (node, member) in &status.members {
         let last_contact = contacts.get(node).map(|contact| contact.last_heard);
-        let heard = last_contact.max(health.get(node).and_then(|health| health.last_heard));
-        let Some(heard) = heard else { continue };
-        let (id, name) = labels(node);
-        let age = now.since(heard).as_ms() as f64 / 1000.0;
-        page.line("member_contact_age_seconds", &[("member", &id), ("name", &name)], age);
+        let last_answer = health.get(node).and_then(|health| health.last_heard);
+        if *node != status.own
+            && let Some(last_heard) = last_contact.max(last_answer)
+        {
+            let age = now.since(last_heard).as_ms() as f64 / 1000.0;
+            member_line(page, "member_contact_age_seconds", *node, &member.name, age);
+        }
     }
+
     let help = "Offset of a member's clock from the majority; negative if it is behind.";
     page.head("member_clock_offset_seconds", "gauge", help);
-    for (node, ahead) in http.core.clocks().all.members {
-        let (id, name) = labels(&node);
-        let labels = [("member", id.as_str()), ("name", name.as_str())];
-        page.line("member_clock_offset_seconds", &labels, ahead as f64 / 1000.0);
+    for (node, ahead_ms) in http.core.clocks().all.members {
+        let name = status.members.get(&node).map_or("", |member| member.name.as_str());
+        member_line(page, "member_clock_offset_seconds", node, name, ahead_ms as f64 / 1000.0);
     }
+}
+
+fn member_line(page: &mut Page, metric: &str, node: NodeId, name: &str, value: impl std::fmt::Display) {
+    page.line(metric, &[("member", &node.to_string()), ("name", name)], value);
 }
 
 pub(crate) fn disk(http: &ApiState, page: &mut Page) {
@@ -109,12 +109,14 @@ pub(crate) fn disk(http: &ApiState, page: &mut Page) {
     let dir = cluster.data_dir().join("log");
     let now = http.core.clocks().all.own;
     let report = cluster.report();
+
     if let Some(free) = report.disk_free {
         page.gauge("disk_free_bytes", "Free space of the log's file system.", free);
     }
     if let Ok(size) = holdfast_rt::RealDisk.usable_space(&dir) {
         page.gauge("disk_size_bytes", "Usable size of the log's file system.", size);
     }
+
     let help = "1 while writes are refused because the disk is full.";
     page.gauge("disk_short", help, u8::from(report.short_of_space));
     let silent = cluster.disk_hangs().map_or(0.0, |silent| silent.as_secs_f64());
@@ -123,11 +125,13 @@ pub(crate) fn disk(http: &ApiState, page: &mut Page) {
         "How long the log's disk has been unresponsive; 0 if it responds.",
         silent,
     );
+
     if let Some((event, made)) = report.snapshot {
         let age = now.since(made).as_ms() as f64 / 1000.0;
         page.gauge("snapshot_event", "The event that the newest snapshot reflects.", event);
         page.gauge("snapshot_age_seconds", "Age of the newest snapshot.", age);
     }
+
     let sizes = http.log_sizes.of(&dir);
     let parts = PARTS.iter().copied().zip(sizes);
     page.by("log_bytes", "gauge", "Size of the log on disk in bytes.", "part", parts);

@@ -6,19 +6,29 @@ use holdfast_server_http::ApiState;
 pub(crate) fn figures(http: &ApiState, page: &mut Page) {
     let state = http.core.state();
     let now = http.core.heartbeat_time();
-    let rollouts = || state.config.staged.iter().filter_map(|id| state.config.rollout(*id));
-    page.gauge("config_rollouts", "Staged rollouts in progress.", rollouts().count());
-    let paused = rollouts().filter(|rollout| rollout.paused.is_some()).count();
+
+    let rollouts: Vec<_> = state.config.staged.iter().filter_map(|id| state.config.rollout(*id)).collect();
+    page.gauge("config_rollouts", "Staged rollouts in progress.", rollouts.len());
+    let paused = rollouts.iter().filter(|rollout| rollout.paused.is_some()).count();
     page.gauge("config_rollouts_paused", "Paused rollouts.", paused);
+
     // Clients report to the leader, which also sends webhooks.
     if http.core.leads() {
         let (clients, unhealthy) = http.core.heartbeats().clients().with_recent(now, |fleet| {
-            let heartbeat = || fleet.reports.values().flat_map(|clients| clients.values());
-            (heartbeat().count(), heartbeat().filter(|heartbeat| heartbeat.trouble.is_some()).count())
+            let mut clients = 0_usize;
+            let mut unhealthy = 0_usize;
+            for heartbeat in fleet.reports.values().flat_map(|clients| clients.values()) {
+                clients += 1;
+                if heartbeat.trouble.is_some() {
+                    unhealthy += 1;
+                }
+            }
+            (clients, unhealthy)
         });
         page.gauge("config_clients", "Recently active configuration clients.", clients);
         page.gauge("config_clients_unwell", "Recently active clients that report an error.", unhealthy);
     }
+
     let webhooks = &state.webhooks.all;
     let suspended = webhooks.values().filter(|webhook| webhook.suspended.is_some()).count();
     page.gauge("webhooks_suspended", "Suspended webhooks, retried infrequently.", suspended);

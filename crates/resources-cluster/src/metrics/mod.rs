@@ -53,10 +53,23 @@ fn write(http: &ApiState, is_closed: bool) -> String {
     page.into_text()
 }
 
+/// The value of a gauge, which is infinite if there is none.
+fn or_infinity(value: Option<impl ToString>) -> String {
+    match value {
+        Some(value) => value.to_string(),
+        None => "+Inf".to_owned(),
+    }
+}
+
+fn seconds_since(time: Timestamp, now: Timestamp) -> f64 {
+    now.since(time).as_ms() as f64 / 1000.0
+}
+
 fn log_figures(http: &ApiState, page: &mut Page) {
     let head = http.core.head();
     let state = http.core.state();
     let figures = http.core.metrics();
+
     page.gauge("log_head_event", "The last durable event.", head.event);
     page.counter("log_entries_total", "Entries of the log: batches written and epochs opened.", head.index);
     page.gauge("state_applied_event", "The last event that readers see.", state.head);
@@ -66,33 +79,46 @@ fn log_figures(http: &ApiState, page: &mut Page) {
     page.histogram("log_sync_seconds", help, &figures.sync);
     let help = "Batches that the log did not confirm.";
     page.counter("log_append_failures_total", help, figures.append_failures());
+
     let outcomes = Outcome::ALL.map(|(ending, word)| (word, figures.commands(ending)));
     page.by("commands_total", "counter", "Completed commands, by outcome.", "outcome", outcomes);
     let help = "Commands that a rule refused, by problem code.";
     page.by("commands_refused_total", "counter", help, "code", figures.refusals());
     page.gauge("command_queue", "Commands in the queue.", http.core.queued());
     page.gauge("command_queue_limit", "Capacity of the command queue.", COMMAND_QUEUE);
+
     page.gauge("requests_remembered", "Request outcomes kept for deduplication.", state.requests.len());
-    let kept = http.core.now().since(state.requests.horizon()).min(limits::REQUEST_ID_TTL).as_ms() / 1000;
-    page.gauge("requests_remembered_seconds", "Maximum accepted age of a request id.", kept);
+    let remembered = http.core.now().since(state.requests.horizon()).min(limits::REQUEST_ID_TTL);
+    page.gauge(
+        "requests_remembered_seconds",
+        "Maximum accepted age of a request id.",
+        remembered.as_ms() / 1000,
+    );
     let trouble = u8::from(http.core.snapshot_trouble().is_some());
     page.gauge("snapshot_failed", "1 if the last snapshot failed.", trouble);
 }
 
+struct ViewFigures {
+    name: &'static str,
+    checkpoint: u64,
+    is_quarantined: bool,
+}
+
 fn view_figures(http: &ApiState, page: &mut Page) {
     let head = http.core.head().event.get();
-    let views: Vec<(&str, u64, bool)> = http.core.with_views(|views| {
-        let figures = |name: &&'static str| {
-            let checkpoint = views.checkpoint(name).unwrap_or_default().get();
-            (*name, checkpoint, views.quarantined(name).is_some())
-        };
-        view::NAMES.iter().map(figures).collect()
+    let views = http.core.with_views(|views| {
+        view::NAMES.map(|name| ViewFigures {
+            name,
+            checkpoint: views.checkpoint(name).unwrap_or_default().get(),
+            is_quarantined: views.quarantined(name).is_some(),
+        })
     });
-    let checkpoints = views.iter().map(|(name, at, _)| (name, at));
+
+    let checkpoints = views.iter().map(|view| (view.name, view.checkpoint));
     page.by("view_checkpoint_event", "gauge", "The last event in a view.", "view", checkpoints);
-    let behind = views.iter().map(|(name, at, _)| (name, head.saturating_sub(*at)));
+    let behind = views.iter().map(|view| (view.name, head.saturating_sub(view.checkpoint)));
     page.by("view_behind_events", "gauge", "Durable events that a view does not have yet.", "view", behind);
-    let quarantined = views.iter().map(|(name, _, quarantined)| (name, u8::from(*quarantined)));
+    let quarantined = views.iter().map(|view| (view.name, u8::from(view.is_quarantined)));
     page.by("view_quarantined", "gauge", "1 if a view is quarantined.", "view", quarantined);
 }
 
@@ -101,19 +127,20 @@ fn config_figures(http: &ApiState, page: &mut Page) {
     let now = http.core.now();
     let (unreviewed, lowered) =
         http.core.with_views(|views| (views.config().unreviewed, views.config().lowered));
+
     // Always present, so that alerts need no rule for a missing value.
-    let since = |last: Option<view::Mark>| {
-        let age = last.map(|last| now.since(last.at).as_ms() as f64 / 1000.0);
-        age.map_or("+Inf".to_owned(), |age| age.to_string())
-    };
+    let unreviewed_age = or_infinity(unreviewed.last.map(|last| seconds_since(last.at, now)));
+    let lowered_age = or_infinity(lowered.last.map(|last| seconds_since(last.at, now)));
+
     let help = "Changes of configuration that were published without approval (break-glass).";
     page.counter("config_break_glass_total", help, unreviewed.count);
     let help = "Seconds since the last break-glass; +Inf if there was none.";
-    page.gauge("config_break_glass_age_seconds", help, since(unreviewed.last));
+    page.gauge("config_break_glass_age_seconds", help, unreviewed_age);
+
     let help = "Times the review rules of a namespace were weakened.";
     page.counter("config_reviews_lowered_total", help, lowered.count);
     let help = "Seconds since review rules were last weakened; +Inf if never.";
-    page.gauge("config_reviews_lowered_age_seconds", help, since(lowered.last));
+    page.gauge("config_reviews_lowered_age_seconds", help, lowered_age);
 }
 
 /// The log's part is the same on every member; the archive and the failures are those of the leader's process.
@@ -121,32 +148,34 @@ fn backup_figures(http: &ApiState, page: &mut Page) {
     let state = http.core.state();
     let head = http.core.head().event;
     let now = http.core.now();
-    let seconds = |at: Timestamp| now.since(at).as_ms() as f64 / 1000.0;
-    if let Some(made) = &state.backups.made {
-        page.gauge("backup_age_seconds", "Age of the last verified backup.", seconds(made.at));
-        page.gauge("backup_event", "The last event in the last backup.", made.event);
+
+    if let Some(backup) = &state.backups.made {
+        page.gauge("backup_age_seconds", "Age of the last verified backup.", seconds_since(backup.at, now));
+        page.gauge("backup_event", "The last event in the last backup.", backup.event);
     }
-    if let Some(drilled) = &state.backups.drilled {
-        page.gauge(
-            "backup_drill_age_seconds",
-            "Seconds since the last successful restore drill.",
-            seconds(drilled.at),
-        );
+    if let Some(drill) = &state.backups.drilled {
+        let help = "Seconds since the last successful restore drill.";
+        page.gauge("backup_drill_age_seconds", help, seconds_since(drill.at, now));
     }
+
     let Some(backups) = http.cluster.as_ref().and_then(|cluster| cluster.backups()) else { return };
-    let (Some(report), failures) = (backups.report(), backups.failures()) else { return };
-    if let Some((event, complete)) = report.archived {
+    let Some(report) = backups.report() else { return };
+    let failures = backups.failures();
+
+    if let Some((event, completed_at)) = report.archived {
         let behind = head.get().saturating_sub(event.get());
         page.gauge("archive_behind_events", "Durable events that are not archived.", behind);
-        page.gauge("archive_age_seconds", "Seconds since the archive was last complete.", seconds(complete));
+        let age = seconds_since(completed_at, now);
+        page.gauge("archive_age_seconds", "Seconds since the archive was last complete.", age);
     }
+
     page.head("backup_failures_total", "counter", "Failures of a step since this process began.");
     page.head("backup_failing", "gauge", "1 if the last attempt of a step failed.");
     for step in BackupStep::ALL {
-        let failing = report.failing.iter().any(|(failing, ..)| *failing == step);
+        let is_failing = report.failing.iter().any(|(failing_step, ..)| *failing_step == step);
         let labels = [("step", step.as_str())];
         page.line("backup_failures_total", &labels, failures.get(&step).copied().unwrap_or_default());
-        page.line("backup_failing", &labels, u8::from(failing));
+        page.line("backup_failing", &labels, u8::from(is_failing));
     }
 }
 
@@ -159,8 +188,11 @@ fn audit_figures(http: &ApiState, page: &mut Page) {
     page.counter("audit_files_taken_total", help, figures.taken);
     page.gauge("audit_queue", "Audit records waiting to be written.", figures.queued);
     page.gauge("audit_queue_limit", "Capacity of the audit queue.", AUDIT_QUEUE);
-    let count = |kind: &str| figures.written.get(kind).copied().unwrap_or_default();
-    let lines = holdfast_api::AuditType::ALL.map(|kind| (kind.as_str(), count(kind.as_str())));
+
+    let lines = holdfast_api::AuditType::ALL.map(|kind| {
+        let count = figures.written.get(kind.as_str()).copied().unwrap_or_default();
+        (kind.as_str(), count)
+    });
     page.by("audit_lines_total", "counter", "Lines written since the start, by type.", "type", lines);
     page.counter(
         "audit_counted_total",
@@ -177,6 +209,7 @@ fn http_figures(http: &ApiState, page: &mut Page) {
     page.gauge("streams_limit", "Maximum user streams and long polls.", people.limit());
     page.gauge("node_streams", "Open node streams and long polls.", nodes.taken());
     page.gauge("node_streams_limit", "Maximum node streams and long polls.", nodes.limit());
+
     let watches = &http.watches;
     let feed = &http.change_feed;
     page.gauge("config_watches", "Open configuration watches.", watches.taken());
@@ -184,9 +217,11 @@ fn http_figures(http: &ApiState, page: &mut Page) {
     page.counter("config_news_total", "Configuration updates sent to watches.", feed.sent());
     let help = "Times a lagging watch caught up from the log.";
     page.counter("config_catch_ups_total", help, feed.log_reads());
+
     page.gauge("sessions", "Sessions open on this server.", http.auth.sessions.count());
     page.by("logins_total", "counter", "Logins, by outcome.", "outcome", http.auth.logins.counts());
     page.counter("requests_too_fast_total", "Rate-limited requests.", http.rate_limiter.rejected());
+
     let help = "HTTP request duration, excluding streams.";
     page.histogram("http_request_seconds", help, &http.metrics.took);
     page.head("http_requests_total", "counter", "Responses by method, path and status.");

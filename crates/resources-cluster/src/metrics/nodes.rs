@@ -20,36 +20,54 @@ pub(crate) fn figures(http: &ApiState, page: &mut Page) {
     page.gauge("agents_attended", "Agents with an open stream.", http.log_relay.connected());
 }
 
+/// The time since the last heartbeat of one role of a node.
+struct LeaseAge<'a> {
+    age_ms: u64,
+    node: NodeId,
+    name: &'a str,
+    role: &'static str,
+}
+
 fn leases(http: &ApiState, page: &mut Page) {
     let (observed, now) = http.core.observed();
     let state = http.core.state();
-    let mut leases: Vec<(u64, NodeId, &str, &str)> = Vec::new();
+
+    let mut leases = Vec::new();
     for (id, node) in &state.nodes {
-        let seen = observed.nodes.get(id);
+        let report = observed.nodes.get(id);
         for role in &node.roles {
-            let (role_name, seen) = match role {
-                NodeRole::Agent => ("agent", seen.and_then(|seen| seen.agent.as_ref())),
-                NodeRole::Edge => ("edge", seen.and_then(|seen| seen.edge.as_ref())),
+            let (role_name, status) = match role {
+                NodeRole::Agent => ("agent", report.and_then(|report| report.agent.as_ref())),
+                NodeRole::Edge => ("edge", report.and_then(|report| report.edge.as_ref())),
             };
             // A node that was never heard counts as silent since this server became leader.
-            let last = seen.map_or(observed.since, |seen| seen.last.max(observed.since));
-            leases.push((now.since(last).as_ms(), *id, node.name.as_str(), role_name));
+            let silent_since = match status {
+                Some(status) => status.last.max(observed.since),
+                None => observed.since,
+            };
+            let age_ms = now.since(silent_since).as_ms();
+            leases.push(LeaseAge { age_ms, node: *id, name: node.name.as_str(), role: role_name });
         }
     }
+
     // The longest silent ones are listed individually.
-    leases.sort_unstable_by_key(|(age, id, _, role)| (Reverse(*age), *id, *role));
+    leases.sort_unstable_by_key(|lease| (Reverse(lease.age_ms), lease.node, lease.role));
     let left_out = leases.len().saturating_sub(METRICS_NODES);
     page.gauge("leases_left_out", "Node roles omitted from the per-node series.", left_out);
     page.head("lease_age_seconds", "gauge", "Seconds since the last heartbeat of a node role.");
-    for (age, id, name, role) in leases.iter().take(METRICS_NODES) {
-        let id = id.to_string();
-        let labels = [("node", id.as_str()), ("name", name), ("role", role)];
-        page.line("lease_age_seconds", &labels, *age as f64 / 1000.0);
+    for lease in leases.iter().take(METRICS_NODES) {
+        let id = lease.node.to_string();
+        let labels = [("node", id.as_str()), ("name", lease.name), ("role", lease.role)];
+        page.line("lease_age_seconds", &labels, lease.age_ms as f64 / 1000.0);
     }
-    let apart = observed.nodes.values().filter(|seen| seen.apart.is_some()).count();
+
+    let apart = observed.nodes.values().filter(|report| report.apart.is_some()).count();
     page.gauge("nodes_apart", "Nodes that hold a plan from another log.", apart);
-    let short = observed.nodes.values().filter_map(|seen| seen.agent.as_ref()?.pressure).count();
-    page.gauge("nodes_short", "Nodes that accept no new instances due to resource pressure.", short);
+
+    let agents = observed.nodes.values().filter_map(|report| report.agent.as_ref());
+    let under_pressure = agents.filter(|agent| agent.pressure.is_some()).count();
+    page.gauge("nodes_short", "Nodes that accept no new instances due to resource pressure.", under_pressure);
+
     let drains =
         state.nodes.keys().filter_map(|id| holdfast_domain::plan::drain(&state, *id, &observed, now));
     let stuck = drains.filter(|drain| !drain.stuck.is_empty()).count();
@@ -64,12 +82,14 @@ fn scheduler(http: &ApiState, page: &mut Page) {
     };
     let state = http.core.state();
     let scheduler = &state.scheduler;
+
     let of_nodes = [Suspicion, MoveLimit, Restarted, EdgeDown, Partition, DrainStuck, DiskPressure];
     let of_volumes =
         [VolumeBackupFailed, VolumeUnproven, VolumeFull, VolumeDamaged, VolumeNodeLost, DatabaseArchive];
     let alerts = of_nodes.into_iter().chain(of_volumes).chain([TaskFailed, TaskMissed, TaskUnknown]);
     let raised = alerts.map(|alert| (alert.name(), u8::from(state.is_raised(alert))));
     page.by("alert_raised", "gauge", "Whether a built-in alert is raised.", "condition", raised);
+
     let help = "Instances that were moved off offline nodes in the last hour.";
     page.gauge("recent_moves", help, scheduler.moves(http.core.now()));
     let down = state.nodes.iter().filter(|(id, node)| {
@@ -92,19 +112,24 @@ fn states(http: &ApiState, page: &mut Page) {
     ];
     const DEPLOYS: [Deploy; 5] =
         [Deploy::Started, Deploy::Rolling, Deploy::Cutover, Deploy::Succeeded, Deploy::Failed];
+
     let state = http.core.state();
     page.head("nodes", "gauge", "Enrolled nodes, by state and health.");
-    for at in NODES {
+    for node_state in NODES {
         for health in [NodeHealth::Reachable, NodeHealth::Offline] {
-            let these = state.nodes.values().filter(|node| node.state == at && node.health == health);
-            page.line("nodes", &[("state", &name(at)), ("health", &name(health))], these.count());
+            let count =
+                state.nodes.values().filter(|node| node.state == node_state && node.health == health).count();
+            page.line("nodes", &[("state", &name(node_state)), ("health", &name(health))], count);
         }
     }
+
     let instances = counted(INSTANCES, state.instances.values().map(|instance| instance.state));
     page.by("instances", "gauge", "Instances, by state.", "state", instances);
+
     let deploys = counted(DEPLOYS, state.deploys.values().map(|deploy| deploy.state));
     let help = "Deploys of this log, by state.";
     page.by("deploys", "gauge", help, "state", deploys);
+
     let now = http.core.now();
     let active = state
         .deploys
@@ -121,7 +146,9 @@ fn counted<T: Copy + Ord + Serialize, const N: usize>(
     all: impl Iterator<Item = T>,
 ) -> [(String, u64); N] {
     let mut counts = BTreeMap::new();
-    all.for_each(|one| *counts.entry(one).or_default() += 1);
+    for value in all {
+        *counts.entry(value).or_default() += 1;
+    }
     variants.map(|variant| (name(variant), counts.get(&variant).copied().unwrap_or_default()))
 }
 

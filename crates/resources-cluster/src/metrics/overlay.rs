@@ -2,7 +2,7 @@
 
 use super::Page;
 use crate::{metrics::volumes::METRICS_NODES, nodes::overlay::tunnel};
-use holdfast_api::Link;
+use holdfast_api::{Link, OverlayReport};
 use holdfast_server_http::ApiState;
 use std::cmp::Reverse;
 
@@ -39,37 +39,59 @@ const GAUGES: [Gauge; 4] = [
     },
 ];
 
+/// A node with the last report about its tunnel.
+struct NodeTunnel<'a> {
+    id: String,
+    name: &'a str,
+    report: OverlayReport,
+}
+
+impl NodeTunnel<'_> {
+    fn labels(&self) -> [(&'static str, &str); 2] {
+        [("node", &self.id), ("name", self.name)]
+    }
+}
+
 pub(crate) fn figures(http: &ApiState, page: &mut Page) {
     if !http.core.leads() {
         return;
     }
+
+    // The worst nodes are listed first.
     let state = http.core.state();
-    let mut nodes: Vec<_> = state
-        .nodes
-        .iter()
-        .map(|(id, node)| (id, node.name.as_str(), tunnel(&http.core, &state, *id)))
-        .collect();
-    nodes.sort_by_key(|(_, _, report)| Reverse((report.error.is_some(), report.links_down)));
+    let mut nodes = Vec::new();
+    for (id, node) in &state.nodes {
+        nodes.push(NodeTunnel {
+            id: id.to_string(),
+            name: node.name.as_str(),
+            report: tunnel(&http.core, &state, *id),
+        });
+    }
+    nodes.sort_by_key(|node| Reverse((node.report.error.is_some(), node.report.links_down)));
     nodes.truncate(METRICS_NODES);
+
     page.head("overlay_links_down", "gauge", "Peers that a node does not reach through its tunnel.");
-    for (id, name, report) in &nodes {
-        page.line("overlay_links_down", &[("node", &id.to_string()), ("name", name)], report.links_down);
+    for node in &nodes {
+        page.line("overlay_links_down", &node.labels(), node.report.links_down);
     }
+
     page.head("overlay_failed", "gauge", "1 if a node could not set up its tunnel.");
-    for (id, name, report) in &nodes {
-        let id = id.to_string();
-        let labels = [("node", id.as_str()), ("name", *name)];
-        page.line("overlay_failed", &labels, u8::from(report.error.is_some()));
+    for node in &nodes {
+        page.line("overlay_failed", &node.labels(), u8::from(node.report.error.is_some()));
     }
-    let links = nodes.iter().flat_map(|(_, name, report)| report.links.iter().map(move |link| (*name, link)));
-    let mut links: Vec<(&str, &Link)> = links.collect();
+
+    let mut links: Vec<(&str, &Link)> = Vec::new();
+    for node in &nodes {
+        links.extend(node.report.links.iter().map(|link| (node.name, link)));
+    }
     links.sort_by_key(|(_, link)| (link.is_up(), Reverse(link.loss_percent)));
     links.truncate(METRICS_LINKS);
-    for Gauge { name: gauge, help, value } in GAUGES {
-        page.head(gauge, "gauge", help);
-        for (name, link) in &links {
-            if let Some(value) = value(link) {
-                page.line(gauge, &[("name", name), ("peer", link.peer.as_str())], value);
+
+    for gauge in GAUGES {
+        page.head(gauge.name, "gauge", gauge.help);
+        for (node_name, link) in &links {
+            if let Some(value) = (gauge.value)(link) {
+                page.line(gauge.name, &[("name", node_name), ("peer", link.peer.as_str())], value);
             }
         }
     }

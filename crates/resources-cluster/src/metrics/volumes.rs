@@ -1,6 +1,6 @@
 //! Volumes, by their ids. Only the leader has their usage, so only it reports them.
 
-use super::Page;
+use super::{Page, or_infinity};
 use holdfast_api::VolumeState;
 use holdfast_resources_apps::volumes::to_api::{Rows, state_of};
 use holdfast_server_http::ApiState;
@@ -16,12 +16,16 @@ pub(crate) fn figures(http: &ApiState, page: &mut Page) {
     if !http.core.leads() {
         return;
     }
+
     let (observed, now) = http.core.observed();
     let state = http.core.state();
     let states: Vec<_> = state.volumes.all.values().map(|volume| state_of(&state, volume)).collect();
-    let counts =
-        [Creating, Restoring, Failed, Attached, InUse, Detached, Damaged, NodeLost, Fenced, Deleting]
-            .map(|at| (at.as_str().replace(' ', "_"), states.iter().filter(|is| **is == at).count()));
+    let variants =
+        [Creating, Restoring, Failed, Attached, InUse, Detached, Damaged, NodeLost, Fenced, Deleting];
+    let counts = variants.map(|variant| {
+        let count = states.iter().filter(|state| **state == variant).count();
+        (variant.as_str().replace(' ', "_"), count)
+    });
     page.by("volumes", "gauge", "Volumes, by their state.", "state", counts);
 
     let mut current: Vec<_> = state.volumes.all.iter().filter(|(_, volume)| volume.is_current()).collect();
@@ -30,28 +34,40 @@ pub(crate) fn figures(http: &ApiState, page: &mut Page) {
     let left_out = current.len().saturating_sub(METRICS_NODES);
     page.gauge("volumes_left_out", "Volumes omitted from the per-volume series.", left_out);
     current.truncate(METRICS_NODES);
+
     let rows = Rows::new(&state, &observed, now);
-    let usage = || current.iter().filter_map(|(id, volume)| Some((id, rows.usage(**id, volume)?)));
-    let used = usage().map(|(id, usage)| (id, usage.used.bytes()));
-    page.by("volume_used_bytes", "gauge", "Space used by the files of a volume.", "volume", used);
-    let free = usage().map(|(id, usage)| (id, usage.free.bytes()));
-    page.by("volume_free_bytes", "gauge", "Free space of a volume.", "volume", free);
-    let used = usage().map(|(id, usage)| (id, usage.inodes_used));
-    page.by("volume_used_inodes", "gauge", "Files, directories and links in a volume.", "volume", used);
-    let free = usage().map(|(id, usage)| (id, usage.inodes_free));
-    page.by("volume_free_inodes", "gauge", "Free inodes of a volume.", "volume", free);
+    let mut usages = Vec::new();
+    for &(id, volume) in &current {
+        if let Some(usage) = rows.usage(*id, volume) {
+            usages.push((id, usage));
+        }
+    }
+    let used_bytes = usages.iter().map(|(id, usage)| (id, usage.used.bytes()));
+    page.by("volume_used_bytes", "gauge", "Space used by the files of a volume.", "volume", used_bytes);
+    let free_bytes = usages.iter().map(|(id, usage)| (id, usage.free.bytes()));
+    page.by("volume_free_bytes", "gauge", "Free space of a volume.", "volume", free_bytes);
+    let used_inodes = usages.iter().map(|(id, usage)| (id, usage.inodes_used));
+    page.by(
+        "volume_used_inodes",
+        "gauge",
+        "Files, directories and links in a volume.",
+        "volume",
+        used_inodes,
+    );
+    let free_inodes = usages.iter().map(|(id, usage)| (id, usage.inodes_free));
+    page.by("volume_free_inodes", "gauge", "Free inodes of a volume.", "volume", free_inodes);
+
     let ages = current.iter().map(|(id, volume)| {
         let age = volume.last_proven().map(|backup| now.since(backup.at).as_ms() / 1000);
-        (id, age.map_or("+Inf".to_owned(), |age| age.to_string()))
+        (id, or_infinity(age))
     });
     let help = "The age of the last proven backup of a volume; +Inf if it has none.";
     page.by("volume_proven_age_seconds", "gauge", help, "volume", ages);
 
-    let rooms = observed.nodes.iter().filter_map(|(id, seen)| {
-        Some((
-            id,
-            holdfast_domain::volumes::room(&state, *id, seen.agent.as_ref()?.volumes.as_ref()?).bytes(),
-        ))
+    let rooms = observed.nodes.iter().filter_map(|(id, report)| {
+        let volumes = report.agent.as_ref()?.volumes.as_ref()?;
+        let room = holdfast_domain::volumes::room(&state, *id, volumes);
+        Some((id, room.bytes()))
     });
     let help = "Space available for new volumes on a node.";
     page.by("volume_room_bytes", "gauge", help, "node", rooms.take(METRICS_NODES));

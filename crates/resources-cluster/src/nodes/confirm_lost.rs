@@ -12,13 +12,13 @@ use holdfast_types::NodeId;
 /// `POST /v1/nodes/{node}/confirm-lost`
 pub(crate) async fn confirm(write: Write<ActRequest>, node: NodeId) -> Result<GuardedAction> {
     let state = &write.state;
-    let found = state.nodes.get(&node).ok_or_else(|| missing(format_args!("node {node}")))?;
-    let name = format!("nodes confirm-lost {}", found.name);
+    let record = state.nodes.get(&node).ok_or_else(|| missing(format_args!("node {node}")))?;
+    let name = format!("nodes confirm-lost {}", record.name);
     let shown = Content::of_removal(state, node);
-    let explained = explain(state, node, found, &shown);
-    let command =
-        move |confirmed| Command::Scheduler(SchedulerCommand::ConfirmLost { node, shown, confirmed });
-    Ok(GuardedAction::new(name, explained, command))
+    let preview = explain(state, node, record, &shown);
+    Ok(GuardedAction::new(name, preview, move |confirmed| {
+        Command::Scheduler(SchedulerCommand::ConfirmLost { node, shown, confirmed })
+    }))
 }
 
 fn explain(state: &State, id: NodeId, node: &Node, content: &Content) -> Result<ActionPreview> {
@@ -27,27 +27,36 @@ fn explain(state: &State, id: NodeId, node: &Node, content: &Content) -> Result<
         let detail = format!("node {name} is not offline: its lease has not expired");
         return Err(refused(Code::Conflict, detail).with_hint(format!("holdfast nodes drain {name}")));
     }
-    let movable = || state.instances_on(id).filter(|(id, it)| !it.is_run && !state.has_volumes(*id));
-    let running = || movable().map(|(_, instance)| instance).filter(|instance| instance.holds_memory());
-    let unique =
-        running().filter(|instance| state.is_unique(instance)).take(LISTED_NAMES_MAX).map(|instance| {
-            let label = state.env_label(instance.env);
-            format!(
-                "{label}/{} must run only once, and starts on another host. If {name} is still on, it runs twice.",
-                instance.process
-            )
-        });
-    let live =
-        holdfast_types::wait::counted(running().filter(|instance| instance.is_live()).count(), "instance");
+
+    // Runs and instances with volumes are not replaced.
+    let mut movable = Vec::new();
+    for (instance_id, instance) in state.instances_on(id) {
+        if !instance.is_run && !state.has_volumes(instance_id) && instance.holds_memory() {
+            movable.push(instance);
+        }
+    }
+
+    let mut irreversible = Vec::new();
+    for instance in movable.iter().filter(|instance| state.is_unique(instance)).take(LISTED_NAMES_MAX) {
+        let label = state.env_label(instance.env);
+        irreversible.push(format!(
+"{label}/{} must run only once, and starts on another host. If {name} is still on, it runs twice.",
+instance.process
+));
+    }
+
+    let live_count = movable.iter().filter(|instance| instance.is_live()).count();
+    let live = holdfast_types::wait::counted(live_count, "instance");
     let mut will = vec![
         format!("This replaces {live} of {name} where there is room, even if many nodes are silent."),
         format!("If {name} returns, it stops the replaced instances and takes new ones."),
     ];
     will.extend(warnings::staying_on(state, id));
+
     Ok(ActionPreview {
         will,
         touches: vec![format!("Only the node {name} ({id}) is affected.")],
-        irreversible: unique.collect(),
+        irreversible,
         overrides: vec![Override {
             invariant: PARTIAL_VIEW_REMOVES_NOTHING.to_owned(),
             type_this: format!("{name} is off"),

@@ -1,7 +1,7 @@
 //! Nodes that have a plan of another log: that plan, the plan of this log, and what would change.
 
 use holdfast_api::ApartRow;
-use holdfast_domain::{State, node_plans, plan::Observed};
+use holdfast_domain::{node_plans, plan::Observed};
 use holdfast_resources_apps::volumes::warnings;
 use holdfast_server_core::{
     Core,
@@ -11,7 +11,7 @@ use holdfast_types::{
     InstanceId, NodeId,
     plan::{Desired, NodeRole},
 };
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 
 /// Nodes that the facts of an adoption, and the status of the cluster, have a row for.
 pub const ADOPT_NODES: usize = 256;
@@ -31,20 +31,27 @@ pub fn known(core: &Core) -> Apart {
     let state = core.state();
     let identity = core.cluster_id();
     let observations = core.heartbeats();
-    let foreign_plans = observations.foreign_plans(LogRef { state: &state, identity: &identity });
+    let log = LogRef { state: &state, identity: &identity };
+    let foreign_plans = observations.foreign_plans(log);
     let observed = observations.snapshot();
+
     let mut silent = BTreeSet::new();
-    for (node, role) in foreign_plans.keys() {
-        let is_silent = agent(&observed, *node).is_none();
-        silent.extend((*role == NodeRole::Agent && is_silent).then_some(*node));
+    let mut rows = Vec::new();
+    for (&(node, role), foreign_plan) in &foreign_plans {
+        let running = running_instances(&observed, node);
+        if role == NodeRole::Agent && running.is_none() {
+            silent.insert(node);
+        }
+        rows.extend(row(log, node, role, foreign_plan, running));
     }
-    let rows = rows(&state, &identity, &observed, &foreign_plans);
-    let heard = |id: &NodeId, role: &NodeRole| observations.has_reported(*id, *role);
-    let unheard = state
-        .nodes
-        .iter()
-        .filter(|(id, node)| !node.is_revoked && !node.roles.iter().all(|role| heard(id, role)));
-    let unheard = unheard.map(|(_, node)| node.name.to_string()).collect();
+
+    let mut unheard = Vec::new();
+    for (id, node) in &state.nodes {
+        if !node.is_revoked && !node.roles.iter().all(|role| observations.has_reported(*id, *role)) {
+            unheard.push(node.name.to_string());
+        }
+    }
+
     Apart { rows, silent, unheard, unknown_volumes: warnings::unknown(&state, &observed) }
 }
 
@@ -55,42 +62,49 @@ pub fn first(core: &Core) -> Vec<ApartRow> {
     rows
 }
 
-fn agent(observed: &Observed, node: NodeId) -> Option<&BTreeSet<InstanceId>> {
+fn running_instances(observed: &Observed, node: NodeId) -> Option<&BTreeSet<InstanceId>> {
     Some(&observed.nodes.get(&node)?.agent.as_ref()?.running)
 }
 
-fn rows(
-    state: &State,
-    identity: &str,
-    observed: &Observed,
-    foreign_plans: &BTreeMap<(NodeId, NodeRole), ForeignPlan>,
-) -> Vec<ApartRow> {
-    let row = |((node, role), foreign): (&(NodeId, NodeRole), &ForeignPlan)| {
-        let found = state.nodes.get(node)?;
-        let generation = match role {
-            NodeRole::Agent => state.plan_generation(*node)?,
-            NodeRole::Edge => state.edge_generation,
-        };
-        let mut row = ApartRow {
-            node: *node,
-            name: found.name.clone(),
-            role: *role,
-            holds: foreign.held.clone(),
-            here: node_plans::name(state, identity, generation),
-            why: foreign.to_string(),
-            stops: Vec::new(),
-            starts: Vec::new(),
-            keeps: Vec::new(),
-        };
-        if let (NodeRole::Agent, Some(running)) = (role, agent(observed, *node)) {
-            let plan = node_plans::node_plan(state, identity, *node)?;
-            let wanted = plan.instances.iter().filter(|(_, planned)| planned.desired == Desired::Running);
-            let wanted: BTreeSet<InstanceId> = wanted.map(|(id, _)| *id).collect();
-            row.stops = running.difference(&wanted).copied().collect();
-            row.starts = wanted.difference(running).copied().collect();
-            row.keeps = running.intersection(&wanted).copied().collect();
-        }
-        Some(row)
+fn row(
+    log: LogRef<'_>,
+    node: NodeId,
+    role: NodeRole,
+    foreign_plan: &ForeignPlan,
+    running: Option<&BTreeSet<InstanceId>>,
+) -> Option<ApartRow> {
+    let LogRef { state, identity } = log;
+    let record = state.nodes.get(&node)?;
+    let generation = match role {
+        NodeRole::Agent => state.plan_generation(node)?,
+        NodeRole::Edge => state.edge_generation,
     };
-    foreign_plans.iter().filter_map(row).collect()
+    let mut row = ApartRow {
+        node,
+        name: record.name.clone(),
+        role,
+        holds: foreign_plan.held.clone(),
+        here: node_plans::name(state, identity, generation),
+        why: foreign_plan.to_string(),
+        stops: Vec::new(),
+        starts: Vec::new(),
+        keeps: Vec::new(),
+    };
+
+    if role == NodeRole::Agent
+        && let Some(running) = running
+    {
+        let plan = node_plans::node_plan(state, identity, node)?;
+        let mut wanted = BTreeSet::new();
+        for (id, instance) in &plan.instances {
+            if instance.desired == Desired::Running {
+                wanted.insert(*id);
+            }
+        }
+
+        row.stops = running.difference(&wanted).copied().collect();
+        row.starts = wanted.difference(running).copied().collect();
+        row.keeps = running.intersection(&wanted).copied().collect();
+    }
+    Some(row)
 }

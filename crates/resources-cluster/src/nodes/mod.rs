@@ -8,14 +8,14 @@ pub(crate) mod remove;
 pub(crate) mod reports;
 pub(crate) mod revoke;
 
-use axum::extract::State;
+use axum::extract;
 use holdfast_api::{
     Code, DrainStatus, EnrolRequest, Enrolled, NodeRow, NodeSettings, NodeState as ApiState, Outcome, Page,
     Problem,
 };
 use holdfast_domain::{
-    Actor, Command, NodeChanges, NodeCommand, NodeHealth, Role, State as Decided,
-    plan::{Contact, Observed, RoleStatus},
+    Actor, Alert, Command, NodeChanges, NodeCommand, NodeHealth, Role, State,
+    plan::{Contact, Observed},
     state::{Node, NodeState},
 };
 use holdfast_resources_apps::volumes::warnings;
@@ -53,21 +53,19 @@ pub(crate) fn observed(core: &Core) -> (Observed, Timestamp) {
 /// All nodes, without their drains and throttling.
 pub(crate) fn rows(read: &Read, observed: &Observed, now: Timestamp) -> Vec<NodeRow> {
     let leads = read.http.core.leads();
-    let nodes = read.state.nodes.iter();
-    let rows = nodes.map(|(id, node)| with_loss(&read.state, row(&read.state, *id, node, observed, now)));
-    let rows = rows.map(|mut row| {
+    let mut rows = Vec::new();
+    for (id, node) in &read.state.nodes {
+        let mut row = with_loss(&read.state, row(&read.state, *id, node, observed, now));
         row.outdated = outdated(read, row.id);
         if leads {
-            overlay::with_links(&read.http.core, &read.state, row)
+            row = overlay::with_links(&read.http.core, &read.state, row);
         } else {
-            NodeRow {
-                unknown: Some(format!("{NO_LEASES}: holdfast cluster status")),
-                silent: Vec::new(),
-                ..row
-            }
+            row.unknown = Some(format!("{NO_LEASES}: holdfast cluster status"));
+            row.silent.clear();
         }
-    });
-    rows.collect()
+        rows.push(row);
+    }
+    rows
 }
 
 /// Says what to do about a node whose program is too old for this cluster.
@@ -105,38 +103,41 @@ pub(crate) async fn own(read: Read, (): ()) -> Result<NodeRow> {
 }
 
 /// Adds what the scheduler does about an offline node. It is from the log, so that every server knows it.
-fn with_loss(state: &Decided, mut row: NodeRow) -> NodeRow {
+fn with_loss(state: &State, mut row: NodeRow) -> NodeRow {
     if state.is_revoked(row.id) {
         row.state = ApiState::Revoked;
     } else if state.scheduler.is_lost(row.id) {
         row.state = ApiState::Lost;
     } else if row.state == ApiState::Offline {
-        let raised = |alert| state.scheduler.alerts.get(&alert).map(|raised| raised.text.clone());
-        row.held =
-            raised(holdfast_domain::Alert::Suspicion).or_else(|| raised(holdfast_domain::Alert::MoveLimit));
+        let alerts = &state.scheduler.alerts;
+        let alert = alerts.get(&Alert::Suspicion).or_else(|| alerts.get(&Alert::MoveLimit));
+        row.held = alert.map(|alert| alert.text.clone());
     }
     row
 }
 
 /// A node. Missing heartbeats hide its other states.
-fn row(state: &Decided, id: NodeId, node: &Node, observed: &Observed, now: Timestamp) -> NodeRow {
-    let seen = observed.nodes.get(&id);
-    let agent = seen.and_then(|seen| seen.agent.as_ref());
-    let edge = seen.and_then(|seen| seen.edge.as_ref());
-    let last_seen = [agent, edge].into_iter().flatten().map(|role| role.last).max();
+fn row(state: &State, id: NodeId, node: &Node, observed: &Observed, now: Timestamp) -> NodeRow {
+    let report = observed.nodes.get(&id);
+    let agent = report.and_then(|report| report.agent.as_ref());
+    let edge = report.and_then(|report| report.edge.as_ref());
+    let last_seen = Option::max(agent.map(|agent| agent.last), edge.map(|edge| edge.last));
+
     // In a large cluster the next renewal is due only after half of the lease.
-    let overdue = observed.lease().as_ms() / 2 + limits::LEASE_BATCH_INTERVAL.as_ms();
-    let silent = last_seen.is_some_and(|last| now.since(last).as_ms() >= overdue);
+    let overdue_ms = observed.lease().as_ms() / 2 + limits::LEASE_BATCH_INTERVAL.as_ms();
+    let is_overdue = last_seen.is_some_and(|last| now.since(last).as_ms() >= overdue_ms);
     let node_state = match (node.health, node.state) {
         (NodeHealth::Offline, _) => ApiState::Offline,
-        (NodeHealth::Reachable, _) if silent => ApiState::Suspected,
+        (NodeHealth::Reachable, _) if is_overdue => ApiState::Suspected,
         (_, NodeState::Enrolled) => ApiState::Enrolled,
         (_, NodeState::Active) => ApiState::Active,
         (_, NodeState::Draining) => ApiState::Draining,
         (_, NodeState::Disabled) => ApiState::Disabled,
     };
-    let generation = |role: &RoleStatus| role.generation;
-    let is_silent = |role: &NodeRole| observed.contact(state, id, *role, now) != Contact::Live;
+
+    let mut silent_roles: Vec<NodeRole> = node.roles.iter().copied().collect();
+    silent_roles.retain(|role| observed.contact(state, id, *role, now) != Contact::Live);
+
     let announced = state.overlay.announced(id);
     NodeRow {
         id,
@@ -150,17 +151,17 @@ fn row(state: &Decided, id: NodeId, node: &Node, observed: &Observed, now: Times
         used: Capacity { memory: node.used, cpu: node.cpu_used },
         last_seen,
         generation: state.plan_generation(id).unwrap_or_default(),
-        acknowledged: agent.map(generation),
-        edge_acknowledged: edge.map(generation),
-        silent: node.roles.iter().copied().filter(is_silent).collect(),
-        pressure: agent.and_then(|role| role.pressure),
-        microvms: agent.and_then(|role| role.microvms.as_deref()).cloned(),
-        no_user_namespaces: agent.and_then(|role| role.no_user_namespaces.as_deref()).cloned(),
+        acknowledged: agent.map(|agent| agent.generation),
+        edge_acknowledged: edge.map(|edge| edge.generation),
+        silent: silent_roles,
+        pressure: agent.and_then(|agent| agent.pressure),
+        microvms: agent.and_then(|agent| agent.microvms.as_deref()).cloned(),
+        no_user_namespaces: agent.and_then(|agent| agent.no_user_namespaces.as_deref()).cloned(),
         held: None,
         throttled: None,
         outdated: None,
         unknown: None,
-        apart: seen.and_then(|seen| seen.apart.clone()),
+        apart: report.and_then(|report| report.apart.clone()),
         endpoint: announced.map(|announced| announced.endpoint),
         public_key: announced.map(|announced| announced.key.to_string()),
         overlay_error: None,
@@ -171,7 +172,7 @@ fn row(state: &Decided, id: NodeId, node: &Node, observed: &Observed, now: Times
 }
 
 /// The instances of a node that have not stopped, by `app/env/process`.
-fn instance_counts(state: &Decided, node: NodeId) -> std::collections::BTreeMap<String, u32> {
+fn instance_counts(state: &State, node: NodeId) -> std::collections::BTreeMap<String, u32> {
     let mut counts = std::collections::BTreeMap::new();
     for (_, instance) in state.instances_on(node).filter(|(_, instance)| instance.holds_memory()) {
         let Some(env) = state.envs.get(&instance.env) else { continue };
@@ -189,14 +190,17 @@ pub(crate) async fn drain(_: Write, node: NodeId) -> Result<Command> {
 /// `POST /v1/nodes/{node}/settings`
 pub(crate) async fn configure(write: Write<NodeSettings>, node: NodeId) -> Result<Command> {
     let NodeSettings { labels, remove_labels, drain_parallel, memory, cpu } = write.body;
-    let name = write.state.nodes.get(&node).map(|it| &it.name);
-    if let Some((memory, name)) = memory.zip(name)
-        && let Some(machine) = write.http.core.heartbeats().machine_memory(node).filter(|all| memory >= *all)
+    if let Some(memory) = memory
+        && let Some(record) = write.state.nodes.get(&node)
+        && let Some(machine) = write.http.core.heartbeats().machine_memory(node)
+        && memory >= machine
     {
+        let name = &record.name;
         let detail = format!("{name} has {machine} of memory in all, so it cannot offer {memory} to apps");
         let hint = format!("holdfast nodes set {name} --memory {}", Capacity::default_memory(machine));
         return Err(refused(Code::Conflict, detail).with_hint(hint));
     }
+
     let remove_labels = remove_labels.into_iter().collect();
     let changes = NodeChanges { labels, remove_labels, drain_parallel, memory, cpu };
     Ok(Command::Node(NodeCommand::Configure { node, changes }))
@@ -220,25 +224,37 @@ pub(crate) async fn activate(write: Write, node: NodeId) -> Result<Command> {
 }
 
 /// `POST /v1/enrol`: the join token in the body is the credential.
-pub(crate) async fn enrol(State(http): State<Http>, request: RawRequest) -> Result<Versioned<Enrolled>> {
+pub(crate) async fn enrol(
+    extract::State(http): extract::State<Http>,
+    request: RawRequest,
+) -> Result<Versioned<Enrolled>> {
     let body: EnrolRequest = request.json()?;
-    let own = body.credential.as_deref().map(own_credential).transpose()?;
-    if let Some(before) = own.as_ref().and_then(|credential| enrolled_with(&http, credential)) {
-        return before;
+    let own_credential = match &body.credential {
+        Some(text) => Some(parse_credential(text)?),
+        None => None,
+    };
+
+    // A repeated request is recognised by the node's own credential, or else by its request id.
+    if let Some(credential) = &own_credential
+        && let Some(earlier_answer) = enrolled_with(&http, credential)
+    {
+        return earlier_answer;
     }
     let join = join_token(&http, &request, &body.join_token)?;
     let submission = Submission::of(&http, &request, Actor::Token(join), None)?;
     if let Some(executed) = submission.before(&http.core.state())? {
         return Err(enrolled_before(&submission, &executed));
     }
-    alive(&http, join)?;
+
+    check_join_token_is_valid(&http, join)?;
     if body.roles.is_empty() {
         return Err(refused(Code::InvalidRequest, "a node needs at least one role: agent or edge"));
     }
     if body.host_networks.as_ref().is_some_and(|networks| networks.len() > limits::HOST_NETWORKS + 1) {
         return Err(refused(Code::InvalidRequest, "too many host networks"));
     }
-    let credential = own.unwrap_or_else(|| Secret::make(http.core.random()));
+
+    let credential = own_credential.unwrap_or_else(|| Secret::make(http.core.random()));
     let command = Command::Node(NodeCommand::Enrol {
         join,
         name: body.name,
@@ -252,6 +268,7 @@ pub(crate) async fn enrol(State(http): State<Http>, request: RawRequest) -> Resu
     if executed.replayed {
         return Err(enrolled_before(&submission, &executed));
     }
+
     let _late = http.core.wait_for(executed.event).await;
     let state = http.core.state();
     let created = executed.done.node.and_then(|id| Some((id, state.nodes.get(&id)?)));
@@ -268,9 +285,11 @@ pub(crate) async fn enrol(State(http): State<Http>, request: RawRequest) -> Resu
 }
 
 /// A credential that a node has made.
-fn own_credential(text: &str) -> Result<Secret> {
-    let is_valid = |digits: &str| digits.len() == 64 && digits.bytes().all(|byte| byte.is_ascii_hexdigit());
-    if text.strip_prefix("hf_").is_some_and(is_valid) {
+fn parse_credential(text: &str) -> Result<Secret> {
+    if let Some(digits) = text.strip_prefix("hf_")
+        && digits.len() == 64
+        && digits.bytes().all(|byte| byte.is_ascii_hexdigit())
+    {
         Ok(Secret::from_text(text))
     } else {
         Err(refused(Code::InvalidRequest, "a credential is hf_ and 64 hexadecimal digits"))
@@ -280,13 +299,15 @@ fn own_credential(text: &str) -> Result<Secret> {
 /// The answer to the enrolment that has used this credential, if there was one. The caller is that node.
 fn enrolled_with(http: &Http, credential: &Secret) -> Option<Result<Versioned<Enrolled>>> {
     let state = http.core.state();
-    let token = state.tokens.get(state.token_hashes.get(&credential.hash())?)?;
-    let Some((node, known)) = token.node.and_then(|id| Some((id, state.nodes.get(&id)?))) else {
+    let token_id = state.token_hashes.get(&credential.hash())?;
+    let token = state.tokens.get(token_id)?;
+    let Some((node, record)) = token.node.and_then(|id| Some((id, state.nodes.get(&id)?))) else {
         return Some(Err(refused(Code::InvalidRequest, "a node needs a credential of its own")));
     };
+
     let credential = credential.reveal().to_owned();
     let cluster = http.core.cluster_id();
-    Some(Ok(Versioned::new(state.head, Enrolled { node, credential, cluster, prefix: known.prefix })))
+    Some(Ok(Versioned::new(state.head, Enrolled { node, credential, cluster, prefix: record.prefix })))
 }
 
 /// The join token with this secret. A used one is found by the request that used it, so that a repeated request gets its
@@ -294,29 +315,39 @@ fn enrolled_with(http: &Http, credential: &Secret) -> Option<Result<Versioned<En
 fn join_token(http: &Http, request: &RawRequest, secret: &str) -> Result<TokenId> {
     let state = http.core.state();
     let hash = Secret::from_text(secret).hash();
-    let used = || match state.requests.get(request.id()?)?.principal {
-        Actor::Token(token) => Some(token),
-        Actor::System | Actor::Node(_) | Actor::Person(_) => None,
-    };
-    let found = state.token_hashes.get(&hash).copied().or_else(used);
-    let fits = |id: &TokenId| {
-        state.tokens.get(id).is_some_and(|token| token.role == Role::Join && token.hash == hash)
-    };
-    found
-        .filter(fits)
-        .ok_or_else(|| unauthenticated("the join token was used already, or is not of this cluster"))
+    let token_id = state.token_hashes.get(&hash).copied().or_else(|| token_that_sent(&state, request));
+
+    if let Some(id) = token_id
+        && let Some(token) = state.tokens.get(&id)
+        && token.role == Role::Join
+        && token.hash == hash
+    {
+        return Ok(id);
+    }
+    Err(unauthenticated("the join token was used already, or is not of this cluster"))
 }
 
-fn alive(http: &Http, join: TokenId) -> Result<()> {
+/// The token with which an earlier copy of this request was decided.
+fn token_that_sent(state: &State, request: &RawRequest) -> Option<TokenId> {
+    let decided = state.requests.get(request.id()?)?;
+    match decided.principal {
+        Actor::Token(token) => Some(token),
+        Actor::System | Actor::Node(_) | Actor::Person(_) => None,
+    }
+}
+
+fn check_join_token_is_valid(http: &Http, join: TokenId) -> Result<()> {
     let state = http.core.state();
     let now = http.core.now();
     match state.tokens.get(&join) {
         Some(token) if token.lives(now) => Ok(()),
         Some(token) if token.dead => Err(unauthenticated("the join token was used or revoked")),
-        found => Err(unauthenticated(&format!(
-            "the join token expired at {}, and it is {now} at the server",
-            found.and_then(|token| token.expires).unwrap_or_default()
-        ))),
+        token => {
+            let expiry = token.and_then(|token| token.expires).unwrap_or_default();
+            Err(unauthenticated(&format!(
+                "the join token expired at {expiry}, and it is {now} at the server"
+            )))
+        }
     }
 }
 

@@ -1,13 +1,13 @@
 //! The overlay network: plans for nodes, their reports, and key rotation.
 
 use axum::{
-    extract::State,
+    extract,
     http::StatusCode,
     response::{IntoResponse, Response},
 };
 use holdfast_api::{Code, NodeRow, NodeStreamQuery, OverlayReport};
 use holdfast_domain::{
-    Command, NodeHealth, State as Decided,
+    Command, NodeHealth, State,
     overlay::{self, OverlayCommand},
 };
 use holdfast_server_core::Core;
@@ -23,7 +23,7 @@ const RATE_LIMITED: &str = "its key or endpoint changes too often, so peers lear
 
 /// `GET /v1/node/overlay`: waits for a plan other than the one that the node has. The node decides whether it is newer.
 pub(crate) async fn poll(
-    State(http): State<Http>,
+    extract::State(http): extract::State<Http>,
     caller: Caller,
     stopping: Stopping,
     Query(query): Query<NodeStreamQuery>,
@@ -32,6 +32,7 @@ pub(crate) async fn poll(
     let _permit = http.overlay_polls.take(node)?;
     let mut changes = http.core.overlay_changes();
     let until = Instant::now() + Duration::from(limits::POLL_WAIT);
+
     loop {
         caller.still(&http)?;
         let identity = http.core.cluster_id();
@@ -46,6 +47,7 @@ pub(crate) async fn poll(
             let plan = plan.ok_or_else(|| refused(Code::Forbidden, "this node is not known any more"))?;
             return Ok(Versioned::new(state.head, plan).into_response());
         }
+
         let is_over = tokio::select! {
             changed = changes.changed() => changed.is_err(),
             () = tokio::time::sleep_until(until) => true,
@@ -59,35 +61,44 @@ pub(crate) async fn poll(
 
 /// `POST /v1/node/overlay`: links are kept in memory only; a new key or endpoint is written to the log.
 pub(crate) async fn report(
-    State(http): State<Http>,
+    extract::State(http): extract::State<Http>,
     caller: Caller,
     request: RawRequest,
 ) -> Result<StatusCode> {
     let node = caller.node()?;
     let mut report: OverlayReport = request.json()?;
-    let is_new = |new: &_| http.core.state().overlay.announced(node) != Some(new);
+
     // A log that has not adopted a node does not write for it.
     let is_ours = http.core.foreign_plan_error(node).is_none();
-    let mut decided = Ok(StatusCode::NO_CONTENT);
-    if let Some(announcement) = report.announcement.take().filter(|new| is_ours && is_new(new)) {
+    let mut result = Ok(StatusCode::NO_CONTENT);
+    if let Some(announcement) = report.announcement.take()
+        && is_ours
+        && http.core.state().overlay.announced(node) != Some(&announcement)
+    {
         let command = Command::Overlay(OverlayCommand::Announce { node, announcement });
         if !http.announcements.allows(node, http.core.steady()) {
             // Every report repeats the announcement, so the last one is recorded later.
             report.error = Some(RATE_LIMITED.to_owned());
         } else if let Err(error) = submission::decide(&http, caller.actor(), None, command).await {
             report.error = Some(format!("its key and endpoint were not recorded: {}", error.problem.detail));
-            decided = Err(error);
+            result = Err(error);
         } else {
             http.announcements.count(node, http.core.steady());
         }
     }
+
     report.links.truncate(limits::OVERLAY_LINKS);
-    let errors = report.links.iter_mut().map(|link| &mut link.error).chain([&mut report.error]);
-    for error in errors.flatten() {
-        *error = error.chars().filter(|char| !char.is_control()).take(limits::DETAIL_CHARS).collect();
+    for link in &mut report.links {
+        link.error = link.error.as_deref().map(sanitize_error);
     }
+    report.error = report.error.as_deref().map(sanitize_error);
+
     http.core.heartbeats().record_tunnel(node, report);
-    decided
+    result
+}
+
+fn sanitize_error(error: &str) -> String {
+    error.chars().filter(|char| !char.is_control()).take(limits::DETAIL_CHARS).collect()
 }
 
 /// `POST /v1/nodes/{node}/rotate-key`
@@ -96,16 +107,26 @@ pub(crate) async fn rotate_key(_: Write, node: NodeId) -> Result<Command> {
 }
 
 /// The last report of a node, without links to nodes that were disabled or removed since. An offline node's is outdated.
-pub(crate) fn tunnel(core: &Core, state: &Decided, node: NodeId) -> OverlayReport {
+pub(crate) fn tunnel(core: &Core, state: &State, node: NodeId) -> OverlayReport {
     let is_reachable = state.nodes.get(&node).is_some_and(|node| node.health == NodeHealth::Reachable);
-    let mut report = core.heartbeats().tunnel(node).filter(|_| is_reachable).unwrap_or_default();
-    let is_peer = |id: &NodeId| state.nodes.get(id).is_some_and(|node| overlay::is_peer(node));
-    report.links.retain(|link| is_peer(&node) && state.node_names.get(&link.peer).is_some_and(is_peer));
+    if !is_reachable {
+        return OverlayReport::default();
+    }
+
+    let mut report = core.heartbeats().tunnel(node).unwrap_or_default();
+    report.links.retain(|link| {
+        let peer = state.node_names.get(&link.peer);
+        is_peer(state, node) && peer.is_some_and(|peer| is_peer(state, *peer))
+    });
     report
 }
 
+fn is_peer(state: &State, id: NodeId) -> bool {
+    state.nodes.get(&id).is_some_and(|node| overlay::is_peer(node))
+}
+
 /// Adds what a node has reported about its tunnel.
-pub(crate) fn with_links(core: &Core, state: &Decided, row: NodeRow) -> NodeRow {
+pub(crate) fn with_links(core: &Core, state: &State, row: NodeRow) -> NodeRow {
     let OverlayReport { error, is_outside, links, .. } = tunnel(core, state, row.id);
     NodeRow { overlay_error: error, outside_overlay: is_outside, links, ..row }
 }

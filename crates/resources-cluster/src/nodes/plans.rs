@@ -3,13 +3,13 @@
 //! A plan is complete, so a stream only has to remember the generation that it sent last, and never falls behind.
 
 use axum::{
-    extract::State,
+    extract,
     http::StatusCode,
     response::{IntoResponse, Response},
 };
 use bytes::Bytes;
 use holdfast_api::{Code, NodeStreamQuery};
-use holdfast_domain::{State as Decided, node_plans, plan, state::PlanOrigin};
+use holdfast_domain::{State, node_plans, plan, state::PlanOrigin};
 use holdfast_server_core::heartbeats::LogRef;
 use holdfast_server_http::{
     Caller, Http, Producer, Query, Result, Stopping, Versioned,
@@ -32,7 +32,7 @@ const NODE_STREAM_PING: DurationMs = DurationMs::from_secs(20);
 
 /// `GET /v1/node/agent-stream`
 pub(crate) async fn agent(
-    State(http): State<Http>,
+    extract::State(http): extract::State<Http>,
     caller: Caller,
     stopping: Stopping,
     Query(query): Query<NodeStreamQuery>,
@@ -42,7 +42,7 @@ pub(crate) async fn agent(
 
 /// `GET /v1/node/edge-stream`
 pub(crate) async fn edge(
-    State(http): State<Http>,
+    extract::State(http): extract::State<Http>,
     caller: Caller,
     stopping: Stopping,
     Query(query): Query<NodeStreamQuery>,
@@ -61,9 +61,11 @@ async fn answer(
     let state = http.core.state();
     check_role(&state, node, role)?;
     check_master_key(&http, &state, role).await?;
+
     let held = validate_plan_id(query.held())?;
     let identity = http.core.cluster_id();
     let origin = state.plan_origin(&identity, &held);
+
     // Only the leader knows where the log ends. Another server may not have caught up with the event of the plan, which
     // does not mean that the plan is of another log.
     if http.core.leads() && !http.core.is_state_behind(&state, &held) {
@@ -76,14 +78,21 @@ async fn answer(
     if let Some(why) = http.core.foreign_plan_error(node) {
         return Err(refused(Code::Conflict, why));
     }
+
+    // Generations of another log say nothing about this one, so such a node gets the newest plan in any case.
     let is_ours = origin == PlanOrigin::Own;
-    let wait = Duration::from(ADOPT_DRAIN_TIMEOUT);
-    let adopt_deadline = (!is_ours && role == NodeRole::Agent).then(|| Instant::now() + wait);
     let held = if is_ours { held.generation } else { Generation::ZERO };
+    let mut adopt_deadline = None;
+    if !is_ours && role == NodeRole::Agent {
+        adopt_deadline = Some(Instant::now() + Duration::from(ADOPT_DRAIN_TIMEOUT));
+    }
+
     let permit = http.node_streams.take(node)?;
+
     // Last, because it ends the older stream of the node.
     let serves_logs = role == NodeRole::Agent && !query.poll;
-    let log_requests = serves_logs.then(|| http.log_relay.connect(node));
+    let log_requests = if serves_logs { Some(http.log_relay.connect(node)) } else { None };
+
     let changes = http.core.plan_changes(node, role);
     let reported = http.core.heartbeats().changed();
     let feed = PlanStream {
@@ -104,7 +113,7 @@ async fn answer(
 
 /// Sends an edge to another server if this one cannot hash the passwords of routes. The leader goes on and closes those
 /// routes: it may be the only server, and all other routes need their plans.
-async fn check_master_key(http: &Http, state: &Decided, role: NodeRole) -> Result<()> {
+async fn check_master_key(http: &Http, state: &State, role: NodeRole) -> Result<()> {
     if role != NodeRole::Edge {
         return Ok(());
     }
@@ -119,7 +128,7 @@ async fn check_master_key(http: &Http, state: &Decided, role: NodeRole) -> Resul
 }
 
 /// The plan of an edge, with the hashes of its routes' passwords.
-fn edge_plan(http: &Http, state: &Decided, identity: &str, node: NodeId) -> EdgePlan {
+fn edge_plan(http: &Http, state: &State, identity: &str, node: NodeId) -> EdgePlan {
     let mut plan = node_plans::edge_plan_of(state, identity, node);
     if let Ok(keyring) = http.core.keyring() {
         keyring.hash_route_passwords(state, &mut plan);
@@ -133,7 +142,7 @@ pub(crate) fn validate_plan_id(plan: PlanVersion) -> Result<PlanVersion> {
 }
 
 /// The generation of the newest plan for a role of a node.
-pub(crate) fn newest(state: &Decided, node: NodeId, role: NodeRole) -> Option<Generation> {
+pub(crate) fn newest(state: &State, node: NodeId, role: NodeRole) -> Option<Generation> {
     match role {
         NodeRole::Agent => state.plan_generation(node),
         NodeRole::Edge => Some(state.edge_generation),
@@ -189,7 +198,7 @@ impl PlanStream {
         Ok(self.newer_plan(&state))
     }
 
-    fn newer_plan(&mut self, state: &Decided) -> Option<Plan> {
+    fn newer_plan(&mut self, state: &State) -> Option<Plan> {
         let waits = self.waits(state);
         let newest = newest(state, self.node, self.role)?;
         if newest <= self.held || self.http.core.foreign_plan_error(self.node).is_some() || waits {
@@ -206,7 +215,7 @@ impl PlanStream {
 
     /// Whether an agent with a plan of another log has to wait, because edges may still route to instances that it would
     /// stop. Limited, since an edge may never report.
-    fn waits(&mut self, state: &Decided) -> bool {
+    fn waits(&mut self, state: &State) -> bool {
         let Some(until) = self.adopt_deadline else { return false };
         self.reported.borrow_and_update();
         let (observed, now) = self.http.core.observed();
@@ -227,6 +236,16 @@ impl PlanStream {
         }
     }
 
+    fn request_message(&self, request: AgentRequest) -> Bytes {
+        let id = self.held.to_string();
+        match request {
+            AgentRequest::Logs(ask) => streams::message("logs", &id, &ask),
+            AgentRequest::RemoteLogs(ask) => streams::message("remote-logs", &id, &ask),
+            AgentRequest::Copy(ask) => streams::message("copy", &id, &ask),
+            AgentRequest::Exec(ask) => streams::message("exec", &id, &ask),
+        }
+    }
+
     fn lives(&self) -> bool {
         !self.stopping.is_stopped() && self.caller.lives(&self.http)
     }
@@ -238,13 +257,13 @@ impl PlanStream {
             if let Some(plan) = self.due().await? {
                 return Ok(plan.answer());
             }
-            let over = tokio::select! {
+            let is_over = tokio::select! {
                 changed = self.changes.changed() => changed.is_err(),
                 () = Self::wait_over(self.adopt_deadline, &mut self.reported) => false,
                 () = tokio::time::sleep_until(until) => true,
                 () = self.stopping.stopped() => true,
             };
-            if over {
+            if is_over {
                 self.caller.still(&self.http)?;
                 return Ok(StatusCode::NO_CONTENT.into_response());
             }
@@ -258,6 +277,7 @@ impl Producer for PlanStream {
         // On a whole second, so that the server wakes once for the pings of many streams.
         let early = Duration::from_millis(self.http.core.steady().as_ms() % 1000);
         let ping_at = Instant::now() + (Duration::from(NODE_STREAM_PING) - early);
+
         loop {
             if !self.lives() {
                 return None;
@@ -265,6 +285,7 @@ impl Producer for PlanStream {
             if let Some(plan) = self.due().await.ok()? {
                 return Some(plan.message(self.held));
             }
+
             let log_request = async {
                 match &mut self.log_requests {
                     Some(log_requests) => log_requests.next().await,
@@ -276,12 +297,8 @@ impl Producer for PlanStream {
                 () = Self::wait_over(self.adopt_deadline, &mut self.reported) => {}
                 log_request = log_request => {
                     // None if a newer stream of the same node has replaced this one.
-                    return Some(match log_request? {
-                        AgentRequest::Logs(ask) => streams::message("logs", &self.held.to_string(), &ask),
-                        AgentRequest::RemoteLogs(ask) => streams::message("remote-logs", &self.held.to_string(), &ask),
-                        AgentRequest::Copy(ask) => streams::message("copy", &self.held.to_string(), &ask),
-                        AgentRequest::Exec(ask) => streams::message("exec", &self.held.to_string(), &ask),
-                    });
+                    let request = log_request?;
+                    return Some(self.request_message(request));
                 }
                 () = tokio::time::sleep_until(ping_at) => return Some(streams::ping()),
                 () = self.stopping.stopped() => return None,

@@ -30,47 +30,57 @@ pub(crate) async fn lease(
     plans::validate_plan_id(lease.held.clone().unwrap_or(lease.generation.into()))?;
     let state = http.core.state();
     node_roles::check_role(&state, node, lease.role)?;
+
     let now = http.core.heartbeat_time();
     if lease.held.as_ref().is_some_and(|held| http.core.is_state_behind(&state, held)) {
         return Err(refused(Code::Unavailable, "this server has not caught up with its log yet"));
     }
     let identity = http.core.cluster_id();
     http.core.heartbeats().record_lease(node, &lease, now, LogRef { state: &state, identity: &identity });
+
     // Measurements that cannot be read must not cost a node its lease.
     let measurements: Measurements = serde_json::from_slice(&request.body).unwrap_or_default();
     if let Some(host) = measurements.host.filter(|host| host.memory_size_bytes > 0) {
         http.core.heartbeats().record_machine_memory(node, ByteSize::from_mib(host.memory_size_bytes >> 20));
     }
     http.graphs.record(&http.core, &state, node, &lease, &measurements);
+
     let process = Process::Node(node, lease.role);
     let version: VersionReport = serde_json::from_slice(&request.body).unwrap_or_default();
-    if let Some((cluster, installation)) = http.cluster.as_ref().zip(version.installation) {
+    if let Some(cluster) = &http.cluster
+        && let Some(installation) = version.installation
+    {
         cluster.versions().record(process, installation);
     }
-    let generation = plans::newest(&state, node, lease.role).unwrap_or_default();
-    let servers = http.api_addresses();
-    let is_edge = lease.role == NodeRole::Edge;
-    let reserved = is_edge.then(|| http.core.heartbeats().reserved_on(&state, node)).flatten();
-    let server_names = is_edge.then(|| http.core.heartbeats().with_leases(|all| all.server_names.clone()));
-    let renew_in = http.core.heartbeats().renew_in(&state, node, lease.role, now);
-    let sources = is_edge.then(|| http.core.heartbeats().instance_sources(&state));
-    let instance_sources_digest = sources.as_ref().map(|sources| sources.digest(&lease.ports.addresses));
-    let instance_sources = sources
-        .filter(|_| instance_sources_digest != lease.instance_sources_digest)
-        .map(|sources| sources.list(&lease.ports.addresses));
-    let answer = LeaseAnswer {
-        generation,
+
+    let mut answer = LeaseAnswer {
+        generation: plans::newest(&state, node, lease.role).unwrap_or_default(),
         server_time: now,
         installer: state.upgrades.installer_plan(process, &identity),
         cluster: identity,
-        servers,
-        reserved,
-        server_names,
-        console_host: state.certificates.console.as_ref().filter(|_| is_edge).and_then(HostPattern::exact),
-        instance_sources,
-        instance_sources_digest,
-        renew_in,
+        servers: http.api_addresses(),
+        renew_in: http.core.heartbeats().renew_in(&state, node, lease.role, now),
+        reserved: None,
+        server_names: None,
+        console_host: None,
+        instance_sources: None,
+        instance_sources_digest: None,
     };
+
+    if lease.role == NodeRole::Edge {
+        let heartbeats = http.core.heartbeats();
+        answer.reserved = heartbeats.reserved_on(&state, node);
+        answer.server_names = Some(heartbeats.with_leases(|all| all.server_names.clone()));
+        answer.console_host = state.certificates.console.as_ref().and_then(HostPattern::exact);
+
+        // The list is sent only to an edge that has another one.
+        let sources = heartbeats.instance_sources(&state);
+        answer.instance_sources_digest = Some(sources.digest(&lease.ports.addresses));
+        if answer.instance_sources_digest != lease.instance_sources_digest {
+            answer.instance_sources = Some(sources.list(&lease.ports.addresses));
+        }
+    }
+
     Ok(Versioned::new(state.head, answer))
 }
 
@@ -91,15 +101,11 @@ pub(crate) async fn report(
         return Err(refused(Code::TooMany, detail));
     }
     check_agent(&http, node)?;
+
     transitions.iter_mut().for_each(shorten);
     let accepted = highest(&transitions);
-    let event = submission::decide(
-        &http,
-        caller.actor(),
-        None,
-        Command::Instance(InstanceCommand::Report { node, transitions }),
-    )
-    .await?;
+    let command = Command::Instance(InstanceCommand::Report { node, transitions });
+    let event = submission::decide(&http, caller.actor(), None, command).await?;
     Ok(Versioned::new(event, ReportAnswer { accepted }))
 }
 

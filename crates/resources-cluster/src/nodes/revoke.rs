@@ -6,7 +6,7 @@
 use holdfast_api::ActRequest;
 use holdfast_domain::{
     Command, NodeCommand, State,
-    state::{Exposure, MemberState, Node},
+    state::{Exposure, Node},
 };
 use holdfast_server_http::{ActionPreview, GuardedAction, Result, Write, missing, proof};
 use holdfast_types::{EnvId, NodeId, OrgId, plan::NodeRole};
@@ -29,14 +29,17 @@ struct ExposedItem {
 /// `POST /v1/nodes/{node}/revoke`
 pub(crate) async fn revoke(write: Write<ActRequest>, node: NodeId) -> Result<GuardedAction> {
     let state = &write.state;
-    let found = state.nodes.get(&node).ok_or_else(|| missing(format_args!("node {node}")))?;
-    let name = &found.name;
-    let known: BTreeSet<ExposedItem> = (state.node_access.exposures(node))
-        .flat_map(|(env, exposure)| of_environment(state, env, exposure))
-        .chain(of_volumes(state, node))
-        .chain(of_edge(state, found))
-        .chain([of_server(state, node, found)])
-        .collect();
+    let record = state.nodes.get(&node).ok_or_else(|| missing(format_args!("node {node}")))?;
+    let name = &record.name;
+
+    let mut exposed = BTreeSet::new();
+    for (env, exposure) in state.node_access.exposures(node) {
+        exposed.extend(exposed_by_environment(state, env, exposure));
+    }
+    exposed.extend(exposed_by_volumes(state, node));
+    exposed.extend(exposed_by_edge(state, record));
+    exposed.insert(exposed_by_server(state, node, record));
+
     let preview = ActionPreview {
         will: vec![
             format!("The credential of {name} stops working, and the other hosts drop it from their network."),
@@ -57,46 +60,52 @@ pub(crate) async fn revoke(write: Write<ActRequest>, node: NodeId) -> Result<Gua
                 "its processes with volumes wait for holdfast volumes restore NAME --to NODE",
             ),
         ],
-        facts: json!(known),
+facts: json!(exposed),
         state: json!({}),
         ..ActionPreview::default()
     };
-    let command = move |confirmed| Command::Node(NodeCommand::Revoke { node, confirmed });
-    Ok(GuardedAction::new(format!("nodes revoke {name}"), Ok(preview), command))
+
+    Ok(GuardedAction::new(format!("nodes revoke {name}"), Ok(preview), move |confirmed| {
+        Command::Node(NodeCommand::Revoke { node, confirmed })
+    }))
 }
 
-fn known(state: &State, kind: &'static str, org: OrgId, name: &str, note: impl Into<String>) -> ExposedItem {
+fn item(state: &State, kind: &'static str, org: OrgId, name: &str, note: impl Into<String>) -> ExposedItem {
     let org = state.orgs.get(&org).map_or_else(|| org.to_string(), |org| org.name.to_string());
     ExposedItem { kind, name: format!("{org}/{name}"), note: note.into() }
 }
 
-fn of_environment(state: &State, env: EnvId, exposure: &Exposure) -> Vec<ExposedItem> {
+fn exposed_by_environment(state: &State, env: EnvId, exposure: &Exposure) -> Vec<ExposedItem> {
     let Exposure { org, label, .. } = exposure;
-    let mut rows = vec![known(state, "environment", *org, label, "its images and variables")];
+    let mut rows = vec![item(state, "environment", *org, label, "its images and variables")];
+
     if let Some(newest) = exposure.secrets {
-        let versions =
-            state.secrets.bundles.get(&env).into_iter().flat_map(|it| it.versions.range(..=newest));
-        let names: BTreeSet<String> =
-            versions.flat_map(|(_, version)| version.values.keys().map(ToString::to_string)).collect();
+        let mut names = BTreeSet::new();
+        if let Some(bundle) = state.secrets.bundles.get(&env) {
+            for (_, version) in bundle.versions.range(..=newest) {
+                names.extend(version.values.keys().map(ToString::to_string));
+            }
+        }
         let note = format!("rotate those of versions up to {newest}: {}", Vec::from_iter(names).join(", "));
-        rows.push(known(state, "secrets", *org, label, note.trim_end_matches([':', ' '])));
+        rows.push(item(state, "secrets", *org, label, note.trim_end_matches([':', ' '])));
     }
+
     for path in &exposure.namespaces {
         let note = "rotate its secrets, inherited ones too";
-        rows.push(known(state, "configuration", *org, path.as_str(), note));
+        rows.push(item(state, "configuration", *org, path.as_str(), note));
     }
     for registry in &exposure.registries {
         let note = match state.logins.get(*org, registry) {
             Some(login) => format!("rotate the password of {}", login.username),
             None => "there is no login now; rotate earlier ones".to_owned(),
         };
-        rows.push(known(state, "registry login", *org, registry, note));
+        rows.push(item(state, "registry login", *org, registry, note));
     }
     rows
 }
 
 /// Of the volumes that are or were on the node. The state keeps the last ones of every org.
-fn of_volumes(state: &State, node: NodeId) -> Vec<ExposedItem> {
+fn exposed_by_volumes(state: &State, node: NodeId) -> Vec<ExposedItem> {
     let mut rows = Vec::new();
     for volume in state.volumes.all.values().filter(|volume| volume.node == node) {
         let note = if volume.is_current() {
@@ -104,30 +113,37 @@ fn of_volumes(state: &State, node: NodeId) -> Vec<ExposedItem> {
         } else {
             "its data and backups, of an earlier volume"
         };
-        rows.push(known(state, "volume", volume.org, &volume.label, note));
+        rows.push(item(state, "volume", volume.org, &volume.label, note));
         if let Some(store) = state.volumes.store_of(volume.org) {
             let note = format!("rotate the credentials of {}", store.url);
-            rows.push(known(state, "backup store", volume.org, "volumes", note));
+            rows.push(item(state, "backup store", volume.org, "volumes", note));
         }
     }
     rows
 }
 
 /// Every edge serves every route, and a certificate that no route uses now may have been served before.
-fn of_edge(state: &State, node: &Node) -> Vec<ExposedItem> {
-    let all = state.certificates.all().filter(|_| node.roles.contains(&NodeRole::Edge));
+fn exposed_by_edge(state: &State, node: &Node) -> Vec<ExposedItem> {
+    if !node.roles.contains(&NodeRole::Edge) {
+        return Vec::new();
+    }
+
     let note = "replace the certificate, and have its CA revoke the old one";
-    all.map(|((org, host), _)| known(state, "certificate key", *org, host.as_str(), note)).collect()
+    let certificates = state.certificates.all();
+    certificates.map(|((org, host), _)| item(state, "certificate key", *org, host.as_str(), note)).collect()
 }
 
 /// The log does not know which machine a server runs on; only a name or an address can match.
-fn of_server(state: &State, id: NodeId, node: &Node) -> ExposedItem {
+fn exposed_by_server(state: &State, id: NodeId, node: &Node) -> ExposedItem {
     let address = state.overlay.announced(id).map(|announced| announced.endpoint.ip());
-    let is_there = |member: &&MemberState| {
-        member.name == node.name
-            || member.peer.parse::<SocketAddr>().is_ok_and(|peer| Some(peer.ip()) == address)
+    let member = state.members.values().find(|member| {
+        let has_same_address = member.peer.parse::<SocketAddr>().is_ok_and(|peer| Some(peer.ip()) == address);
+        member.is_present() && (member.name == node.name || has_same_address)
+    });
+
+    let name = match member {
+        Some(member) => member.name.to_string(),
+        None => "if one runs there".to_owned(),
     };
-    let member = state.members.values().filter(|member| member.is_present()).find(is_there);
-    let name = member.map_or_else(|| "if one runs there".to_owned(), |member| member.name.to_string());
     ExposedItem { kind: "server", name, note: SERVER_KEEPS.to_owned() }
 }

@@ -17,36 +17,53 @@ pub(super) fn add(read: &Read, list: &mut ProblemList) {
     let core = &read.http.core;
     let (observed, now) = nodes::observed(core);
     let mut rows = nodes::rows(read, &observed, now);
-    rows.sort_by(|one, other| one.name.cmp(&other.name));
+    rows.sort_by(|left, right| left.name.cmp(&right.name));
+
     if !core.leads() {
         list.problems.push(Fault::Infrastructure { fault: EnvFault::NotLeader }.into());
     }
     if rows.is_empty() {
         list.problems.push(Fault::NoHosts { has_apps: !state.env_names.is_empty() }.into());
     }
+
     let offline: BTreeSet<&Name> = rows.iter().filter(|row| row.is_offline()).map(|row| &row.name).collect();
     for row in &rows {
         let mut faults = Vec::from_iter(row.fault());
         faults.extend(row.pressure.map(NodeFault::UnderPressure));
-        let drain = nodes::drain_status(read, row.id, &observed, now);
-        faults.extend(drain.filter(|drain| !drain.stuck.is_empty()).map(NodeFault::DrainStuck));
+        if let Some(drain) = nodes::drain_status(read, row.id, &observed, now)
+            && !drain.stuck.is_empty()
+        {
+            faults.push(NodeFault::DrainStuck(drain));
+        }
         faults.extend(row.unknown_volumes.clone().map(NodeFault::UnknownVolumes));
+
         // What an offline host has reported is outdated.
         if !row.is_offline() {
             faults.extend(overlay_faults(row, &offline));
-            faults.extend(core.heartbeats().machine_memory(row.id).and_then(|all| size_fault(row, all)));
+            if let Some(machine_memory) = core.heartbeats().machine_memory(row.id) {
+                faults.extend(size_fault(row, machine_memory));
+            }
             faults.extend(firewall_faults(state, &observed, row.id));
         }
+
         faults.extend(row.no_user_namespaces.clone().map(NodeFault::NoUserNamespaces));
-        faults.extend((row.microvms == Some(Support::Emulated)).then_some(NodeFault::EmulatesMicrovms));
-        list.problems
-            .extend(faults.into_iter().map(|state| Fault::Host { name: row.name.clone(), state }.into()));
+        if row.microvms == Some(Support::Emulated) {
+            faults.push(NodeFault::EmulatesMicrovms);
+        }
+
+        for fault in faults {
+            list.problems.push(Fault::Host { name: row.name.clone(), state: fault }.into());
+        }
     }
+
     let ready = rows.iter().filter(|row| row.is_ready()).count() as u32;
     list.passed.push(Passed::Nodes { count: rows.len() as u32, ready });
+
     let online = rows.iter().filter(|row| !row.is_offline());
     let links = online.flat_map(|row| &row.links).filter(|link| !offline.contains(&link.peer)).count() as u32;
-    list.passed.extend((links > 0).then_some(Passed::Overlay { links }));
+    if links > 0 {
+        list.passed.push(Passed::Overlay { links });
+    }
     list.passed.extend(microvm_support(&rows));
 }
 
@@ -58,21 +75,30 @@ fn size_fault(row: &NodeRow, machine: ByteSize) -> Option<NodeFault> {
         return Some(NodeFault::OffersTooMuch { offered, machine });
     }
     let with_one_more = row.used.memory.bytes() + limits::MEMORY_DEFAULT.bytes();
-    (offered.bytes() < with_one_more && with_one_more <= Capacity::default_memory(machine).bytes())
-        .then_some(NodeFault::CouldOfferMore { offered, machine })
+    let is_full = offered.bytes() < with_one_more;
+    if is_full && with_one_more <= Capacity::default_memory(machine).bytes() {
+        return Some(NodeFault::CouldOfferMore { offered, machine });
+    }
+    None
 }
 
 /// A link to an offline host is no problem of its own.
 fn overlay_faults(row: &NodeRow, offline: &BTreeSet<&Name>) -> Vec<NodeFault> {
-    let tunnel = match &row.overlay_error {
-        _ if row.outside_overlay => Some(NodeFault::OutsideOverlay),
-        error => error.clone().map(NodeFault::NoOverlay),
-    };
-    let links = row.links.iter().filter(|link| !offline.contains(&link.peer));
-    let down = links.filter_map(|link| {
-        Some(NodeFault::LinkDown { peer: link.peer.clone(), detail: link.error.clone()? })
-    });
-    tunnel.into_iter().chain(down).collect()
+    let mut faults = Vec::new();
+    if row.outside_overlay {
+        faults.push(NodeFault::OutsideOverlay);
+    } else if let Some(error) = &row.overlay_error {
+        faults.push(NodeFault::NoOverlay(error.clone()));
+    }
+
+    for link in &row.links {
+        if let Some(error) = &link.error
+            && !offline.contains(&link.peer)
+        {
+            faults.push(NodeFault::LinkDown { peer: link.peer.clone(), detail: error.clone() });
+        }
+    }
+    faults
 }
 
 /// The connections of a host's instances that its firewall has refused lately.
@@ -105,11 +131,11 @@ fn microvm_support(rows: &[NodeRow]) -> Vec<Passed> {
         let Some(own) = row.microvms.as_ref().filter(|support| **support != Support::Emulated) else {
             continue;
         };
-        let same = groups.iter_mut().find_map(|group| match group {
+        let group_count = groups.iter_mut().find_map(|group| match group {
             Passed::Microvms { others, support, .. } if support == own => Some(others),
             _ => None,
         });
-        match same {
+        match group_count {
             Some(others) => *others += 1,
             None => {
                 groups.push(Passed::Microvms { first: row.name.clone(), others: 0, support: own.clone() })

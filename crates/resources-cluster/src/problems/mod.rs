@@ -29,12 +29,16 @@ pub(crate) async fn of_cluster(read: Read, (): ()) -> Result<ProblemList> {
 }
 
 async fn cluster_problems(read: &Read) -> ProblemList {
-    let may = |permission| read.caller.may(&read.state, permission, &RoleScope::Cluster);
+    let may_read = read.caller.may(&read.state, Permission::Read, &RoleScope::Cluster);
+    let may_read_server = read.caller.may(&read.state, Permission::ReadServer, &RoleScope::Cluster);
     let mut list = ProblemList::default();
-    if may(Permission::Read) {
+
+    if may_read {
         // Both wait for the other servers.
         let (status, versions) = tokio::join!(cluster::status_of(&read.http), version_faults(read));
-        list.problems.extend(versions.into_iter().filter(|_| may(Permission::ReadServer)).map(Into::into));
+        if may_read_server {
+            list.problems.extend(versions.into_iter().map(Into::into));
+        }
         match status {
             Ok(status) => servers::add(&status, &mut list),
             Err(error) => list.problems.push(Fault::unchecked(Check::Members, &error.problem).into()),
@@ -43,7 +47,8 @@ async fn cluster_problems(read: &Read) -> ProblemList {
     } else {
         list.forbidden.extend([Check::Members, Check::Views]);
     }
-    if may(Permission::ReadServer) {
+
+    if may_read_server {
         hosts::add(read, &mut list);
         add_recovery(read, &mut list).await;
     } else {
@@ -54,9 +59,11 @@ async fn cluster_problems(read: &Read) -> ProblemList {
 
 /// Only the leader knows the versions of nodes.
 async fn version_faults(read: &Read) -> Vec<Fault> {
-    let Some(cluster) = read.http.cluster.as_ref().filter(|_| read.http.core.leads()) else {
+    let Some(cluster) = &read.http.cluster else { return Vec::new() };
+    if !read.http.core.leads() {
         return Vec::new();
-    };
+    }
+
     let survey = cluster.survey(&read.state).await;
     let faults = upgrades::faults(&read.state, &survey, cluster.versions().newest());
     faults.into_iter().map(|state| Fault::Version { state }).collect()
@@ -64,11 +71,14 @@ async fn version_faults(read: &Read) -> Vec<Fault> {
 
 fn add_views(read: &Read, list: &mut ProblemList) {
     read.http.core.with_views(|views| {
-        let quarantined = view::NAMES.iter().filter_map(|name| {
-            let detail = views.quarantined(name)?.fault.to_string();
-            Some(Fault::ViewQuarantined { name: (*name).to_owned(), detail })
-        });
-        list.problems.extend(quarantined.map(Into::into));
+        for name in view::NAMES {
+            if let Some(quarantine) = views.quarantined(name) {
+                let fault =
+                    Fault::ViewQuarantined { name: name.to_owned(), detail: quarantine.fault.to_string() };
+                list.problems.push(fault.into());
+            }
+        }
+
         let slowest = view::NAMES.iter().filter_map(|name| views.checkpoint(name)).min();
         let behind = slowest.map_or(0, |checkpoint| read.state.head.get().saturating_sub(checkpoint.get()));
         list.passed.push(Passed::Views { count: view::NAMES.len() as u32, behind });

@@ -12,20 +12,24 @@ const DRILL_AGE_MAX: DurationMs = DurationMs::from_secs(14 * 86_400);
 
 pub(super) fn add(status: &ClusterStatus, list: &mut ProblemList) {
     let mut faults = Vec::new();
-    match (status.members.iter().find(|row| row.leads).filter(|_| status.quorum), &status.database) {
-        (Some(leader), _) => {
-            let count = status.members.len() as u32;
-            list.passed.push(Passed::Members { count, leader: leader.name.clone(), epoch: status.epoch });
-        }
-        (None, Some(database)) => faults.push(Fault::NoWriter { error: database.error.clone() }),
-        (None, None) => faults.push(Fault::NoQuorum),
+    if status.quorum
+        && let Some(leader) = status.members.iter().find(|row| row.leads)
+    {
+        let count = status.members.len() as u32;
+        list.passed.push(Passed::Members { count, leader: leader.name.clone(), epoch: status.epoch });
+    } else if let Some(database) = &status.database {
+        faults.push(Fault::NoWriter { error: database.error.clone() });
+    } else {
+        faults.push(Fault::NoQuorum);
     }
+
     for row in &status.members {
         faults.extend(member_fault(status, row).map(|state| Fault::Member { name: row.name.clone(), state }));
     }
     if !status.apart.is_empty() {
         faults.push(Fault::NodesApart { count: status.apart.len() as u32 });
     }
+
     if let Some(database) = &status.database {
         let url = database.url.clone();
         match database.durability {
@@ -35,6 +39,7 @@ pub(super) fn add(status: &ClusterStatus, list: &mut ProblemList) {
             durability => list.passed.push(Passed::Database { url, durability }),
         }
     }
+
     match check_backups(status.backup.as_ref()) {
         Ok(passed) => list.passed.push(passed),
         Err(state) => faults.push(Fault::LogBackup { state }),
@@ -50,7 +55,8 @@ fn member_fault(status: &ClusterStatus, row: &MemberRow) -> Option<MemberFault> 
         None if row.short_of_space => Some(MemberFault::DiskFull),
         None if row.fenced => Some(MemberFault::Fenced),
         None if row.standby => Some(MemberFault::Standby),
-        None => (row.api.is_empty() && status.members.len() > 1).then_some(MemberFault::NoAddress),
+        None if row.api.is_empty() && status.members.len() > 1 => Some(MemberFault::NoAddress),
+        None => None,
     }
 }
 
