@@ -13,8 +13,7 @@
 
 use crate::events::{Visibility, actor_name};
 use axum::{
-    Json,
-    extract::State,
+    Json, extract,
     http::HeaderMap,
     response::{IntoResponse, Response},
 };
@@ -22,7 +21,8 @@ use bytes::Bytes;
 use holdfast_api::{
     AuditJournal, AuditNews, AuditPage, AuditQuery, AuditRow, AuditVerified, Code, Page, Problem, routes,
 };
-use holdfast_domain::{Actor, Envelope, State as Decided};
+use holdfast_domain::{Actor, Envelope, State};
+use holdfast_server_core::Core;
 use holdfast_server_http::{
     ApiError, Caller, Http, Permission, Producer, Query, Result, Stopping, StreamPermit, Versioned, refused,
     scopes, streams,
@@ -31,7 +31,7 @@ use holdfast_server_storage::audit::{
     Filter, JournalPage, JournalRequest, JournalResponse, last_of_log, of_log,
 };
 use holdfast_types::{
-    DurationMs, EventId, NodeId, RequestId, RoleScope,
+    DurationMs, EventId, NodeId, RequestId, RoleScope, Timestamp,
     limits::{self, CONFIRMATION_TTL},
 };
 use std::{
@@ -98,27 +98,26 @@ struct AuditReader {
     /// Only the log around this event is searched.
     event: Option<EventId>,
     cursor: Cursor,
-    /// Begins so many rows before the end.
+    /// If set, the next page has the last rows of the audit log, and this many of them.
     last: Option<usize>,
     journals: Vec<AuditJournal>,
 }
 
 /// `GET /v1/audit`
 pub(crate) async fn show(
-    State(http): State<Http>,
+    extract::State(http): extract::State<Http>,
     caller: Caller,
     stopping: Stopping,
     Query(query): Query<AuditQuery>,
     headers: HeaderMap,
 ) -> Result<Response> {
-    let invalid_cursor = |()| {
-        let problem = Problem::new(Code::InvalidRequest, "invalid cursor for this log");
-        ApiError::from(problem.with_path("cursor"))
+    // `Last-Event-ID` is sent after a lost connection, and is newer than the cursor in the URL.
+    let last_event_id = headers.get(routes::LAST_EVENT_ID).and_then(|value| value.to_str().ok());
+    let (cursor, last) = match last_event_id.or(query.cursor.as_deref()) {
+        Some(text) => (parse_cursor(text)?, None),
+        None => (Cursor::default(), query.last.map(|count| count.clamp(1, limits::PAGE_ROWS))),
     };
-    let given = headers.get(routes::LAST_EVENT_ID).and_then(|value| value.to_str().ok());
-    let given = given.map(str::to_owned).or(query.cursor);
-    let cursor: Option<Cursor> = given.map(|text| text.parse().map_err(invalid_cursor)).transpose()?;
-    let limit = query.limit.unwrap_or(limits::PAGE_ROWS).clamp(1, limits::PAGE_ROWS);
+
     let filter = Filter {
         actor: query.actor,
         kind: query.kind,
@@ -126,140 +125,199 @@ pub(crate) async fn show(
         since: query.since,
         request: query.request,
     };
-    let last = query.last.filter(|_| cursor.is_none()).map(|last| last.clamp(1, limits::PAGE_ROWS));
-    let cursor = cursor.unwrap_or_default();
-    let journals = Vec::new();
-    let mut reader =
-        AuditReader { http: http.clone(), caller, filter, event: query.event, cursor, last, journals };
+    let mut reader = AuditReader {
+        http: http.clone(),
+        caller,
+        filter,
+        event: query.event,
+        cursor,
+        last,
+        journals: Vec::new(),
+    };
+
     if streams::wants_events(&headers) {
         let permit = http.streams.take(&http.core.state(), &caller)?;
-        let stream = AuditStream { reader, ready: VecDeque::new(), answer: None, stopping, _permit: permit };
+        let stream =
+            AuditStream { reader, ready: VecDeque::new(), sent_status: None, stopping, _permit: permit };
         return Ok(streams::respond(streams::pieces(stream)));
     }
+
     let as_of = http.core.state().head;
+    let limit = query.limit.unwrap_or(limits::PAGE_ROWS).clamp(1, limits::PAGE_ROWS);
     let Merged { rows, more, earlier, .. } = reader.read_page(limit).await?;
     let rows: Vec<AuditRow> = rows.into_iter().map(|(_, row)| row).collect();
+
     let state = http.core.state();
-    let name = |row: &AuditRow| Some((row.actor.clone(), actor_name(&state, &caller, actor(row)?, None)?));
-    let names = rows.iter().filter_map(name).collect();
-    // The credential may have become invalid meanwhile.
+    let mut names = BTreeMap::new();
+    for row in &rows {
+        if let Some(actor) = actor(row)
+            && let Some(name) = actor_name(&state, &caller, actor, None)
+        {
+            names.insert(row.actor.clone(), name);
+        }
+    }
+
+    // The credential may have become invalid while the page was read.
     caller.still(&http)?;
+
     let cursor = reader.cursor.to_string();
     let page = AuditPage { rows, cursor, more, earlier, journals: reader.journals, names };
     Ok(Versioned::new(as_of, page).into_response())
 }
 
+fn parse_cursor(text: &str) -> Result<Cursor> {
+    text.parse().map_err(|()| {
+        let problem = Problem::new(Code::InvalidRequest, "invalid cursor for this log");
+        ApiError::from(problem.with_path("cursor"))
+    })
+}
+
 impl AuditReader {
-    /// The next rows.
+    /// Reads the next rows from the log and from all journals, and moves the cursor past them.
     async fn read_page(&mut self, limit: usize) -> Result<Merged> {
         let last = self.last.take();
         let wanted = last.unwrap_or(limit).max(1);
-        let (log, journals) = tokio::join!(self.log(wanted, last), self.all_journals(wanted, last));
+        let (log, journals) = tokio::join!(self.read_log(wanted, last), self.read_journals(wanted, last));
+
+        // A query for one event needs only the log, unless it also names a request.
+        let wants_journal_rows = self.event.is_none() || self.filter.request.is_some();
         let mut sources = vec![(None, log?)];
         self.journals.clear();
-        for (state, page) in journals {
-            // The row of an event is in the log.
-            let page = page.filter(|_| self.event.is_none() || self.filter.request.is_some());
-            sources.extend(page.map(|page| (Some(state.node), page)));
-            self.journals.push(state);
-        }
-        let state = self.http.core.state();
-        let Merged { mut rows, more, start, earlier } =
-            merge(sources, wanted, last.is_some(), &mut self.cursor);
-        rows.retain(|(source, row)| source.is_none() || is_visible(&state, &self.caller, row));
-        Ok(Merged { rows, more, start, earlier })
-    }
-
-    async fn log(&self, wanted: usize, last: Option<usize>) -> Result<JournalPage> {
-        let core = self.http.core.clone();
-        let filter = self.filter.clone();
-        let cursor = EventId::new(self.cursor.event);
-        let visible = Visibility::of(&self.http, self.caller).await?;
-        let event = self.event;
-        let read = tokio::task::spawn_blocking(move || {
-            let matches = |envelope: &Envelope, row: &_| {
-                visible.has(envelope) && visible.has_verdict(envelope) && filter.fits(row)
-            };
-            let head = visible.state.head;
-            match (event, last) {
-                (Some(event), _) => {
-                    // The events of a request are adjacent.
-                    let event = event.get();
-                    let around = limits::COMMAND_EVENTS as u64 + 1;
-                    let start = EventId::new(event.saturating_sub(around)).min(head).max(cursor);
-                    let end = EventId::new(event.saturating_add(around)).min(head);
-                    of_log(&core, end, start, wanted, |envelope, row| {
-                        (filter.request.is_some() || row.seq == event) && matches(envelope, row)
-                    })
-                }
-                (None, Some(last)) => last_of_log(&core, head, last, filter.since, matches),
-                (None, None) => of_log(&core, head, cursor, wanted, matches),
+        for (journal, page) in journals {
+            if wants_journal_rows && let Some(page) = page {
+                sources.push((Some(journal.node), page));
             }
-        });
-        let unreadable = |why: String| {
-            tracing::error!(why, "cannot read audit events");
-            refused(Code::Internal, "the log cannot be read; see the server's log output")
-        };
-        let read = read.await.map_err(|error| unreadable(error.to_string()))?;
-        read.map_err(|error| unreadable(error.to_string()))
+            self.journals.push(journal);
+        }
+
+        // The rows of the log were filtered for the caller while they were read.
+        let state = self.http.core.state();
+        let mut merged = merge(sources, wanted, last.is_some(), &mut self.cursor);
+        merged.rows.retain(|(source, row)| source.is_none() || is_visible(&state, &self.caller, row));
+        Ok(merged)
     }
 
-    /// The status and lines of every server's journal.
-    async fn all_journals(
+    /// Reads up to `wanted` rows of the log that the caller may see. With `last` it reads them from the end of the log.
+    async fn read_log(&self, wanted: usize, last: Option<usize>) -> Result<JournalPage> {
+        let search = LogSearch {
+            core: self.http.core.clone(),
+            filter: self.filter.clone(),
+            cursor: EventId::new(self.cursor.event),
+            visible: Visibility::of(&self.http, self.caller).await?,
+            event: self.event,
+        };
+        let reading = tokio::task::spawn_blocking(move || search.read(wanted, last));
+        reading.await.map_err(log_unreadable)?
+    }
+
+    /// Asks all servers for their journals at the same time. Returns the status of each journal, and its lines if any.
+    async fn read_journals(
         &self,
         wanted: usize,
         last: Option<usize>,
     ) -> Vec<(AuditJournal, Option<JournalPage>)> {
-        let answers = members(&self.http).into_iter().map(|member| {
-            let node = member.node;
-            let seq = self.cursor.lines.get(&node).copied().unwrap_or_default();
-            let filter = self.filter.clone();
-            let request = match last {
-                Some(_) => JournalRequest::Last { limit: wanted, filter },
-                None => JournalRequest::After { seq, limit: wanted, filter },
-            };
-            async move {
-                let answer = query_journal(&self.http, &member, request, AUDIT_PAGE_TIMEOUT.into()).await;
-                self.handle_response(node, member.name, last.is_none().then_some(seq), answer)
-            }
-        });
-        futures_util::future::join_all(answers).await
+        let reads = members(&self.http).into_iter().map(|member| self.read_journal(member, wanted, last));
+        futures_util::future::join_all(reads).await
     }
 
-    fn handle_response(
+    /// Reads the journal of one server. If the server gives no lines, those that were read from it before are returned.
+    async fn read_journal(
         &self,
-        node: Option<NodeId>,
-        name: String,
-        seq: Option<u64>,
-        answer: std::result::Result<JournalResponse, String>,
+        member: Member,
+        wanted: usize,
+        last: Option<usize>,
     ) -> (AuditJournal, Option<JournalPage>) {
+        let node = member.node;
+        let filter = self.filter.clone();
+        let seq = self.cursor.lines.get(&node).copied().unwrap_or_default();
+        let (request, after_line) = match last {
+            Some(_) => (JournalRequest::Last { limit: wanted, filter }, None),
+            None => (JournalRequest::After { seq, limit: wanted, filter }, Some(seq)),
+        };
+        let response = query_journal(&self.http, &member, request, AUDIT_PAGE_TIMEOUT.into()).await;
+
         let now = self.http.core.now();
-        let mut state = AuditJournal { node, name, unread: None, as_of: None, last_line: None };
-        let why = match answer {
+        let mut journal =
+            AuditJournal { node, name: member.name, unread: None, as_of: None, last_line: None };
+        journal.unread = match response {
             Ok(JournalResponse::Piece(mut page)) => {
                 // Lines of the first version do not have the node.
-                page.rows.iter_mut().for_each(|row| row.node = row.node.or(node));
-                state.as_of = Some(now);
-                state.last_line = Some(page.end);
-                if let Some(node) = node.filter(|_| self.filter == Filter::default()) {
-                    let first = page.rows.first().map_or(page.reached, |row| row.seq - 1);
-                    self.http.mirrors.note(node, seq.unwrap_or(first), &page, now);
+                for row in &mut page.rows {
+                    row.node = row.node.or(node);
                 }
-                return (state, Some(page));
+                self.update_mirror(node, after_line, &page, now);
+                journal.as_of = Some(now);
+                journal.last_line = Some(page.end);
+                return (journal, Some(page));
             }
-            Ok(JournalResponse::Failed(why)) => why,
-            Ok(JournalResponse::Verified(_)) => "unexpected response".to_owned(),
-            Err(why) => why,
+            Ok(JournalResponse::Failed(why)) | Err(why) => Some(why),
+            Ok(JournalResponse::Verified(_)) => Some("unexpected response".to_owned()),
         };
-        state.unread = Some(why);
-        let known = node.and_then(|node| self.http.mirrors.after(node, seq, &self.filter));
-        let page = known.map(|(page, to, read)| {
-            state.as_of = Some(read);
-            state.last_line = Some(to);
-            page
-        });
-        (state, page)
+
+        let mirrored = node.and_then(|node| self.http.mirrors.after(node, after_line, &self.filter));
+        let Some((page, last_line, read_at)) = mirrored else { return (journal, None) };
+        journal.as_of = Some(read_at);
+        journal.last_line = Some(last_line);
+        (journal, Some(page))
     }
+
+    /// Keeps a page for the time when its server does not answer. A filtered page has gaps, and is not kept.
+    fn update_mirror(
+        &self,
+        node: Option<NodeId>,
+        after_line: Option<u64>,
+        page: &JournalPage,
+        now: Timestamp,
+    ) {
+        if let Some(node) = node
+            && self.filter == Filter::default()
+        {
+            let line_before_page = page.rows.first().map_or(page.reached, |row| row.seq - 1);
+            self.http.mirrors.note(node, after_line.unwrap_or(line_before_page), page, now);
+        }
+    }
+}
+
+/// What a blocking thread needs to search the log for an [`AuditReader`].
+struct LogSearch {
+    core: Core,
+    filter: Filter,
+    cursor: EventId,
+    visible: Visibility,
+    event: Option<EventId>,
+}
+
+impl LogSearch {
+    fn read(&self, wanted: usize, last: Option<usize>) -> Result<JournalPage> {
+        let head = self.visible.state.head;
+        let page = if let Some(event) = self.event {
+            // The events of a request are adjacent, so only the log around this event is searched.
+            let event = event.get();
+            let distance = limits::COMMAND_EVENTS as u64 + 1;
+            let start = EventId::new(event.saturating_sub(distance)).min(head).max(self.cursor);
+            let end = EventId::new(event.saturating_add(distance)).min(head);
+            of_log(&self.core, end, start, wanted, |envelope, row| {
+                (self.filter.request.is_some() || row.seq == event) && self.matches(envelope, row)
+            })
+        } else if let Some(count) = last {
+            last_of_log(&self.core, head, count, self.filter.since, |envelope, row| {
+                self.matches(envelope, row)
+            })
+        } else {
+            of_log(&self.core, head, self.cursor, wanted, |envelope, row| self.matches(envelope, row))
+        };
+        page.map_err(log_unreadable)
+    }
+
+    fn matches(&self, envelope: &Envelope, row: &AuditRow) -> bool {
+        self.visible.has(envelope) && self.visible.has_verdict(envelope) && self.filter.fits(row)
+    }
+}
+
+fn log_unreadable(error: impl fmt::Display) -> ApiError {
+    let why = error.to_string();
+    tracing::error!(why, "cannot read audit events");
+    refused(Code::Internal, "the log cannot be read; see the server's log output")
 }
 
 /// Rows of all sources in one order.
@@ -273,8 +331,10 @@ pub struct Merged {
     earlier: bool,
 }
 
-/// Merges the sources and keeps the order of each. With `is_last` the last rows are taken, otherwise the first ones. The
-/// cursor moves behind the rows that were taken, and behind those that did not match the filter.
+/// Merges the pages of all sources into at most `wanted` rows, and keeps the order within each source.
+///
+/// With `is_last` it takes the last rows, otherwise the first ones. The cursor moves past the rows that were taken,
+/// and past the rows that the sources have searched without a match.
 pub fn merge(
     sources: Vec<(Source, JournalPage)>,
     wanted: usize,
@@ -283,50 +343,81 @@ pub fn merge(
 ) -> Merged {
     let mut start = cursor.clone();
     let earlier = is_last && sources.iter().any(|(_, page)| page.cut);
-    let mut sources: Vec<(Source, JournalPage, VecDeque<AuditRow>)> = sources
-        .into_iter()
-        .map(|(source, mut page)| {
-            page.more &= !is_last;
-            let rows = std::mem::take(&mut page.rows).into();
-            (source, page, rows)
-        })
-        .collect();
+
+    let mut queues = Vec::new();
+    for (source, mut page) in sources {
+        // The last rows of a source reach to its end.
+        if is_last {
+            page.more = false;
+        }
+        let rows = std::mem::take(&mut page.rows).into();
+        queues.push(SourceQueue { source, page, rows });
+    }
+
     let mut rows: VecDeque<Sourced> = VecDeque::new();
     while is_last || rows.len() < wanted {
-        let nexts = sources.iter_mut().filter_map(|all| Some((next(all)?, all)));
-        let Some((_, (source, _, of))) = nexts.min_by_key(|(next, _)| *next) else { break };
-        // A source that was not read to its end may have a row that belongs here.
-        let Some(row) = of.pop_front() else { break };
-        rows.push_back((*source, row));
+        let unfinished = queues.iter_mut().filter(|queue| queue.has_more());
+        let Some(queue) = unfinished.min_by_key(|queue| queue.next_position()) else { break };
+
+        // The next row may be in the unread part of this source, so the merge cannot go on.
+        let Some(row) = queue.rows.pop_front() else { break };
+
+        rows.push_back((queue.source, row));
         if rows.len() > wanted {
             rows.pop_front();
         }
     }
-    let mut more = false;
-    for (source, page, left) in &sources {
-        let last = rows.iter().rfind(|(of, _)| of == source);
-        match last {
-            _ if left.is_empty() => advance(cursor, *source, page.reached),
-            Some((_, row)) => advance(cursor, *source, row.seq),
-            None => {}
-        }
-        more |= page.more || !left.is_empty();
+
+    for queue in &queues {
+        let mut taken_rows = rows.iter().filter(|(source, _)| *source == queue.source).map(|(_, row)| row);
         if is_last {
-            let first = rows.iter().find(|(of, _)| of == source);
-            advance(&mut start, *source, first.map_or(page.reached, |(_, row)| row.seq - 1));
+            let line_before_first = taken_rows.clone().next().map_or(queue.page.reached, |row| row.seq - 1);
+            advance(&mut start, queue.source, line_before_first);
+        }
+
+        if queue.rows.is_empty() {
+            advance(cursor, queue.source, queue.page.reached);
+        } else if let Some(last_row) = taken_rows.next_back() {
+            advance(cursor, queue.source, last_row.seq);
         }
     }
+
+    let more = queues.iter().any(SourceQueue::has_more);
     Merged { rows: rows.into(), more, start, earlier }
 }
 
-/// The sort key of the next row of a source, or its minimum if the row was not read yet; none at the end.
-fn next(
-    (source, page, rows): &(Source, JournalPage, VecDeque<AuditRow>),
-) -> Option<(EventId, Option<NodeId>, u64)> {
-    match rows.front() {
-        Some(row) => Some((row.last_event, row.node, row.seq)),
-        None if page.more => Some((page.reached_event, source.flatten(), page.reached + 1)),
-        None => None,
+/// The rows of one source that a merge has not taken yet.
+struct SourceQueue {
+    source: Source,
+    /// The page that the rows were moved out of.
+    page: JournalPage,
+    rows: VecDeque<AuditRow>,
+}
+
+/// The place of a row in the merged order. Fields are compared from first to last.
+#[derive(PartialEq, Eq, PartialOrd, Ord)]
+struct Position {
+    last_event: EventId,
+    node: Option<NodeId>,
+    line: u64,
+}
+
+impl SourceQueue {
+    /// Whether rows are left, in the queue or in the unread part of the source.
+    fn has_more(&self) -> bool {
+        !self.rows.is_empty() || self.page.more
+    }
+
+    /// The position of the next row. If that row was not read yet, this is the earliest position that it can have.
+    fn next_position(&self) -> Position {
+        match self.rows.front() {
+            Some(row) => Position { last_event: row.last_event, node: row.node, line: row.seq },
+            None => Position {
+                last_event: self.page.reached_event,
+                node: self.source.flatten(),
+                line: self.page.reached + 1,
+            },
+        }
     }
 }
 
@@ -347,35 +438,36 @@ struct Member {
 
 /// All servers with a journal, including removed ones, whose journals are on their disks.
 fn members(http: &Http) -> Vec<Member> {
-    let present = |node, name| Member { node, name, removed: None };
-    let mut all: Vec<Member> = match &http.cluster {
-        None => vec![present(http.audit.node(), "this server".to_owned())],
-        Some(cluster) => {
-            let members = cluster.log().status().members.into_iter().map(|(node, member)| {
-                let name = if member.name.is_empty() { node.to_string() } else { member.name };
-                present(Some(node), name)
-            });
-            members.collect()
+    let mut members = Vec::new();
+    if let Some(cluster) = &http.cluster {
+        for (node, member) in cluster.log().status().members {
+            let name = if member.name.is_empty() { node.to_string() } else { member.name };
+            members.push(Member { node: Some(node), name, removed: None });
         }
-    };
-    let own = http.cluster.as_ref().map(|cluster| cluster.node_id());
-    if own.is_some_and(|own| !all.iter().any(|member| member.node == Some(own))) {
-        all.push(present(own, "this member".to_owned()));
+
+        let own_node = Some(cluster.node_id());
+        if !members.iter().any(|member| member.node == own_node) {
+            members.push(Member { node: own_node, name: "this member".to_owned(), removed: None });
+        }
+    } else {
+        members.push(Member { node: http.audit.node(), name: "this server".to_owned(), removed: None });
     }
+
     let state = http.core.state();
-    let removed =
-        state.members.iter().filter(|(_, member)| member.removed.is_some()).map(|(node, member)| Member {
-            node: Some(*node),
-            name: member.name.to_string(),
-            removed: member.removed,
-        });
-    let removed: Vec<Member> =
-        removed.filter(|gone| !all.iter().any(|member| member.node == gone.node)).collect();
-    all.extend(removed);
-    all
+    for (node, record) in &state.members {
+        let is_listed = members.iter().any(|member| member.node == Some(*node));
+        if record.removed.is_some() && !is_listed {
+            members.push(Member {
+                node: Some(*node),
+                name: record.name.to_string(),
+                removed: record.removed,
+            });
+        }
+    }
+    members
 }
 
-/// Asks a server, which may be this one.
+/// Sends a request to the journal of a server, which may be this one. The error is a text for the user.
 async fn query_journal(
     http: &Http,
     member: &Member,
@@ -403,12 +495,14 @@ async fn query_journal(
 
 /// Whether a caller may see a line of a journal: it audits the scope that the request named or, if that is none, all scopes
 /// of the actor.
-fn is_visible(state: &Decided, caller: &Caller, row: &AuditRow) -> bool {
+fn is_visible(state: &State, caller: &Caller, row: &AuditRow) -> bool {
     let scope = scopes::of_path(&row.request.path);
-    caller.may(state, Permission::ReadAccess, &scope)
-        || scope == RoleScope::Cluster
-            && actor(row)
-                .is_some_and(|actor| caller.oversaw(state, Permission::ReadAccess, actor, row.last_event))
+    if caller.may(state, Permission::ReadAccess, &scope) {
+        return true;
+    }
+
+    let Some(actor) = actor(row) else { return false };
+    scope == RoleScope::Cluster && caller.oversaw(state, Permission::ReadAccess, actor, row.last_event)
 }
 
 /// The user or token of a row.
@@ -422,41 +516,46 @@ fn actor(row: &AuditRow) -> Option<Actor> {
 struct AuditStream {
     reader: AuditReader,
     ready: VecDeque<Bytes>,
-    answer: Option<Vec<(String, bool)>>,
+    /// The name of each journal and whether it could be read, as last sent to the client.
+    sent_status: Option<Vec<(String, bool)>>,
     stopping: Stopping,
     _permit: StreamPermit,
 }
 
 impl Producer for AuditStream {
-    /// The stream ends when the server stops, the credential is no longer valid, or the log cannot be read.
+    /// Waits for the next message. Ends when the server stops, the credential becomes invalid, or the log cannot be read.
     async fn next(&mut self) -> Option<Bytes> {
-        let mut silent = 0;
+        let poll_interval = std::time::Duration::from(AUDIT_POLL_INTERVAL);
+        let mut empty_polls = 0;
         loop {
-            if let Some(bytes) = self.ready.pop_front() {
-                return Some(bytes);
+            if let Some(message) = self.ready.pop_front() {
+                return Some(message);
             }
             if self.stopping.is_stopped() || !self.reader.caller.lives(&self.reader.http) {
                 return None;
             }
+
             let Merged { rows, more, start, .. } = self.reader.read_page(limits::PAGE_ROWS).await.ok()?;
             self.send_journal_status(&start);
-            let mut behind = start;
+
+            // The id of each message is the cursor after its row, so that a client can resume there.
+            let mut cursor = start;
             for (source, row) in rows {
-                advance(&mut behind, source, row.seq);
+                advance(&mut cursor, source, row.seq);
                 let kind = row.kind.as_str();
-                let id = behind.to_string();
-                self.ready.push_back(streams::message(kind, &id, &AuditNews::Row(Box::new(row))));
+                let news = AuditNews::Row(Box::new(row));
+                self.ready.push_back(streams::message(kind, &cursor.to_string(), &news));
             }
             if more || !self.ready.is_empty() {
                 continue;
             }
-            let interval = std::time::Duration::from(AUDIT_POLL_INTERVAL);
-            silent += 1;
-            if interval * silent >= std::time::Duration::from(limits::STREAM_PING) {
+
+            empty_polls += 1;
+            if poll_interval * empty_polls >= std::time::Duration::from(limits::STREAM_PING) {
                 return Some(streams::ping());
             }
             tokio::select! {
-                () = sleep(interval) => {}
+                () = sleep(poll_interval) => {}
                 () = self.stopping.stopped() => return None,
             }
         }
@@ -467,44 +566,42 @@ impl AuditStream {
     /// Reports which journals cannot be read, at first and when it changes.
     fn send_journal_status(&mut self, cursor: &Cursor) {
         let journals = &self.reader.journals;
-        let now: Vec<(String, bool)> =
+        let status: Vec<(String, bool)> =
             journals.iter().map(|journal| (journal.name.clone(), journal.unread.is_none())).collect();
-        if self.answer.as_ref() != Some(&now) {
+        if self.sent_status.as_ref() != Some(&status) {
             let news = AuditNews::Journals(journals.clone());
             self.ready.push_back(streams::message("journals", &cursor.to_string(), &news));
-            self.answer = Some(now);
+            self.sent_status = Some(status);
         }
     }
 }
 
 /// `GET /v1/audit/verify`
-pub(crate) async fn verify(State(http): State<Http>) -> Result<Json<Page<AuditVerified>>> {
-    let answers = members(&http).into_iter().map(|member| {
-        let http = http.clone();
-        async move {
-            let answer =
-                query_journal(&http, &member, JournalRequest::Verify, AUDIT_VERIFY_TIMEOUT.into()).await;
-            let Member { node, name, removed } = member;
-            let unread = |why| AuditVerified {
-                node,
-                name: name.clone(),
-                first: None,
-                last: None,
-                head: None,
-                differs: None,
-                unread: Some(why),
-                removed,
-            };
-            match answer {
-                Ok(JournalResponse::Verified(verified)) => {
-                    AuditVerified { node, name: name.clone(), ..verified }
-                }
-                Ok(JournalResponse::Failed(why)) | Err(why) => unread(why),
-                Ok(JournalResponse::Piece(_)) => unread("unexpected response".to_owned()),
-            }
-        }
-    });
-    Ok(Json(Page { rows: futures_util::future::join_all(answers).await, next: None }))
+pub(crate) async fn verify(extract::State(http): extract::State<Http>) -> Result<Json<Page<AuditVerified>>> {
+    let verifications = members(&http).into_iter().map(|member| verify_journal(&http, member));
+    let rows = futures_util::future::join_all(verifications).await;
+    Ok(Json(Page { rows, next: None }))
+}
+
+async fn verify_journal(http: &Http, member: Member) -> AuditVerified {
+    let response = query_journal(http, &member, JournalRequest::Verify, AUDIT_VERIFY_TIMEOUT.into()).await;
+
+    let Member { node, name, removed } = member;
+    let why = match response {
+        Ok(JournalResponse::Verified(verified)) => return AuditVerified { node, name, ..verified },
+        Ok(JournalResponse::Failed(why)) | Err(why) => why,
+        Ok(JournalResponse::Piece(_)) => "unexpected response".to_owned(),
+    };
+    AuditVerified {
+        node,
+        name,
+        first: None,
+        last: None,
+        head: None,
+        differs: None,
+        unread: Some(why),
+        removed,
+    }
 }
 
 /// The journal lines about a request, and the servers whose journals could not be read, or not far enough.
@@ -518,6 +615,7 @@ pub(crate) async fn of_request(http: &Http, caller: &Caller, id: RequestId) -> (
             (member.name, answer)
         }
     });
+
     let mut rows = Vec::new();
     let mut unread = Vec::new();
     let state = http.core.state();
@@ -532,6 +630,7 @@ pub(crate) async fn of_request(http: &Http, caller: &Caller, id: RequestId) -> (
             _ => unread.push(name),
         }
     }
+
     rows.sort_by_key(|row| (row.at, row.node, row.seq));
     (rows, unread)
 }

@@ -12,6 +12,9 @@ use holdfast_server_http::{
 use holdfast_server_services::webhooks::channel_context;
 use holdfast_types::{Name, OrgId, WebhookId};
 
+/// The beginnings of the names of alerts that concern only one org.
+const ORG_ALERT_PREFIXES: [&str; 4] = ["deploy.", "certificate.", "volume.", "task."];
+
 /// `{channel}` of `{org}`.
 pub(crate) struct ChannelRef(WebhookId);
 
@@ -51,16 +54,16 @@ fn row(webhook: &Webhook) -> Option<ChannelRow> {
 pub(crate) async fn create(write: Write<ChannelRequest>, org: OrgId) -> Result<Command> {
     let http = &write.http;
     let ChannelRequest { name, kind, secret_url, alerts } = write.body;
+
     // Alerts about nodes and servers name environments of every org.
-    let is_of_org = |alert: &str| {
-        ["deploy.", "certificate.", "volume.", "task."].iter().any(|kind| alert.starts_with(kind))
-    };
-    if !alerts.iter().all(|alert| is_of_org(alert)) && !write.state.operates_cluster(write.caller.actor()) {
+    let has_cluster_alerts = alerts.iter().any(|alert| is_cluster_alert(alert));
+    if has_cluster_alerts && !write.state.operates_cluster(write.caller.actor()) {
         let detail = "alerts about nodes and servers require the role operator on the cluster";
         let hint =
             "subscribe only to deploy.failed, certificate.expiring and the alerts of volumes and tasks";
         return Err(Problem::new(Code::Forbidden, detail).with_hint(hint).into());
     }
+
     let url = secret_url.reveal();
     http.webhooks.check(url).await.map_err(|why| {
         let detail = format!("cannot send to the URL: {why}");
@@ -68,15 +71,21 @@ pub(crate) async fn create(write: Write<ChannelRequest>, org: OrgId) -> Result<C
     })?;
     let target =
         http.core.encrypt_password(org, &channel_context(&name), url).await.map_err(Problem::from)?;
+
     let kind = match kind {
         ChannelKind::Webhook => webhooks::ChannelKind::Webhook,
         ChannelKind::Slack => webhooks::ChannelKind::Slack,
     };
-    // The path often contains a password.
-    let url = url.splitn(4, '/').take(3).collect::<Vec<_>>().join("/") + "/…";
-    let alerts = alerts.into_iter().map(Into::into).collect();
     let channel = Channel { kind, target };
-    Ok(Command::Webhook(WebhookCommand::CreateChannel { org, name, url: url.into(), alerts, channel }))
+
+    // The path often contains a password, so only the scheme and the host are stored in plain text.
+    let shown_url = url.splitn(4, '/').take(3).collect::<Vec<_>>().join("/") + "/…";
+    let alerts = alerts.into_iter().map(Into::into).collect();
+    Ok(Command::Webhook(WebhookCommand::CreateChannel { org, name, url: shown_url.into(), alerts, channel }))
+}
+
+fn is_cluster_alert(alert: &str) -> bool {
+    !ORG_ALERT_PREFIXES.iter().any(|prefix| alert.starts_with(prefix))
 }
 
 /// `POST …/channels/{channel}/test`
@@ -100,12 +109,14 @@ pub(crate) async fn delete(
             channel.waiting.len()
         ));
     }
-    let shown = ActionPreview {
+
+    let preview = ActionPreview {
         will,
         irreversible: vec!["Its URL is deleted, and cannot be read again.".to_owned()],
         state: serde_json::json!([webhook, channel.waiting.len()]),
         ..ActionPreview::default()
     };
-    let command = move |confirmed| Command::Webhook(WebhookCommand::DeleteChannel { webhook, confirmed });
-    Ok(GuardedAction::new(format!("channels delete {name}"), Ok(shown), command))
+    Ok(GuardedAction::new(format!("channels delete {name}"), Ok(preview), move |confirmed| {
+        Command::Webhook(WebhookCommand::DeleteChannel { webhook, confirmed })
+    }))
 }

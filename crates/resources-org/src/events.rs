@@ -3,19 +3,20 @@
 //! `gapless_order`: both have every event that the caller may see, in order, once. The id of an event is the cursor.
 
 use axum::{
-    extract::State,
+    extract,
     http::HeaderMap,
     response::{IntoResponse, Response},
 };
 use bytes::Bytes;
 use holdfast_api::{Code, EventPage, EventRow, EventsQuery, Subject as Row, routes};
-use holdfast_domain::{Actor, Envelope, Event, State as Decided, Subject, Verdict, view::Topic};
+use holdfast_domain::{Actor, Envelope, Event, State, Subject, Verdict, view::Topic};
 use holdfast_server_http::{
     ApiError, Caller, Http, Permission, Producer, Query, Result, Stopping, StreamPermit, Versioned, read,
     receipt::id_of, refused, request_visibility::principal_org, streams,
 };
 use holdfast_server_services::actor_names::name_of;
 use holdfast_types::{EventId, RoleScope, ValueKind, limits, manifest::Manifest};
+use serde_json::Value;
 use std::{collections::VecDeque, sync::Arc, time::Duration};
 use tokio::{sync::watch, time::Instant};
 
@@ -24,7 +25,7 @@ const EVENT_SHOWN_VALUE_BYTES: usize = 256;
 
 /// `GET /v1/events`
 pub(crate) async fn events(
-    State(http): State<Http>,
+    extract::State(http): extract::State<Http>,
     caller: Caller,
     stopping: Stopping,
     Query(query): Query<EventsQuery>,
@@ -36,6 +37,7 @@ pub(crate) async fn events(
         let detail = format!("there is no event {after} yet: the log ends at {head}");
         return Err(holdfast_api::Problem::new(Code::InvalidRequest, detail).with_path("after").into());
     }
+
     let reader = EventReader { http: http.clone(), caller, after, ready: VecDeque::new() };
     if streams::wants_events(&headers) {
         let permit = http.streams.take(&http.core.state(), &caller)?;
@@ -43,6 +45,7 @@ pub(crate) async fn events(
         let stream = EventStream { reader, applied, stopping, _permit: permit };
         return Ok(streams::respond(streams::pieces(stream)));
     }
+
     let permit = if query.wait { Some(http.streams.take(&http.core.state(), &caller)?) } else { None };
     let limit = query.limit.unwrap_or(limits::PAGE_ROWS).clamp(1, limits::PAGE_ROWS);
     let page = poll(reader, limit, query.wait, &stopping).await?;
@@ -82,8 +85,8 @@ impl EventReader {
             let envelopes = read.map_err(|error| unreadable(&error))?.map_err(|error| unreadable(&error))?;
             let Some(last) = envelopes.last() else { break };
             self.after = last.id;
-            let seen = envelopes.iter().filter(|envelope| visible.has(envelope));
-            self.ready.extend(seen.map(|envelope| row(&visible, envelope)));
+            let visible_events = envelopes.iter().filter(|envelope| visible.has(envelope));
+            self.ready.extend(visible_events.map(|envelope| row(&visible, envelope)));
         }
         Ok(())
     }
@@ -94,6 +97,7 @@ pub(crate) fn unreadable(error: &(dyn std::error::Error + 'static)) -> ApiError 
     refused(Code::Internal, "the log cannot be read; see the server's log output")
 }
 
+/// Reads up to `limit` events. With `wait`, it waits for at least one, until the poll times out or the server stops.
 async fn poll(mut reader: EventReader, limit: usize, wait: bool, stopping: &Stopping) -> Result<EventPage> {
     let mut applied = reader.http.core.applied();
     let until = Instant::now() + Duration::from(limits::POLL_WAIT);
@@ -109,17 +113,19 @@ async fn poll(mut reader: EventReader, limit: usize, wait: bool, stopping: &Stop
             }
             events.extend(reader.ready.drain(..count));
         }
+
         // The credential may have become invalid meanwhile.
         reader.caller.still(&reader.http)?;
         if !events.is_empty() || !wait {
             return Ok(EventPage { events, head });
         }
-        let over = tokio::select! {
+
+        let is_over = tokio::select! {
             changed = applied.changed() => changed.is_err(),
             () = tokio::time::sleep_until(until) => true,
             () = stopping.stopped() => true,
         };
-        if over {
+        if is_over {
             reader.caller.still(&reader.http)?;
             return Ok(EventPage { events, head });
         }
@@ -137,7 +143,7 @@ struct EventStream {
 impl Producer for EventStream {
     /// The stream ends when the server stops, the credential is no longer valid, or the log cannot be read.
     async fn next(&mut self) -> Option<Bytes> {
-        // Hidden events do not delay it.
+        // The time of the ping is fixed here, so that events which the caller may not see do not delay it.
         let ping_at = Instant::now() + Duration::from(limits::STREAM_PING);
         loop {
             if self.stopping.is_stopped() || !self.reader.caller.lives(&self.reader.http) {
@@ -159,7 +165,7 @@ impl Producer for EventStream {
 
 /// What a caller may see of the events up to the head of a state.
 pub(crate) struct Visibility {
-    pub(crate) state: Arc<Decided>,
+    pub(crate) state: Arc<State>,
     caller: Caller,
 }
 
@@ -175,22 +181,21 @@ impl Visibility {
     /// and the cluster need more.
     pub(crate) fn has(&self, envelope: &Envelope) -> bool {
         let Self { state, caller, .. } = self;
-        let has = |subject| self.has_subject(subject, envelope.scope.as_ref(), envelope.id);
-        match &envelope.event {
-            Event::RequestDecided { principal, verdict, .. } => {
-                let org = principal_org(state, *principal).or_else(|| envelope.scope.clone());
-                match (changed(verdict), org) {
-                    (Some(subject), _) => has(subject),
-                    (None, Some(org)) => {
-                        *principal == caller.actor()
-                            || caller.oversaw(state, Permission::ReadAccess, *principal, envelope.id)
-                            || self.may(caller.permission, Some(&org))
-                    }
-                    (None, None) => has(Subject::Cluster),
-                }
-            }
-            event => has(event.subject()),
+        let scope = envelope.scope.as_ref();
+        let Event::RequestDecided { principal, verdict, .. } = &envelope.event else {
+            return self.has_subject(envelope.event.subject(), scope, envelope.id);
+        };
+        if let Some(subject) = changed_subject(verdict) {
+            return self.has_subject(subject, scope, envelope.id);
         }
+
+        // The request has changed no app or environment, so its principal decides who sees it.
+        let Some(org) = principal_org(state, *principal).or_else(|| envelope.scope.clone()) else {
+            return self.may_read_server();
+        };
+        *principal == caller.actor()
+            || caller.oversaw(state, Permission::ReadAccess, *principal, envelope.id)
+            || self.may(caller.permission, Some(&org))
     }
 
     /// Whether the caller may see an event of the activity index.
@@ -202,26 +207,33 @@ impl Visibility {
         }
     }
 
-    /// `scope` is the scope that the event was stored with.
+    /// Whether the caller may see an event about this subject. `scope` is the scope that the event was stored with.
     fn has_subject(&self, subject: Subject, scope: Option<&RoleScope>, event: EventId) -> bool {
         let Self { state, caller, .. } = self;
-        let of_cluster = || self.may(Permission::ReadServer, Some(&RoleScope::Cluster));
-        let of_holder = |holder| caller.oversaw(state, Permission::ReadAccess, holder, event);
         match subject {
-            Subject::Cluster | Subject::Node(_) | Subject::Member(_) => of_cluster(),
-            Subject::Token(id) if scope.is_some() && is_forgotten(state, Actor::Token(id)) => {
-                self.may(Permission::ReadAccess, scope)
+            Subject::Cluster | Subject::Node(_) | Subject::Member(_) => self.may_read_server(),
+            Subject::Token(id) => {
+                let token = Actor::Token(id);
+                if scope.is_some() && is_forgotten(state, token) {
+                    self.may(Permission::ReadAccess, scope)
+                } else if principal_org(state, token).is_none() {
+                    self.may_read_server()
+                } else {
+                    caller.oversaw(state, Permission::ReadAccess, token, event)
+                }
             }
-            Subject::Token(id) if principal_org(state, Actor::Token(id)).is_none() => of_cluster(),
-            Subject::Token(id) => of_holder(Actor::Token(id)),
-            Subject::Person(id) => of_holder(Actor::Person(id)),
-            // The URL may contain a secret.
-            Subject::Webhook(id) => self.may(
-                Permission::ReadAccess,
-                state.webhooks.owners.get(&id).and_then(|org| state.org_scope(*org)).as_ref(),
-            ),
+            Subject::Person(id) => caller.oversaw(state, Permission::ReadAccess, Actor::Person(id), event),
+            // The URL of a webhook may contain a secret.
+            Subject::Webhook(id) => {
+                let org_scope = state.webhooks.owners.get(&id).and_then(|org| state.org_scope(*org));
+                self.may(Permission::ReadAccess, org_scope.as_ref())
+            }
             _ => self.may(caller.permission, scope),
         }
+    }
+
+    fn may_read_server(&self) -> bool {
+        self.may(Permission::ReadServer, Some(&RoleScope::Cluster))
     }
 
     /// Whether the caller has this permission on a scope, and that of its operation.
@@ -236,7 +248,7 @@ impl Visibility {
     pub(crate) fn has_verdict(&self, envelope: &Envelope) -> bool {
         let Event::RequestDecided { principal, verdict, .. } = &envelope.event else { return true };
         let Self { state, caller, .. } = self;
-        changed(verdict).is_some()
+        changed_subject(verdict).is_some()
             || *principal == caller.actor()
             || caller.oversaw(state, Permission::ReadAccess, *principal, envelope.id)
             || caller.may(state, Permission::ReadAccess, &RoleScope::Cluster)
@@ -245,25 +257,29 @@ impl Visibility {
 }
 
 /// Whether the actor is a token that ended so long ago that the state no longer has it.
-pub(crate) fn is_forgotten(state: &Decided, actor: Actor) -> bool {
+pub(crate) fn is_forgotten(state: &State, actor: Actor) -> bool {
     matches!(actor, Actor::Token(id) if !state.tokens.contains_key(&id))
 }
 
-/// The name of who acted in a scope that the caller reads. Readers of an app or a namespace know who changed it, as from
-/// its releases. Elsewhere they know only the actors of their own orgs.
+/// Returns the name of an actor, if the caller may know it. Readers of an app or a namespace know who changed it, as
+/// they do from its releases. Outside these scopes they know only the actors of their own orgs.
 pub(crate) fn actor_name(
-    state: &Decided,
+    state: &State,
     caller: &Caller,
     actor: Actor,
     scope: Option<&RoleScope>,
 ) -> Option<String> {
-    let is_known = scope.is_some_and(|scope| !matches!(scope, RoleScope::Org(_)))
+    let is_inside_org = scope.is_some_and(|scope| !matches!(scope, RoleScope::Org(_)));
+    let may_know_name = is_inside_org
         || match principal_org(state, actor) {
             Some(org) => caller.reaches_into(state, &org) || caller.may(state, Permission::ReadAccess, &org),
             None => caller.may(state, Permission::ReadServer, &RoleScope::Cluster),
         };
+    if !may_know_name {
+        return None;
+    }
+
     match actor {
-        _ if !is_known => None,
         Actor::System => None,
         Actor::Node(id) => state.nodes.get(&id).map(|node| node.name.to_string()),
         Actor::Token(_) | Actor::Person(_) => Some(name_of(state, actor)),
@@ -271,22 +287,21 @@ pub(crate) fn actor_name(
 }
 
 /// The environment or app that a request changed.
-fn changed(verdict: &Verdict) -> Option<Subject> {
+fn changed_subject(verdict: &Verdict) -> Option<Subject> {
     let Verdict::Executed(done) = verdict else { return None };
     done.env.map(Subject::Environment).or(done.app.map(Subject::App))
 }
 
+/// Builds the row of an event, without the parts that the caller may not see.
 fn row(visible: &Visibility, envelope: &Envelope) -> EventRow {
-    let id = id_of(envelope.event.subject(), &visible.state.cluster);
-    let mut data = data(&envelope.event);
-    let has_verdict = visible.has_verdict(envelope);
+    let subject = envelope.event.subject();
+    let id = id_of(subject, &visible.state.cluster);
+
     // For these subjects the stored scope is that of another resource, and only decides who may read the event.
-    let is_indirect =
-        matches!(envelope.event.subject(), Subject::Request(_) | Subject::Change(_) | Subject::Org(_));
-    let scope = envelope.scope.as_ref().filter(|_| !is_indirect);
-    if !has_verdict && let Some(fields) = data.as_object_mut() {
-        fields.remove("verdict");
-    }
+    let scope = match subject {
+        Subject::Request(_) | Subject::Change(_) | Subject::Org(_) => None,
+        _ => envelope.scope.as_ref(),
+    };
     let (app, env) = match scope {
         Some(RoleScope::App(_, app)) => (Some(app.clone()), None),
         Some(RoleScope::Env(_, app, env) | RoleScope::Preview(_, app, env)) => {
@@ -294,16 +309,24 @@ fn row(visible: &Visibility, envelope: &Envelope) -> EventRow {
         }
         _ => (None, None),
     };
+
+    let mut data = data(&envelope.event);
+    let mut name = None;
+    if visible.has_verdict(envelope) {
+        name = actor_name(&visible.state, &visible.caller, envelope.actor, scope);
+    } else if let Some(fields) = data.as_object_mut() {
+        fields.remove("verdict");
+    }
+
     EventRow {
         app,
         env,
         id: envelope.id,
         at: envelope.at,
         kind: envelope.event.kind().to_owned(),
-        subject: Row { kind: envelope.event.subject().kind(), id, sequence: envelope.sequence },
+        subject: Row { kind: subject.kind(), id, sequence: envelope.sequence },
         actor: envelope.actor.to_string(),
-        actor_name: actor_name(&visible.state, &visible.caller, envelope.actor, scope)
-            .filter(|_| has_verdict),
+        actor_name: name,
         request_id: envelope.request,
         epoch: envelope.epoch,
         cause: envelope.cause,
@@ -312,74 +335,86 @@ fn row(visible: &Visibility, envelope: &Envelope) -> EventRow {
 }
 
 /// Removes encrypted values, whose length would reveal something about their content.
-fn unsealed(fields: &mut serde_json::Value) {
-    use serde_json::Value;
-    let Some(fields) = fields.as_object_mut() else { return };
-    for fields in fields.values_mut().filter_map(Value::as_object_mut) {
-        if let Some(key) = fields.get_mut("key").and_then(Value::as_object_mut) {
+fn hide_encrypted_values(tagged: &mut Value) {
+    let Some(variants) = tagged.as_object_mut() else { return };
+    for fields in variants.values_mut().filter_map(Value::as_object_mut) {
+        if let Some(Value::Object(key)) = fields.get_mut("key") {
             key.remove("key");
         }
-        if let Some(sealed) = fields.get_mut("sealed").filter(|sealed| !sealed.is_null()) {
+        if let Some(sealed) = fields.get_mut("sealed")
+            && !sealed.is_null()
+        {
             *sealed = "[sealed]".into();
+        }
+        if let Some(Value::Object(secrets)) = fields.get_mut("set") {
+            for value in secrets.values_mut() {
+                *value = "[sealed]".into();
+            }
         }
         if let Some(certificate) = fields.get_mut("certificate") {
             *certificate = certificate["facts"].take();
         }
+
         // The rate limits of a CA are counted by the domains of all orgs.
         fields.remove("spent");
-        let set = fields.get_mut("set").and_then(Value::as_object_mut);
-        set.into_iter().flat_map(serde_json::Map::values_mut).for_each(|value| *value = "[sealed]".into());
     }
 }
 
-/// The fields of an event, with hashes as hex digits. The hash of a secret is removed, since guesses could be compared
-/// with it.
-pub(crate) fn data(event: &holdfast_domain::Event) -> serde_json::Value {
-    use serde_json::Value;
-    // The kind and the subject say all that readers need. The rest are seeds and the hashes of recovery codes.
-    if let holdfast_domain::Event::SecondFactor(_) = event {
+/// Returns the fields of an event as readers may see them: without secrets, and with hashes as hex digits.
+pub(crate) fn data(event: &Event) -> Value {
+    // The fields of these events are seeds and the hashes of recovery codes. Kind and subject say all that readers need.
+    if let Event::SecondFactor(_) = event {
         return serde_json::json!({});
     }
-    // Events about configuration are a nested enum, and their hashes are not of secrets.
-    let config = if let holdfast_domain::Event::Config(event) = event { Some(event) } else { None };
-    let tagged = config.map_or_else(|| serde_json::to_value(event), serde_json::to_value);
-    let tagged = tagged.unwrap_or(Value::Null);
-    let mut fields = match tagged {
-        Value::Object(map) => map.into_iter().next().map_or(Value::Null, |(_, fields)| fields),
-        other => other,
-    };
-    use holdfast_domain::Event::{Certificate, Registry, Secrets, Volume};
-    if matches!(event, Secrets(_) | Registry(_) | Certificate(_) | Volume(_)) {
-        unsealed(&mut fields);
-    }
-    if let Event::ReleaseCreated { manifest, .. } = event {
-        hide_files(manifest, &mut fields);
-    }
-    if let holdfast_domain::Event::Git(_) = event {
-        unsealed(&mut fields["change"]);
-    }
-    if let Value::Object(fields) = &mut fields {
-        if config.is_none() {
-            fields.remove("hash");
+
+    let mut data = variant_fields(event);
+    match event {
+        Event::Secrets(_) | Event::Registry(_) | Event::Certificate(_) | Event::Volume(_) => {
+            hide_encrypted_values(&mut data)
         }
-        for edit in fields.get_mut("edits").and_then(Value::as_array_mut).into_iter().flatten() {
+        Event::Git(_) => hide_encrypted_values(&mut data["change"]),
+        Event::ReleaseCreated { manifest, .. } => hide_files(manifest, &mut data),
+        _ => {}
+    }
+    let Value::Object(fields) = &mut data else { return data };
+
+    // Guesses could be compared with the hash of a secret. Only the hashes of configuration are not of secrets.
+    if !matches!(event, Event::Config(_)) {
+        fields.remove("hash");
+    }
+    // `body` is the hash of a request, which covers the files of its manifest.
+    fields.remove("body");
+
+    if let Some(Value::Array(edits)) = fields.get_mut("edits") {
+        for edit in edits {
             shorten(edit);
         }
-        // The hash of a request covers the files of its manifest.
-        fields.remove("body");
-        for key in ["content", "hash"] {
-            if let Some(Value::Array(bytes)) = fields.get(key) {
-                let hex: String =
-                    bytes.iter().filter_map(Value::as_u64).map(|byte| format!("{byte:02x}")).collect();
-                fields.insert(key.to_owned(), Value::String(hex));
-            }
+    }
+
+    for key in ["content", "hash"] {
+        if let Some(Value::Array(bytes)) = fields.get(key) {
+            let hex: String =
+                bytes.iter().filter_map(Value::as_u64).map(|byte| format!("{byte:02x}")).collect();
+            fields.insert(key.to_owned(), Value::String(hex));
         }
     }
-    fields
+    data
+}
+
+/// Serializes an event without the name of its variant. For configuration, that is the variant of the nested enum.
+fn variant_fields(event: &Event) -> Value {
+    let tagged = match event {
+        Event::Config(config_event) => serde_json::to_value(config_event),
+        _ => serde_json::to_value(event),
+    };
+    match tagged.unwrap_or(Value::Null) {
+        Value::Object(variant) => variant.into_values().next().unwrap_or(Value::Null),
+        other => other,
+    }
 }
 
 /// Replaces the content of a release's files by their sizes. The hash of the release goes too, because it covers them.
-fn hide_files(manifest: &Manifest, fields: &mut serde_json::Value) {
+fn hide_files(manifest: &Manifest, fields: &mut Value) {
     let mut shown = manifest.clone();
     let mut has_files = false;
     for file in shown.workloads_mut().flat_map(|(_, workload)| &mut workload.files) {
@@ -394,7 +429,7 @@ fn hide_files(manifest: &Manifest, fields: &mut serde_json::Value) {
 }
 
 /// Replaces a long value by its size, and removes a secret.
-fn shorten(edit: &mut serde_json::Value) {
+fn shorten(edit: &mut Value) {
     let is_secret = edit.pointer("/put/set/kind").is_some_and(|kind| kind == ValueKind::Secret.as_str());
     let Some(bytes) = edit.pointer_mut("/put/set/bytes") else { return };
     if is_secret {

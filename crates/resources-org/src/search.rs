@@ -54,45 +54,49 @@ pub(crate) async fn find(read: Read<OrgSearchQuery>, org: OrgId) -> Result<Searc
     work.await.map_err(|error| unreadable(&error))?
 }
 
-/// Blocks.
+/// Searches resources of all types. The group with the best match comes first. Blocks while it reads the log.
 fn search(read: &Read<OrgSearchQuery>, catalog: &Catalog, org: OrgId) -> Result<SearchResults> {
     let state = &catalog.visible.state;
-    let text = read.query.q.trim();
-    let text = text.char_indices().nth(QUERY_CHARS_MAX).map_or(text, |(end, _)| &text[..end]);
+    let mut text = read.query.q.trim();
+    if let Some((end, _)) = text.char_indices().nth(QUERY_CHARS_MAX) {
+        text = &text[..end];
+    }
     if text.is_empty() {
         return Ok(SearchResults::default());
     }
-    let org = state.org_scope(org).ok_or_else(|| missing("the org"))?;
+
+    let org_scope = state.org_scope(org).ok_or_else(|| missing("the org"))?;
     let words = text.split_whitespace().take(WORDS_MAX).collect();
-    let search = Search { read, catalog, org, words, url: as_url(text), id: as_id(text) };
+    let search = Search { read, catalog, org: org_scope, words, url: as_url(text), id: as_id(text) };
+
     let replicas = state.instances.iter().filter(|(_, instance)| !instance.is_run).map(|(id, _)| id);
     let runs = state.envs.keys().flat_map(|env| state.runs.of(*env)).map(|(id, _)| id);
-    let groups = [
+    let newest_changes = catalog.configs.changes.keys().rev().copied();
+    let newest_deploys = catalog.history.deploys.keys().rev().copied();
+    let newest_releases = state.releases.keys().rev().copied();
+    let namespaces = state.config.paths.values().copied();
+
+    // Groups that match equally well stay in this order.
+    let candidates = [
         search.subjects(ResourceKind::Environment, state.envs.keys().copied().map(Subject::Environment)),
         search.subjects(ResourceKind::Route, state.routes.keys().copied().map(Subject::Route)),
         search.subjects(ResourceKind::Node, state.nodes.keys().copied().map(Subject::Node)),
         search.subjects(ResourceKind::Member, state.members.keys().copied().map(Subject::Member)),
-        search
-            .subjects(ResourceKind::Namespace, state.config.paths.values().copied().map(Subject::Namespace)),
+        search.subjects(ResourceKind::Namespace, namespaces.map(Subject::Namespace)),
         search.keys(),
         search.subjects(ResourceKind::Volume, state.volumes.all.keys().copied().map(Subject::Volume)),
         search.subjects(ResourceKind::Person, state.person_names.values().copied().map(Subject::Person)),
         search.subjects(ResourceKind::Token, state.tokens.keys().copied().map(Subject::Token)),
-        search.subjects(
-            ResourceKind::Change,
-            catalog.configs.changes.keys().rev().copied().map(Subject::Change),
-        ),
+        search.subjects(ResourceKind::Change, newest_changes.map(Subject::Change)),
         search.subjects(ResourceKind::Instance, replicas.copied().map(Subject::Instance)),
         search.subjects(ResourceKind::Run, runs.map(Subject::Instance)),
-        search.subjects(
-            ResourceKind::Deploy,
-            catalog.history.deploys.keys().rev().copied().map(Subject::Deploy),
-        ),
-        search.subjects(ResourceKind::Release, state.releases.keys().rev().copied().map(Subject::Release)),
+        search.subjects(ResourceKind::Deploy, newest_deploys.map(Subject::Deploy)),
+        search.subjects(ResourceKind::Release, newest_releases.map(Subject::Release)),
         search.event(text)?,
     ];
-    let mut groups: Vec<(Fit, SearchGroup)> = groups.into_iter().flatten().collect();
-    groups.sort_by_key(|(best, _)| *best);
+
+    let mut groups: Vec<(Fit, SearchGroup)> = candidates.into_iter().flatten().collect();
+    groups.sort_by_key(|(best_fit, _)| *best_fit);
     Ok(SearchResults { groups: groups.into_iter().map(|(_, group)| group).collect() })
 }
 
@@ -108,13 +112,15 @@ impl Search<'_> {
         if query.kind.is_some_and(|wanted| wanted != kind) {
             return None;
         }
+
         let mut matches: Vec<_> = matches.collect();
         matches.sort_by_key(|(rank, _)| *rank);
-        let best = matches.first()?.0.fit;
+        let &(best_rank, _) = matches.first()?;
+
         let total = matches.len() as u64;
         let limit = query.limit.unwrap_or(DEFAULT_ROWS).clamp(1, limits::PAGE_ROWS);
-        let rows = matches.into_iter().take(limit).map(|(_, found)| resource(found)).collect();
-        Some((best, SearchGroup { kind, total, rows }))
+        let rows = matches.into_iter().take(limit).map(|(_, item)| resource(item)).collect();
+        Some((best_rank.fit, SearchGroup { kind, total, rows }))
     }
 
     fn subjects(&self, kind: ResourceKind, all: impl Iterator<Item = Subject>) -> Option<(Fit, SearchGroup)> {
@@ -148,6 +154,7 @@ impl Search<'_> {
         else {
             return Ok(None);
         };
+
         let events =
             self.read.http.core.events(EventId::new(number - 1), 1).map_err(|error| unreadable(&error))?;
         let matches = events.into_iter().filter(|event| visible.has(event));
@@ -179,31 +186,32 @@ impl Search<'_> {
         is_allowed && !self.catalog.is_deleted(subject)
     }
 
-    /// The best of the ways in which it matches.
+    /// Matches a subject by its name, by its id, and by its app, URL or address. Returns the best rank.
     fn rank(&self, subject: Subject) -> Option<Rank> {
         let state = &self.catalog.visible.state;
         let by_name = match subject {
-            // Too many have the same name.
+            // Too many of these have the same name.
             Subject::Instance(_) | Subject::Deploy(_) | Subject::Release(_) => None,
             Subject::Token(id) if !state.tokens.get(&id)?.lives(state.at) => None,
             _ => rank(&self.words, &self.catalog.name(subject)),
         };
-        let other = match subject {
+
+        let by_detail = match subject {
             Subject::Environment(id) => {
                 let app = Subject::App(state.envs.get(&id)?.app);
                 rank(&self.words, &self.catalog.name(app)).or_else(|| self.by_id(app))
             }
             Subject::Route(id) => self.by_url(state.routes.get(&id)?),
             Subject::Node(id) | Subject::Member(id) if self.is_shown(Subject::Node(id)) => {
-                let addresses = state
-                    .host(id)
-                    .into_iter()
-                    .flat_map(|host| host.own.iter().chain(&host.public).chain(&host.endpoint));
+                let hosts = state.host(id).into_iter();
+                let addresses =
+                    hosts.flat_map(|host| host.own.iter().chain(&host.public).chain(&host.endpoint));
                 addresses.filter_map(|address| rank(&self.words, &address.to_string())).min()
             }
             _ => None,
         };
-        [by_name, other, self.by_id(subject)].into_iter().flatten().min()
+
+        [by_name, by_detail, self.by_id(subject)].into_iter().flatten().min()
     }
 
     fn by_id(&self, subject: Subject) -> Option<Rank> {
@@ -234,17 +242,20 @@ pub fn rank(words: &[&str], name: &str) -> Option<Rank> {
     let name = name.as_bytes();
     let mut worst = Fit::Exact;
     for word in words {
-        let parts = name.windows(word.len()).enumerate();
-        let fits =
-            parts.filter(|(_, part)| part.eq_ignore_ascii_case(word.as_bytes())).map(
-                |(start, _)| match start {
+        let mut fits = Vec::new();
+        for (start, part) in name.windows(word.len()).enumerate() {
+            if part.eq_ignore_ascii_case(word.as_bytes()) {
+                fits.push(match start {
                     0 if word.len() == name.len() => Fit::Exact,
                     0 => Fit::Prefix,
                     _ if name[start - 1].is_ascii_alphanumeric() => Fit::Inside,
                     _ => Fit::WordPrefix,
-                },
-            );
-        worst = worst.max(fits.min()?);
+                });
+            }
+        }
+
+        let best_fit = fits.into_iter().min()?;
+        worst = worst.max(best_fit);
     }
     Some(Rank { fit: worst, tie_break: name.len() as isize })
 }

@@ -27,11 +27,14 @@ impl UserRef {
     fn named(state: &State, caller: &Caller, path: &PathParams) -> Result<Self> {
         caller.must_be_no_service(state)?;
         let name = &path["name"];
-        let id = name.parse::<Name>().ok().and_then(|name| state.person_names.get(&name).copied());
-        let user = id.and_then(|id| Some(Self { id, record: state.people.get(&id)?.clone() }));
-        let user =
-            user.filter(|user| grants::is_known(state, caller, Actor::Person(user.id), user.record.org));
-        user.ok_or_else(|| missing(format_args!("user {name}")))
+        if let Ok(parsed_name) = name.parse::<Name>()
+            && let Some(&id) = state.person_names.get(&parsed_name)
+            && let Some(record) = state.people.get(&id)
+            && grants::is_known(state, caller, Actor::Person(id), record.org)
+        {
+            return Ok(Self { id, record: record.clone() });
+        }
+        Err(missing(format_args!("user {name}")))
     }
 }
 
@@ -51,16 +54,25 @@ impl FromPath for UserRef {
 pub(crate) async fn list(read: Read, (): ()) -> Result<Page<PersonRow>> {
     let state = &read.state;
     let now = read.http.core.now();
-    let people = state.person_names.iter().filter_map(|(name, id)| Some((name, *id, state.people.get(id)?)));
-    let rows = people.filter_map(|(name, id, person)| Some((name.to_string(), row(&read, id, person, now)?)));
+    let mut rows = Vec::new();
+    for (name, id) in &state.person_names {
+        if let Some(person) = state.people.get(id)
+            && let Some(row) = row(&read, *id, person, now)
+        {
+            rows.push((name.to_string(), row));
+        }
+    }
     Ok(read.page(rows))
 }
 
 /// The row of a user; none if it has no role that the caller may read.
 fn row(read: &Read, id: PersonId, person: &Person, now: Timestamp) -> Option<PersonRow> {
     let state = &read.state;
-    let roles =
-        Some(grants::visible(state, &read.caller, Actor::Person(id))).filter(|roles| !roles.is_empty())?;
+    let roles = grants::visible(state, &read.caller, Actor::Person(id));
+    if roles.is_empty() {
+        return None;
+    }
+
     let holder = Some(Holder::Person(id));
     let valid = state.tokens.values().filter(|token| token.holder == holder && token.lives(now));
     Some(PersonRow {
@@ -85,10 +97,13 @@ pub(crate) async fn create(write: Write<PersonRequest>, (): ()) -> Result<Comman
     let PersonRequest { name, role, on, password } = write.body;
     let role = permissions::from_api(role);
     write.caller.must_be_no_service(&write.state)?;
-    let by = write.caller.share_holder(&write.state);
-    let hash = password::new_hash(&write.http.auth, by, password, name.as_str()).await?.unwrap_or_default();
-    let add = |org| Command::User(UserCommand::Add { org, name, role, hash });
-    grants::scoped(&write.state, &write.caller, role, &on, add)
+
+    let holder = write.caller.share_holder(&write.state);
+    let hash =
+        password::new_hash(&write.http.auth, holder, password, name.as_str()).await?.unwrap_or_default();
+    grants::scoped(&write.state, &write.caller, role, &on, |org| {
+        Command::User(UserCommand::Add { org, name, role, hash })
+    })
 }
 
 /// `POST /v1/members/{name}/roles`
@@ -102,9 +117,12 @@ pub(crate) async fn grant(write: Write<GrantRequest>, (): ()) -> Result<Command>
 pub(crate) async fn set(write: Write<PersonChange>, user: UserRef) -> Result<Command> {
     let PersonChange { role, password } = write.body;
     let role = role.map(permissions::from_api);
-    for (scope, role) in role.map(|role| user.record.with_role(role)).unwrap_or_default() {
-        write.caller.must_cover(&write.state, role, &scope)?;
+    if let Some(role) = role {
+        for (scope, scope_role) in user.record.with_role(role) {
+            write.caller.must_cover(&write.state, scope_role, &scope)?;
+        }
     }
+
     let by = write.caller.share_holder(&write.state);
     let hash = password::new_hash(&write.http.auth, by, password, user.record.name.as_str()).await?;
     Ok(Command::User(UserCommand::Set { person: user.id, role, hash }))
@@ -142,6 +160,7 @@ pub(crate) async fn own_password(write: Write<PasswordChange>, (): ()) -> Result
     let PasswordChange { current, password } = write.body;
     let (id, person) = own(&write.state, &write.caller)?;
     password::acceptable(&password, person.name.as_str())?;
+
     let slot = http.auth.hashers.reserve_for(Actor::Person(id))?;
     // Counted for this user alone: failures of others under the same name do not matter here.
     let attempt = http.auth.logins.begin_again(id)?;
@@ -150,9 +169,11 @@ pub(crate) async fn own_password(write: Write<PasswordChange>, (): ()) -> Result
         return Err(refused(Code::Forbidden, "the current password is wrong"));
     }
     http.auth.logins.forgive(&attempt);
+
     let hash = Some(password::hash(&http.auth, Actor::Person(id), &password).await?);
     // The password that was checked may have been replaced meanwhile.
-    if !http.core.state().people.get(&id).is_some_and(|now| now.proves(person.password)) {
+    let is_unchanged = http.core.state().people.get(&id).is_some_and(|user| user.proves(person.password));
+    if !is_unchanged {
         return Err(refused(Code::Conflict, "the password was changed meanwhile"));
     }
     Ok(Command::User(UserCommand::Set { person: id, role: None, hash }))
@@ -173,6 +194,7 @@ pub(crate) async fn own_token(write: Write<OwnTokenRequest>, (): ()) -> Result<(
         return Err(refused(Code::Forbidden, "creating a token of your own requires a login")
             .with_hint("holdfast login NAME asks for the password and creates one"));
     }
+
     let OwnTokenRequest { name, role, expires_in } = write.body;
     let role = role.map_or(person.role, permissions::from_api);
     if !person.granted.roles.values().any(|held| held.covers(role)) {
@@ -181,6 +203,7 @@ pub(crate) async fn own_token(write: Write<OwnTokenRequest>, (): ()) -> Result<(
             format!("the role {} may not grant or revoke the role {role}", person.role),
         ));
     }
+
     let secret = Secret::make(http.core.random());
     let expires = Some(http.core.now().plus(token_lifetime::lifetime(expires_in)?));
     let token = NewToken { name, hash: secret.hash(), expires };
@@ -191,11 +214,13 @@ pub(crate) async fn own_token(write: Write<OwnTokenRequest>, (): ()) -> Result<(
 
 /// `DELETE /v1/whoami/tokens/{id}`
 pub(crate) async fn revoke_own(write: Write, token: TokenId) -> Result<Command> {
-    let holder = Some(Holder::Person(own(&write.state, &write.caller)?.0));
-    let record = write.state.tokens.get(&token).filter(|record| record.holder == holder);
-    record
-        .map(|_| Command::Token(TokenCommand::Revoke { token }))
-        .ok_or_else(|| lookup::no_such_token(&write.path))
+    let (id, _) = own(&write.state, &write.caller)?;
+    let is_own =
+        write.state.tokens.get(&token).is_some_and(|record| record.holder == Some(Holder::Person(id)));
+    if !is_own {
+        return Err(lookup::no_such_token(&write.path));
+    }
+    Ok(Command::Token(TokenCommand::Revoke { token }))
 }
 
 /// `GET /v1/whoami`

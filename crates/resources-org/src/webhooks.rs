@@ -1,8 +1,8 @@
 //! Webhooks: create, list, rotate the key, test, delete.
 
-use axum::extract::State;
+use axum::extract;
 use holdfast_api::{Code, DeliveryRow, DeliveryState, Page, Problem, Receipt, WebhookRequest, WebhookRow};
-use holdfast_domain::{Command, State as Decided, state::Webhook, webhooks::WebhookCommand};
+use holdfast_domain::{Command, State, state::Webhook, webhooks::WebhookCommand};
 use holdfast_server_http::{
     Caller, FromPath as _, Http, PathParams, RawRequest, Read, Result, Versioned, Write, write,
 };
@@ -35,12 +35,12 @@ fn row(id: WebhookId, webhook: &Webhook) -> WebhookRow {
 
 /// `POST …/webhooks`. Only this response contains the key.
 pub(crate) async fn create(
-    State(http): State<Http>,
+    extract::State(http): extract::State<Http>,
     caller: Caller,
     path: PathParams,
     request: RawRequest,
 ) -> Result<Versioned<Receipt>> {
-    with_key(&http, &caller, &request, async |state: Arc<Decided>| {
+    with_key(&http, &caller, &request, async |state: Arc<State>| {
         let org = OrgId::find(&state, &caller, &path)?;
         let WebhookRequest { name, url, events, below } = request.json()?;
         // The namespace must exist now; it may be deleted later.
@@ -62,15 +62,15 @@ pub(crate) async fn create(
 
 /// `POST …/webhooks/{webhook}/key`. Only this response contains the new key.
 pub(crate) async fn change_key(
-    State(http): State<Http>,
+    extract::State(http): extract::State<Http>,
     caller: Caller,
     path: PathParams,
     request: RawRequest,
 ) -> Result<Versioned<Receipt>> {
-    with_key(&http, &caller, &request, async |state: Arc<Decided>| {
+    with_key(&http, &caller, &request, async |state: Arc<State>| {
         let webhook = WebhookId::find(&state, &caller, &path)?;
-        let found = &state.webhooks.all[&webhook];
-        Ok((WebhookCommand::ChangeKey { webhook }, (found.org, found.name.clone())))
+        let record = &state.webhooks.all[&webhook];
+        Ok((WebhookCommand::ChangeKey { webhook }, (record.org, record.name.clone())))
     })
     .await
 }
@@ -80,24 +80,31 @@ async fn with_key(
     http: &Http,
     caller: &Caller,
     request: &RawRequest,
-    prepare: impl AsyncFnOnce(Arc<Decided>) -> Result<(WebhookCommand, (OrgId, Name))>,
+    prepare: impl AsyncFnOnce(Arc<State>) -> Result<(WebhookCommand, (OrgId, Name))>,
 ) -> Result<Versioned<Receipt>> {
-    let (submission, before) = write::open(http, caller, request)?;
-    if let Some(executed) = before {
+    let (submission, earlier_result) = write::open(http, caller, request)?;
+    if let Some(executed) = earlier_result {
         return Ok(submission.receipt(http, executed, None).await);
     }
     let (command, name) = prepare(http.core.state()).await?;
-    // Fails now if the cluster's key is not available.
+
+    // Deriving any key fails if the cluster's key is not available. That must happen before the command runs.
     Key::of(&http.core, WebhookId::from_u128(0), 0).await.map_err(Problem::from)?;
+
     let executed = submission.submit(http, Command::Webhook(command)).await?;
     let _late = http.core.wait_for(executed.event).await;
+
+    // Only the first response to a request contains the key.
     let state = http.core.state();
-    let id = state.webhooks.names.get(&name).filter(|_| !executed.replayed);
-    let key = match id.and_then(|id| Some((*id, state.webhooks.all.get(id)?))) {
-        Some((id, webhook)) => Some(Key::of(&http.core, id, webhook.key).await.map_err(Problem::from)?),
-        None => None,
-    };
-    Ok(submission.receipt(http, executed, key.map(|key| key.reveal().to_owned())).await)
+    let mut secret = None;
+    if !executed.replayed
+        && let Some(id) = state.webhooks.names.get(&name)
+        && let Some(webhook) = state.webhooks.all.get(id)
+    {
+        let key = Key::of(&http.core, *id, webhook.key).await.map_err(Problem::from)?;
+        secret = Some(key.reveal().to_owned());
+    }
+    Ok(submission.receipt(http, executed, secret).await)
 }
 
 /// `POST …/webhooks/{webhook}/test`
@@ -140,8 +147,12 @@ pub(crate) async fn deliveries(read: Read, id: WebhookId) -> Result<Page<Deliver
         at: Some(tried.at),
         why: tried.why,
     });
+
     let mut rows: Vec<DeliveryRow> = given_up.chain(waiting).chain(sent).collect();
     rows.sort_by_key(|row| (row.event, row.tries, row.state));
-    let key = |row: &DeliveryRow| format!("{:020} {:04} {:?}", row.event.get(), row.tries, row.state);
-    Ok(read.page(rows.into_iter().map(|row| (key(&row), row))))
+    Ok(read.page(rows.into_iter().map(|row| (page_key(&row), row))))
+}
+
+fn page_key(row: &DeliveryRow) -> String {
+    format!("{:020} {:04} {:?}", row.event.get(), row.tries, row.state)
 }

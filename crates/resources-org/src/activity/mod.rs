@@ -10,7 +10,7 @@ use crate::{
     resource_names::Catalog,
 };
 use holdfast_api::{ActivityQuery, ActivityRow, Page};
-use holdfast_domain::{Actor, Subject, view::Topic};
+use holdfast_domain::{Actor, State, Subject, view::Topic};
 use holdfast_server_http::{Read, Result, missing, request_visibility::principal_org};
 use holdfast_server_services::config_history::HistoryError;
 use holdfast_types::{EventId, NamespacePath, OrgId, RoleScope, limits};
@@ -34,52 +34,96 @@ pub(crate) async fn list(read: Read<ActivityQuery>, org: OrgId) -> Result<Page<A
     work.await.map_err(|error| unreadable(&error))?
 }
 
-/// Blocks.
+/// Reads one page of the org's activity. Blocks while it reads the log.
 fn page(read: &Read<ActivityQuery>, catalog: &Catalog, org: OrgId) -> Result<Page<ActivityRow>> {
     let state = &catalog.visible.state;
     let query = &read.query;
     let org_scope = state.org_scope(org).ok_or_else(|| missing("the org"))?;
-    let namespaces = namespaces(read, org).unwrap_or_default();
-    let is_in_org = |actor| principal_org(state, actor).is_none_or(|home| home == org_scope);
-    let is_wanted = |topic: &Topic| match (topic, &query.app) {
-        (Topic::Scope(scope), _) if !org_scope.contains(scope) => false,
-        (Topic::Subject(Subject::Token(id)), None) => is_in_org(Actor::Token(*id)),
-        (Topic::Subject(Subject::Person(id)), None) => is_in_org(Actor::Person(*id)),
-        (Topic::Subject(Subject::Webhook(id)), None) => state.webhooks.owners.get(id) == Some(&org),
-        (_, None) => true,
-        (Topic::Scope(RoleScope::App(_, app)), Some(wanted)) => app == wanted,
-        (Topic::Scope(RoleScope::Env(_, app, env) | RoleScope::Preview(_, app, env)), Some(wanted)) => {
-            app == wanted && query.env.as_ref().is_none_or(|wanted| wanted == env)
-        }
-        (Topic::Scope(RoleScope::Namespace(_, path)), Some(_)) => namespaces.contains(path),
-        (_, Some(_)) => false,
-    };
+    let namespaces = env_namespaces(read, org).unwrap_or_default();
+    let filter = TopicFilter { state, query, org, org_scope, namespaces };
+
+    // One entry more than the limit shows whether there is a next page.
     let limit = query.limit.unwrap_or(DEFAULT_ROWS).clamp(1, limits::PAGE_ROWS);
-    let last = query.cursor.map_or(state.head, |cursor| EventId::new(cursor.get().saturating_sub(1)));
-    let entries = catalog.history.activity.newest(last.min(state.head), limit + 1, |topic, event| {
-        is_wanted(topic) && catalog.visible.has_topic(topic, event)
+    let newest_event = match query.cursor {
+        Some(cursor) => EventId::new(cursor.get().saturating_sub(1)).min(state.head),
+        None => state.head,
+    };
+    let entries = catalog.history.activity.newest(newest_event, limit + 1, |topic, event| {
+        filter.matches(topic) && catalog.visible.has_topic(topic, event)
     });
+
     let mut rows = Vec::new();
     let started = Instant::now();
     for (event, topic) in entries.iter().take(limit) {
-        rows.push(row(read, catalog, *event, topic).map_err(|error| unreadable(&error))?);
+        let row = row(read, catalog, *event, topic).map_err(|error| unreadable(&error))?;
+        rows.push(row);
         if started.elapsed() > READ_TIMEOUT {
             break;
         }
     }
-    let next = rows.last().filter(|_| entries.len() > rows.len()).map(|row| row.event.to_string());
+
+    let has_more = entries.len() > rows.len();
+    let next = if has_more { rows.last().map(|row| row.event.to_string()) } else { None };
     Ok(Page { rows, next })
 }
 
-/// The namespaces that the environment of the query uses, if the caller may read its manifest.
-fn namespaces(read: &Read<ActivityQuery>, org: OrgId) -> Option<&[NamespacePath]> {
-    let Read { state, query, .. } = read;
-    let app = state.app_names.get(&(org, query.app.clone()?))?;
-    let env = state.env_names.get(&(*app, query.env.clone()?)).filter(|env| read.shows(org, **env))?;
-    Some(state.release_of(state.envs.get(env)?.target())?.manifest.config.namespaces.as_slice())
+/// Selects the entries of the org, app or environment that a query names.
+struct TopicFilter<'a> {
+    state: &'a State,
+    query: &'a ActivityQuery,
+    org: OrgId,
+    org_scope: RoleScope,
+    /// The namespaces that the environment of the query uses.
+    namespaces: &'a [NamespacePath],
 }
 
-/// The entry of an event, with what depends on the caller and on the present. Blocks.
+impl TopicFilter<'_> {
+    fn matches(&self, topic: &Topic) -> bool {
+        if !self.is_in_org(topic) {
+            return false;
+        }
+        let Some(wanted_app) = &self.query.app else { return true };
+
+        match topic {
+            Topic::Scope(RoleScope::App(_, app)) => app == wanted_app,
+            Topic::Scope(RoleScope::Env(_, app, env) | RoleScope::Preview(_, app, env)) => {
+                app == wanted_app && self.query.env.as_ref().is_none_or(|wanted_env| wanted_env == env)
+            }
+            Topic::Scope(RoleScope::Namespace(_, path)) => self.namespaces.contains(path),
+            _ => false,
+        }
+    }
+
+    /// Whether a topic belongs to the org. A topic without an org, such as a node, belongs to every org.
+    fn is_in_org(&self, topic: &Topic) -> bool {
+        let actor = match topic {
+            Topic::Scope(scope) => return self.org_scope.contains(scope),
+            Topic::Subject(Subject::Webhook(id)) => {
+                return self.state.webhooks.owners.get(id) == Some(&self.org);
+            }
+            Topic::Subject(Subject::Token(id)) => Actor::Token(*id),
+            Topic::Subject(Subject::Person(id)) => Actor::Person(*id),
+            Topic::Subject(_) => return true,
+        };
+        principal_org(self.state, actor).is_none_or(|actor_org| actor_org == self.org_scope)
+    }
+}
+
+/// The namespaces that the environment of the query uses, if the caller may read its manifest.
+fn env_namespaces(read: &Read<ActivityQuery>, org: OrgId) -> Option<&[NamespacePath]> {
+    let Read { state, query, .. } = read;
+    let app_id = state.app_names.get(&(org, query.app.clone()?))?;
+    let env_id = state.env_names.get(&(*app_id, query.env.clone()?))?;
+    if !read.shows(org, *env_id) {
+        return None;
+    }
+
+    let release = state.release_of(state.envs.get(env_id)?.target())?;
+    Some(release.manifest.config.namespaces.as_slice())
+}
+
+/// Builds the row of an event. The sentence is cached; the names of actor and subject are added for each caller.
+/// Blocks while it reads the log.
 fn row(
     Read { http, caller, .. }: &Read<ActivityQuery>,
     catalog: &Catalog,
@@ -94,6 +138,7 @@ fn row(
             let envelope = events.first().expect("the log has every event of the views");
             let row = sentences::row(&http.core, catalog, envelope, events.get(1))?;
             let entry = (envelope.actor, envelope.event.subject(), row);
+
             let mut cache = http.activity.lock();
             if cache.len() >= CACHED_ROWS_MAX {
                 cache.clear();
@@ -102,11 +147,14 @@ fn row(
             entry
         }
     };
+
     let state = &catalog.visible.state;
     let scope = if let Topic::Scope(scope) = topic { Some(scope) } else { None };
-    // Nodes and join tokens have no org, and count as Holdfast.
-    let is_named = principal_org(state, actor).is_some() || is_forgotten(state, actor);
-    let actor =
-        is_named.then(|| actor_name(state, caller, actor, scope).unwrap_or_else(|| actor.to_string()));
-    Ok(ActivityRow { actor, subject: catalog.resource_in(subject, scope), ..row })
+
+    // Nodes and join tokens have no org. Their rows have no actor, and are shown as actions of Holdfast itself.
+    let mut name = None;
+    if principal_org(state, actor).is_some() || is_forgotten(state, actor) {
+        name = Some(actor_name(state, caller, actor, scope).unwrap_or_else(|| actor.to_string()));
+    }
+    Ok(ActivityRow { actor: name, subject: catalog.resource_in(subject, scope), ..row })
 }

@@ -80,7 +80,7 @@ const TEMPLATES: &[(&str, &str)] = &[
     ("volume.store_set", "set the backup store of org {}"),
 ];
 
-/// The entry of an event, without actor and subject. `next` is the event after it. Blocks.
+/// Builds the row of an event, without its actor and subject. `next` is the following event in the log. Blocks.
 pub(super) fn row(
     core: &Core,
     catalog: &Catalog,
@@ -91,11 +91,12 @@ pub(super) fn row(
     let kind = envelope.event.kind();
     let name = catalog.name_in(event.subject(), envelope.scope.as_ref());
     let data = events::data(event);
+
     let text = match event {
         Event::Config(event) if let Some(release) = event.release() => {
-            published(core, catalog, event, release)?
+            publication_sentence(core, catalog, event, release)?
         }
-        _ => special(event, &name, next).unwrap_or_else(|| generic(kind, &name, &data)),
+        _ => sentence_from_fields(event, &name, next).unwrap_or_else(|| generic(kind, &name, &data)),
     };
     let detail = match event {
         Event::DeployFailed { failure, .. } => Some(failure.description()),
@@ -103,17 +104,8 @@ pub(super) fn row(
         Event::Config(ConfigEvent::Published { break_glass: None, .. }) => Some(name),
         _ => DETAIL_FIELDS.iter().find_map(|wanted| field(&data, wanted)),
     };
-    let problem = match event {
-        Event::NodeHealthChanged { health: NodeHealth::Offline, .. } => Some("offline"),
-        Event::InstanceChanged { change: Change::Ended(end), .. } if end.outcome != Outcome::Succeeded => {
-            Some(if end.outcome == Outcome::Unknown { "unknown" } else { "failed" })
-        }
-        _ if kind.ends_with("failed") => Some("failed"),
-        _ if kind == "change.break_glass" => Some("not reviewed"),
-        _ => {
-            ["alert.raised", "certificate.expired", "certificate.expiring"].contains(&kind).then_some("alert")
-        }
-    };
+    let detail = detail.filter(|detail| !detail.is_empty());
+
     Ok(ActivityRow {
         event: envelope.id,
         at: envelope.at,
@@ -121,10 +113,33 @@ pub(super) fn row(
         actor: None,
         request_id: envelope.request,
         text: truncated(&text, TEXT_CHARS_MAX),
-        detail: detail.filter(|detail| !detail.is_empty()).map(|it| truncated(&it, TEXT_CHARS_MAX)),
-        problem: problem.map(str::to_owned),
+        detail: detail.map(|detail| truncated(&detail, TEXT_CHARS_MAX)),
+        problem: problem_label(event).map(str::to_owned),
         subject: ResourceRef::default(),
     })
+}
+
+/// The word with which a row is marked as a problem.
+fn problem_label(event: &Event) -> Option<&'static str> {
+    match event {
+        Event::NodeHealthChanged { health: NodeHealth::Offline, .. } => return Some("offline"),
+        Event::InstanceChanged { change: Change::Ended(end), .. } => {
+            return match end.outcome {
+                Outcome::Succeeded => None,
+                Outcome::Unknown => Some("unknown"),
+                _ => Some("failed"),
+            };
+        }
+        _ => {}
+    }
+
+    // Events of many types share these kinds, as they share the templates.
+    match event.kind() {
+        "change.break_glass" => Some("not reviewed"),
+        "alert.raised" | "certificate.expired" | "certificate.expiring" => Some("alert"),
+        kind if kind.ends_with("failed") => Some("failed"),
+        _ => None,
+    }
 }
 
 /// The sentence of a stop, a start, or a change of a schedule.
@@ -139,9 +154,10 @@ fn stop_sentence(event: &StopEvent) -> String {
     if names.is_empty() { format!("{verb} the environment") } else { format!("{verb} {}", names.join(", ")) }
 }
 
-/// The sentence of an event whose words depend on its fields.
-fn special(event: &Event, name: &str, next: Option<&Envelope>) -> Option<String> {
-    Some(match event {
+/// Words an event whose sentence depends on its fields. Returns `None` for all other events.
+/// `name` is the name of the event's subject, and `next` is the following event in the log.
+fn sentence_from_fields(event: &Event, name: &str, next: Option<&Envelope>) -> Option<String> {
+    let sentence = match event {
         Event::DeployStarted { only: Some(process), .. } => format!("restarted {process} of {name}"),
         Event::DeployStarted { kind, .. } => match kind {
             DeployKind::Apply => format!("deployed {name}"),
@@ -151,15 +167,19 @@ fn special(event: &Event, name: &str, next: Option<&Envelope>) -> Option<String>
         },
         Event::Stop(event) => stop_sentence(event),
         Event::CapSet { process, cap, .. } => holdfast_domain::memory_caps::summary(process, cap.as_ref()),
-        // Only the verdict has the number before.
-        Event::ScaleSet { process, replicas, .. } => match next.map(|next| &next.event) {
-            Some(Event::RequestDecided { verdict: Verdict::Executed(done), .. })
-                if done.scaled_from.is_some() =>
+
+        // The previous number of replicas is only in the verdict, which follows the event.
+        Event::ScaleSet { process, replicas, .. } => {
+            if let Some(next) = next
+                && let Event::RequestDecided { verdict: Verdict::Executed(done), .. } = &next.event
+                && done.scaled_from.is_some()
             {
                 done.summary.clone()
+            } else {
+                format!("scaled {process} to {replicas}")
             }
-            _ => format!("scaled {process} to {replicas}"),
-        },
+        }
+
         Event::NodeHealthChanged { health: NodeHealth::Offline, .. } => {
             format!("lost contact with host {name}")
         }
@@ -167,11 +187,13 @@ fn special(event: &Event, name: &str, next: Option<&Envelope>) -> Option<String>
         Event::UserPasswordChanged { hash, .. } if hash.is_empty() => {
             format!("ended the password of user {name}")
         }
+
         Event::Run(RunEvent::Created { new, .. }) if new.build.is_some() => "started a build".to_owned(),
         Event::Run(RunEvent::Created { new, .. }) if new.command.is_empty() => format!("started task {name}"),
         Event::Run(RunEvent::Created { .. }) => format!("started a command as {name}"),
         Event::Run(RunEvent::AlertRaised { task, .. }) => format!("raised an alert for task {task}"),
         Event::InstanceChanged { change: Change::Ended(_), .. } => format!("finished the run of {name}"),
+
         Event::Secrets(SecretEvent::VersionMade { back_to: Some(version), .. }) => {
             format!("rolled the secrets back to version {version}")
         }
@@ -182,11 +204,11 @@ fn special(event: &Event, name: &str, next: Option<&Envelope>) -> Option<String>
             "applied secrets with the values that they had".to_owned()
         }
         Event::Secrets(SecretEvent::VersionMade { set, unset, .. }) => {
-            let set = set.keys().map(|key| format!("set the secret {key}"));
-            let all: Vec<_> =
-                set.chain(unset.iter().map(|key| format!("removed the secret {key}"))).collect();
-            listed(&all, all.len())
+            let mut changes: Vec<_> = set.keys().map(|key| format!("set the secret {key}")).collect();
+            changes.extend(unset.iter().map(|key| format!("removed the secret {key}")));
+            join_first(&changes, changes.len())
         }
+
         Event::Volume(VolumeEvent::TaskRequested { task, .. }) => match task {
             Task::Snapshot => format!("requested a snapshot of volume {name}"),
             Task::DeleteSnapshot(number) => format!("deleted snapshot {number} of volume {name}"),
@@ -194,20 +216,18 @@ fn special(event: &Event, name: &str, next: Option<&Envelope>) -> Option<String>
             Task::Verify => format!("requested a verification of volume {name}"),
         },
         _ => return None,
-    })
+    };
+    Some(sentence)
 }
 
 /// The sentence from a template or from the kind: `person.role_changed` is "changed the role of user ann".
 pub fn generic(kind: &str, name: &str, data: &Value) -> String {
     let (noun, action) = kind.split_once('.').unwrap_or(("", kind));
     let name = if noun == "change" { format!("“{name}”") } else { name.to_owned() };
-    if let Some((_, template)) = TEMPLATES.iter().find(|(of, _)| *of == kind) {
-        let fill = |part: &str| match part.split_once('}') {
-            Some((wanted, rest)) => field(data, wanted).unwrap_or_else(|| name.clone()) + rest,
-            None => part.to_owned(),
-        };
-        return template.split('{').map(fill).collect();
+    if let Some((_, template)) = TEMPLATES.iter().find(|(template_kind, _)| *template_kind == kind) {
+        return fill_template(template, &name, data);
     }
+
     let noun = match noun {
         "node" => "host",
         "member" => "server",
@@ -220,28 +240,51 @@ pub fn generic(kind: &str, name: &str, data: &Value) -> String {
     }
 }
 
-/// A field of an object, or of one nested in it, as text.
-fn field(data: &Value, name: &str) -> Option<String> {
-    fn text(value: &Value) -> String {
-        match value {
-            Value::Null => String::new(),
-            Value::String(text) => text.clone(),
-            Value::Array(all) => all.iter().map(text).collect::<Vec<_>>().join(", "),
-            Value::Object(all) => {
-                all.iter().map(|(key, value)| format!("{key} {}", text(value))).collect::<Vec<_>>().join(", ")
+/// Replaces each `{x}` by the field `x` of the event, or by the name of its subject if there is no such field.
+fn fill_template(template: &str, subject_name: &str, data: &Value) -> String {
+    let mut sentence = String::new();
+    for part in template.split('{') {
+        match part.split_once('}') {
+            Some((field_name, rest)) => {
+                sentence.push_str(field(data, field_name).as_deref().unwrap_or(subject_name));
+                sentence.push_str(rest);
             }
-            other => other.to_string(),
+            None => sentence.push_str(part),
         }
     }
-    // The roles of a node, and of reviewers, explain nothing.
-    let is_useful = |value: &&Value| name != "roles" || value.is_object();
-    let fields = data.as_object()?;
-    let own = fields.get(name).filter(is_useful).map(text).filter(|text| !text.is_empty());
-    own.or_else(|| fields.values().find_map(|nested| field(nested, name)))
+    sentence
 }
 
-/// The keys of a release of configuration, with their values before and after. Blocks.
-fn published(
+/// Finds a field that is not empty in an object, or in the objects nested in it, and returns it as text.
+fn field(data: &Value, name: &str) -> Option<String> {
+    let fields = data.as_object()?;
+    if let Some(value) = fields.get(name) {
+        // The roles of a user are an object. Those of a node or of reviewers are not, and explain nothing.
+        let is_useful = name != "roles" || value.is_object();
+        let text = plain_text(value);
+        if is_useful && !text.is_empty() {
+            return Some(text);
+        }
+    }
+    fields.values().find_map(|nested| field(nested, name))
+}
+
+fn plain_text(value: &Value) -> String {
+    match value {
+        Value::Null => String::new(),
+        Value::String(text) => text.clone(),
+        Value::Array(items) => items.iter().map(plain_text).collect::<Vec<_>>().join(", "),
+        Value::Object(fields) => {
+            let pairs: Vec<_> =
+                fields.iter().map(|(key, value)| format!("{key} {}", plain_text(value))).collect();
+            pairs.join(", ")
+        }
+        other => other.to_string(),
+    }
+}
+
+/// Words a release of configuration: it names the changed keys with their old and new values. Blocks.
+fn publication_sentence(
     core: &Core,
     catalog: &Catalog,
     event: &ConfigEvent,
@@ -249,18 +292,23 @@ fn published(
 ) -> Result<String, HistoryError> {
     let is_abort = matches!(event, ConfigEvent::RolloutAborted { .. });
     let verb = if is_abort { "aborted a rollout, and restored" } else { "published" };
-    let namespace = catalog.configs.namespaces.get(&event.namespace());
-    let before = release.saturating_sub(1);
-    let found = namespace.and_then(|namespace| Some((namespace, namespace.releases.get(before as usize)?)));
-    let Some((namespace, publication)) = found else { return Ok(format!("{verb} release {release}")) };
-    let is_secret =
-        |row: &VersionRow| matches!(row.became, VersionEffect::Set { kind: ValueKind::Secret, .. });
-    let mut keys = Vec::new();
+
+    let previous_release = release.saturating_sub(1);
+    let Some(namespace) = catalog.configs.namespaces.get(&event.namespace()) else {
+        return Ok(format!("{verb} release {release}"));
+    };
+    // Releases are numbered from 1, so the number of the previous one is the index of this one.
+    let Some(publication) = namespace.releases.get(previous_release as usize) else {
+        return Ok(format!("{verb} release {release}"));
+    };
+
+    let mut changes = Vec::new();
     for key in publication.touched.iter().take(NAMED_MAX) {
-        let old =
-            namespace.version_at(key, before).filter(|row| matches!(row.became, VersionEffect::Set { .. }));
+        let old = namespace
+            .version_at(key, previous_release)
+            .filter(|row| matches!(row.became, VersionEffect::Set { .. }));
         let new = namespace.version_at(key, release);
-        keys.push(match (old, new) {
+        changes.push(match (old, new) {
             _ if old.is_some_and(is_secret) || new.is_some_and(is_secret) => format!("{key} (secret)"),
             (Some(old), Some(new)) => {
                 format!("{key} {} → {}", value(core, key, old)?, value(core, key, new)?)
@@ -269,7 +317,11 @@ fn published(
             (_, None) => key.to_string(),
         });
     }
-    Ok(format!("{verb} {}", listed(&keys, publication.touched.len())))
+    Ok(format!("{verb} {}", join_first(&changes, publication.touched.len())))
+}
+
+fn is_secret(version: &VersionRow) -> bool {
+    matches!(version.became, VersionEffect::Set { kind: ValueKind::Secret, .. })
 }
 
 /// A version of a key on one line. Blocks.
@@ -287,7 +339,8 @@ fn value(core: &Core, key: &ConfigKey, version: &VersionRow) -> Result<String, H
     })
 }
 
-fn listed(first: &[String], total: usize) -> String {
+/// Joins up to [`NAMED_MAX`] items, and says how many of the `total` are left out.
+fn join_first(first: &[String], total: usize) -> String {
     let named = first[..first.len().min(NAMED_MAX)].join(", ");
     if total > NAMED_MAX { format!("{named} and {} more", total - NAMED_MAX) } else { named }
 }
