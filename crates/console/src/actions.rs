@@ -110,18 +110,24 @@ impl Action {
         if self.operation.body.is_none() {
             return Value::Null;
         }
-        let is_in_path = |field: &&Field| self.operation.path.contains(&format!("{{{}}}", field.name));
+
         let mut body = match self.body {
             Some(build) => build(form),
             None => {
-                self.fields.iter().filter(|field| !is_in_path(field)).filter_map(|f| f.json(form)).collect()
+                let body_fields = self.fields.iter().filter(|field| !self.is_in_path(field));
+                body_fields.filter_map(|field| field.json(form)).collect()
             }
         };
+
         let acknowledged = form.all(ACKNOWLEDGE);
         if self.is_guarded() && acknowledged.iter().any(|text| !text.is_empty()) {
             body[ACKNOWLEDGE] = json!(acknowledged);
         }
         body
+    }
+
+    fn is_in_path(&self, field: &Field) -> bool {
+        self.operation.path.contains(&format!("{{{}}}", field.name))
     }
 
     /// Whether its form has a configuration value or a schema, which can be large.
@@ -144,9 +150,10 @@ impl Action {
         let mut line = vec!["holdfast".to_owned()];
         for word in words.chain((self.arguments)(form)) {
             if word.is_empty() {
-                drop(line.pop_if(|option| option.starts_with("--")))
+                // An option without its value is left out.
+                line.pop_if(|option| option.starts_with("--"));
             } else {
-                line.push(shell::quoted(&word))
+                line.push(shell::quoted(&word));
             }
         }
         line.join(" ")
@@ -159,7 +166,10 @@ pub(crate) fn filled(template: &str, form: &FormData) -> Option<String> {
     let mut text = parts.next()?.to_owned();
     for part in parts {
         let (name, rest) = part.split_once('}')?;
-        let value = Some(form.get(name)).filter(|value| !value.is_empty())?;
+        let value = form.get(name);
+        if value.is_empty() {
+            return None;
+        }
         text.extend([value, rest]);
     }
     Some(text)
@@ -172,7 +182,7 @@ pub(crate) fn repeated(option: &str, words: &str) -> Vec<String> {
 
 /// What a form's page shows when it is rendered again.
 #[derive(Clone)]
-pub(crate) enum Answer {
+pub(crate) enum FormResult {
     /// The notice that it was executed.
     Done(Markup),
     Rejected(Box<RejectedForm>),

@@ -86,40 +86,49 @@ fn read_library(name: &str) -> Option<Bytes> {
 /// # Errors
 /// A notice for the page, if a library is missing.
 pub(crate) fn tags(assets: &[Asset]) -> Result<Markup, Markup> {
-    let missing = |asset: &Asset| {
-        html! {
-            p .notice.warn {
-                "This needs the library " code { (asset.name) } ", which is not on this server in the pinned version. The "
-                "package contains it. After a plain " code { "cargo build" } ", run " code { "make setup" } "."
-            }
-        }
-    };
-    let tag = |asset: &Asset| {
-        let AssetFile { url, integrity, .. } = asset.load().ok_or_else(|| missing(asset))?;
-        Ok(html! { @match asset.name.rsplit('.').next() {
-            Some("css") => { link rel="stylesheet" href=(url) integrity=(integrity); }
-            Some("js") => { script defer src=(url) integrity=(integrity) {} }
-            _ => { link rel="icon" type=(asset.media_type()) href=(url); }
-        } })
-    };
-    let tags = assets.iter().map(tag).collect::<Result<Vec<Markup>, Markup>>()?;
+    let mut tags = Vec::new();
+    for asset in assets {
+        let file = asset.load().ok_or_else(|| missing_library_notice(asset))?;
+        tags.push(tag(asset, file));
+    }
     Ok(html! { @for tag in tags { (tag) } })
+}
+
+fn tag(asset: &Asset, file: &AssetFile) -> Markup {
+    let AssetFile { url, integrity, .. } = file;
+    match asset.name.rsplit('.').next() {
+        Some("css") => html! { link rel="stylesheet" href=(url) integrity=(integrity); },
+        Some("js") => html! { script defer src=(url) integrity=(integrity) {} },
+        _ => html! { link rel="icon" type=(asset.media_type()) href=(url); },
+    }
+}
+
+fn missing_library_notice(asset: &Asset) -> Markup {
+    html! {
+        p .notice.warn {
+            "This needs the library " code { (asset.name) } ", which is not on this server in the pinned version. The "
+            "package contains it. After a plain " code { "cargo build" } ", run " code { "make setup" } "."
+        }
+    }
 }
 
 /// `GET /assets/{name}`
 pub(crate) async fn show(Path(name): Path<String>) -> Response {
     let url = format!("/assets/{name}");
-    let all = [&COMMON[..], &LOGS, &PLOTS, &TERMINAL];
-    let named = all.into_iter().flatten().filter(|asset| name.ends_with(asset.name));
-    let Some((asset, loaded)) = named.filter_map(|it| Some((it, it.load()?))).find(|(_, it)| it.url == url)
-    else {
-        return security_headers::secured((StatusCode::NOT_FOUND, "file not found").into_response());
-    };
-    let headers = [
-        (header::CONTENT_TYPE, HeaderValue::from_static(asset.media_type())),
-        (header::CACHE_CONTROL, HeaderValue::from_static("public, max-age=31536000, immutable")),
-    ];
-    security_headers::secured((headers, loaded.content.clone()).into_response())
+    let groups = [&COMMON[..], &LOGS, &PLOTS, &TERMINAL];
+    for asset in groups.into_iter().flatten() {
+        if name.ends_with(asset.name)
+            && let Some(file) = asset.load()
+            && file.url == url
+        {
+            let headers = [
+                (header::CONTENT_TYPE, HeaderValue::from_static(asset.media_type())),
+                (header::CACHE_CONTROL, HeaderValue::from_static("public, max-age=31536000, immutable")),
+            ];
+            return security_headers::secured((headers, file.content.clone()).into_response());
+        }
+    }
+    security_headers::secured((StatusCode::NOT_FOUND, "file not found").into_response())
 }
 
 #[cfg(test)]

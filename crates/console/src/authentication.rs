@@ -2,20 +2,21 @@
 
 use crate::{
     Console,
-    actions::Answer,
+    actions::FormResult,
     layout, login,
-    page_context::{PageContext, PageUrl, body_of, parse},
+    page_context::{ApiResult, PageContext, PageUrl, body_of, parse},
     pages::events,
     session_path,
 };
 use axum::{
     body::Body,
     extract::FromRequestParts,
-    http::{self, HeaderValue, Request, request::Parts},
+    http::{self, Extensions, HeaderMap, HeaderValue, Request, request::Parts},
     response::Response,
 };
 use holdfast_api::{Code, Whoami, routes};
 use holdfast_server_http::browser::{Browser, FormOutcome, UNATTENDED, connection_of};
+use holdfast_types::Name;
 use std::sync::Mutex;
 
 impl FromRequestParts<Console> for PageContext {
@@ -24,23 +25,22 @@ impl FromRequestParts<Console> for PageContext {
     async fn from_request_parts(parts: &mut Parts, console: &Console) -> Result<Self, Response> {
         let http = &console.http;
         let url = PageUrl::new(parts.uri.path_and_query().map_or("/", http::uri::PathAndQuery::as_str));
+
+        // Requests that an open page sends by itself must not keep the session alive.
         let mut headers = login::forwarded(&parts.headers);
-        // What an open page reads by itself does not keep the session from going idle.
         if url.path == events::LIVE || parts.headers.contains_key(UNATTENDED) {
             headers.insert(UNATTENDED, HeaderValue::from_static("true"));
         }
+
         let browser = Browser { http, headers: &headers, connection: &parts.extensions };
         let Some(csrf) = session_path::token(&parts.headers) else { return Err(login::resume(parts)) };
         let Some(session) = browser.session() else {
-            let ended = if browser.has_session_cookie() { "Your session has ended. " } else { "" };
-            return Err(login::required(parts, &format!("{ended}Log in to see this page.")));
+            let prefix = if browser.has_session_cookie() { "Your session has ended. " } else { "" };
+            return Err(login::required(parts, &format!("{prefix}Log in to see this page.")));
         };
+
         let actor = session.owner();
-        let mut request = Request::new(Body::empty());
-        *request.uri_mut() = http::Uri::from_static(routes::WHOAMI.path());
-        request.headers_mut().clone_from(&headers);
-        let whoami = body_of(console.send(request, &parts.extensions).await).await;
-        let mut user = match whoami.and_then(|body| parse::<Whoami>(&body)) {
+        let mut user = match read_user(console, &headers, &parts.extensions).await {
             Ok(user) => user,
             Err(problem) if problem.code == Code::Unauthenticated => {
                 return Err(login::required(parts, &format!("Your session has ended: {}.", problem.detail)));
@@ -49,10 +49,8 @@ impl FromRequestParts<Console> for PageContext {
                 return Err(FormOutcome::refused(&problem, Some(actor)).on(layout::problem_page(&problem)));
             }
         };
-        let orgs = || user.roles.iter().filter_map(|row| row.on.org());
-        let wanted =
-            [&session.org, &user.org].into_iter().flatten().find(|org| orgs().any(|own| own == *org));
-        user.org = wanted.or(orgs().next()).or(user.org.as_ref()).cloned();
+        user.org = shown_org(&user, session.org.as_ref()).cloned();
+
         Ok(Self {
             console: console.clone(),
             headers,
@@ -63,9 +61,34 @@ impl FromRequestParts<Console> for PageContext {
             user,
             now: http.core().now(),
             url,
-            answer: parts.extensions.get::<Answer>().cloned(),
+            answer: parts.extensions.get::<FormResult>().cloned(),
             included: Mutex::default(),
             freshness: Mutex::default(),
         })
     }
+}
+
+/// Asks the API for the user of a session.
+async fn read_user(console: &Console, headers: &HeaderMap, connection: &Extensions) -> ApiResult<Whoami> {
+    let mut request = Request::new(Body::empty());
+    *request.uri_mut() = http::Uri::from_static(routes::WHOAMI.path());
+    request.headers_mut().clone_from(headers);
+
+    let response = console.send(request, connection).await;
+    parse(&body_of(response).await?)
+}
+
+/// Chooses the org that the pages show: the selected one or else the user's own, if the user has a role in it.
+/// Otherwise it is the org of the user's first role.
+fn shown_org<'a>(user: &'a Whoami, selected_org: Option<&'a Name>) -> Option<&'a Name> {
+    let home_org = user.org.as_ref();
+    let orgs_with_role: Vec<&Name> = user.roles.iter().filter_map(|row| row.on.org()).collect();
+    for candidate in [selected_org, home_org] {
+        if let Some(org) = candidate
+            && orgs_with_role.contains(&org)
+        {
+            return Some(org);
+        }
+    }
+    orgs_with_role.first().copied().or(home_org)
 }

@@ -179,7 +179,7 @@ pub(crate) fn size_of_limit(used: u64, limit: u64) -> String {
     format!("{} of {}", size(ByteSize::from_bytes(used)), size(ByteSize::from_bytes(limit)))
 }
 
-/// The same above a bar.
+/// The text of [`size_of_limit`] above a bar.
 pub(crate) fn size_meter(used: u64, limit: u64) -> Markup {
     meter(size_of_limit(used, limit), used, limit)
 }
@@ -209,8 +209,9 @@ pub(crate) fn card(id: &str, title: &str, content: &Markup) -> Markup {
 /// A column of a table: its heading and the cell of a row.
 pub(crate) type Column<'a, T> = (&'a str, &'a dyn Fn(&T) -> Markup);
 
-/// A table for screen readers too: it has a caption, and the first cell names the row. With an id it is updated while
-/// the page is open. Without rows it says `empty`. On a phone, each row is a card.
+/// Renders a table that screen readers can use: it has a caption, and the first cell of each row names the row.
+///
+/// A table with an `id` is updated while the page is open. Without rows, the text `empty` is shown instead.
 pub(crate) fn table<'a, T: 'a>(
     id: &str,
     caption: &str,
@@ -219,8 +220,10 @@ pub(crate) fn table<'a, T: 'a>(
     columns: &[Column<'_, T>],
 ) -> Markup {
     let mut rows = rows.into_iter().peekable();
+    let has_id = !id.is_empty();
+
     html! {
-        div .card.list id=[(!id.is_empty()).then_some(id)] data-renewed[!id.is_empty()] {
+        div .card.list id=[has_id.then_some(id)] data-renewed[has_id] {
             @if rows.peek().is_none() {
                 p .none { strong { (caption) } ": " (empty) }
             } @else {
@@ -228,16 +231,23 @@ pub(crate) fn table<'a, T: 'a>(
                     table {
                         caption { (caption) }
                         thead { tr { @for (heading, _) in columns { th scope="col" { (heading) } } } }
-                        tbody {
-                            @for row in rows {
-                                tr {
-                                    @for (index, (heading, cell)) in columns.iter().enumerate() {
-                                        @if index == 0 { th scope="row" { (cell(row)) } } @else { td data-label=(heading) { (cell(row)) } }
-                                    }
-                                }
-                            }
-                        }
+                        tbody { @for row in rows { (table_row(row, columns)) } }
                     }
+                }
+            }
+        }
+    }
+}
+
+/// On a phone each row is a card, in which `data-label` stands for the heading of the column.
+fn table_row<T>(row: &T, columns: &[Column<'_, T>]) -> Markup {
+    html! {
+        tr {
+            @for (index, (heading, cell)) in columns.iter().enumerate() {
+                @if index == 0 {
+                    th scope="row" { (cell(row)) }
+                } @else {
+                    td data-label=(heading) { (cell(row)) }
                 }
             }
         }
@@ -254,7 +264,7 @@ pub(crate) fn list<'a, T: Listed>(
     list_with(id, caption, rows, now, None)
 }
 
-/// The same with a last column, for the actions of a row.
+/// Like [`list`], with an optional last column for the actions of a row.
 pub(crate) fn list_with<'a, T: Listed>(
     id: &str,
     caption: &str,
@@ -290,31 +300,37 @@ fn cell(cell: &Cell, now: Timestamp) -> Markup {
 
 /// The beginning of a digest, as Docker shows it; pointing at it shows all of it. Other text stays as it is.
 pub(crate) fn short_digest(text: &str) -> Markup {
-    let short = text.get(..19).filter(|_| text.parse::<holdfast_types::Digest>().is_ok());
-    html! { @if let Some(short) = short { span title=(text) { (short) "…" } } @else { (text) } }
+    if text.parse::<holdfast_types::Digest>().is_ok()
+        && let Some(short) = text.get(..19)
+    {
+        return html! { span title=(text) { (short) "…" } };
+    }
+    html! { (text) }
 }
 
 /// The short plan of some differences. With an id, the table is updated while the page is open.
 pub(crate) fn differences(id: &str, caption: &str, changes: &[Difference]) -> Markup {
     let groups = holdfast_api::short_plan(changes);
-    let subject = |group: &PlanGroup| {
-        html! {
-            span .diff-path {
-                @if group.mark == '+' { ins .ok { "+ " (group.subject) } }
-                @else if group.mark == '-' { del .bad { "- " (group.subject) } }
-                @else { "~ " (group.subject) }
-            }
+    table(id, caption, "no changes", &groups, &[("What", &changed_subject), ("Change", &change_details)])
+}
+
+fn changed_subject(group: &PlanGroup) -> Markup {
+    html! {
+        span .diff-path {
+            @if group.mark == '+' { ins .ok { "+ " (group.subject) } }
+            @else if group.mark == '-' { del .bad { "- " (group.subject) } }
+            @else { "~ " (group.subject) }
         }
-    };
-    let details = |group: &PlanGroup| {
-        html! {
-            div .diff-details {
-                @for detail in &group.details { div { (detail) } }
-                @if group.details.is_empty() && group.mark == '-' { "removed" }
-            }
+    }
+}
+
+fn change_details(group: &PlanGroup) -> Markup {
+    html! {
+        div .diff-details {
+            @for detail in &group.details { div { (detail) } }
+            @if group.details.is_empty() && group.mark == '-' { "removed" }
         }
-    };
-    table(id, caption, "no changes", &groups, &[("What", &subject), ("Change", &details)])
+    }
 }
 
 /// A link to an event in the list of events.
@@ -357,17 +373,7 @@ pub(crate) fn unreadable(what: &str, problem: &Problem) -> Markup {
 pub(crate) fn json_value(caption: &str, value: &Value) -> Markup {
     match value {
         Value::Array(rows) if rows.iter().all(Value::is_object) && !rows.is_empty() => {
-            let mut headings: Vec<&str> = Vec::new();
-            for key in rows.iter().filter_map(Value::as_object).flat_map(|row| row.keys()) {
-                if !headings.contains(&key.as_str()) {
-                    headings.push(key);
-                }
-            }
-            let cell = |key| move |row: &Value| html! { (text(&row[key])) };
-            let cells: Vec<_> = headings.iter().copied().map(cell).collect();
-            let columns: Vec<Column<'_, Value>> =
-                headings.iter().zip(&cells).map(|(heading, cell)| (*heading, cell as _)).collect();
-            table("", caption, "none", rows, &columns)
+            json_table(caption, rows)
         }
         Value::Object(fields) if fields.is_empty() => html! {},
         Value::Object(fields) => html! {
@@ -376,6 +382,24 @@ pub(crate) fn json_value(caption: &str, value: &Value) -> Markup {
         Value::Null => html! {},
         other => html! { p { (caption) ": " (text(other)) } },
     }
+}
+
+/// Renders objects as a table, with a column for each key that any of them has.
+fn json_table(caption: &str, rows: &[Value]) -> Markup {
+    let mut headings: Vec<&str> = Vec::new();
+    for key in rows.iter().filter_map(Value::as_object).flat_map(|row| row.keys()) {
+        if !headings.contains(&key.as_str()) {
+            headings.push(key);
+        }
+    }
+
+    let mut cells = Vec::new();
+    for &key in &headings {
+        cells.push(move |row: &Value| html! { (text(&row[key])) });
+    }
+    let columns: Vec<Column<'_, Value>> =
+        headings.iter().zip(&cells).map(|(heading, cell)| (*heading, cell as _)).collect();
+    table("", caption, "none", rows, &columns)
 }
 
 /// JSON in one line.
@@ -400,7 +424,7 @@ pub(crate) fn sentences(heading: &str, all: &[String]) -> Markup {
     html! {
         @if !all.is_empty() {
             h2 { (heading) }
-            ul { @for one in all { li { (one) } } }
+            ul { @for sentence in all { li { (sentence) } } }
         }
     }
 }

@@ -70,8 +70,8 @@ impl Forms {
         actions: impl IntoIterator<Item = &'static Action>,
     ) -> Markup {
         let actions: Vec<&'static Action> = actions.into_iter().collect();
-        let is_read_only =
-            !actions.is_empty() && !actions.iter().any(|action| may(&page.user.roles, &action.operation));
+        let has_access = actions.iter().any(|action| may(&page.user.roles, &action.operation));
+        let is_read_only = !actions.is_empty() && !has_access;
         let forms = self.folded(page, actions);
         html! {
             div #acts data-renewed {
@@ -128,14 +128,17 @@ impl Forms {
     }
 
     fn hidden_pairs(&self, page: &PageContext) -> Vec<(String, String)> {
-        let pairs = self.hidden.iter().map(|(name, value)| ((*name).to_owned(), value.clone()));
-        pairs.chain([(PAGE.to_owned(), page.url.with(OPEN, ""))]).collect()
+        let mut pairs: Vec<_> =
+            self.hidden.iter().map(|(name, value)| ((*name).to_owned(), value.clone())).collect();
+        pairs.push((PAGE.to_owned(), page.url.with(OPEN, "")));
+        pairs
     }
 
+    /// Whether each choice in the form of an action has at least one option.
     fn has_choices(&self, action: &Action) -> bool {
-        let is_empty =
-            |field: &Field| matches!(field.kind, Kind::Choice(_)) && self.options(field).is_empty();
-        !action.fields.iter().any(|field| self.is_shown(field) && is_empty(field))
+        let shown_fields = action.fields.iter().filter(|field| self.is_shown(field));
+        let mut choices = shown_fields.filter(|field| matches!(field.kind, Kind::Choice(_)));
+        choices.all(|field| !self.options(field).is_empty())
     }
 
     fn is_shown(&self, field: &Field) -> bool {
@@ -161,12 +164,16 @@ impl Forms {
     fn form(&self, page: &PageContext, action: &Action) -> Markup {
         let fields: Vec<_> = action.fields.iter().filter(|field| self.is_shown(field)).collect();
         let mut hidden = self.hidden_pairs(page);
-        // The command before anything is entered: `holdfast scale PROCESS=REPLICAS`.
-        let names = fields.iter().map(|field| (field.name.to_owned(), field.name.to_uppercase()));
-        let pattern = FormData(hidden.iter().cloned().chain(names).collect());
+
+        // The form shows its command with placeholders for the fields, as in `holdfast scale PROCESS=REPLICAS`.
+        let placeholders = fields.iter().map(|field| (field.name.to_owned(), field.name.to_uppercase()));
+        let pattern = FormData(hidden.iter().cloned().chain(placeholders).collect());
+
+        // If the form is refused, these digests tell which of its fields the user has changed.
         if hidden.iter().any(|(name, _)| name == IF_MATCH) {
-            hidden.extend(fields.iter().map(|field| (shown(field.name), digest(self.initial(field)))));
+            hidden.extend(fields.iter().map(|field| (digest_field(field.name), digest(self.initial(field)))));
         }
+
         let entered = page.entered(action);
         let needs_login = action.operation.needs_reauthentication && !page.is_reauthenticated;
         html! {
@@ -183,16 +190,21 @@ impl Forms {
         }
     }
 
-    fn input(&self, form: &str, field: &Field, entered: Option<&FormData>) -> Markup {
+    /// Renders a field with its label. `entered` is the user's input, if the form was refused.
+    fn input(&self, action_key: &str, field: &Field, entered: Option<&FormData>) -> Markup {
         let name = field.name;
-        let id = format!("{form}-{}", field.name);
-        // What the user left as it was shows the present value: sending the form again reverts no change of others.
-        let is_untouched =
-            |form: &&FormData| form.has(name) && form.get(&shown(name)) == digest(form.exact(name));
-        let text = entered.filter(|form| !is_untouched(form)).map(|form| form.exact(name));
-        let value = text.unwrap_or(self.initial(field));
-        // A secret is not shown again. Sent empty, it would overwrite the value.
+        let id = format!("{action_key}-{name}");
+
+        // A field that the user has not changed shows the present value, so that sending the form again does not
+        // revert a change by another user.
+        let value = match entered {
+            Some(form) if !is_untouched(form, name) => form.exact(name),
+            _ => self.initial(field),
+        };
+
+        // A secret is not shown again. Its field is then required, because an empty one would overwrite the value.
         let is_withheld = entered.is_some_and(|form| !form.has(name));
+
         html! {
             p {
                 label for=(id) { (field.label) }
@@ -200,26 +212,45 @@ impl Forms {
                     Kind::Text | Kind::Words => {
                         input id=(id) name=(name) value=(value) required autocomplete="off" spellcheck="false";
                     }
-                    Kind::Optional | Kind::Scope => { input id=(id) name=(name) value=(value) autocomplete="off" spellcheck="false"; }
-                    // Browsers ignore a line break after the tag.
-                    Kind::Lines => {
-                        textarea id=(id) name=(name) rows="4" required[is_withheld] autocomplete="off" spellcheck="false" { "\n" (value) }
+                    Kind::Optional | Kind::Scope => {
+                        input id=(id) name=(name) value=(value) autocomplete="off" spellcheck="false";
                     }
-                    Kind::Secret => { textarea id=(id) name=(name) rows="2" required autocomplete="off" spellcheck="false" {} }
                     Kind::DateTime => { input id=(id) name=(name) type="datetime-local" value=(value); }
                     Kind::Number => { input id=(id) name=(name) type="number" min="0" value=(value) required; }
-                    Kind::Password(which) => {
-                        input id=(id) name=(name) type="password" required autocomplete=(which);
-                    }
-                    Kind::OptionalPassword => { input id=(id) name=(name) type="password" autocomplete="new-password"; }
-                    Kind::Choice(_) => {
-                        select id=(id) name=(name) required[self.options(field).first() == Some(&("", CHOOSE))] {
-                            @for (option, label) in self.options(field) {
-                                option value=(option) selected[option == value] { (label) }
-                            }
+                    Kind::Choice(_) => { (select(&id, name, &self.options(field), value)) }
+
+                    Kind::Lines => {
+                        textarea id=(id) name=(name) rows="4" required[is_withheld] autocomplete="off" spellcheck="false" {
+                            // Browsers drop the first line break after the tag, which must not be one of the value.
+                            "\n" (value)
                         }
                     }
+                    Kind::Secret => {
+                        textarea id=(id) name=(name) rows="2" required autocomplete="off" spellcheck="false" {}
+                    }
+
+                    Kind::Password(autocomplete) => {
+                        input id=(id) name=(name) type="password" required autocomplete=(autocomplete);
+                    }
+                    Kind::OptionalPassword => { input id=(id) name=(name) type="password" autocomplete="new-password"; }
                 }
+            }
+        }
+    }
+}
+
+/// Whether a field was sent with the value that the form showed at first.
+fn is_untouched(form: &FormData, name: &str) -> bool {
+    form.has(name) && form.get(&digest_field(name)) == digest(form.exact(name))
+}
+
+/// Renders a choice. Each option is a value and its label.
+fn select(id: &str, name: &str, options: &[(&str, &str)], selected_value: &str) -> Markup {
+    let is_required = options.first() == Some(&("", CHOOSE));
+    html! {
+        select id=(id) name=(name) required[is_required] {
+            @for (value, label) in options {
+                option value=(value) selected[*value == selected_value] { (label) }
             }
         }
     }
@@ -248,7 +279,7 @@ fn log_in_again(page: &PageContext, action: &Action) -> Markup {
 }
 
 /// The hidden field with the digest of what a field showed at first.
-fn shown(name: &str) -> String {
+fn digest_field(name: &str) -> String {
     format!("shown_{name}")
 }
 
@@ -302,6 +333,6 @@ pub(crate) fn refused(RejectedForm { action, form, problem }: &RejectedForm, pag
 
 /// The problem without its request id if the log does not record the request.
 pub(crate) fn with_known_request(action: &Action, problem: &Problem) -> Problem {
-    let request_id = problem.request_id.filter(|_| action.operation.has_verdict);
+    let request_id = if action.operation.has_verdict { problem.request_id } else { None };
     Problem { request_id, ..problem.clone() }
 }

@@ -1,10 +1,10 @@
 //! The frame of every page: header, menu and footer.
 
 use crate::{
-    actions::Answer,
+    actions::FormResult,
     assets, components, forms,
     menu::{MENU, MenuPage},
-    page_context::{ApiResult, PageContext},
+    page_context::{ApiResult, Freshness, PageContext},
     security_headers::secured,
     session_path,
 };
@@ -30,7 +30,10 @@ const REFRESH_AT_REST_S: u32 = 120;
 
 /// A whole page. With a CSRF token, its links and forms stay in that session.
 fn document(title: &str, csrf: Option<&str>, assets: &Markup, body: Markup) -> Response {
-    let body = csrf.map(|token| PreEscaped(session_path::links(token, &body.0))).unwrap_or(body);
+    let body = match csrf {
+        Some(token) => PreEscaped(session_path::links(token, &body.0)),
+        None => body,
+    };
     let page = html! {
         (DOCTYPE)
         html lang="en" {
@@ -83,23 +86,28 @@ pub(crate) fn with_status(mut response: Response, problem: &Problem) -> Response
 impl PageContext {
     /// Renders a page, or the problem that prevents it.
     pub(crate) fn render(&self, title: &str, refresh: Refresh, content: ApiResult<Markup>) -> Response {
-        let document = |refresh, content: &Markup| {
-            document(title, Some(&self.csrf), &self.included(), self.body(refresh, content))
-        };
-        match (content, &self.answer) {
-            (Ok(content), None) => document(refresh, &content),
-            (Ok(content), Some(Answer::Done(notice))) => document(refresh, &html! { (notice) (content) }),
-            (Ok(content), Some(Answer::Rejected(rejected))) => {
-                document(Refresh::Never, &forms::refused(rejected, &content))
-            }
-            (Err(problem), _) => {
+        let content = match content {
+            Ok(content) => content,
+            Err(problem) => {
                 let content = html! { h1 { (title) } (self.problem(&problem)) };
-                with_status(document(Refresh::Never, &content), &problem)
+                return with_status(self.document(title, Refresh::Never, &content), &problem);
+            }
+        };
+
+        match &self.answer {
+            None => self.document(title, refresh, &content),
+            Some(FormResult::Done(notice)) => self.document(title, refresh, &html! { (notice) (content) }),
+            Some(FormResult::Rejected(rejected)) => {
+                self.document(title, Refresh::Never, &forms::refused(rejected, &content))
             }
         }
     }
 
-    /// A problem that prevents a page, with the way to older data if there is one.
+    fn document(&self, title: &str, refresh: Refresh, content: &Markup) -> Response {
+        document(title, Some(&self.csrf), &self.included(), self.body(refresh, content))
+    }
+
+    /// Renders a problem that prevents a page. Without a quorum, it links to the older data of this server.
     pub(crate) fn problem(&self, problem: &Problem) -> Markup {
         html! {
             (components::problem(problem))
@@ -109,35 +117,53 @@ impl PageContext {
         }
     }
 
+    /// Renders the `body` element: the content between header and footer, with the attributes that the script reads.
     fn body(&self, refresh: Refresh, content: &Markup) -> Markup {
         let freshness = self.freshness();
-        let every = (refresh == Refresh::OnEventsAndTimer).then_some(REFRESH_AT_REST_S);
         let after = freshness.event.unwrap_or_default();
-        let status = every.map_or("", |_| "&status=true");
-        let live = (refresh != Refresh::Never).then(|| format!("/live?after={after}{status}"));
-        let url = self.answer.is_some().then_some(&self.url);
+        let (stream_url, timer_s) = match refresh {
+            Refresh::Never => (None, None),
+            Refresh::OnEvents => (Some(format!("/live?after={after}")), None),
+            Refresh::OnEventsAndTimer => {
+                (Some(format!("/live?after={after}&status=true")), Some(REFRESH_AT_REST_S))
+            }
+        };
+
+        // The answer to a form is loaded from the URL of the action, so the script needs the URL of the page.
+        let page_url = self.answer.is_some().then_some(&self.url);
+
         html! {
-            body data-live=[live] data-every=[every] data-now=(self.now.as_ms()) data-url=[url] {
+            body data-live=[stream_url] data-every=[timer_s] data-now=(self.now.as_ms()) data-url=[page_url] {
                 a .skip href="#main" { "Skip to content" }
                 (self.header())
                 div #lost role="alert" {}
                 div #announcement role="status" {}
+
                 main #main tabindex="-1" {
                     (self.menu_tabs())
                     (content)
-                    p .asof #asof data-renewed {
-                        @if let Some(event) = freshness.event { "As of event " (event) ", loaded " } @else { "Loaded " }
-                        (components::time(self.now, self.now)) ". "
-                        @if let Some(age) = &freshness.age {
-                            @match age.parse::<u64>() {
-                                Ok(ms) => { "The data can be " (components::span(ms)) " older. " }
-                                Err(_) => "The age of the data is unknown. "
-                            }
-                        }
-                        a href=(self.url) { "Reload" }
+                    (self.freshness_note(&freshness))
+                }
+
+                footer { p { "Holdfast " (env!("CARGO_PKG_VERSION")) ", cluster " code { (self.user.cluster) } } }
+            }
+        }
+    }
+
+    /// Says how old the data of the page is.
+    fn freshness_note(&self, freshness: &Freshness) -> Markup {
+        html! {
+            p .asof #asof data-renewed {
+                @if let Some(event) = freshness.event { "As of event " (event) ", loaded " } @else { "Loaded " }
+                (components::time(self.now, self.now)) ". "
+
+                @if let Some(age) = &freshness.age {
+                    @match age.parse::<u64>() {
+                        Ok(ms) => { "The data can be " (components::span(ms)) " older. " }
+                        Err(_) => "The age of the data is unknown. "
                     }
                 }
-                footer { p { "Holdfast " (env!("CARGO_PKG_VERSION")) ", cluster " code { (self.user.cluster) } } }
+                a href=(self.url) { "Reload" }
             }
         }
     }
@@ -177,28 +203,38 @@ impl PageContext {
         }
     }
 
+    /// Renders the bar at the top of each page: the menu, the search, the choice of an org, and the user.
     fn header(&self) -> Markup {
-        let current = self.menu_path();
-        let search = if self.url.path == "/search" { self.url.param("q") } else { String::new() };
+        let current_path = self.menu_path();
+        let search_text = if self.url.path == "/search" { self.url.param("q") } else { String::new() };
+        let orgs = self.orgs();
+
         html! {
             header .top {
                 p .brand { a href="/" { (logo()) "Holdfast" } }
+
                 nav #menu aria-label="Menu" {
                     @for (title, pages) in &MENU {
-                        @if let Some(first) = self.visible(pages).next() {
-                            a href=(first.path) aria-current=[pages.iter().any(|page| page.path == current).then_some("true")] { (title) }
+                        @if let Some(first_page) = self.visible(pages).next() {
+                            @let is_current = pages.iter().any(|page| page.path == current_path);
+                            a href=(first_page.path) aria-current=[is_current.then_some("true")] { (title) }
                         }
                     }
                 }
+
                 form .search role="search" aria-label="Everything" action="/search" {
-                    input #q name="q" type="search" value=(search) autocomplete="off" aria-keyshortcuts="/"
+                    input #q name="q" type="search" value=(search_text) autocomplete="off" aria-keyshortcuts="/"
                         aria-label="Search apps, hosts, keys, users and ids" placeholder="Search   /";
                 }
-                @if self.orgs().len() > 1 {
+
+                @if orgs.len() > 1 {
                     form .orgs method="post" action="/org" aria-label="Org" {
-                        @for org in self.orgs() { button name="org" value=(org) disabled[org.as_str() == self.org()] { (org) } }
+                        @for org in orgs {
+                            button name="org" value=(org) disabled[org.as_str() == self.org()] { (org) }
+                        }
                     }
                 }
+
                 form .who method="post" action="/logout" data-user=(self.user.principal) data-org=(self.org()) {
                     span title=(self.user.principal) {
                         @if let Some(name) = &self.user.member { strong { (name) } " · " }

@@ -43,8 +43,8 @@ pub(crate) fn required(parts: &Parts, why: &str) -> Response {
     to_login(parts, why, "")
 }
 
-/// The same for a request without a CSRF token, as from a bookmark. If the script of the login page has the token, it
-/// goes back at once.
+/// Redirects a request without a CSRF token, as from a bookmark, to the login page. If the script of that page has the
+/// token, it goes back at once.
 pub(crate) fn resume(parts: &Parts) -> Response {
     to_login(parts, "Log in to see this page.", "&resume")
 }
@@ -128,13 +128,16 @@ fn password_fields() -> Markup {
     }
 }
 
-/// The login page. Its forms keep the CSRF token of the request, so that they replace its session.
+/// Renders the login page. Its forms carry the CSRF token of the request, so that a login replaces that session.
+///
+/// `to` is the page that opens after the login, and `why` tells the user why a login is needed.
 fn form(console: &Console, headers: &HeaderMap, to: &str, why: &str, problem: Option<&Problem>) -> Response {
     let providers = ProviderLogin::titles(&console.http.auth);
     let content = html! {
         h1 { "Log in" }
         @if !why.is_empty() { p { (why) } }
         @if let Some(problem) = problem { (components::problem(problem)) }
+
         @if !providers.is_empty() {
             div .card #providers {
                 @for (name, title) in &providers {
@@ -142,11 +145,13 @@ fn form(console: &Console, headers: &HeaderMap, to: &str, why: &str, problem: Op
                 }
             }
         }
+
         form .card method="post" action="/login" {
             input type="hidden" name="to" value=(to);
             (password_fields())
             button .primary { "Log in" }
         }
+
         form .card method="post" action="/login" {
             h2 { "With a token" }
             input type="hidden" name="to" value=(to);
@@ -156,11 +161,13 @@ fn form(console: &Console, headers: &HeaderMap, to: &str, why: &str, problem: Op
                     aria-describedby="about-token";
             }
             p #about-token .note {
-                "Create one with " code { "holdfast tokens create NAME --role ROLE" } ". " code { "holdfast up" } " prints the first."
+                "Create one with " code { "holdfast tokens create NAME --role ROLE" } ". "
+                code { "holdfast up" } " prints the first."
             }
             button #with-token { "Log in with the token" }
         }
     };
+
     let page = layout::public_page("Log in", session_path::token(headers), &content);
     match problem {
         Some(problem) => layout::with_status(page, problem),
@@ -197,18 +204,16 @@ pub(crate) async fn submit(
 ) -> Response {
     let browser = Browser { http: &console.http, headers: &headers, connection: &connection };
     let to = local_page(&login.to);
-    let checked = browser.check_origin();
-    if checked.is_ok() && !login.session.is_empty() {
-        return redirect(&session_path::path(&login.session, to));
-    }
-    if checked.is_ok() && login.token.is_empty() {
-        // The API writes the audit entry.
-        return with_password(&console, browser, &login).await;
-    }
-    let session = match checked {
-        Ok(()) => with_token(&console, browser, login.token.trim()).await,
+
+    let session = match browser.check_origin() {
         Err(problem) => Err(problem),
+        // The page with the recovery codes leads into a session that is open already.
+        Ok(()) if !login.session.is_empty() => return redirect(&session_path::path(&login.session, to)),
+        // The API writes the audit entry of a login with a password.
+        Ok(()) if login.token.is_empty() => return with_password(&console, browser, &login).await,
+        Ok(()) => with_token(&console, browser, login.token.trim()).await,
     };
+
     match session {
         Ok((actor, Secrets { cookie, csrf })) => {
             FormOutcome::executed(actor).on(with_cookies(redirect(&session_path::path(&csrf, to)), [cookie]))
@@ -232,6 +237,7 @@ async fn with_password(console: &Console, browser: Browser<'_>, login: &Login) -
     let auth = &console.http.auth;
     let to = local_page(&login.to);
 
+    // The forms that follow the first one carry the password in sealed form.
     let mut password = Password::new(&login.password);
     let mut sealed_password = login.sealed_password.clone();
     if sealed_password.is_empty() {
@@ -324,7 +330,7 @@ async fn post(
     console.send(request, browser.connection).await
 }
 
-/// Starts a session with a token that the API accepts. Its user and its secrets.
+/// Starts a session with a token that the API accepts. Returns the token as an actor, and the secrets of the session.
 async fn with_token(console: &Console, browser: Browser<'_>, token: &str) -> ApiResult<(Actor, Secrets)> {
     let request = Request::get(routes::WHOAMI.path());
     let request = request.header(header::AUTHORIZATION, format!("Bearer {token}")).body(Body::empty());

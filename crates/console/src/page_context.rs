@@ -2,13 +2,13 @@
 
 use crate::{
     Console,
-    actions::{Action, Answer},
+    actions::{Action, FormResult},
     assets::{self, Asset},
     form_fields::FormData,
 };
 use axum::{
     body::{Body, to_bytes},
-    http::{self, Extensions, HeaderMap, HeaderValue, Request},
+    http::{self, Extensions, HeaderMap, Request},
     response::Response,
 };
 use bytes::Bytes;
@@ -53,7 +53,7 @@ pub(crate) struct PageContext {
     pub(crate) now: Timestamp,
     pub(crate) url: PageUrl,
     /// The answer to the form that this page is rendered again for.
-    pub(crate) answer: Option<Answer>,
+    pub(crate) answer: Option<FormResult>,
     /// The elements that load its own scripts and styles.
     pub(crate) included: Mutex<Markup>,
     pub(crate) freshness: Mutex<Freshness>,
@@ -88,8 +88,8 @@ impl PageUrl {
 
     /// The decoded value of a query parameter; empty if it is missing.
     pub(crate) fn param(&self, name: &str) -> String {
-        let found = self.params().into_iter().find(|(key, _)| key == name);
-        found.map(|(_, value)| value).unwrap_or_default()
+        let pair = self.params().into_iter().find(|(key, _)| key == name);
+        pair.map(|(_, value)| value).unwrap_or_default()
     }
 
     /// This URL with another value of one query parameter.
@@ -116,9 +116,14 @@ pub(crate) fn encoded(value: &str) -> String {
 
 /// Pairs of a query, without those whose value is empty.
 pub(crate) fn query(pairs: &[(&str, &(dyn Display + Sync))]) -> String {
-    let pairs = pairs.iter().map(|(name, value)| (name, value.to_string()));
-    let pairs = pairs.filter(|(_, value)| !value.is_empty());
-    pairs.map(|(name, value)| format!("{name}={}", encoded(&value))).collect::<Vec<_>>().join("&")
+    let mut parts = Vec::new();
+    for (name, value) in pairs {
+        let value = value.to_string();
+        if !value.is_empty() {
+            parts.push(format!("{name}={}", encoded(&value)));
+        }
+    }
+    parts.join("&")
 }
 
 impl Console {
@@ -133,7 +138,11 @@ impl Console {
 pub(crate) async fn body_of(response: Response) -> ApiResult<Bytes> {
     let (parts, body) = response.into_parts();
     let bytes = to_bytes(body, limits::CLIENT_RESPONSE_BYTES).await.map_err(|error| unreadable(&error))?;
-    if parts.status.is_success() { Ok(bytes) } else { Err(parse(&bytes).unwrap_or_else(|problem| problem)) }
+    if parts.status.is_success() {
+        return Ok(bytes);
+    }
+    let problem: Box<Problem> = parse(&bytes)?;
+    Err(problem)
 }
 
 pub(crate) fn parse<T: DeserializeOwned>(bytes: &[u8]) -> ApiResult<T> {
@@ -142,6 +151,10 @@ pub(crate) fn parse<T: DeserializeOwned>(bytes: &[u8]) -> ApiResult<T> {
 
 fn unreadable(error: &dyn Display) -> Box<Problem> {
     Problem::new(Code::Internal, format!("cannot read the response of the API: {error}")).into()
+}
+
+fn header_text<'a>(headers: &'a HeaderMap, name: &str) -> Option<&'a str> {
+    headers.get(name)?.to_str().ok()
 }
 
 impl PageContext {
@@ -194,8 +207,12 @@ impl PageContext {
 
     /// An API path with its places filled; `{org}` is the user's.
     pub(crate) fn path(&self, path: &str, path_params: &[&str]) -> String {
-        let org = path.contains("/{org}").then(|| self.org());
-        routes::fill(path, &org.into_iter().chain(path_params.iter().copied()).collect::<Vec<_>>())
+        let mut values = Vec::new();
+        if path.contains("/{org}") {
+            values.push(self.org());
+        }
+        values.extend(path_params);
+        routes::fill(path, &values)
     }
 
     /// Sends one request in the user's name.
@@ -210,11 +227,16 @@ impl PageContext {
     }
 
     fn note_freshness(&self, headers: &HeaderMap) {
-        let text = |name| headers.get(name).and_then(|value: &HeaderValue| value.to_str().ok());
-        let event = text(routes::HOLDFAST_EVENT).and_then(|text| text.parse::<EventId>().ok());
         let mut freshness = self.freshness.lock().unwrap_or_else(PoisonError::into_inner);
-        freshness.event = freshness.event.into_iter().chain(event).min();
-        freshness.age = text(routes::HOLDFAST_AGE).map(str::to_owned).or(freshness.age.take());
+        if let Some(text) = header_text(headers, routes::HOLDFAST_EVENT)
+            && let Ok(event) = text.parse::<EventId>()
+        {
+            let oldest = freshness.event.map_or(event, |earlier| earlier.min(event));
+            freshness.event = Some(oldest);
+        }
+        if let Some(age) = header_text(headers, routes::HOLDFAST_AGE) {
+            freshness.age = Some(age.to_owned());
+        }
     }
 
     pub(crate) fn freshness(&self) -> Freshness {
@@ -239,7 +261,7 @@ impl PageContext {
     }
 
     /// Renders the page of a form again, with the answer. None if the page no longer exists.
-    pub(crate) async fn render_again(&self, page: &str, answer: Answer) -> Option<Response> {
+    pub(crate) async fn render_again(&self, page: &str, answer: FormResult) -> Option<Response> {
         let mut request = Request::get(page).body(Body::empty()).ok()?;
         request.headers_mut().clone_from(&self.headers);
         *request.extensions_mut() = connection_of(&self.connection);
@@ -252,7 +274,7 @@ impl PageContext {
     /// What the user entered into the form of an action that was refused.
     pub(crate) fn entered(&self, action: &Action) -> Option<&FormData> {
         match &self.answer {
-            Some(Answer::Rejected(rejected)) if rejected.action.key == action.key => Some(&rejected.form),
+            Some(FormResult::Rejected(rejected)) if rejected.action.key == action.key => Some(&rejected.form),
             _ => None,
         }
     }

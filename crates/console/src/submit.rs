@@ -1,7 +1,7 @@
 //! Submits the form of an action: one call to the API, sent once.
 
 use crate::{
-    actions::{Action, Answer, IF_MATCH, RejectedForm},
+    actions::{Action, FormResult, IF_MATCH, RejectedForm},
     form_fields::{FORM_BODY, FormData, KIND_UNKNOWN, VALUE_FORM_BODY_BYTES},
     forms,
     layout::{self, Refresh},
@@ -30,31 +30,39 @@ pub(crate) async fn submit(page: PageContext, Path(key): Path<String>, request: 
         let problem = Problem::new(Code::NotFound, format!("there is no form {}", encoded(&key)));
         return page.render("Not found", Refresh::Never, Err(problem.into()));
     };
+
     let (parts, body) = request.into_parts();
     let limit = if action.takes_value() { VALUE_FORM_BODY_BYTES } else { FORM_BODY };
     let mut form = match read_form(limit, &parts.headers, body).await {
         Ok(fields) => FormData(fields),
         Err(problem) => return incomplete(&page, action, *problem),
     };
-    let headers = &parts.headers;
-    let connection = &parts.extensions;
-    let browser = Browser { http: &page.console.http, headers, connection };
+
+    let browser =
+        Browser { http: &page.console.http, headers: &parts.headers, connection: &parts.extensions };
     if let Err(problem) = browser.check_origin() {
         let outcome = FormOutcome::refused(&problem, None);
         return outcome.on(page.render(action.title, Refresh::Never, Err(problem)));
     }
+
+    // `keep_kind` runs even if another check fails, because a refused form is shown again with the kind that it sets.
     let is_explanation = action.is_guarded() && form.get(EXPLAINED).is_empty();
-    let mut checked = check_org(&page, &form);
-    checked = checked.and(keep_kind(&page, action, &mut form).await);
-    checked = checked.and(new_app::check_base(&page, &form).await);
-    checked = checked.and_then(|()| check(action, &form, is_explanation));
-    if let Err(problem) = checked {
+    let org_check = check_org(&page, &form);
+    let kind_check = keep_kind(&page, action, &mut form).await;
+    let base_check = new_app::check_base(&page, &form).await;
+    let all_checks =
+        org_check.and(kind_check).and(base_check).and_then(|()| check(action, &form, is_explanation));
+    if let Err(problem) = all_checks {
         let outcome = FormOutcome::refused(&problem, Some(page.actor));
         return outcome.on(refuse(&page, action, &form, &problem, false).await);
     }
+
     match call(&page, action, &form, is_explanation).await {
         Ok(response) => response,
-        Err(problem) => refuse(&page, action, &form, &problem, !is_explanation).await,
+        Err(problem) => {
+            let is_sent = !is_explanation;
+            refuse(&page, action, &form, &problem, is_sent).await
+        }
     }
 }
 
@@ -75,14 +83,16 @@ fn incomplete(page: &PageContext, action: &Action, problem: Problem) -> Response
     outcome.on(page.render(action.title, Refresh::Never, Err(problem.into())))
 }
 
-/// Sets the kind of a value that keeps its kind. It stays empty where the API infers the same, so that a new value that
-/// is sent again is the same request.
+/// Fills in the present kind of a value, if the form says that its kind is unchanged.
+///
+/// The field stays empty where the API would infer the same kind, so that a new value which is sent again is the same
+/// request.
 async fn keep_kind(page: &PageContext, action: &Action, form: &mut FormData) -> ApiResult<()> {
     let path_params = [form.get("namespace"), form.get("key")];
-    if !action.takes_value() || !form.has("kind") || !form.get("kind").is_empty() || path_params.contains(&"")
-    {
+    if !has_value_without_kind(action, form) || path_params.contains(&"") {
         return Ok(());
     }
+
     let has_lines = form.exact("value").contains(char::is_control);
     let inferred = if has_lines { ValueKind::Text } else { ValueKind::String };
     match page.get(&routes::VALUE, &path_params, "").await {
@@ -96,6 +106,10 @@ async fn keep_kind(page: &PageContext, action: &Action, form: &mut FormData) -> 
         Err(problem) if matches!(problem.code, Code::NotFound | Code::InvalidRequest) => Ok(()),
         Err(problem) => Err(Box::new(problem.with_outcome(Outcome::NotExecuted))),
     }
+}
+
+fn has_value_without_kind(action: &Action, form: &FormData) -> bool {
+    action.takes_value() && form.has("kind") && form.get("kind").is_empty()
 }
 
 /// All tabs of a session have one org. After a switch in another tab, a form would take its secrets to that org.
@@ -121,18 +135,49 @@ fn check(action: &Action, form: &FormData, is_explanation: bool) -> ApiResult<()
     Err(problem.with_hint("request a new explanation and type the name").into())
 }
 
-/// Calls the API. What it answered, as a page.
+/// Calls the API for a form, and renders its answer: the explanation of a guarded action, or the result.
 async fn call(
     page: &PageContext,
     action: &Action,
     form: &FormData,
     is_explanation: bool,
 ) -> ApiResult<Response> {
+    let response = page.send(api_request(page, action, form, is_explanation)).await?;
+    let body = body_of(response).await.map_err(|problem| Box::new(name_field(action, form, *problem)))?;
+    if is_explanation {
+        let content = submit_results::explanation(page, action, form, &parse(&body)?);
+        return Ok(page.render(action.title, Refresh::Never, Ok(content)));
+    }
+
+    // The result is shown above the page of the form, except that of a guarded action. That has left its page for the
+    // explanation, and may have removed what the page shows.
+    let result = if body.is_empty() { Value::Null } else { parse(&body)? };
+    if !action.is_guarded() {
+        let next_url = crate::actions::filled(form.get(forms::NEXT_PAGE), form).filter(|url| !url.is_empty());
+        let url = next_url.as_deref().unwrap_or(form.get(forms::PAGE));
+        let rendering =
+            page.render_again(url, FormResult::Done(submit_results::notice(action, form, &result)));
+        if let Ok(Some(response)) = tokio::time::timeout(RENDER_AGAIN_TIMEOUT, rendering).await {
+            return Ok(response);
+        }
+    }
+
+    let content = submit_results::done(action, form, &result);
+    Ok(page.render(action.title, Refresh::Never, Ok(content)))
+}
+
+fn api_request(
+    page: &PageContext,
+    action: &Action,
+    form: &FormData,
+    is_explanation: bool,
+) -> axum::http::Result<Request> {
     let explain = if is_explanation { format!("?{}", routes::EXPLAIN_FLAG) } else { String::new() };
     let mut request = Request::builder()
         .method(action.operation.method)
         .uri(format!("{}{explain}", action.path(form, page.org())))
         .header(routes::IDEMPOTENCY_KEY, form.get(forms::REQUEST));
+
     if !form.get(IF_MATCH).is_empty() {
         request = request.header("if-match", format!("\"{}\"", form.get(IF_MATCH)));
     }
@@ -140,27 +185,12 @@ async fn call(
         request = request.header(routes::CONFIRM, form.get(CONFIRM));
         request = request.header(routes::CONFIRMED_BY, ConfirmedBy::Person.as_str());
     }
+
     let body = match action.request_body(form) {
         Value::Null => Body::empty(),
-        body => Body::from(body.to_string()),
+        json => Body::from(json.to_string()),
     };
-    let response = body_of(page.send(request.body(body)).await?).await;
-    let body = response.map_err(|problem| Box::new(name_field(action, form, *problem)))?;
-    let render = |content| page.render(action.title, Refresh::Never, Ok(content));
-    if is_explanation {
-        return Ok(render(submit_results::explanation(page, action, form, &parse(&body)?)));
-    }
-    let result = if body.is_empty() { Value::Null } else { parse(&body)? };
-    // A guarded action has left its page for the explanation, and may have removed what that shows.
-    if !action.is_guarded() {
-        let next = crate::actions::filled(form.get(forms::NEXT_PAGE), form).filter(|url| !url.is_empty());
-        let to = next.as_deref().unwrap_or(form.get(forms::PAGE));
-        let again = page.render_again(to, Answer::Done(submit_results::notice(action, form, &result)));
-        if let Ok(Some(response)) = tokio::time::timeout(RENDER_AGAIN_TIMEOUT, again).await {
-            return Ok(response);
-        }
-    }
-    Ok(render(submit_results::done(action, form, &result)))
+    request.body(body)
 }
 
 /// The response to a form that was not executed: its page again, with the input, or else a page with the problem.
@@ -175,9 +205,10 @@ async fn refuse(
     if may_be_secret(page, action, &form, problem.code).await {
         form.0.push((KIND_UNKNOWN.to_owned(), "yes".to_owned()));
     }
+
     let again = if form.get(EXPLAINED).is_empty() && problem.outcome == Outcome::NotExecuted {
         let rejected = RejectedForm { action, form: form.without_secret(), problem: problem.clone() };
-        page.render_again(form.get(forms::PAGE), Answer::Rejected(Box::new(rejected))).await
+        page.render_again(form.get(forms::PAGE), FormResult::Rejected(Box::new(rejected))).await
     } else {
         None
     };
@@ -190,7 +221,7 @@ async fn refuse(
 
 /// Whether a value without a kind could be a secret. It is not shown again then.
 async fn may_be_secret(page: &PageContext, action: &Action, form: &FormData, refused: Code) -> bool {
-    if !action.takes_value() || !form.has("kind") || !form.get("kind").is_empty() {
+    if !has_value_without_kind(action, form) {
         return false;
     }
     match refused {

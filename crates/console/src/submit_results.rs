@@ -32,24 +32,29 @@ pub(crate) fn explanation(
 ) -> Markup {
     let name = action.name_to_confirm(form);
     let until = page.now.plus(holdfast_types::DurationMs::from_ms(explained.expires_ms));
+
     html! {
         h1 { "Confirm: " (explained.act) }
         p { strong { "Nothing has been done yet." } }
         section .card { (effects(explained)) }
+
         form .card method="post" action={ "/do/" (action.key) } {
             h2 { "Confirm" }
-            (forms::hidden_fields(page, &kept(form)))
+            (forms::hidden_fields(page, &repeated_fields(form)))
             input type="hidden" name=(EXPLAINED) value="yes";
             input type="hidden" name=(CONFIRM) value=(explained.token);
-            @for (index, each) in explained.overrides.iter().enumerate() {
+
+            @for (index, risk) in explained.overrides.iter().enumerate() {
                 p {
                     label for={ "acknowledge-" (index) } {
-                        (each.warning()) " Type " code { (each.type_this) } " to accept that"
+                        (risk.warning()) " Type " code { (risk.type_this) } " to accept that"
                     }
                     input id={ "acknowledge-" (index) } name=(ACKNOWLEDGE) required autocomplete="off" spellcheck="false";
                 }
             }
             @if !form.get("reason").is_empty() { p { "Reason: " (form.get("reason")) } }
+
+            // An action that needs no confirmation has no token.
             @if !explained.token.is_empty() {
                 @if !name.is_empty() {
                     p {
@@ -62,6 +67,7 @@ pub(crate) fn explanation(
                     ", unless the state shown here changes."
                 }
             }
+
             button .primary { "Confirm: " (explained.act) }
             " "
             a href=(pages::menu_path(action.key)) { "Cancel" }
@@ -89,49 +95,71 @@ fn effects(explained: &Explained) -> Markup {
 }
 
 /// The fields that are sent again: all but those that each response renews.
-fn kept(form: &FormData) -> Vec<(String, String)> {
+fn repeated_fields(form: &FormData) -> Vec<(String, String)> {
     let renewed = [CONFIRM, ACKNOWLEDGE, EXPLAINED, TYPED];
     form.0.iter().filter(|(name, _)| !renewed.contains(&name.as_str())).cloned().collect()
 }
 
 /// The page with the result of an action that was executed.
 pub(crate) fn done(action: &Action, form: &FormData, value: &Value) -> Markup {
-    let (title, news, details) = result(action, form, value);
-    // What was deleted has no page.
+    let ResultParts { title, news, details } = result(action, form, value);
+
+    // An action that is confirmed with a name deletes something, whose page is then gone.
     let has_page = action.name_to_confirm(form).is_empty();
     html! { h1 { (title) } section .card { (news) @if has_page { (links(form)) } (details) } }
 }
 
-/// The same, above the page of the form.
+/// The result of an action that was executed, as a notice above the page of its form.
 pub(crate) fn notice(action: &Action, form: &FormData, value: &Value) -> Markup {
-    let (title, news, details) = result(action, form, value);
-    html! { div .notice.done #done role="status" { strong { (title) } (news) details { summary { "Receipt" } (details) } } }
+    let ResultParts { title, news, details } = result(action, form, value);
+    html! {
+        div .notice.done #done role="status" {
+            strong { (title) }
+            (news)
+            details { summary { "Receipt" } (details) }
+        }
+    }
 }
 
-/// The title of a result, what the user needs of it, and its record.
-fn result(action: &Action, form: &FormData, value: &Value) -> (String, Markup, Markup) {
+/// The parts of a page or notice about an executed action.
+struct ResultParts {
+    title: String,
+    /// What the user needs to know of the result.
+    news: Markup,
+    /// Its events, where it is recorded, and the equivalent command.
+    details: Markup,
+}
+
+/// Renders the API's answer to an executed action. `value` is a receipt, the result of a guarded action, or other JSON.
+fn result(action: &Action, form: &FormData, value: &Value) -> ResultParts {
     let receipt = serde_json::from_value::<Receipt>(value.clone()).ok();
-    // These have no receipt that would tell.
-    let is_started = [routes::VOLUME_RESTORE.path(), routes::CLUSTER_BACKUP.path()]
-        .contains(&action.operation.path)
+
+    // A restore and a backup go on in the background, but have no receipt that says so.
+    let background_paths = [routes::VOLUME_RESTORE.path(), routes::CLUSTER_BACKUP.path()];
+    let is_started = background_paths.contains(&action.operation.path)
         || receipt.as_ref().is_some_and(|receipt| receipt.started().is_some());
-    // This text stays while the page below it is renewed, so it must not describe the present. A deploy shows its own state.
+    let title = format!("{}: {}", action.title, if is_started { "started" } else { "executed" });
+
+    let summary = if let Some(receipt) = &receipt {
+        receipt_of(form, receipt)
+    } else if action.is_guarded()
+        && let Ok(done) = serde_json::from_value::<ActDone>(value.clone())
+    {
+        guarded_result(&done)
+    } else {
+        components::json_value("Result", value)
+    };
+
+    // The note stays while the page below it is renewed, so it must not describe the present. A deploy needs no note,
+    // because its page shows its state.
     let is_deploy = receipt.as_ref().is_some_and(|receipt| receipt.result.deploy.is_some());
     let news = html! {
-        @if is_started && !is_deploy { p { "The work was started in the background. This message does not say how it ended." } }
-        @if let Some(receipt) = &receipt {
-            (receipt_of(form, receipt))
-        } @else if let (true, Ok(done)) = (action.is_guarded(), serde_json::from_value::<ActDone>(value.clone())) {
-            p { strong { (done.done) } }
-            dl {
-                @if let Some(epoch) = done.epoch { dt { "Epoch" } dd { (epoch) } }
-                @if let Some(event) = done.event { dt { "Event" } dd { (event_link(event)) } }
-                @if let Some(gap) = done.gap_ms { dt { "Writes interrupted for" } dd { (components::span(gap)) } }
-            }
-        } @else {
-            (components::json_value("Result", value))
+        @if is_started && !is_deploy {
+            p { "The work was started in the background. This message does not say how it ended." }
         }
+        (summary)
     };
+
     let details = html! {
         @if let Some(receipt) = &receipt {
             (table("", "Events", "none", &receipt.events, &[
@@ -143,7 +171,18 @@ fn result(action: &Action, form: &FormData, value: &Value) -> (String, Markup, M
         (where_recorded(action, form))
         (components::command(&action.command_line(form)))
     };
-    (format!("{}: {}", action.title, if is_started { "started" } else { "executed" }), news, details)
+    ResultParts { title, news, details }
+}
+
+fn guarded_result(done: &ActDone) -> Markup {
+    html! {
+        p { strong { (done.done) } }
+        dl {
+            @if let Some(epoch) = done.epoch { dt { "Epoch" } dd { (epoch) } }
+            @if let Some(event) = done.event { dt { "Event" } dd { (event_link(event)) } }
+            @if let Some(gap) = done.gap_ms { dt { "Writes interrupted for" } dd { (components::span(gap)) } }
+        }
+    }
 }
 
 fn receipt_of(form: &FormData, receipt: &Receipt) -> Markup {
@@ -194,11 +233,12 @@ pub(crate) fn failed(
 ) -> Markup {
     let can_repeat =
         is_sent && problem.status >= 500 && action.operation.has_verdict && !action.has_secret(form);
-    let mut fields = kept(form);
+    let mut fields = repeated_fields(form);
     if action.is_guarded() {
         // A new explanation is a new request.
         fields.retain(|(name, _)| name != forms::REQUEST);
     }
+
     html! {
         h1 { (action.title) ": " (components::outcome(problem.outcome)) }
         (components::problem(&with_known_request(action, problem)))
@@ -216,19 +256,19 @@ pub(crate) fn failed(
 
 /// Where the outcome can be looked up.
 fn where_recorded(action: &Action, form: &FormData) -> Markup {
-    let request = |id| format!("/requests?id={}", encoded(form.get(id)));
+    if action.operation.has_verdict {
+        let id = form.get(forms::REQUEST);
+        return html! { p { "Request " a .id href=(request_url(id)) { (id) } " has the outcome." } };
+    }
+
     let path = pages::menu_path(action.key);
     let title = menu_title(path).unwrap_or("Overview");
-    html! {
-        @if action.operation.has_verdict {
-            p { "Request " a .id href=(request(forms::REQUEST)) { (form.get(forms::REQUEST)) } " has the outcome." }
-        } @else {
-            p {
-                "This is not recorded as a request. See "
-                a href=(if path == "/requests" { request("id") } else { path.to_owned() }) { (title) } "."
-            }
-        }
-    }
+    let url = if path == "/requests" { request_url(form.get("id")) } else { path.to_owned() };
+    html! { p { "This is not recorded as a request. See " a href=(url) { (title) } "." } }
+}
+
+fn request_url(id: &str) -> String {
+    format!("/requests?id={}", encoded(id))
 }
 
 #[cfg(test)]
@@ -278,7 +318,10 @@ mod tests {
 
     #[test]
     fn a_confirmation_is_never_sent_again() {
-        assert_eq!(kept(&sent()), [("request_id".into(), "r".into()), ("node".into(), "<two>".into())]);
+        assert_eq!(
+            repeated_fields(&sent()),
+            [("request_id".into(), "r".into()), ("node".into(), "<two>".into())]
+        );
     }
 
     #[test]

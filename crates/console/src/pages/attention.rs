@@ -47,6 +47,10 @@ impl Step {
     fn new(label: &'static str, url: impl Into<String>) -> Self {
         Self { label, url: url.into() }
     }
+
+    fn view_host(name: &str) -> Self {
+        Self::new("View host", format!("/nodes/{}", encoded(name)))
+    }
 }
 
 impl Item {
@@ -88,14 +92,16 @@ pub(super) fn section(overview: &Overview, url: &PageUrl) -> Markup {
     items.sort_by_key(|item| Reverse(item.tone));
     let count = items.len();
     let omitted = overview.problems.as_ref().map_or(0, |list| list.omitted);
+
     let mut alike = BTreeMap::<&str, usize>::new();
     if url.param("attention") != "all" {
         items.retain(|item| {
-            let before = alike.entry(item.step.label).or_default();
-            *before += 1;
-            *before <= ALIKE_MAX
+            let count = alike.entry(item.step.label).or_default();
+            *count += 1;
+            *count <= ALIKE_MAX
         });
     }
+
     html! {
         @if items.is_empty() {
             p .notice.ok { strong { "Nothing needs attention." } }
@@ -113,20 +119,30 @@ pub(super) fn section(overview: &Overview, url: &PageUrl) -> Markup {
 }
 
 fn items(overview: &Overview) -> Vec<Item> {
-    let list = overview.problems.as_ref().ok();
-    let forbidden = list.map_or(&[Check::Members, Check::Nodes][..], |list| &list.forbidden);
-    let ready = Fault::of_readiness(overview.ready.as_ref().map_err(|error| &**error));
-    let unread = failure(&overview.problems).or(failure(&overview.apps));
-    let own = ready.into_iter().chain(unread.map(|error| Fault::unchecked(Check::Apps, error)));
-    let own: Vec<ProblemRow> = own.map(ProblemRow::from).collect();
-    let rows = own.iter().chain(list.into_iter().flat_map(|list| &list.problems));
-    let mut items: Vec<Item> = rows.filter_map(|row| of_problem(row, forbidden)).collect();
-    items.extend(overview.changes.iter().flatten().map(of_change));
-    items.extend(failure(&overview.changes).map(|error| {
+    let (listed_problems, forbidden) = match &overview.problems {
+        Ok(list) => (&list.problems[..], &list.forbidden[..]),
+        Err(_) => (&[][..], &[Check::Members, Check::Nodes][..]),
+    };
+
+    // These problems are not in the server's list: it is not ready, or a read has failed.
+    let mut own_problems: Vec<ProblemRow> = Vec::new();
+    let readiness = overview.ready.as_ref().map_err(|error| &**error);
+    own_problems.extend(Fault::of_readiness(readiness).map(ProblemRow::from));
+    if let Some(error) = failure(&overview.problems).or(failure(&overview.apps)) {
+        own_problems.push(Fault::unchecked(Check::Apps, error).into());
+    }
+
+    let problems = own_problems.iter().chain(listed_problems);
+    let mut items: Vec<Item> = problems.filter_map(|row| of_problem(row, forbidden)).collect();
+
+    if let Ok(changes) = &overview.changes {
+        items.extend(changes.iter().map(of_change));
+    }
+    if let Some(error) = failure(&overview.changes) {
         let step = Step::new("Try again", "/changes");
         let item = Item::new(Tone::Warn, "cannot tell".to_owned(), "Changes".to_owned(), &error.detail, step);
-        Item { hint: error.hint.clone(), ..item }
-    }));
+        items.push(Item { hint: error.hint.clone(), ..item });
+    }
     items
 }
 
@@ -142,6 +158,7 @@ fn of_problem(row: &ProblemRow, forbidden: &[Check]) -> Option<Item> {
         Severity::Warning => Tone::Warn,
         Severity::Critical => Tone::Bad,
     };
+
     let FaultText { status, subject, reason, next, .. } = row.fault.text();
     let (step, hint) = match (&row.fault, row.affects.first()) {
         // The user can neither open the page of a host nor run its commands.
@@ -153,6 +170,7 @@ fn of_problem(row: &ProblemRow, forbidden: &[Check]) -> Option<Item> {
         }
         _ => (step(row), next),
     };
+
     let subject_url = match &row.fault {
         Fault::Memory { env, .. } | Fault::Environment { env, .. } => Some(url_of(env)),
         _ => None,
@@ -166,17 +184,16 @@ fn of_problem(row: &ProblemRow, forbidden: &[Check]) -> Option<Item> {
 }
 
 fn step(row: &ProblemRow) -> Step {
-    let host = |name: &str| Step::new("View host", format!("/nodes/{}", encoded(name)));
-    let routes = |env: &EnvLabel| Step::new("View routes", format!("{}/settings#routes", url_of(env)));
     match (&row.fault, row.affects.first()) {
         (Fault::Unchecked { .. }, _) => Step::new("Try again", "/"),
         (Fault::Environment { env, health, fault }, _) => step_in_app(env, *health, fault),
-        (Fault::Host { name, .. }, _) => host(name.as_str()),
-        (Fault::Infrastructure { fault }, _) => {
-            fault.node().map_or_else(|| Step::new("View hosts", "/nodes"), host)
-        }
+        (Fault::Host { name, .. }, _) => Step::view_host(name.as_str()),
+        (Fault::Infrastructure { fault }, _) => match fault.node() {
+            Some(name) => Step::view_host(name),
+            None => Step::new("View hosts", "/nodes"),
+        },
         (Fault::CertificateCoversOthers { env, .. }, _) | (Fault::RoutesClosed { .. }, Some(env)) => {
-            routes(env)
+            Step::new("View routes", format!("{}/settings#routes", url_of(env)))
         }
         (Fault::Memory { env, .. }, _) => Step::new("View app", url_of(env)),
         (Fault::Git { env, .. }, _) => Step::new("View pushes", format!("{}/git", url_of(env))),

@@ -2,7 +2,7 @@
 
 use super::events::actor;
 use crate::{
-    components::{self, Tone, badge, maybe_time, or_dash, table, time},
+    components::{self, Column, Tone, badge, maybe_time, or_dash, table, time},
     layout::Refresh,
     page_context::{ApiResult, PageContext, PageUrl, query},
 };
@@ -22,11 +22,9 @@ const FILTERS: [&str; 6] = ["type", "outcome", "actor", "since", "request", "eve
 
 /// The page with the records of a request or an event.
 pub(super) fn url(request: Option<RequestId>, event: Option<EventId>) -> String {
-    let [request, event] = [request.map(|id| id.to_string()), event.map(|id| id.to_string())];
-    format!(
-        "/audit?{}",
-        query(&[("request", &request.unwrap_or_default()), ("event", &event.unwrap_or_default())])
-    )
+    let request = request.map(|id| id.to_string()).unwrap_or_default();
+    let event = event.map(|id| id.to_string()).unwrap_or_default();
+    format!("/audit?{}", query(&[("request", &request), ("event", &event)]))
 }
 
 /// `GET /audit`
@@ -75,29 +73,14 @@ fn command(url: &PageUrl) -> String {
     format!("holdfast audit {rows}{}", filters.collect::<String>())
 }
 
+/// Renders a page of the audit log, with its filters, the links to other pages, and the state of each journal.
 fn render(page: &AuditPage, url: &PageUrl, now: Timestamp) -> Markup {
-    let is_newest = url.param("from").is_empty();
-    let mut rows: Vec<_> = page.rows.iter().collect();
-    if is_newest {
-        rows.reverse();
-    }
-    let order = if is_newest { "newest first" } else { "oldest first" };
     html! {
         h1 { "Audit log" }
         (filter_form(url))
         (unreadable(&page.journals, now))
-        (table("attempts", &format!("Requests, {order}"), "no match", rows, &[
-            ("Time", &|row: &AuditRow| components::exact_time(row.at, now)),
-            ("Type", &|row| badge(tone(row.kind), row.kind.as_str())),
-            ("Outcome", &|row| html! { (components::outcome(row.outcome)) }),
-            ("Actor", &|row| actor(&row.actor, page.names.get(&row.actor).map(String::as_str))),
-            ("Action", &|row| html! {
-                (row.act.clone().unwrap_or_else(|| format!("{} {}", row.request.method, row.request.path)))
-                details { summary { "Details" } (details(row)) }
-            }),
-            ("Reason", &|row| html! { @if let Some(code) = &row.code { code { (code) } ": " } (row.reason) }),
-            ("Recorded in", &|row| recorded_in(row, &page.journals)),
-        ]))
+
+        (requests_table(page, url, now))
         @if page.earlier {
             p .note {
                 "Only the last " (limits::AUDIT_SCAN) " entries of each journal were searched. "
@@ -110,6 +93,7 @@ fn render(page: &AuditPage, url: &PageUrl, now: Timestamp) -> Markup {
             a .button href=(url.with("from", "")) { "Newest" }
         }
         (components::command(&command(url)))
+
         (table("journals", "Journals", "none", &page.journals, &[
             ("Server", &|journal| html! { (journal.name) }),
             ("State", &|journal| html! { (journal.unread.as_deref().unwrap_or("ok")) }),
@@ -118,6 +102,40 @@ fn render(page: &AuditPage, url: &PageUrl, now: Timestamp) -> Markup {
         ]))
         p .note { "To check that no journal was changed: " code { "holdfast audit verify" } }
     }
+}
+
+fn requests_table(page: &AuditPage, url: &PageUrl, now: Timestamp) -> Markup {
+    let is_newest = url.param("from").is_empty();
+    let mut rows: Vec<_> = page.rows.iter().collect();
+    if is_newest {
+        rows.reverse();
+    }
+    let order = if is_newest { "newest first" } else { "oldest first" };
+
+    let columns: [Column<'_, AuditRow>; 7] = [
+        ("Time", &|row| components::exact_time(row.at, now)),
+        ("Type", &|row| badge(tone(row.kind), row.kind.as_str())),
+        ("Outcome", &|row| html! { (components::outcome(row.outcome)) }),
+        ("Actor", &|row| actor(&row.actor, page.names.get(&row.actor).map(String::as_str))),
+        ("Action", &action_cell),
+        ("Reason", &reason_cell),
+        ("Recorded in", &|row| recorded_in(row, &page.journals)),
+    ];
+    table("attempts", &format!("Requests, {order}"), "no match", rows, &columns)
+}
+
+fn action_cell(row: &AuditRow) -> Markup {
+    html! {
+        @match &row.act {
+            Some(act) => (act),
+            None => { (row.request.method) " " (row.request.path) }
+        }
+        details { summary { "Details" } (details(row)) }
+    }
+}
+
+fn reason_cell(row: &AuditRow) -> Markup {
+    html! { @if let Some(code) = &row.code { code { (code) } ": " } (row.reason) }
 }
 
 const fn tone(kind: AuditType) -> Tone {
@@ -135,6 +153,7 @@ fn filter_form(url: &PageUrl) -> Markup {
     let outcomes = [Outcome::Executed, Outcome::NotExecuted, Outcome::Unknown];
     let outcomes = outcomes.iter().map(|outcome| (outcome.to_string(), components::outcome(*outcome)));
     let choices = [("type", "Type", types.collect::<Vec<_>>()), ("outcome", "Outcome", outcomes.collect())];
+
     html! {
         form .choose.card method="get" action="/audit" role="search" aria-label="Audit log" {
             @for (name, label, options) in choices {
@@ -148,6 +167,7 @@ fn filter_form(url: &PageUrl) -> Markup {
                     }
                 }
             }
+
             @for (name, label) in [("actor", "Actor ID"), ("request", "Request ID"), ("since", "Maximum age, such as 2h")] {
                 p {
                     label for=(name) { (label) }
@@ -203,9 +223,11 @@ fn details(row: &AuditRow) -> Markup {
             @if let Some(id) = request.id {
                 dt { "Request" } dd { a .id href={ "/requests?id=" (id) } { (id) } }
             }
+
             @if !request.path.is_empty() { dt { "Call" } dd { code { (request.method) " " (request.path) } } }
             @if let Some(body) = &request.body { dt { "Body" } dd { pre { (pretty(body)) } } }
             @if let Some(cut) = &request.cut { dt { "Not recorded" } dd { (cut) } }
+
             @if let Some(given) = &row.confirmation {
                 dt { "Confirmed by" } dd { (given.kind) }
                 dt { "Acknowledged" }
@@ -214,6 +236,7 @@ fn details(row: &AuditRow) -> Markup {
             @if let Some(more) = row.more {
                 dt { "Summarizes" } dd { (more.count) " requests, from " (more.from) " to " (more.until) }
             }
+
             dt { "Epoch" } dd { (row.epoch) }
             dt { "Last event" } dd { (row.last_event) }
         }

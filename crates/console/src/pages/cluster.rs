@@ -13,7 +13,7 @@ use holdfast_api::{
     BackupRow, BackupStatus, ClusterStatus, Failover, MemberRow, routes,
     upgrades::{HostVersion, UpgradeState, UpgradeStatus},
 };
-use holdfast_types::Timestamp;
+use holdfast_types::{NodeId, Timestamp, upgrade::ProgramVersion};
 use maud::{Markup, html};
 use std::time::Duration;
 
@@ -61,9 +61,7 @@ pub(crate) static ACTIONS: &[Action] = &[
 
 /// `GET /cluster`
 pub(crate) async fn show(page: PageContext) -> Response {
-    let upgrade = tokio::time::timeout(VERSIONS_TIMEOUT, page.get(&routes::UPGRADE, &[], ""));
-    let upgrade = async { if page.may(&routes::UPGRADE) { upgrade.await.ok()?.ok() } else { None } };
-    let (status, upgrade) = tokio::join!(page.get(&routes::CLUSTER, &[], ""), upgrade);
+    let (status, upgrade) = tokio::join!(page.get(&routes::CLUSTER, &[], ""), read_versions(&page));
     let content = status.map(|status| {
         let members = status.members.iter().map(|member| (&member.name, &member.name));
         let forms = Forms::default().choices("node", members);
@@ -75,6 +73,15 @@ pub(crate) async fn show(page: PageContext) -> Response {
         }
     });
     page.render("Servers", Refresh::OnEventsAndTimer, content)
+}
+
+/// Reads the versions of all hosts; none if the user may not, or if the leader does not answer in time.
+async fn read_versions(page: &PageContext) -> Option<UpgradeStatus> {
+    if !page.may(&routes::UPGRADE) {
+        return None;
+    }
+    let result = tokio::time::timeout(VERSIONS_TIMEOUT, page.get(&routes::UPGRADE, &[], "")).await.ok()?;
+    result.ok()
 }
 
 /// The servers in one line, for the map of hosts.
@@ -107,42 +114,13 @@ fn role(row: &MemberRow) -> Markup {
 }
 
 fn render(status: &ClusterStatus, now: Timestamp) -> Markup {
-    let name = |node: &holdfast_types::NodeId| {
-        let member = status.members.iter().find(|member| member.node == *node);
-        member.map_or_else(|| node.to_string(), |member| member.name.to_string())
-    };
-    let facts = html! {
-        dl {
-            @if let Some(database) = &status.database {
-                dt { "Database" }
-                dd { code { (database.url) } ": " (database.error.as_deref().unwrap_or(database.durability.describe())) }
-            }
-            dt { "Leader" }
-            dd { @match &status.leader { Some(leader) => (name(leader)), None => "none: writes are refused" } }
-            @if status.database.is_none() {
-                dt { "Quorum" } dd { @if status.quorum { (badge(Tone::Ok, "yes")) } @else { (badge(Tone::Bad, "no")) } }
-            }
-            dt { "Epoch" } dd { (status.epoch) ", term " (status.term) }
-            dt { "Last event" } dd { (status.head) }
-            dt { "Failover" }
-            dd { @match status.failover {
-                _ if status.members.len() == 1 => "none: there is only one server",
-                Failover::Automatic => "automatic: servers elect a new leader",
-                Failover::Operator => "manual: an operator promotes a new leader",
-            } }
-            dt { "This server" } dd { (name(&status.own)) }
-            @if let Some(refused) = &status.refused {
-                dt { "Last connection refused" }
-                dd { (refused.from) ": " (refused.why) ", " (time(refused.at, now)) }
-            }
-        }
-    };
     let backups = match &status.backup {
-        None => {
-            html! { p .none { "None, and none are scheduled. Turn them on with " code { "holdfast backups enable URL" } "." } }
-        }
-        Some(status) => backups(status, now),
+        Some(backup_status) => backups(backup_status, now),
+        None => html! {
+            p .none { "None, and none are scheduled. Turn them on with " code { "holdfast backups enable URL" } "." }
+        },
     };
+
     html! {
         (members(&status.members))
         div #apart data-renewed {
@@ -156,7 +134,52 @@ fn render(status: &ClusterStatus, now: Timestamp) -> Markup {
                 ]))
             }
         }
-        div .columns { (card("authority", "Status", &facts)) (card("backups", "Backups", &backups)) }
+        div .columns {
+            (card("authority", "Status", &facts(status, now)))
+            (card("backups", "Backups", &backups))
+        }
+    }
+}
+
+/// Lists the leader, the quorum and the position of the log.
+fn facts(status: &ClusterStatus, now: Timestamp) -> Markup {
+    let leader = match status.leader {
+        Some(node) => member_name(status, node),
+        None => "none: writes are refused".to_owned(),
+    };
+    let quorum = if status.quorum { badge(Tone::Ok, "yes") } else { badge(Tone::Bad, "no") };
+    let failover = match status.failover {
+        _ if status.members.len() == 1 => "none: there is only one server",
+        Failover::Automatic => "automatic: servers elect a new leader",
+        Failover::Operator => "manual: an operator promotes a new leader",
+    };
+
+    html! {
+        dl {
+            @if let Some(database) = &status.database {
+                @let condition = database.error.as_deref().unwrap_or(database.durability.describe());
+                dt { "Database" } dd { code { (database.url) } ": " (condition) }
+            }
+            dt { "Leader" } dd { (leader) }
+            @if status.database.is_none() { dt { "Quorum" } dd { (quorum) } }
+
+            dt { "Epoch" } dd { (status.epoch) ", term " (status.term) }
+            dt { "Last event" } dd { (status.head) }
+            dt { "Failover" } dd { (failover) }
+            dt { "This server" } dd { (member_name(status, status.own)) }
+
+            @if let Some(refused) = &status.refused {
+                dt { "Last connection refused" }
+                dd { (refused.from) ": " (refused.why) ", " (time(refused.at, now)) }
+            }
+        }
+    }
+}
+
+fn member_name(status: &ClusterStatus, node: NodeId) -> String {
+    match status.members.iter().find(|member| member.node == node) {
+        Some(member) => member.name.to_string(),
+        None => node.to_string(),
     }
 }
 
@@ -187,19 +210,10 @@ fn members(rows: &[MemberRow]) -> Markup {
 }
 
 fn versions(status: &UpgradeStatus) -> Markup {
-    let version = |host: &HostVersion| {
-        html! {
-            @match host.version { Some(version) => (version), None => "no answer" }
-            @if host.is_installing { " " (badge(Tone::Idle, "installing")) }
-            @else if let Some(newest) = status.newest.filter(|newest| host.version.is_some_and(|it| it < *newest)) {
-                " " span .quiet { "(" (newest) " is available)" }
-            }
-        }
-    };
     html! {
         (table("", "Versions of Holdfast", "none", &status.hosts, &[
             ("Host", &|host| html! { (host.name) }),
-            ("Version", &version),
+            ("Version", &|host| version_cell(host, status.newest)),
         ]))
         @if let Some(upgrade) = &status.upgrade {
             @match &upgrade.state {
@@ -211,28 +225,52 @@ fn versions(status: &UpgradeStatus) -> Markup {
     }
 }
 
+fn version_cell(host: &HostVersion, newest: Option<ProgramVersion>) -> Markup {
+    let update = match (host.version, newest) {
+        (Some(version), Some(newest)) if version < newest => Some(newest),
+        _ => None,
+    };
+
+    html! {
+        @match host.version { Some(version) => (version), None => "no answer" }
+        @if host.is_installing {
+            " " (badge(Tone::Idle, "installing"))
+        } @else if let Some(update) = update {
+            " " span .quiet { "(" (update) " is available)" }
+        }
+    }
+}
+
 fn problems(row: &MemberRow) -> Vec<String> {
-    let fenced = row.fenced.then(|| "fenced: accepts no writes until it learns of a newer epoch".to_owned());
-    let full = row.short_of_space.then(|| "disk almost full: refuses writes".to_owned());
-    let removed = row.aside.iter().map(|file| format!("uncommitted entries moved to {file}"));
-    let standby = row.standby.then(|| MemberRow::STANDBY.to_owned());
-    row.trouble.iter().cloned().chain(standby).chain(fenced).chain(full).chain(removed).collect()
+    let mut problems = Vec::from_iter(row.trouble.clone());
+    if row.standby {
+        problems.push(MemberRow::STANDBY.to_owned());
+    }
+    if row.fenced {
+        problems.push("fenced: accepts no writes until it learns of a newer epoch".to_owned());
+    }
+    if row.short_of_space {
+        problems.push("disk almost full: refuses writes".to_owned());
+    }
+    for file in &row.aside {
+        problems.push(format!("uncommitted entries moved to {file}"));
+    }
+    problems
+}
+
+fn backup_summary(backup: Option<&BackupRow>, now: Timestamp) -> Markup {
+    match backup {
+        Some(row) => html! { (time(row.at, now)) ", event " (row.event) " " span .id { (row.id) } },
+        None => html! { "none yet" },
+    }
 }
 
 fn backups(status: &BackupStatus, now: Timestamp) -> Markup {
-    let backup = |row: &Option<BackupRow>| {
-        html! {
-            @match row {
-                Some(row) => { (time(row.at, now)) ", event " (row.event) " " span .id { (row.id) } }
-                None => "none yet",
-            }
-        }
-    };
     html! {
         dl {
             dt { "Storage" } dd { (status.place.as_deref().unwrap_or("none: no backups are scheduled")) }
-            dt { "Last backup" } dd { (backup(&status.last)) }
-            dt { "Last restore test" } dd { (backup(&status.drill)) }
+            dt { "Last backup" } dd { (backup_summary(status.last.as_ref(), now)) }
+            dt { "Last restore test" } dd { (backup_summary(status.drill.as_ref(), now)) }
             dt { "Archive" }
             dd { @match &status.archive {
                 Some(archive) => {
@@ -241,6 +279,7 @@ fn backups(status: &BackupStatus, now: Timestamp) -> Markup {
                 }
                 None => "none yet",
             } }
+
             @if let Some(busy) = &status.busy { dt { "In progress" } dd { (busy) } }
             @for failure in &status.failures {
                 dt { (badge(Tone::Bad, "failed")) " " (failure.step) }

@@ -42,35 +42,29 @@ async fn collect(page: &PageContext, after: Option<u64>) -> ApiResult<(u64, Even
     Ok((after, events))
 }
 
-/// `linked` is the event before the one that a link leads to.
+/// Renders the events that follow the event `after`, newest first.
+///
+/// `linked` is set if a link to one event has opened the page, and is the event before that one. The page then begins
+/// with the event of the link, and shows its details.
 fn render(events: &EventPage, after: u64, linked: Option<u64>, now: Timestamp) -> Markup {
     let last = events.events.last().map_or(after, |event| event.id.get());
     let mut rows: Vec<&EventRow> = events.events.iter().collect();
     if linked.is_none() {
         rows.reverse();
     }
+    let caption = if linked.is_some() { "Events, oldest first" } else { "Events, newest first" };
+
+    let unfolded_event = linked.map(|before| EventId::new(before.saturating_add(1)));
     let columns: [Column<'_, EventRow>; 7] = [
         ("Event", &|event| html! { (event.id) }),
         ("Time", &|event| components::exact_time(event.at, now)),
-        ("Type", &|event| {
-            let is_linked = linked.is_some_and(|before| before.saturating_add(1) == event.id.get());
-            html! {
-                code { (event.kind) }
-                details open[is_linked] { summary { "Details" } (details(event)) }
-            }
-        }),
-        ("Subject", &|event| {
-            html! {
-                (event.subject.kind)
-                @if let Some(app) = &event.app { " in " (app) }
-                @if let Some(env) = &event.env { "/" (env) }
-            }
-        }),
+        ("Type", &|event| type_cell(event, unfolded_event)),
+        ("Subject", &subject_cell),
         ("Actor", &|event| actor(&event.actor, event.actor_name.as_deref())),
-        ("Request", &|event| event.request_id.map_or_else(|| or_dash(None::<u8>), super::requests::link)),
-        ("Cause", &|event| event.cause.map_or_else(|| or_dash(None::<u8>), event_link)),
+        ("Request", &|event| link_or_dash(event.request_id.map(super::requests::link))),
+        ("Cause", &|event| link_or_dash(event.cause.map(event_link))),
     ];
-    let caption = if linked.is_some() { "Events, oldest first" } else { "Events, newest first" };
+
     html! {
         h1 { "Events" }
         (table("events", caption, "none that you can see", rows, &columns))
@@ -80,6 +74,25 @@ fn render(events: &EventPage, after: u64, linked: Option<u64>, now: Timestamp) -
             a .button href="/events" { "Newest" }
         }
     }
+}
+
+fn type_cell(event: &EventRow, unfolded_event: Option<EventId>) -> Markup {
+    html! {
+        code { (event.kind) }
+        details open[unfolded_event == Some(event.id)] { summary { "Details" } (details(event)) }
+    }
+}
+
+fn subject_cell(event: &EventRow) -> Markup {
+    html! {
+        (event.subject.kind)
+        @if let Some(app) = &event.app { " in " (app) }
+        @if let Some(env) = &event.env { "/" (env) }
+    }
+}
+
+fn link_or_dash(link: Option<Markup>) -> Markup {
+    link.unwrap_or_else(|| or_dash(None::<u8>))
 }
 
 fn details(event: &EventRow) -> Markup {

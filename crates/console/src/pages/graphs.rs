@@ -32,12 +32,16 @@ pub(crate) async fn of_app(app: AppPage) -> Response {
     let route = page.url.param("route");
     let params = query(&[("range", &range(page)), ("route", &route)]);
     let mut graphs = page.get(&routes::ENV_GRAPHS, &names, &params).await;
-    // Processes before tasks, which gives them the colours that they have in logs.
-    for graph in graphs.iter_mut().flat_map(|set| &mut set.graphs) {
-        graph
-            .lines
-            .sort_by_key(|line| app.status.processes.iter().all(|it| it.process.as_str() != line.name));
+
+    // Processes come before tasks, which gives them the colours that they have in logs.
+    if let Ok(set) = &mut graphs {
+        for graph in &mut set.graphs {
+            graph.lines.sort_by_key(|line| {
+                !app.status.processes.iter().any(|row| row.process.as_str() == line.name)
+            });
+        }
     }
+
     let title = if route.is_empty() { "Usage" } else { "Traffic" };
     app.render("Graphs", Ok(render(page, title, "", "cap", &graphs)))
 }
@@ -74,13 +78,17 @@ fn render(
     let library = page.include(&assets::PLOTS);
     let open = range(page);
     let ranges = RANGES.map(|(name, title)| (page.url.with("range", name) + anchor, title, name == open));
-    // On the wrapper, whose attributes are not compared when the page is updated.
-    let data =
-        graphs.as_ref().ok().filter(|_| library.is_ok()).and_then(|set| serde_json::to_string(set).ok());
+
+    // The data is an attribute of the wrapper, whose attributes are not compared when the page is updated.
+    let data = match graphs {
+        Ok(set) if library.is_ok() => serde_json::to_string(set).unwrap_or_default(),
+        _ => String::new(),
+    };
+
     html! {
         div .head #graph-range { h2 { (title) } (components::tabs("Time range", ranges)) }
         @if let Err(notice) = &library { (notice) }
-        div #graphs data-renewed data-graphs=(data.unwrap_or_default()) {
+        div #graphs data-renewed data-graphs=(data) {
             @match graphs {
                 Ok(set) => (cards(page, set, limit, library.is_ok())),
                 Err(problem) => (page.problem(problem)),
@@ -90,10 +98,13 @@ fn render(
 }
 
 fn cards(page: &PageContext, set: &GraphSet, limit: &str, has_plots: bool) -> Markup {
-    let is_shown = |route: &str| set.graphs.iter().any(|graph| graph.route.as_deref() == Some(route));
-    let others: Vec<&String> = set.routes.iter().filter(|route| !is_shown(route.as_str())).collect();
+    let mut other_routes: Vec<&String> = set.routes.iter().collect();
+    other_routes
+        .retain(|route| set.graphs.iter().all(|graph| graph.route.as_deref() != Some(route.as_str())));
+
     html! {
         @if let Some(warning) = &set.warning { p .notice.warn { "The graphs are not current: " (warning) "." } }
+
         @for group in set.graphs.chunk_by(|one, next| one.route == next.route) {
             @if let Some(route) = &group[0].route { h2 { (route) } }
             div .columns.graphs {
@@ -108,11 +119,13 @@ fn cards(page: &PageContext, set: &GraphSet, limit: &str, has_plots: bool) -> Ma
                 }
             }
         }
-        @if !others.is_empty() {
+
+        @if !other_routes.is_empty() {
             h2 { "Other routes" }
-            p .toolbar { @for route in &others { a .button href=(page.url.with("route", route)) { (route) } } }
+            p .toolbar { @for route in &other_routes { a .button href=(page.url.with("route", route)) { (route) } } }
         }
         @if !page.url.param("route").is_empty() { p { a href=(page.url.with("route", "")) { "All graphs of this app" } } }
+
         p .note data-start=(set.start.as_ms()) {
             "A point covers " (components::span(set.step_ms)) ": sizes are the peak in it, all else is the average."
             @if set.graphs.iter().any(|graph| graph.unit == GraphUnit::Cores) { " 100% CPU is one core." }
@@ -146,10 +159,6 @@ fn legend(line: &GraphLine, unit: GraphUnit, limit: &str) -> Markup {
 
 /// As `plots.js` does on axes.
 fn format_value(value: f64, unit: GraphUnit) -> String {
-    let three_digits = |value: f64| {
-        let scale = 10_f64.powi((2.0 - value.log10().floor()).clamp(0.0, 5.0) as i32);
-        (value * scale).round() / scale
-    };
     match unit {
         GraphUnit::Bytes => components::size(ByteSize::from_bytes(value as u64)),
         GraphUnit::Cores => format!("{}%", three_digits(value * 100.0)),
@@ -157,4 +166,11 @@ fn format_value(value: f64, unit: GraphUnit) -> String {
         GraphUnit::Seconds if value < 1.0 => format!("{} ms", three_digits(value * 1000.0)),
         GraphUnit::Seconds => format!("{} s", three_digits(value)),
     }
+}
+
+/// Rounds to three significant digits, and to at most five decimal places. Digits before the point are all kept.
+fn three_digits(value: f64) -> f64 {
+    let decimal_places = (2.0 - value.log10().floor()).clamp(0.0, 5.0);
+    let scale = 10_f64.powi(decimal_places as i32);
+    (value * scale).round() / scale
 }

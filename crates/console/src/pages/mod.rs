@@ -69,6 +69,7 @@ pub(crate) fn router() -> Router<Console> {
         .route("/new", get(new_app::show).post(new_app::plan))
         .route("/search", get(search::show))
         .route("/activity", get(activity::show))
+        // The pages of one environment.
         .route("/apps/{app}/{env}", get(app::summary::show))
         .route("/apps/{app}/{env}/activity", get(activity::of_app))
         .route("/apps/{app}/{env}/deploys", get(app::deploys::list))
@@ -84,6 +85,7 @@ pub(crate) fn router() -> Router<Console> {
         .route("/apps/{app}/{env}/shell", get(app::shell::show).post(app::shell::open))
         .route("/apps/{app}/{env}/volumes/{volume}", get(volumes::show))
         .route("/volumes", get(volumes::all))
+        // Configuration and its changes.
         .route("/config", get(config::namespaces::list))
         .route("/config/{namespace}", get(config::namespaces::show))
         .route("/config/{namespace}/compare", get(config::values::compare))
@@ -92,6 +94,7 @@ pub(crate) fn router() -> Router<Console> {
         .route("/config/{namespace}/values/{key}", get(config::values::show))
         .route("/changes", get(config::changes::list))
         .route("/changes/{change}", get(config::changes::show))
+        // Routes, hosts, servers and their records.
         .route("/routes", get(routes::show))
         .route("/nodes", get(nodes::show))
         .route("/nodes/{node}", get(nodes::one))
@@ -100,6 +103,7 @@ pub(crate) fn router() -> Router<Console> {
         .route("/audit", get(audit::show))
         .route("/requests", get(requests::show))
         .route("/views", get(views::show))
+        // The settings of an org.
         .route("/members", get(users::show))
         .route("/tokens", get(tokens::show))
         .route("/certificates", get(certificates::show))
@@ -123,6 +127,10 @@ pub(crate) fn find(key: &str) -> Option<&'static Action> {
 
 /// The path in the menu of the page with the action of this key.
 pub(crate) fn menu_path(key: &str) -> &'static str {
-    let is_on = |actions: &[Action]| actions.iter().any(|action| action.key == key);
-    ACTIONS.iter().find(|(_, actions)| is_on(actions)).map_or("/", |(path, _)| path)
+    for (path, actions) in ACTIONS {
+        if actions.iter().any(|action| action.key == key) {
+            return path;
+        }
+    }
+    "/"
 }

@@ -86,6 +86,7 @@ async fn initial_input(page: &PageContext) -> ApiResult<FormData> {
     if let Some(entered) = page.entered(&ACTIONS[0]) {
         return Ok(input_of(entered));
     }
+
     let app = page.url.param("app");
     let env = page.url.param("env");
     let mut fields = Vec::new();
@@ -123,6 +124,7 @@ pub(crate) async fn plan(page: PageContext, request: Request) -> Response {
             return outcome.on(page.render(TITLE, Refresh::Never, Err(problem)));
         }
     };
+
     let (problem, notice, errors) = match make_plan(&page, &input).await {
         Ok(plan) => return page.render("Plan", Refresh::Never, Ok(plan_page(&page, &input, &plan))),
         Err(Refusal::Api(problem)) => {
@@ -147,19 +149,21 @@ async fn receive(page: &PageContext, request: Request) -> ApiResult<FormData> {
 /// What the user entered. The values of missing variables join the others.
 fn input_of(form: &FormData) -> FormData {
     let mut variables = form.get("variables").replace("\r\n", "\n");
-    for (name, value) in form.0.iter().filter_map(|(name, value)| Some((name.strip_prefix(VARIABLE)?, value)))
-    {
+    for (field, value) in &form.0 {
+        let Some(name) = field.strip_prefix(VARIABLE) else { continue };
         let value = value.replace('\\', "\\\\").replace('"', "\\\"").replace('$', "\\$");
         variables.push_str(&format!("\n{name}=\"{value}\""));
     }
+
     let mut fields = vec![
         ("variables".to_owned(), variables.trim().to_owned()),
         ("publish".to_owned(), form.all("publish").join(" ").trim().to_owned()),
     ];
-    let names = ["text", EDIT, "app", "env", "image", "port", "host", "memory"]
-        .into_iter()
-        .filter(|name| form.has(name));
-    fields.extend(names.map(|name| (name.to_owned(), form.exact(name).replace("\r\n", "\n"))));
+    for name in ["text", EDIT, "app", "env", "image", "port", "host", "memory"] {
+        if form.has(name) {
+            fields.push((name.to_owned(), form.exact(name).replace("\r\n", "\n")));
+        }
+    }
     FormData(fields)
 }
 
@@ -177,17 +181,20 @@ async fn status_of(page: &PageContext, app: &str, env: &str) -> ApiResult<Option
 async fn make_plan(page: &PageContext, input: &FormData) -> Result<Plan, Refusal> {
     let mut status = status_of(page, input.get("app"), input.get("env")).await?;
     let mut draft = parse_input(page, input.clone(), status.clone()).await?;
-    // The text has named the app.
+
+    // If only the text names the app, its environment is known only now, and the text is parsed again with it.
     if input.get("app").is_empty() {
         status = status_of(page, draft.request.manifest.app.as_str(), input.get("env")).await?;
         if status.is_some() {
             draft = parse_input(page, input.clone(), status.clone()).await?;
         }
     }
+
     let url = format!("{}?plan=true", page.path(routes::APPLY.path(), &[]));
     let request = Request::post(url).body(Body::from(json!(draft.request).to_string()));
     let response = page.send(request).await?;
     let answer: PlanAnswer = parse(&body_of(response).await?)?;
+
     draft.request.digest = Some(answer.image.digest.clone());
     draft.request.digests =
         answer.images.iter().map(|(name, image)| (name.clone(), image.digest.clone())).collect();
@@ -243,17 +250,25 @@ pub(crate) async fn check_base(page: &PageContext, form: &FormData) -> ApiResult
     if !form.has(BASE) {
         return Ok(());
     }
-    let not_sent = |problem: Box<Problem>| Box::new(problem.with_outcome(Outcome::NotExecuted));
-    let status = status_of(page, form.get("app"), form.get("env")).await.map_err(not_sent)?;
+
+    let status = status_of(page, form.get("app"), form.get("env")).await.map_err(not_executed)?;
     if last_deploy(status.as_ref()) == form.get(BASE) {
         return Ok(());
     }
+
     // A form that is sent again has started that deploy itself, and gets its receipt.
-    if page.get(&routes::REQUEST, &[form.get(forms::REQUEST)], "").await.map_err(not_sent)?.is_final {
+    let request = page.get(&routes::REQUEST, &[form.get(forms::REQUEST)], "").await.map_err(not_executed)?;
+    if request.is_final {
         return Ok(());
     }
+
     let problem = Problem::new(Code::PreconditionFailed, "another deploy started after this plan was made");
     Err(problem.with_hint("show the plan again").into())
+}
+
+fn not_executed(mut problem: Box<Problem>) -> Box<Problem> {
+    problem.outcome = Outcome::NotExecuted;
+    problem
 }
 
 fn heading(input: &FormData) -> String {
@@ -302,12 +317,17 @@ fn input_forms(input: &FormData, errors: &[Message]) -> Markup {
 
 /// A field of one line: its name, label and placeholder.
 fn line(form: &str, input: &FormData, [name, label, placeholder]: [&str; 3]) -> Markup {
-    let value = Some(input.get(name)).filter(|value| !value.is_empty());
+    let value = match input.get(name) {
+        "" if name == "env" => Some("prod"),
+        "" => None,
+        value => Some(value),
+    };
     let is_required = name == "env" || name == "image" || (name == "app" && form == "image");
+
     html! {
         p {
             label for={ (form) "-" (name) } { (label) }
-            input id={ (form) "-" (name) } name=(name) value=[value.or((name == "env").then_some("prod"))]
+            input id={ (form) "-" (name) } name=(name) value=[value]
                 placeholder=(placeholder) required[is_required] autocomplete="off" spellcheck="false";
         }
     }
@@ -326,12 +346,12 @@ fn variables_field(form: &str, input: &FormData, label: &str) -> Markup {
     }
 }
 
+/// Renders the form for a pasted Compose file or manifest. It is also the editor of an existing manifest.
 fn text_form(input: &FormData, errors: &[Message]) -> Markup {
     let is_edit = input.has(EDIT);
-    let mut missing: Vec<(&str, &Message)> =
-        errors.iter().filter_map(|error| Some((error.missing_variable()?, error))).collect();
-    missing.sort_by_key(|(name, _)| *name);
-    missing.dedup_by_key(|(name, _)| *name);
+    let publish_field = line("paste", input, ["publish", "Ports to make public", "none, or 8080"]);
+    let variables = variables_field("paste", input, "Variables of a Compose file");
+
     html! {
         form .card #paste-form method="post" action="/new" {
             @if is_edit {
@@ -339,35 +359,67 @@ fn text_form(input: &FormData, errors: &[Message]) -> Markup {
             } @else {
                 h2 { "From a Compose file or a manifest" }
             }
-            @if !missing.is_empty() {
-                h2 #missing { "Missing variables" }
-                div .fields { @for (name, error) in &missing { p {
-                    label for={ "var-" (name) } { (name) }
-                    input id={ "var-" (name) } name={ (VARIABLE) (name) } autocomplete="off" spellcheck="false";
-                    span .note { (message(error, error.text.split(';').next().unwrap_or_default())) }
-                } } }
-            }
-            p {
-                label for="paste-text" { @if is_edit { "Manifest" } @else { "compose.yaml or holdfast.toml" } }
-                textarea #paste-text name="text" rows=(if is_edit { "28" } else { "14" }) required autocomplete="off" spellcheck="false" {
-                    "\n" (input.exact("text"))
-                }
-                span .note {
-                    @if is_edit { "Copy the change to your holdfast.toml too: its next apply replaces this one." }
-                    @else { "For builds and mounted files, run " code { "holdfast apply" } " in the project's folder." }
-                }
-            }
-            @if !is_edit {
+            (missing_variables(errors))
+            (text_field(input))
+
+            @if is_edit {
+                // The editor shows these fields only if they have values.
+                @if !input.get("publish").is_empty() { (publish_field) }
+                @if !input.get("variables").is_empty() { (variables) }
+            } @else {
                 div .fields {
                     (line("paste", input, ["app", "App", "as in the text"]))
                     (line("paste", input, ["env", "Environment", ""]))
-                    (line("paste", input, ["publish", "Ports to make public", "none, or 8080"]))
+                    (publish_field)
                 }
-            } @else if !input.get("publish").is_empty() {
-                (line("paste", input, ["publish", "Ports to make public", "none, or 8080"]))
+                (variables)
             }
-            @if !is_edit || !input.get("variables").is_empty() { (variables_field("paste", input, "Variables of a Compose file")) }
+
             button .primary #paste-plan { "Show plan" }
+        }
+    }
+}
+
+/// Renders a field for each variable that the text needs and that has no value.
+fn missing_variables(errors: &[Message]) -> Markup {
+    let mut missing: Vec<(&str, &Message)> =
+        errors.iter().filter_map(|error| Some((error.missing_variable()?, error))).collect();
+    missing.sort_by_key(|(name, _)| *name);
+    missing.dedup_by_key(|(name, _)| *name);
+
+    html! {
+        @if !missing.is_empty() {
+            h2 #missing { "Missing variables" }
+            div .fields {
+                @for (name, error) in &missing {
+                    @let first_clause = error.text.split(';').next().unwrap_or_default();
+                    p {
+                        label for={ "var-" (name) } { (name) }
+                        input id={ "var-" (name) } name={ (VARIABLE) (name) } autocomplete="off" spellcheck="false";
+                        span .note { (message(error, first_clause)) }
+                    }
+                }
+            }
+        }
+    }
+}
+
+fn text_field(input: &FormData) -> Markup {
+    let is_edit = input.has(EDIT);
+    let rows = if is_edit { "28" } else { "14" };
+    html! {
+        p {
+            label for="paste-text" { @if is_edit { "Manifest" } @else { "compose.yaml or holdfast.toml" } }
+            textarea #paste-text name="text" rows=(rows) required autocomplete="off" spellcheck="false" {
+                "\n" (input.exact("text"))
+            }
+            span .note {
+                @if is_edit {
+                    "Copy the change to your holdfast.toml too: its next apply replaces this one."
+                } @else {
+                    "For builds and mounted files, run " code { "holdfast apply" } " in the project's folder."
+                }
+            }
         }
     }
 }
@@ -393,22 +445,25 @@ fn image_form(input: &FormData) -> Markup {
     }
 }
 
+/// Renders a plan: what it changes, its warnings, and the form that deploys it.
 fn plan_page(page: &PageContext, input: &FormData, plan: &Plan) -> Markup {
     let Plan { draft, answer, status } = plan;
     let app = draft.request.manifest.app.as_str();
     let env = draft.request.env.as_str();
     let (removed, changed): (Vec<Difference>, Vec<Difference>) =
         answer.changes.iter().cloned().partition(|change| change.after.is_none());
-    let exists = status.as_ref().is_some_and(|status| status.release.is_some());
-    // Ports are listed with their buttons.
+    let has_release = status.as_ref().is_some_and(|status| status.release.is_some());
+
+    // The notes about private ports are left out, because `ports_form` lists these ports with their buttons.
     let notes: Vec<&Message> = draft.notes.iter().filter(|note| note.topic != Topic::PrivatePort).collect();
+
     html! {
         h1 { "Plan for " (app) span .quiet { "/" (env) } }
         div #plan {
             section .card {
                 @if answer.changes.is_empty() {
                     p { strong { "No changes. " } (env_link(app, env)) " has this manifest already." }
-                } @else if exists {
+                } @else if has_release {
                     p .notice.warn #exists {
                         strong { (env_link(app, env)) " exists already. " } "This replaces its manifest"
                         @if !removed.is_empty() { ", and removes what is listed under Removed" } "."
@@ -416,12 +471,16 @@ fn plan_page(page: &PageContext, input: &FormData, plan: &Plan) -> Markup {
                 } @else {
                     p { strong { "Nothing has been done yet. " } "This deploys " (app) "/" (env) " for the first time." }
                 }
+
                 @if !answer.warnings.is_empty() {
-                    ul #warnings { @for warning in &answer.warnings { li { (badge(Tone::Warn, "warning")) " " (warning) } } }
+                    ul #warnings {
+                        @for warning in &answer.warnings { li { (badge(Tone::Warn, "warning")) " " (warning) } }
+                    }
                 }
                 @if !draft.ports.is_empty() { (ports_form(page, input, draft)) }
                 @if !answer.changes.is_empty() { (deploy_form(page, input, plan)) }
             }
+
             @if !removed.is_empty() { (components::differences("removed", "Removed", &removed)) }
             @if !changed.is_empty() { (components::differences("changes", "Changes", &changed)) }
             @if !notes.is_empty() {
@@ -431,11 +490,13 @@ fn plan_page(page: &PageContext, input: &FormData, plan: &Plan) -> Markup {
                 }
             }
         }
+
         details { summary #change-input { "Change the input" } (input_forms(input, &[])) }
     }
 }
 
-/// A form of its own: as the first button of the input's form, Enter in any field would make a port public.
+/// Lists the ports, with buttons that make them public. These are not in the form of the input: as its first button,
+/// Enter in any field would make a port public.
 fn ports_form(page: &PageContext, input: &FormData, draft: &Draft) -> Markup {
     html! {
         form #ports method="post" action="/new" {
@@ -451,52 +512,64 @@ fn ports_form(page: &PageContext, input: &FormData, draft: &Draft) -> Markup {
     }
 }
 
+/// Renders the form that deploys a plan. It carries the planned request, and the user's input in case it is refused.
 fn deploy_form(page: &PageContext, input: &FormData, plan: &Plan) -> Markup {
     let action = &ACTIONS[0];
     let request = &plan.draft.request;
     let app = &request.manifest.app;
     let env = &request.env;
-    let own = [
+
+    let plan_fields = [
         ("app", app.to_string()),
         (PLANNED, json!(request).to_string()),
         (BASE, last_deploy(plan.status.as_ref())),
         (forms::PAGE, "/new".to_owned()),
         (forms::NEXT_PAGE, format!("/apps/{app}/{env}")),
     ];
-    let entered = input.0.iter().filter(|(name, _)| name != "app").cloned();
-    let hidden =
-        FormData(own.into_iter().map(|(name, value)| (name.to_owned(), value)).chain(entered).collect());
+    let mut hidden = FormData(plan_fields.map(|(name, value)| (name.to_owned(), value)).to_vec());
+    hidden.0.extend(input.0.iter().filter(|(name, _)| name != "app").cloned());
+
     html! {
         form method="post" action={ "/do/" (action.key) } {
             (forms::hidden_fields(page, &hidden.0))
-            @for port in &plan.answer.ports_in_use {
-                p { label {
-                    input type="checkbox" name="take_port" value=(port) required;
-                    " Take port " (port) " when the program that listens on it ends"
-                } }
-            }
-            @for uncovered in &plan.answer.uncovered {
-                p { label {
-                    input type="checkbox" name="allow_ephemeral" value=(uncovered.path) required;
-                    " Deploy although " (uncovered.process) " loses the files in " (uncovered.path)
-                    " whenever an instance ends"
-                } }
-            }
-            @for empty in &plan.answer.empty_starts {
-                p .notice.warn { "With this change, " (empty.problem()) "; " (empty.remedy()) "." }
-                p { label {
-                    input type="checkbox" name="start_empty" value=(empty.name) required;
-                    " Start " (empty.name) " empty, without the data in " (empty.left_behind)
-                } }
-            }
-            @for reopened in &plan.answer.reopened_routes {
-                p { label {
-                    input type="checkbox" name="reopen" value=(reopened.route) required;
-                    " Deploy although " (reopened.problem())
-                } }
-            }
+            (agreements(&plan.answer))
             p { button .primary #new-app-deploy { (action.title) } " " span .note { (action.note) } }
             (components::command(&action.command_line(&hidden)))
+        }
+    }
+}
+
+/// Renders a checkbox for each risk of a plan that the user has to accept.
+fn agreements(answer: &PlanAnswer) -> Markup {
+    html! {
+        @for port in &answer.ports_in_use {
+            p { label {
+                input type="checkbox" name="take_port" value=(port) required;
+                " Take port " (port) " when the program that listens on it ends"
+            } }
+        }
+
+        @for uncovered in &answer.uncovered {
+            p { label {
+                input type="checkbox" name="allow_ephemeral" value=(uncovered.path) required;
+                " Deploy although " (uncovered.process) " loses the files in " (uncovered.path)
+                " whenever an instance ends"
+            } }
+        }
+
+        @for empty in &answer.empty_starts {
+            p .notice.warn { "With this change, " (empty.problem()) "; " (empty.remedy()) "." }
+            p { label {
+                input type="checkbox" name="start_empty" value=(empty.name) required;
+                " Start " (empty.name) " empty, without the data in " (empty.left_behind)
+            } }
+        }
+
+        @for reopened in &answer.reopened_routes {
+            p { label {
+                input type="checkbox" name="reopen" value=(reopened.route) required;
+                " Deploy although " (reopened.problem())
+            } }
         }
     }
 }

@@ -47,8 +47,8 @@ pub(super) fn instance_name(placed: &PlacedInstance, org: &str) -> (String, Opti
     }
 }
 
-/// The memory of a host. At most `limit` instances have their own block, the worst and largest; all others share one.
-/// The whole width stands for `scale` bytes.
+/// Draws the memory of a host. Up to `limit` instances have their own block, the worst and largest first. All others
+/// share one block. The whole width stands for `scale` bytes.
 pub(super) fn memory(
     node: &NodeRow,
     instances: &[PlacedInstance],
@@ -57,17 +57,22 @@ pub(super) fn memory(
     scale: u64,
 ) -> Markup {
     let mut shown: Vec<&PlacedInstance> = instances.iter().collect();
-    // The pool of sleeping instances is in the shared block.
+    // Sleeping instances share a pool of memory, which is part of the shared block.
     shown.retain(|placed| placed.instance.state != InstanceState::Asleep);
     shown.sort_by_key(|placed| Reverse((instance_state(node, placed).0, placed.memory.bytes())));
     shown.truncate(limit);
+
     let mut sizes: Vec<u64> = shown.iter().map(|placed| placed.memory.bytes()).collect();
     let used = node.used.memory.bytes();
     let others = (node.instances.values().sum::<u32>() as usize).saturating_sub(shown.len());
     let rest = used.saturating_sub(sizes.iter().sum());
-    sizes.extend((others > 0).then_some(rest));
+    if others > 0 {
+        sizes.push(rest);
+    }
+
     let width = (100.0 * used as f64 / scale.max(1) as f64).clamp(ALLOCATED_PERCENT_MIN, 100.0);
     let areas = treemap(&sizes, Area { x: 0.0, y: 0.0, width, height: 100.0 });
+
     html! {
         svg .memory aria-hidden="true" {
             @for (placed, area) in shown.iter().zip(&areas) {
@@ -105,17 +110,21 @@ pub(super) fn legend() -> Markup {
 
 /// An inner `svg` cuts off a label that is too long.
 fn block(area: Area, tone: Tone, title: &str, label: [&str; 2]) -> Markup {
-    let percent = |value: f64| format!("{value:.2}%");
+    let Area { x, y, width, height } = area;
     html! {
-        svg class=(tone.class()) x=(percent(area.x)) y=(percent(area.y)) width=(percent(area.width)) height=(percent(area.height)) {
+        svg class=(tone.class()) x=(percent(x)) y=(percent(y)) width=(percent(width)) height=(percent(height)) {
             title { (title) }
             rect width="100%" height="100%" rx="4" {}
-            @if area.width >= 12.0 && area.height >= 20.0 {
+            @if width >= 12.0 && height >= 20.0 {
                 text x="6" y="16" { (label[0]) }
-                @if area.height >= 32.0 { text x="6" y="30" { (label[1]) } }
+                @if height >= 32.0 { text x="6" y="30" { (label[1]) } }
             }
         }
     }
+}
+
+fn percent(value: f64) -> String {
+    format!("{value:.2}%")
 }
 
 /// Divides an area in proportion to the sizes: in two parts of similar weight along its longer side, and so on.
@@ -123,6 +132,7 @@ fn treemap(sizes: &[u64], area: Area) -> Vec<Area> {
     if sizes.len() < 2 {
         return vec![area; sizes.len()];
     }
+
     let total = sizes.iter().sum::<u64>().max(1);
     let mut count = 1;
     let mut weight = sizes[0];
@@ -130,6 +140,7 @@ fn treemap(sizes: &[u64], area: Area) -> Vec<Area> {
         weight += sizes[count];
         count += 1;
     }
+
     let share = weight as f64 / total as f64;
     let (first, second) = if area.width * ASPECT > area.height {
         let width = area.width * share;
@@ -143,21 +154,27 @@ fn treemap(sizes: &[u64], area: Area) -> Vec<Area> {
 
 /// Each link once, as the host that sees it worse reports it; the worst first. Reports of offline hosts are outdated.
 pub(super) fn links(nodes: &[NodeRow]) -> Vec<ReportedLink<'_>> {
-    let badness = |link: &Link| (!link.is_up(), link.loss_percent, link.round_trip_us);
     let mut pairs: BTreeMap<[&str; 2], ReportedLink<'_>> = BTreeMap::new();
     for node in nodes.iter().filter(|node| !node.is_offline()) {
         for link in &node.links {
             let mut pair = [node.name.as_str(), link.peer.as_str()];
             pair.sort_unstable();
-            let known = pairs.entry(pair).or_insert((node, link));
-            if badness(link) > badness(known.1) {
-                *known = (node, link);
+            let worst_report = pairs.entry(pair).or_insert((node, link));
+            let (_, worst_link) = *worst_report;
+            if badness(link) > badness(worst_link) {
+                *worst_report = (node, link);
             }
         }
     }
+
     let mut links: Vec<ReportedLink<'_>> = pairs.into_values().collect();
     links.sort_by_key(|(_, link)| Reverse(badness(link)));
     links
+}
+
+/// Orders links: one that is down is worst; then come those with more loss, and then the slower ones.
+fn badness(link: &Link) -> impl Ord + use<> {
+    (!link.is_up(), link.loss_percent, link.round_trip_us)
 }
 
 /// The round-trip time of a link, in milliseconds.
@@ -170,40 +187,78 @@ pub(super) fn ring(nodes: &[NodeRow], links: &[ReportedLink<'_>]) -> Markup {
     if nodes.len() > RING_HOSTS {
         return html! {};
     }
-    let point = |name: &str| {
-        let index = nodes.iter().position(|node| node.name.as_str() == name)?;
-        let angle = std::f64::consts::TAU * (index as f64 + 0.5) / nodes.len() as f64;
-        Some(((200.0 - 135.0 * angle.sin()).round(), (115.0 - 85.0 * angle.cos()).round()))
-    };
-    let ends =
-        |(node, link): &ReportedLink<'_>| Some((point(node.name.as_str())?, point(link.peer.as_str())?));
-    // The worst are drawn last, on top.
-    let lines: Vec<_> = links.iter().rev().filter_map(|link| Some((ends(link)?, link.1))).collect();
+
+    // The worst links are drawn last, on top of the others.
+    let mut lines = Vec::new();
+    for (node, link) in links.iter().rev() {
+        if let Some(from) = ring_position(nodes, node.name.as_str())
+            && let Some(to) = ring_position(nodes, link.peer.as_str())
+        {
+            lines.push(RingLine { link, from, to });
+        }
+    }
+
     html! {
         div .card {
             svg .ring viewBox="0 0 400 230" aria-hidden="true" {
-                @for (((x1, y1), (x2, y2)), link) in &lines {
-                    line .bad[!link.is_up()] x1=(x1) y1=(y1) x2=(x2) y2=(y2) {}
+                @for RingLine { link, from, to } in &lines {
+                    line .bad[!link.is_up()] x1=(from.x) y1=(from.y) x2=(to.x) y2=(to.y) {}
                 }
-                @for (((x1, y1), (x2, y2)), link) in &lines {
-                    @let time = round_trip(link).filter(|_| link.is_up());
-                    // Diagonals cross in their middles.
-                    @let along = if nodes.len() == 4 { 0.3 } else { 0.5 };
-                    @if time.is_none() || nodes.len() <= LABELLED_HOSTS {
-                        text .bad[time.is_none()] x=(x1 + (x2 - x1) * along) y=(y1 + (y2 - y1) * along + 4.0) {
-                            (time.as_deref().unwrap_or("down"))
-                        }
-                    }
-                }
+                @for line in &lines { (line_label(line, nodes.len())) }
+
                 @for node in nodes {
-                    @let (x, y) = point(node.name.as_str()).unwrap_or_default();
-                    @let offset = if y > 115.0 { 22.0 } else { -13.0 };
-                    circle class=(super::nodes::state(node).0.class()) cx=(x) cy=(y) r="7" {}
-                    text .name x=(x) y=(y + offset) { (shortened(node.name.as_str())) }
+                    @let Point { x, y } = ring_position(nodes, node.name.as_str()).unwrap_or_default();
+                    @let (tone, _) = super::nodes::state(node);
+                    // A name stands outside the ring.
+                    @let name_offset = if y > RING_CENTRE.y { 22.0 } else { -13.0 };
+                    circle class=(tone.class()) cx=(x) cy=(y) r="7" {}
+                    text .name x=(x) y=(y + name_offset) { (shortened(node.name.as_str())) }
                 }
             }
         }
     }
+}
+
+/// A position in the drawing of the ring.
+#[derive(Clone, Copy, Default)]
+struct Point {
+    x: f64,
+    y: f64,
+}
+
+const RING_CENTRE: Point = Point { x: 200.0, y: 115.0 };
+const RING_RADIUS: Point = Point { x: 135.0, y: 85.0 };
+
+/// A link with the positions of its two hosts.
+struct RingLine<'a> {
+    link: &'a Link,
+    from: Point,
+    to: Point,
+}
+
+/// The position of the host with this name. The hosts are spread evenly over the ring.
+fn ring_position(nodes: &[NodeRow], name: &str) -> Option<Point> {
+    let index = nodes.iter().position(|node| node.name.as_str() == name)?;
+    let angle = std::f64::consts::TAU * (index as f64 + 0.5) / nodes.len() as f64;
+    Some(Point {
+        x: (RING_CENTRE.x - RING_RADIUS.x * angle.sin()).round(),
+        y: (RING_CENTRE.y - RING_RADIUS.y * angle.cos()).round(),
+    })
+}
+
+/// Labels a line with its round-trip time, or as down. Among many hosts, only links that are down get a label.
+fn line_label(line: &RingLine<'_>, host_count: usize) -> Markup {
+    let RingLine { link, from, to } = line;
+    let time = if link.is_up() { round_trip(link) } else { None };
+    if time.is_some() && host_count > LABELLED_HOSTS {
+        return Markup::default();
+    }
+
+    // The diagonals of four hosts cross in their middles, where their labels would overlap.
+    let along = if host_count == 4 { 0.3 } else { 0.5 };
+    let x = from.x + (to.x - from.x) * along;
+    let y = from.y + (to.y - from.y) * along + 4.0;
+    html! { text .bad[time.is_none()] x=(x) y=(y) { (time.as_deref().unwrap_or("down")) } }
 }
 
 /// A name without its beginning, which hosts often share.

@@ -8,7 +8,7 @@ use super::{
 };
 use crate::{
     actions::{Action, repeated},
-    components::{self, Tone, badge, card, maybe_time, meter, or_dash, size, table, unreadable},
+    components::{self, Column, Tone, badge, card, maybe_time, meter, or_dash, size, table, unreadable},
     form_fields::{Field, Kind, REASON},
     forms::Forms,
     layout::Refresh,
@@ -72,15 +72,20 @@ pub(crate) async fn show(page: PageContext) -> Response {
     page.render("Hosts", Refresh::OnEventsAndTimer, content)
 }
 
+/// Renders the map of all hosts: the servers, a box for each host, and the links between them.
 async fn map(page: &PageContext) -> ApiResult<Markup> {
     let nodes = page.list(&routes::NODES, &[]).await?;
     let placed = page.list(&routes::INSTANCES_BY_NODE, &[]).await;
     let cluster = page.get(&routes::CLUSTER, &[], "").await;
+    let links = node_diagram::links(&nodes.rows);
+
+    // Hosts with problems come first.
     let mut sorted: Vec<&NodeRow> = nodes.rows.iter().collect();
     sorted.sort_by_cached_key(|node| problems(node).is_empty());
-    let links = node_diagram::links(&nodes.rows);
+
     // The fullest host fills its box, so blocks are as large as they can be, and comparable between hosts.
     let scale = sorted.iter().map(|node| node.used.memory.bytes()).max().unwrap_or_default();
+
     Ok(html! {
         (components::head("Hosts", &Forms::default().folded(page, &ACTIONS[..1])))
         div #map data-renewed {
@@ -89,18 +94,23 @@ async fn map(page: &PageContext) -> ApiResult<Markup> {
                 Err(problem) => (unreadable("the servers", problem)),
             }
             (gaps(&nodes.rows, &placed))
+
             @if sorted.is_empty() {
                 p .card.none {
                     strong { "No hosts yet." } " Apps need one to run. Choose " strong { "Add a host" } ", or run "
                     code { "holdfast nodes join-token" } "."
                 }
             } @else {
+                @let blocks_per_host = BLOCKS / sorted.len();
                 div .hosts {
-                    @for node in &sorted { (host(node, instances_of(node, &placed), page.org(), BLOCKS / sorted.len(), scale)) }
+                    @for node in &sorted {
+                        (host(node, instances_of(node, &placed), page.org(), blocks_per_host, scale))
+                    }
                 }
                 (node_diagram::legend())
             }
             (next_page(page, nodes.next.as_deref()))
+
             @if !links.is_empty() {
                 div .columns { (node_diagram::ring(&nodes.rows, &links)) (links_table(&links, LINKS)) }
             }
@@ -108,7 +118,7 @@ async fn map(page: &PageContext) -> ApiResult<Markup> {
     })
 }
 
-/// What the page does not know.
+/// Renders notices about what the page does not know.
 fn gaps(nodes: &[NodeRow], placed: &ApiResult<Page<NodeInstances>>) -> Markup {
     html! {
         @if let Some(why) = nodes.iter().find_map(|node| node.unknown.as_ref()) { p .notice.warn { "Note: " (why) } }
@@ -146,15 +156,18 @@ pub(super) fn state(node: &NodeRow) -> (Tone, &str) {
 
 /// The node's roles, zone and number of instances.
 fn summary(node: &NodeRow) -> String {
-    let role = |role: &NodeRole| match role {
-        NodeRole::Agent => "agent",
-        NodeRole::Edge => "edge",
-    };
-    let roles = node.roles.iter().map(role).collect::<Vec<_>>().join(", ");
+    let roles = node.roles.iter().map(role_name).collect::<Vec<_>>().join(", ");
     let zone = node.labels.iter().find(|(name, _)| name.as_str() == holdfast_types::ZONE_LABEL);
     let zone = zone.map(|(_, zone)| format!(" · zone {zone}")).unwrap_or_default();
     let count: u32 = node.instances.values().sum();
     format!("{roles}{zone} · {count} instance{}", if count == 1 { "" } else { "s" })
+}
+
+fn role_name(role: &NodeRole) -> &'static str {
+    match role {
+        NodeRole::Agent => "agent",
+        NodeRole::Edge => "edge",
+    }
 }
 
 /// What is allocated on a host, and its problems.
@@ -177,20 +190,31 @@ fn load(node: &NodeRow, instances: &[PlacedInstance], org: &str, blocks: usize, 
 }
 
 fn problems(node: &NodeRow) -> Vec<String> {
-    let down = node.links.iter().filter(|link| !link.is_up() && !node.is_offline());
-    let down: Vec<&str> = down.map(|link| link.peer.as_str()).collect();
-    let all = [
-        node.fault().map(|fault| fault.to_string()),
-        node.held.clone(),
-        node.pressure.map(|reason| format!("takes no new instances: {reason}")),
-        node.drain.as_ref().filter(|drain| !drain.stuck.is_empty()).map(ToString::to_string),
-        (!down.is_empty()).then(|| format!("link down to {}", down.join(", "))),
-        node.overlay_error.as_ref().map(|why| format!("no overlay: {why}")),
-        node.throttled.clone(),
-        node.outdated.clone(),
-        node.unknown_volumes.clone(),
-    ];
-    all.into_iter().flatten().collect()
+    let mut problems = Vec::new();
+    problems.extend(node.fault().map(|fault| fault.to_string()));
+    problems.extend(node.held.clone());
+    if let Some(reason) = node.pressure {
+        problems.push(format!("takes no new instances: {reason}"));
+    }
+    if let Some(drain) = &node.drain
+        && !drain.stuck.is_empty()
+    {
+        problems.push(drain.to_string());
+    }
+
+    let down_links = node.links.iter().filter(|link| !link.is_up());
+    let unreachable_peers: Vec<&str> = down_links.map(|link| link.peer.as_str()).collect();
+    if !unreachable_peers.is_empty() && !node.is_offline() {
+        problems.push(format!("link down to {}", unreachable_peers.join(", ")));
+    }
+    if let Some(why) = &node.overlay_error {
+        problems.push(format!("no overlay: {why}"));
+    }
+
+    problems.extend(node.throttled.clone());
+    problems.extend(node.outdated.clone());
+    problems.extend(node.unknown_volumes.clone());
+    problems
 }
 
 fn links_table(links: &[ReportedLink<'_>], limit: usize) -> Markup {
@@ -221,43 +245,56 @@ pub(crate) async fn one(page: PageContext, Path(name): Path<String>) -> Response
     page.render(&name, Refresh::OnEventsAndTimer, content)
 }
 
-/// The query for the row of one node. Lists are sorted by name, and no name is between this cursor and that one.
+/// The query for the row of one node. Lists are sorted by name, so its cursor is a text that sorts just before the name.
 fn only(name: &str) -> String {
     let mut cursor = name.to_owned();
-    let before = cursor.pop().and_then(|last| char::from_u32(u32::from(last).checked_sub(1)?));
-    cursor.extend(before.into_iter().chain(['~']));
+    let previous_char = cursor.pop().and_then(|last| char::from_u32(u32::from(last).checked_sub(1)?));
+    cursor.extend(previous_char);
+    cursor.push('~');
     query(&[("limit", &1), ("cursor", &cursor)])
 }
 
+/// Renders the page of one host: its load, instances, graphs, facts and forms.
 async fn details(page: &PageContext, name: &str) -> ApiResult<Markup> {
     let filter = only(name);
     let nodes = page.get(&routes::NODES, &[], &filter).await?.rows;
     let Some(node) = nodes.iter().find(|node| node.name.as_str() == name) else {
         return Err(Problem::new(Code::NotFound, format!("host {name} does not exist")).into());
     };
+
     let placed = page.get(&routes::INSTANCES_BY_NODE, &[], &filter).await;
     let graphs = graphs::section(page, Subject::Host(name)).await;
     let instances = instances_of(node, &placed);
     let (tone, word) = state(node);
     let forms = Forms::default().hidden("node", name);
-    // Missing heartbeats hide whether it is active or draining: then it has both buttons.
-    let buttons = ACTIONS[1..3].iter().filter(|action| match action.key {
-        "drain" => !matches!(
-            node.state,
-            NodeState::Draining | NodeState::Enrolled | NodeState::Disabled | NodeState::Revoked
-        ),
-        _ => !matches!(node.state, NodeState::Active | NodeState::Revoked),
-    });
+
+    // Missing heartbeats hide whether a host is active or draining. Such a host has both buttons.
+    let can_drain = !matches!(
+        node.state,
+        NodeState::Draining | NodeState::Enrolled | NodeState::Disabled | NodeState::Revoked
+    );
+    let can_activate = !matches!(node.state, NodeState::Active | NodeState::Revoked);
+    let drain = &ACTIONS[1];
+    let activate = &ACTIONS[2];
+
     Ok(html! {
         div #host data-renewed {
             div .head {
                 div { h1 { (name) } p .facts { (badge(tone, word)) " · " (summary(node)) } }
-                div .toolbar { @for action in buttons { (forms.button(page, action, action.title)) } }
+                div .toolbar {
+                    @if can_drain { (forms.button(page, drain, drain.title)) }
+                    @if can_activate { (forms.button(page, activate, activate.title)) }
+                }
             }
+
             (gaps(&nodes, &placed))
-            div .card { (load(node, instances, page.org(), BLOCKS, node.used.memory.bytes())) (node_diagram::legend()) }
+            div .card {
+                (load(node, instances, page.org(), BLOCKS, node.used.memory.bytes()))
+                (node_diagram::legend())
+            }
             (instances_tables(node, instances, page.org()))
         }
+
         (graphs)
         div .columns {
             (card("facts", "Details", &facts(node, page.now)))
@@ -267,36 +304,18 @@ async fn details(page: &PageContext, name: &str) -> ApiResult<Markup> {
     })
 }
 
-/// The instances of a host, and the numbers of those that the user cannot read.
+/// Lists the instances of a host. Those that the user cannot read are only counted, by process.
 fn instances_tables(node: &NodeRow, instances: &[PlacedInstance], org: &str) -> Markup {
-    let mut others = node.instances.clone();
+    let mut unlisted_counts = node.instances.clone();
     for row in instances.iter().map(|placed| &placed.instance) {
-        let count = others.entry(format!("{}/{}/{}", row.app, row.env, row.process)).or_default();
+        let count = unlisted_counts.entry(format!("{}/{}/{}", row.app, row.env, row.process)).or_default();
         *count = count.saturating_sub(1);
     }
-    let others: Vec<(String, u32)> = others.into_iter().filter(|(_, count)| *count > 0).collect();
-    let mut rows: Vec<&PlacedInstance> = instances.iter().collect();
-    rows.sort_by_cached_key(|placed| node_diagram::instance_name(placed, org).0);
+    let others: Vec<(String, u32)> = unlisted_counts.into_iter().filter(|(_, count)| *count > 0).collect();
+    let has_only_others = instances.is_empty() && !others.is_empty();
+
     html! {
-        @if !rows.is_empty() || others.is_empty() {
-            (table("", "Instances", "none", rows.iter().copied(), &[
-                ("Instance", &|placed: &PlacedInstance| match node_diagram::instance_name(placed, org) {
-                    (name, Some(url)) => html! { a href=(url) { (name) } },
-                    (name, None) => html! { (name) },
-                }),
-                ("State", &|placed| {
-                    let (tone, word) = node_diagram::instance_state(node, placed);
-                    html! { (badge(tone, word)) @if let Some(reason) = &placed.instance.reason { " " (reason) } }
-                }),
-                ("Memory", &|placed| match placed.instance.usage {
-                    Some(usage) => components::size_meter(usage.memory_bytes, placed.memory.bytes()),
-                    None => html! { (size(placed.memory)) " allocated" },
-                }),
-                ("CPU", &|placed| or_dash(placed.instance.usage.map(|usage| holdfast_api::percent(usage.cpu_millicores, 1000)))),
-                ("Release", &|placed| html! { (placed.instance.release) }),
-                ("Restarts", &|placed| html! { (placed.instance.restarts) }),
-            ]))
-        }
+        @if !has_only_others { (instances_table(node, instances, org)) }
         @if !others.is_empty() {
             (table("", "Other instances", "none", &others, &[
                 ("Process", &|(process, _): &(String, u32)| html! { (process) }),
@@ -304,6 +323,32 @@ fn instances_tables(node: &NodeRow, instances: &[PlacedInstance], org: &str) -> 
             ]))
         }
     }
+}
+
+fn instances_table(node: &NodeRow, instances: &[PlacedInstance], org: &str) -> Markup {
+    let mut rows: Vec<&PlacedInstance> = instances.iter().collect();
+    rows.sort_by_cached_key(|placed| node_diagram::instance_name(placed, org).0);
+
+    let columns: [Column<'_, PlacedInstance>; 6] = [
+        ("Instance", &|placed| match node_diagram::instance_name(placed, org) {
+            (name, Some(url)) => html! { a href=(url) { (name) } },
+            (name, None) => html! { (name) },
+        }),
+        ("State", &|placed| {
+            let (tone, word) = node_diagram::instance_state(node, placed);
+            html! { (badge(tone, word)) @if let Some(reason) = &placed.instance.reason { " " (reason) } }
+        }),
+        ("Memory", &|placed| match placed.instance.usage {
+            Some(usage) => components::size_meter(usage.memory_bytes, placed.memory.bytes()),
+            None => html! { (size(placed.memory)) " allocated" },
+        }),
+        ("CPU", &|placed| {
+            or_dash(placed.instance.usage.map(|usage| holdfast_api::percent(usage.cpu_millicores, 1000)))
+        }),
+        ("Release", &|placed| html! { (placed.instance.release) }),
+        ("Restarts", &|placed| html! { (placed.instance.restarts) }),
+    ];
+    table("", "Instances", "none", rows, &columns)
 }
 
 fn facts(node: &NodeRow, now: Timestamp) -> Markup {

@@ -20,29 +20,33 @@ pub(crate) static ACTIONS: &[Action] = &[Action::new("void", "Void this request"
 /// `GET /requests`, with the id to look up.
 pub(crate) async fn show(page: PageContext) -> Response {
     let id = page.url.param("id").trim().to_owned();
-    let content = if id.is_empty() {
-        Ok(html! {})
-    } else {
-        page.get(&routes::REQUEST, &[&id], "").await.map(|state| {
-            html! {
-                (render(&state, page.now))
-                @if page.may(&routes::AUDIT) {
-                    p { a href=(audit::url(Some(state.request_id), state.event)) { "Audit records of this request" } }
-                }
-                // Also without an action, so that an open page loses the form when the request arrives.
-                @let actions = if state.state == RequestVerdict::NotSeen { ACTIONS } else { &[] };
-                (Forms::default().hidden("id", &id).show(&page, actions))
-            }
-        })
-    };
-    let respond = |refresh, result: Markup| {
-        page.render("Requests", refresh, Ok(html! { h1 { "Requests" } (search(&id)) (result) }))
-    };
-    match content {
-        Ok(result) => respond(Refresh::OnEvents, result),
-        // The form stays, so that a mistyped id can be corrected.
-        Err(problem) => layout::with_status(respond(Refresh::Never, page.problem(&problem)), &problem),
+    if id.is_empty() {
+        return respond(&page, &id, Refresh::OnEvents, &Markup::default());
     }
+
+    let request = match page.get(&routes::REQUEST, &[&id], "").await {
+        Ok(request) => request,
+        Err(problem) => {
+            let response = respond(&page, &id, Refresh::Never, &page.problem(&problem));
+            return layout::with_status(response, &problem);
+        }
+    };
+
+    // The section of actions is rendered even without one, so that an open page loses the form when the request arrives.
+    let actions = if request.state == RequestVerdict::NotSeen { ACTIONS } else { &[] };
+    let result = html! {
+        (render(&request, page.now))
+        @if page.may(&routes::AUDIT) {
+            p { a href=(audit::url(Some(request.request_id), request.event)) { "Audit records of this request" } }
+        }
+        (Forms::default().hidden("id", &id).show(&page, actions))
+    };
+    respond(&page, &id, Refresh::OnEvents, &result)
+}
+
+/// Renders a result below the search form, which stays so that a mistyped id can be corrected.
+fn respond(page: &PageContext, id: &str, refresh: Refresh, result: &Markup) -> Response {
+    page.render("Requests", refresh, Ok(html! { h1 { "Requests" } (search(id)) (result) }))
 }
 
 /// A link to a request, with the end of its id.

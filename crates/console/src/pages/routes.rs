@@ -14,10 +14,11 @@ use maud::{Markup, html};
 pub(crate) async fn show(page: PageContext) -> Response {
     let routes = page.list(&routes::ROUTES, &[]).await;
     let content = routes.map(|routes| {
-        let env = |route: &RouteRow| env_link(route.app.as_str(), route.env.as_str());
+        let env_column: Column<'_, RouteRow> =
+            ("Environment", &|route| env_link(route.app.as_str(), route.env.as_str()));
         html! {
             h1 { "Routes" }
-            div #routes data-renewed { (routes_table("Routes", &routes.rows, &[("Environment", &env)])) }
+            div #routes data-renewed { (routes_table("Routes", &routes.rows, &[env_column])) }
             (next_page(&page, routes.next.as_deref()))
         }
     });

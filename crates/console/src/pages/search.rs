@@ -17,6 +17,12 @@ struct Hit {
     id: Option<String>,
 }
 
+impl Hit {
+    fn page(url: &str, name: &str, location: &str) -> Self {
+        Self { url: url.to_owned(), name: name.to_owned(), location: location.to_owned(), id: None }
+    }
+}
+
 /// The results of one type.
 struct Group {
     /// The value of `type` in URLs.
@@ -36,19 +42,24 @@ pub(crate) async fn show(page: PageContext) -> Response {
     page.render("Search", Refresh::Never, results.map(|results| render(&page, &text, results)))
 }
 
+/// Renders the results in groups by type. A search of all types also finds the pages of the console.
 fn render(page: &PageContext, text: &str, results: SearchResults) -> Markup {
     let is_one_type = !page.url.param("type").is_empty();
-    let mut groups: Vec<Group> = results.groups.into_iter().map(|found| group(page, found)).collect();
+    let mut groups: Vec<Group> = results.groups.into_iter().map(|matches| group(page, matches)).collect();
+
+    // Pages come last, unless the text is exactly the name of one.
     if !is_one_type {
         let hits = pages(page, text);
-        let is_best = hits.iter().any(|hit| hit.name.eq_ignore_ascii_case(text));
-        let index = if is_best { 0 } else { groups.len() };
+        let has_exact_hit = hits.iter().any(|hit| hit.name.eq_ignore_ascii_case(text));
+        let index = if has_exact_hit { 0 } else { groups.len() };
         groups.insert(index, Group { kind: "page", heading: "Pages", total: hits.len() as u64, hits });
     }
     groups.retain(|group| !group.hits.is_empty());
+
     html! {
         h1 { "Search" @if !text.is_empty() { span .quiet { " for " (text) } } }
         @if is_one_type { p { a href=(page.url.with("type", "")) { "Results of all types" } } }
+
         div #results {
             @if groups.is_empty() {
                 p .card.none {
@@ -57,53 +68,66 @@ fn render(page: &PageContext, text: &str, results: SearchResults) -> Markup {
                      least six characters of an id."
                 }
             }
-            @for (nth, group) in groups.iter().enumerate() {
-                section .card.hits id={ "results-" (group.kind) } {
-                    h2 { (group.heading) " " span .quiet { (group.total) } }
-                    ul {
-                        @for (index, hit) in group.hits.iter().enumerate() {
-                            li { a href=(hit.url) autofocus[nth == 0 && index == 0] {
-                                strong { (hit.name) } " " span .quiet { (hit.location) }
-                                @if let Some(id) = &hit.id { " " span .id { (id) } }
-                            } }
-                        }
-                    }
-                    @let more = group.total.saturating_sub(group.hits.len() as u64);
-                    @if more > 0 && is_one_type {
-                        p .note { (more) " more. Type more of the name to find them." }
-                    } @else if more > 0 {
-                        p { a href=(page.url.with("type", group.kind)) { (more) " more" } }
-                    }
+            @for (position, group) in groups.iter().enumerate() { (group_card(page, group, position)) }
+        }
+    }
+}
+
+/// Renders the hits of one type. The first hit of the group at position 0 gets the focus.
+fn group_card(page: &PageContext, group: &Group, position: usize) -> Markup {
+    let is_one_type = !page.url.param("type").is_empty();
+    let more = group.total.saturating_sub(group.hits.len() as u64);
+
+    html! {
+        section .card.hits id={ "results-" (group.kind) } {
+            h2 { (group.heading) " " span .quiet { (group.total) } }
+            ul {
+                @for (index, hit) in group.hits.iter().enumerate() {
+                    li { a href=(hit.url) autofocus[position == 0 && index == 0] {
+                        strong { (hit.name) } " " span .quiet { (hit.location) }
+                        @if let Some(id) = &hit.id { " " span .id { (id) } }
+                    } }
                 }
+            }
+
+            @if more > 0 && is_one_type {
+                p .note { (more) " more. Type more of the name to find them." }
+            } @else if more > 0 {
+                p { a href=(page.url.with("type", group.kind)) { (more) " more" } }
             }
         }
     }
 }
 
 fn group(page: &PageContext, SearchGroup { kind, total, rows }: SearchGroup) -> Group {
-    let has_id = [
-        ResourceKind::Instance,
-        ResourceKind::Run,
-        ResourceKind::Deploy,
-        ResourceKind::Release,
-        ResourceKind::Token,
-        ResourceKind::Change,
-    ]
-    .contains(&kind);
-    let hit = |row: ResourceRef| {
-        let location = match (&row.app, &row.env, &row.namespace) {
-            _ if [ResourceKind::Environment, ResourceKind::Namespace].contains(&row.kind) => String::new(),
-            (Some(app), Some(env), _) => format!("{app}/{env}"),
-            (_, _, Some(path)) => path.to_string(),
-            _ => String::new(),
-        };
-        Some(Hit { url: url(page, &row)?, name: row.name, location, id: has_id.then_some(row.id) })
-    };
-    Group {
-        hits: rows.into_iter().filter_map(hit).collect(),
-        kind: kind.as_str(),
-        heading: heading(kind),
-        total,
+    let shows_id = matches!(
+        kind,
+        ResourceKind::Instance
+            | ResourceKind::Run
+            | ResourceKind::Deploy
+            | ResourceKind::Release
+            | ResourceKind::Token
+            | ResourceKind::Change
+    );
+
+    let mut hits = Vec::new();
+    for row in rows {
+        let Some(url) = url(page, &row) else { continue };
+        let location = location(&row);
+        hits.push(Hit { url, name: row.name, location, id: shows_id.then_some(row.id) });
+    }
+    Group { hits, kind: kind.as_str(), heading: heading(kind), total }
+}
+
+/// The environment or namespace that a resource is in; empty if it is in none, or is one itself.
+fn location(resource: &ResourceRef) -> String {
+    if matches!(resource.kind, ResourceKind::Environment | ResourceKind::Namespace) {
+        return String::new();
+    }
+    match (&resource.app, &resource.env, &resource.namespace) {
+        (Some(app), Some(env), _) => format!("{app}/{env}"),
+        (_, _, Some(path)) => path.to_string(),
+        _ => String::new(),
     }
 }
 
@@ -130,55 +154,80 @@ fn heading(kind: ResourceKind) -> &'static str {
 
 /// The pages whose title has the text, and those that look up a request by its id.
 fn pages(page: &PageContext, text: &str) -> Vec<Hit> {
-    let hit = |url: &str, name: &str, location: &str| Hit {
-        url: url.to_owned(),
-        name: name.to_owned(),
-        location: location.to_owned(),
-        id: None,
-    };
     if let Ok(id) = text.parse::<RequestId>() {
-        let outcome = hit(&format!("/requests?id={id}"), "Outcome of this request", "");
-        let audit = hit(&super::audit::url(Some(id), None), "Audit records of this request", "");
-        return [outcome].into_iter().chain(page.may(&routes::AUDIT).then_some(audit)).collect();
+        let mut hits = vec![Hit::page(&format!("/requests?id={id}"), "Outcome of this request", "")];
+        if page.may(&routes::AUDIT) {
+            hits.push(Hit::page(&super::audit::url(Some(id), None), "Audit records of this request", ""));
+        }
+        return hits;
     }
+    if text.is_empty() {
+        return Vec::new();
+    }
+
+    let mut candidates = page.menu_pages();
+    if page.may(&routes::APPLY) {
+        candidates.push(("/new", "New app", "Overview"));
+    }
+
+    // Pages that match by their own title come before those that match only by their entry in the menu.
     let text = text.to_lowercase();
-    let fits = |title: &str| !text.is_empty() && title.to_lowercase().contains(&text);
-    let mut all = page.menu_pages();
-    all.extend(page.may(&routes::APPLY).then_some(("/new", "New app", "Overview")));
-    all.retain(|(_, title, entry)| fits(title) || fits(entry));
-    all.sort_by_key(|(_, title, _)| !fits(title));
-    all.into_iter()
-        .map(|(path, title, entry)| hit(path, title, if title == entry { "" } else { entry }))
-        .collect()
+    let mut title_hits = Vec::new();
+    let mut entry_hits = Vec::new();
+    for (path, title, entry) in candidates {
+        let hit = Hit::page(path, title, if title == entry { "" } else { entry });
+        if title.to_lowercase().contains(&text) {
+            title_hits.push(hit);
+        } else if entry.to_lowercase().contains(&text) {
+            entry_hits.push(hit);
+        }
+    }
+    title_hits.extend(entry_hits);
+    title_hits
 }
 
 /// The page of a resource, if it has one.
 pub(super) fn url(page: &PageContext, resource: &ResourceRef) -> Option<String> {
-    let ResourceRef { kind, id, name, app, env, namespace, deleted } = resource;
-    let of_env = |below: &str| Some(format!("/apps/{}/{}{below}", app.as_ref()?, env.as_ref()?));
-    let of_namespace =
-        |below: &str| Some(format!("/config/{}{below}", encoded(namespace.as_ref()?.as_str())));
-    // A list begins after its cursor, so it begins with this row or shortly before it.
-    let list =
-        |path: &str, key: &str| Some(format!("{path}?cursor={}", key.get(..key.len().checked_sub(1)?)?));
+    let ResourceRef { kind, id, name, deleted, .. } = resource;
+    if *deleted {
+        return None;
+    }
+
     match kind {
-        _ if *deleted => None,
-        ResourceKind::Environment | ResourceKind::Route => of_env(""),
-        ResourceKind::Secrets => of_env("/settings"),
-        ResourceKind::Release => of_env("/deploys"),
+        ResourceKind::Environment | ResourceKind::Route => env_url(resource, ""),
+        ResourceKind::Secrets => env_url(resource, "/settings"),
+        ResourceKind::Release => env_url(resource, "/deploys"),
         ResourceKind::Deploy | ResourceKind::Instance | ResourceKind::Run | ResourceKind::Volume => {
-            of_env(&format!("/{kind}s/{id}"))
+            env_url(resource, &format!("/{kind}s/{id}"))
         }
-        ResourceKind::Namespace => of_namespace(""),
-        ResourceKind::Key => of_namespace(&format!("/values/{}", encoded(name))),
+        ResourceKind::Namespace => namespace_url(resource, ""),
+        ResourceKind::Key => namespace_url(resource, &format!("/values/{}", encoded(name))),
         ResourceKind::Change => Some(format!("/changes/{id}")),
         ResourceKind::Node => Some(format!("/nodes/{name}")),
         ResourceKind::Member => Some("/cluster".to_owned()),
-        ResourceKind::Token if page.may(&routes::TOKENS) => list("/tokens", id),
+        ResourceKind::Token if page.may(&routes::TOKENS) => list_url("/tokens", id),
         ResourceKind::Token => Some("/members".to_owned()),
-        ResourceKind::Person => list("/members", name),
+        ResourceKind::Person => list_url("/members", name),
         ResourceKind::Channel => Some("/channels".to_owned()),
         ResourceKind::Event => Some(format!("/events?after={}", id.parse::<u64>().ok()?.saturating_sub(1))),
         _ => None,
     }
+}
+
+fn env_url(resource: &ResourceRef, below: &str) -> Option<String> {
+    let app = resource.app.as_ref()?;
+    let env = resource.env.as_ref()?;
+    Some(format!("/apps/{app}/{env}{below}"))
+}
+
+fn namespace_url(resource: &ResourceRef, below: &str) -> Option<String> {
+    let namespace = resource.namespace.as_ref()?;
+    Some(format!("/config/{}{below}", encoded(namespace.as_str())))
+}
+
+/// The URL of a list that begins with the row of this key, or shortly before it. A list begins after its cursor, so
+/// the cursor is the key without its last character.
+fn list_url(path: &str, key: &str) -> Option<String> {
+    let cursor = key.get(..key.len().checked_sub(1)?)?;
+    Some(format!("{path}?cursor={cursor}"))
 }

@@ -64,10 +64,7 @@ pub(super) fn tokens_table(
 ) -> Markup {
     let may_revoke = may(&page.user.roles, &revoke.operation);
     let row = page.url.param(ROW);
-    let link = |token: &TokenRow| {
-        html! { @if !token.revoked { (row_link(page, &token.id.to_string(), "", "Revoke")) } }
-    };
-    let actions: Column<'_, TokenRow> = ("Actions", &link);
+    let actions: Column<'_, TokenRow> = ("Actions", &|token| revoke_link(page, token));
     let chosen = rows.iter().find(|token| may_revoke && !token.revoked && token.id.to_string() == row);
     html! {
         @if let Some(token) = chosen {
@@ -77,4 +74,8 @@ pub(super) fn tokens_table(
         }
         (list_with(id, caption, rows, page.now, may_revoke.then_some(actions)))
     }
+}
+
+fn revoke_link(page: &PageContext, token: &TokenRow) -> Markup {
+    html! { @if !token.revoked { (row_link(page, &token.id.to_string(), "", "Revoke")) } }
 }

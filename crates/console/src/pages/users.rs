@@ -97,30 +97,39 @@ pub(crate) async fn show(page: PageContext) -> Response {
     page.render("Users", Refresh::OnEvents, content)
 }
 
+/// Renders the users and service accounts, as far as the user may list them, and then the user's own account.
 async fn render(page: &PageContext) -> ApiResult<Markup> {
-    let users = if page.may(&routes::MEMBERS) { Some(page.list(&routes::MEMBERS, &[]).await?) } else { None };
-    let mut services =
-        if page.may(&routes::TOKENS) { Some(page.all(&routes::TOKENS, &[], "").await?) } else { None };
-    let own = match page.user.member {
-        Some(_) => page.all(&routes::OWN_TOKENS, &[], "").await?,
-        None => Vec::new(),
-    };
-    if let Some(all) = &mut services {
-        all.retain(|token| token.scopes.is_some());
+    let mut users = None;
+    if page.may(&routes::MEMBERS) {
+        users = Some(page.list(&routes::MEMBERS, &[]).await?);
     }
+
+    let mut services = None;
+    if page.may(&routes::TOKENS) {
+        let mut tokens = page.all(&routes::TOKENS, &[], "").await?;
+        tokens.retain(|token| token.scopes.is_some());
+        services = Some(tokens);
+    }
+
+    // A login with a token may belong to no user.
+    let mut own_tokens = None;
     let mut forms = Forms::default().choices("role", page.grantable_roles());
     if let Some(name) = &page.user.member {
+        own_tokens = Some(page.all(&routes::OWN_TOKENS, &[], "").await?);
         forms = forms.hidden("member", name);
     }
     let second_factor = second_factor::render(page).await?;
+
+    let is_user = page.user.member.is_some();
     let has_session = page.user.token.is_none();
     let actions = ACTIONS.iter().filter(|action| match action.key {
-        "own-password" => page.user.member.is_some(),
-        "own-token" => page.user.member.is_some() && has_session,
+        "own-password" => is_user,
+        "own-token" => is_user && has_session,
         key => matches!(key, "add-member" | "service"),
     });
     let (main, rare): (Vec<&Action>, Vec<&Action>) =
         actions.partition(|action| matches!(action.key, "own-token" | "add-member"));
+
     Ok(html! {
         (head("Users", &forms.folded(page, main)))
         @match &users {
@@ -130,9 +139,10 @@ async fn render(page: &PageContext) -> ApiResult<Markup> {
         @if let Some(services) = &services {
             (tokens_table(page, "services", "Service accounts", services, &tokens::ACTIONS[1]))
         }
+
         (card("account", "Your account", &account(page)))
         (second_factor)
-        @if page.user.member.is_some() { (tokens_table(page, "own", "Your tokens", &own, &ACTIONS[2])) }
+        @if let Some(own_tokens) = &own_tokens { (tokens_table(page, "own", "Your tokens", own_tokens, &ACTIONS[2])) }
         (forms.show(page, rare))
     })
 }
@@ -141,21 +151,31 @@ async fn render(page: &PageContext) -> ApiResult<Markup> {
 fn users_table(page: &PageContext, rows: &[PersonRow]) -> Markup {
     let may_manage = page.may(&routes::MEMBER_SET);
     let row = page.url.param(ROW);
-    let links = |user: &PersonRow| {
-        html! {
-            @for (open, label) in [("set-role", "Change role"), ("remove-member", "Remove"), ("", "More")] {
-                (row_link(page, user.name.as_str(), open, label))
-            }
+    let actions: Column<'_, PersonRow> = ("Actions", &|user| user_links(page, user));
+    let chosen = rows.iter().find(|user| may_manage && user.name.as_str() == row);
+    html! {
+        @if let Some(user) = chosen { (user_forms(page, user)) }
+        (list_with("members", "Users", rows, page.now, may_manage.then_some(actions)))
+    }
+}
+
+fn user_links(page: &PageContext, user: &PersonRow) -> Markup {
+    html! {
+        @for (open, label) in [("set-role", "Change role"), ("remove-member", "Remove"), ("", "More")] {
+            (row_link(page, user.name.as_str(), open, label))
         }
-    };
-    let actions: Column<'_, PersonRow> = ("Actions", &links);
-    let chosen = rows.iter().find(|user| may_manage && user.name.as_str() == row).map(|user| {
-        let forms = Forms::default().hidden("name", &user.name).choices("role", page.grantable_roles());
-        let of_user = ACTIONS.iter().filter(|action| action.operation.path.contains("{name}"));
-        let forms = forms.value("role", user.role).folded(page, of_user);
-        card("row", &format!("User {}", user.name), &html! { div .acts { (forms) } })
-    });
-    html! { (chosen.unwrap_or_default()) (list_with("members", "Users", rows, page.now, may_manage.then_some(actions))) }
+    }
+}
+
+/// Renders the forms of all actions whose path names a user.
+fn user_forms(page: &PageContext, user: &PersonRow) -> Markup {
+    let forms = Forms::default()
+        .hidden("name", &user.name)
+        .choices("role", page.grantable_roles())
+        .value("role", user.role);
+    let actions = ACTIONS.iter().filter(|action| action.operation.path.contains("{name}"));
+    let content = html! { div .acts { (forms.folded(page, actions)) } };
+    card("row", &format!("User {}", user.name), &content)
 }
 
 fn account(page: &PageContext) -> Markup {

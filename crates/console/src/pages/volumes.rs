@@ -130,39 +130,47 @@ pub(crate) async fn show(app: AppPage, Path((_, _, id)): Path<(String, String, S
     app.render("Settings", content)
 }
 
+/// Renders the page of a volume: its status, graphs, backups, snapshots and forms.
 async fn details(app: &AppPage, id: &str) -> ApiResult<Markup> {
     let page = &app.page;
-    let env = app.names();
-    let volume = page.get(&routes::VOLUME, &[env[0], env[1], id], "").await?;
-    let graphs = graphs::section(page, Subject::Volume { env, name: &volume.name }).await;
+    let [app_name, env_name] = app.names();
+    let volume = page.get(&routes::VOLUME, &[app_name, env_name, id], "").await?;
+    let graphs = graphs::section(page, Subject::Volume { env: app.names(), name: &volume.name }).await;
+
     let history = volume.history();
     let backups = history.iter().rev().map(|backup| (&backup.id, backup.at));
     let forms =
         app.forms().hidden("volume", volume.id).hidden("name", &volume.name).choices("backup", backups);
-    let status = html! {
+
+    Ok(html! {
+        div .head {
+            h2 { "Volume " (volume.name) }
+            div .toolbar #volume-actions data-renewed { (forms.folded(page, &ACTIONS[..2])) }
+        }
+        (card("state", "Status", &status(page, &volume)))
+        (graphs)
+        (list("backups", "Backups, newest first", history.iter().rev(), page.now))
+        (list("snapshots", "Snapshots, newest first", volume.snapshots.iter().rev(), page.now))
+        (forms.show(page, &ACTIONS[2..]))
+    })
+}
+
+/// Renders the problems and the state of a volume, and the facts that the command line shows too.
+fn status(page: &PageContext, volume: &VolumeRow) -> Markup {
+    html! {
         @for problem in &volume.problems { p .notice.warn { (problem.what) ". Next: " code { (problem.hint) } } }
         p { (state(volume.state)) " " (volume.proven) }
+
         dl {
             @for (label, text) in volume.facts(page.now) {
                 @match label {
                     "State" => {}
                     "Id" => { dt { "ID" } dd { span .id { (text) } } }
                     "Node" => { dt { "Host" } dd { (host_link(page, &volume.node)) } }
-                    "Used" => { dt { (label) } dd { (usage(&volume)) } }
+                    "Used" => { dt { (label) } dd { (usage(volume)) } }
                     _ => { dt { (label) } dd { (text) } }
                 }
             }
         }
-    };
-    Ok(html! {
-        div .head {
-            h2 { "Volume " (volume.name) }
-            div .toolbar #volume-actions data-renewed { (forms.folded(page, &ACTIONS[..2])) }
-        }
-        (card("state", "Status", &status))
-        (graphs)
-        (list("backups", "Backups, newest first", history.iter().rev(), page.now))
-        (list("snapshots", "Snapshots, newest first", volume.snapshots.iter().rev(), page.now))
-        (forms.show(page, &ACTIONS[2..]))
-    })
+    }
 }

@@ -28,20 +28,30 @@ const RELEASES_CURSOR: &str = "releases";
 
 /// `GET /apps/{app}/{env}/deploys`
 pub(crate) async fn list(app: AppPage) -> Response {
+    let content = list_content(&app).await;
+    app.render("Deploys", content)
+}
+
+async fn list_content(app: &AppPage) -> ApiResult<Markup> {
     let page = &app.page;
     let names = app.names();
-    let [of_deploys, of_releases] =
-        ["cursor", RELEASES_CURSOR].map(|name| query(&[("limit", &ROWS), ("cursor", &page.url.param(name))]));
-    let deploys = page.get(&routes::DEPLOYS, &names, &of_deploys).await;
-    let releases = page.get(&routes::RELEASES, &names, &of_releases).await;
-    let content = deploys.and_then(|deploys| {
-        let releases = releases?;
-        Ok(html! {
-            div #deploys data-renewed { (deploys_table(&app, &deploys.rows)) (older(page, "cursor", "deploys", &deploys)) }
-            div #releases data-renewed { (releases_table(&app, &releases.rows)) (older(page, RELEASES_CURSOR, "releases", &releases)) }
-        })
-    });
-    app.render("Deploys", content)
+    let deploys_query = query(&[("limit", &ROWS), ("cursor", &page.url.param("cursor"))]);
+    let releases_query = query(&[("limit", &ROWS), ("cursor", &page.url.param(RELEASES_CURSOR))]);
+    let deploys = page.get(&routes::DEPLOYS, &names, &deploys_query).await;
+    let releases = page.get(&routes::RELEASES, &names, &releases_query).await;
+    let deploys = deploys?;
+    let releases = releases?;
+
+    Ok(html! {
+        div #deploys data-renewed {
+            (deploys_table(app, &deploys.rows))
+            (older(page, "cursor", "deploys", &deploys))
+        }
+        div #releases data-renewed {
+            (releases_table(app, &releases.rows))
+            (older(page, RELEASES_CURSOR, "releases", &releases))
+        }
+    })
 }
 
 fn older<T>(page: &PageContext, param: &str, what: &str, rows: &Page<T>) -> Markup {
@@ -73,38 +83,45 @@ fn deploys_table(app: &AppPage, rows: &[DeployRow]) -> Markup {
 }
 
 fn releases_table(app: &AppPage, rows: &[ReleaseRow]) -> Markup {
-    let may_roll_back = app.page.may(&routes::ROLLBACK);
     table(
         "",
         "Releases",
         "none yet",
         rows,
         &[
-            (
-                "Release",
-                &|row: &ReleaseRow| html! { "Release " (row.number) @if row.current { " (current)" } },
-            ),
-            (
-                "State",
-                &|row| html! { span title=[row.failure.as_ref()] { (components::state(row.label())) } },
-            ),
-            (
-                "By",
-                &|row| html! { @if let Some(commit) = &row.commit { "Commit " (commit) } @else { (row.author) } },
-            ),
+            ("Release", &release_name),
+            ("State", &release_state),
+            ("By", &release_origin),
             ("Created", &|row| time(row.created, app.page.now)),
             ("Image", &images),
-            ("Actions", &|row| {
-                html! {
-                    @if may_roll_back && !row.current {
-                        a .button href=(app.url(format!("/rollback?release={}", row.number))) {
-                            "Roll back" span .unseen { " to release " (row.number) }
-                        }
-                    }
-                }
-            }),
+            ("Actions", &|row| rollback_button(app, row)),
         ],
     )
+}
+
+fn release_name(release: &ReleaseRow) -> Markup {
+    html! { "Release " (release.number) @if release.current { " (current)" } }
+}
+
+fn release_state(release: &ReleaseRow) -> Markup {
+    html! { span title=[release.failure.as_ref()] { (components::state(release.label())) } }
+}
+
+fn release_origin(release: &ReleaseRow) -> Markup {
+    match &release.commit {
+        Some(commit) => html! { "Commit " (commit) },
+        None => html! { (release.author) },
+    }
+}
+
+fn rollback_button(app: &AppPage, release: &ReleaseRow) -> Markup {
+    html! {
+        @if !release.current && app.page.may(&routes::ROLLBACK) {
+            a .button href=(app.url(format!("/rollback?release={}", release.number))) {
+                "Roll back" span .unseen { " to release " (release.number) }
+            }
+        }
+    }
 }
 
 /// The images of a release with their digests, and what runs each if they differ.
@@ -128,6 +145,7 @@ pub(crate) async fn show(app: AppPage, Path((name, env, id)): Path<(String, Stri
             Ok(deploy) => deploy,
             Err(problem) => return app.render("Deploys", Err(problem)),
         };
+
     let timeline = timeline::read(&app, deploy.id).await;
     let output = match failed_instance(&deploy, &timeline) {
         Some(id) => Some((id, logs::last_output(&app, id, OUTPUT_LINES).await)),
@@ -137,6 +155,7 @@ pub(crate) async fn show(app: AppPage, Path((name, env, id)): Path<(String, Stri
         Ok(timeline) => timeline::render(&app, timeline),
         Err(problem) => components::problem(problem),
     };
+
     let content = html! {
         div #deploy data-renewed data-state=(deploy.state) { (head(&app, &deploy)) (reason(&app, &deploy, output)) }
         (components::card("timeline", "Timeline", &bars))
@@ -146,22 +165,35 @@ pub(crate) async fn show(app: AppPage, Path((name, env, id)): Path<(String, Stri
     app.render("Deploys", Ok(content))
 }
 
-/// The instance or run whose output explains a failure, or crashes during or soon after the deploy.
+/// Finds the instance or run whose output explains a failed deploy, or a crash during or soon after the deploy.
 fn failed_instance(deploy: &DeployRow, timeline: &ApiResult<DeployTimeline>) -> Option<InstanceId> {
-    let suspect = timeline.as_ref().ok().and_then(|timeline| timeline.failed);
-    let crashed = deploy.last_failed.as_ref().filter(|_| deploy.reason.is_some());
-    suspect.or(crashed.map(|instance| instance.id))
+    if let Ok(timeline) = timeline
+        && let Some(id) = timeline.failed
+    {
+        return Some(id);
+    }
+    if deploy.reason.is_some()
+        && let Some(instance) = &deploy.last_failed
+    {
+        return Some(instance.id);
+    }
+    None
 }
 
 fn head(app: &AppPage, deploy: &DeployRow) -> Markup {
-    let at = deploy.ended.filter(|_| deploy.state == DeployState::Failed).unwrap_or(deploy.started);
+    let logs_time = match deploy.ended {
+        Some(ended) if deploy.state == DeployState::Failed => ended,
+        _ => deploy.started,
+    };
+    let logs_url = app.url(format!("/logs?at={}", logs_time.as_ms()));
     let can_roll_back = deploy.way_back.is_some() && is_latest(app, deploy) && app.status.release.is_some();
+
     html! {
         div .head {
             div { h2 { (title(deploy)) } (facts(app, deploy)) }
             div .toolbar {
                 @if app.page.may(&routes::ENV_LOGS) {
-                    a .button #deploy-logs href=(app.url(format!("/logs?at={}", at.as_ms()))) { "Logs at that time" }
+                    a .button #deploy-logs href=(logs_url) { "Logs at that time" }
                 }
                 @if can_roll_back && app.page.may(&routes::ROLLBACK) { a .button href=(app.url("/rollback")) { "Roll back" } }
             }
@@ -186,7 +218,9 @@ fn reason(app: &AppPage, deploy: &DeployRow, output: Option<(InstanceId, Markup)
                 h3 { "Last output of " (components::short_id(id)) }
                 div #deploy-output { (output) }
             }
-            @if let Some(next) = deploy.way_back.as_ref().filter(|_| is_latest(app, deploy)) { p { "Now: " (next) } }
+            @if is_latest(app, deploy) {
+                @if let Some(next_step) = &deploy.way_back { p { "Now: " (next_step) } }
+            }
         }
     }
 }
@@ -209,7 +243,7 @@ fn details(app: &AppPage, deploy: &DeployRow) -> Markup {
             dt { "Started" } dd { (components::exact_time(deploy.started, now)) }
             @if let Some(at) = deploy.ended { dt { "Ended" } dd { (components::exact_time(at, now)) } }
             @if !deploy.state.is_final() { dt { "Deadline" } dd { (time(deploy.deadline, now)) } }
-            // These are of the present, which an older deploy no longer describes.
+            // Attempts and steps describe the present state, so only the latest deploy has them.
             @if is_latest(app, deploy) {
                 dt { "Attempts" } dd { (deploy.failures) " of " (deploy.attempts) " failed" }
                 dt { "Steps" } dd { ol .reasons { @for step in &deploy.steps { li { (step) } } } }
@@ -245,19 +279,21 @@ pub(crate) async fn rollback(app: AppPage) -> Response {
 
 fn question(app: &AppPage, plan: &RollbackPlan) -> Markup {
     let RollbackPlan { release, changes, changed_secrets, warnings } = plan;
-    let kept = changed_secrets.iter().map(|name| {
-        format!(
-            "{name} has changed since this release served, and keeps its present value. To restore it too, run this \
-             instead: holdfast rollback {} --with-secrets --app {} --env {}",
-            release.number, app.status.app, app.status.env
-        )
-    });
-    let warnings: Vec<String> = warnings.iter().cloned().chain(kept).collect();
     let number = release.number;
+    let mut warnings = warnings.clone();
+    for name in changed_secrets {
+        warnings.push(format!(
+"{name} has changed since this release served, and keeps its present value. To restore it too, run this \
+             instead: holdfast rollback {number} --with-secrets --app {} --env {}",
+app.status.app, app.status.env
+));
+    }
+
     let has_failed = app.status.deploy.as_ref().is_some_and(|deploy| deploy.state == DeployState::Failed);
     if release.current && !has_failed {
         return html! { h2 { "Release " (number) " is the current one" } p { "It serves, or is being deployed." } };
     }
+
     let is_serving = app.status.serving.as_ref().is_some_and(|serving| serving.release == number);
     let forms = app.forms().hidden("release", number).then(app.url(""));
     html! {

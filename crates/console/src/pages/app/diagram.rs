@@ -30,65 +30,105 @@ struct OuterBox {
     content: Markup,
 }
 
-/// The picture. Memory is shown only with `instances`, which must be all.
+/// Renders the picture of an app. `instances` has all of its instances, or none: then memory is not shown.
 pub(super) fn render(app: &AppPage, tasks: &[TaskRow], instances: &[InstanceRow]) -> Markup {
     let status = &app.status;
-    let mut processes: Vec<&ProcessStatus> = status.processes.iter().collect();
-    processes
-        .sort_by_key(|it| !status.routes.iter().any(|route| route.process.as_ref() == Some(&it.process)));
-    let names: Vec<&Name> =
-        processes.iter().map(|it| &it.process).chain(tasks.iter().map(|it| &it.name)).collect();
-    let row_of = |name: &Name| names.iter().position(|known| *known == name);
-    let entries = status.routes.iter().map(|it| OuterBox {
-        joined: it.process.iter().filter_map(row_of).collect(),
-        content: route(app, it),
+
+    // The middle column has the processes with a route, then the other processes, and then the tasks.
+    let (mut processes, unrouted): (Vec<&ProcessStatus>, Vec<_>) =
+        status.processes.iter().partition(|process| has_route(app, &process.process));
+    processes.extend(unrouted);
+    let mut workloads: Vec<&Name> = processes.iter().map(|process| &process.process).collect();
+    workloads.extend(tasks.iter().map(|task| &task.name));
+
+    let route_boxes = status.routes.iter().map(|route| OuterBox {
+        joined: rows_of(&workloads, &route.process),
+        content: route_box(app, route),
     });
-    let stores = status.volumes.iter().map(|it| OuterBox {
-        joined: users(it).into_iter().filter_map(row_of).collect(),
-        content: volume(app, it),
+    let volume_boxes = status.volumes.iter().map(|volume| OuterBox {
+        joined: rows_of(&workloads, users(volume)),
+        content: volume_box(app, volume),
     });
-    let entries = align(entries.collect());
-    let stores = align(stores.collect());
-    let view_box = format!("0 0 64 {}", names.len().max(entries.len()).max(stores.len()).max(1) * ROW);
-    let pairs =
-        status.depends_on.iter().flat_map(|(name, others)| others.iter().map(move |other| (name, other)));
-    let needs: Vec<(usize, usize)> =
-        pairs.filter_map(|(name, other)| row_of(name).zip(row_of(other))).collect();
+    let left_column = align(route_boxes.collect());
+    let right_column = align(volume_boxes.collect());
+
+    let row_count = workloads.len().max(left_column.len()).max(right_column.len()).max(1);
+    let view_box = format!("0 0 64 {}", row_count * ROW);
+
     html! {
         div .app-map {
-            (column("Routes", &entries))
-            svg viewBox=(view_box) aria-hidden="true" { @for (row, workload) in joints(&entries) { (line(row, workload)) } }
+            (column("Routes", &left_column))
+            svg viewBox=(view_box) aria-hidden="true" {
+                @for (box_row, workload_row) in joints(&left_column) { (line(box_row, workload_row)) }
+            }
+
             div {
                 h3 { "Processes" @if !tasks.is_empty() { " and tasks" } }
-                @if names.is_empty() { p .none { "None" } }
-                @for one in &processes { (process(app, one, instances)) }
-                @for one in tasks { (task(app, one)) }
+                @if workloads.is_empty() { p .none { "None" } }
+                @for process in &processes { (process_box(app, process, instances)) }
+                @for task in tasks { (task_box(app, task)) }
             }
+
             svg viewBox=(view_box) aria-hidden="true" {
-                @for (row, workload) in joints(&stores) { (line(workload, row)) }
-                @for (from, to) in needs { (arrow(from, to)) }
+                @for (box_row, workload_row) in joints(&right_column) { (line(workload_row, box_row)) }
+                (dependency_arrows(app, &workloads))
             }
-            (column("Volumes", &stores))
+            (column("Volumes", &right_column))
+        }
+    }
+}
+
+fn has_route(app: &AppPage, process: &Name) -> bool {
+    app.status.routes.iter().any(|route| route.process.as_ref() == Some(process))
+}
+
+/// The row of a process or task in the middle column.
+fn row_of(workloads: &[&Name], name: &Name) -> Option<usize> {
+    workloads.iter().position(|workload| *workload == name)
+}
+
+fn rows_of<'a>(workloads: &[&Name], names: impl IntoIterator<Item = &'a Name>) -> Vec<usize> {
+    names.into_iter().filter_map(|name| row_of(workloads, name)).collect()
+}
+
+fn dependency_arrows(app: &AppPage, workloads: &[&Name]) -> Markup {
+    html! {
+        @for (name, dependencies) in &app.status.depends_on {
+            @if let Some(from) = row_of(workloads, name) {
+                @for to in rows_of(workloads, dependencies) { (arrow(from, to)) }
+            }
         }
     }
 }
 
 /// Puts each box beside the first one that it is joined to, or as little below as possible. Other rows stay vacant.
 fn align(mut boxes: Vec<OuterBox>) -> Vec<Option<OuterBox>> {
-    boxes.sort_by_key(|one| one.joined.iter().min().copied().unwrap_or(usize::MAX));
+    boxes.sort_by_key(|outer_box| outer_box.first_joined_row().unwrap_or(usize::MAX));
     let mut rows = Vec::new();
-    for one in boxes {
-        let row = rows.len().max(one.joined.iter().min().copied().unwrap_or(0));
+    for outer_box in boxes {
+        let row = rows.len().max(outer_box.first_joined_row().unwrap_or(0));
         rows.resize_with(row, || None);
-        rows.push(Some(one));
+        rows.push(Some(outer_box));
     }
     rows
 }
 
-/// The row of each box with the row of each process or task that it is joined to.
-fn joints(rows: &[Option<OuterBox>]) -> Vec<(usize, usize)> {
-    let boxes = rows.iter().enumerate().filter_map(|(row, one)| Some((row, &one.as_ref()?.joined)));
-    boxes.flat_map(|(row, joined)| joined.iter().map(move |workload| (row, *workload))).collect()
+impl OuterBox {
+    fn first_joined_row(&self) -> Option<usize> {
+        self.joined.iter().min().copied()
+    }
+}
+
+/// Returns the two ends of each line: the row of a box in this column, and the row of a process or task.
+fn joints(column: &[Option<OuterBox>]) -> Vec<(usize, usize)> {
+    let mut joints = Vec::new();
+    for (box_row, outer_box) in column.iter().enumerate() {
+        let Some(outer_box) = outer_box else { continue };
+        for &workload_row in &outer_box.joined {
+            joints.push((box_row, workload_row));
+        }
+    }
+    joints
 }
 
 fn column(title: &str, rows: &[Option<OuterBox>]) -> Markup {
@@ -96,7 +136,7 @@ fn column(title: &str, rows: &[Option<OuterBox>]) -> Markup {
         div {
             h3 { (title) }
             @if rows.is_empty() { p .none { "None" } }
-            @for row in rows { @if let Some(one) = row { (one.content) } @else { div .vacant {} } }
+            @for row in rows { @if let Some(outer_box) = row { (outer_box.content) } @else { div .vacant {} } }
         }
     }
 }
@@ -129,7 +169,7 @@ fn link(url: &str, tone: Tone, (name, state): (&str, &str), facts: &Markup, rela
     }
 }
 
-fn route(app: &AppPage, route: &RouteRow) -> Markup {
+fn route_box(app: &AppPage, route: &RouteRow) -> Markup {
     let state = route.state_label();
     let name = &if route.mode == RouteMode::Http { route.address() } else { route.label() };
     link(
@@ -141,47 +181,74 @@ fn route(app: &AppPage, route: &RouteRow) -> Markup {
     )
 }
 
-fn process(app: &AppPage, process: &ProcessStatus, instances: &[InstanceRow]) -> Markup {
+/// Renders the box of a process, with a block for each instance and the memory that they use.
+fn process_box(app: &AppPage, process: &ProcessStatus, instances: &[InstanceRow]) -> Markup {
     let &ProcessStatus { desired, ready, starting, draining, failing, .. } = process;
-    let tone = match (desired, ready) {
-        _ if failing > 0 => Tone::Bad,
-        _ if starting + draining > 0 => Tone::Busy,
-        (0, 0) => Tone::Idle,
-        _ if ready < desired => Tone::Warn,
-        _ => Tone::Ok,
-    };
+    let name = &process.process;
     let missing = desired.saturating_sub(ready + starting + failing);
-    let counts = [
+    let unready_groups = [
         (failing, Tone::Bad, "failing"),
         (starting, Tone::Busy, "starting"),
         (draining, Tone::Warn, "draining"),
         (missing, Tone::Idle, "missing"),
-        (ready, Tone::Ok, "ready"),
     ];
-    let blocks =
-        counts.iter().flat_map(|(count, tone, _)| std::iter::repeat_n(tone.class(), *count as usize));
-    let unready = counts[..4].iter().filter(|(count, ..)| *count > 0);
-    let mut figures: Vec<String> = unready.map(|(count, _, word)| format!("{count} {word}")).collect();
-    let usage = instances.iter().filter(|it| it.process == process.process).filter_map(|it| it.usage);
-    let (used, cap) =
-        usage.fold((0, 0), |(used, cap), it| (used + it.memory_bytes, cap + it.memory_limit_bytes));
-    if cap > 0 {
-        figures.push(components::size_of_limit(used, cap));
+
+    let mut blocks = Vec::new();
+    let mut figures = Vec::new();
+    for (count, tone, word) in unready_groups {
+        if count > 0 {
+            blocks.extend(std::iter::repeat_n(tone, count as usize).take(BLOCKS_MAX));
+            figures.push(format!("{count} {word}"));
+        }
     }
+    blocks.extend(std::iter::repeat_n(Tone::Ok, ready as usize).take(BLOCKS_MAX));
+    blocks.truncate(BLOCKS_MAX);
+    figures.extend(memory_of(name, instances));
+
     let facts = html! {
-        span .replicas aria-hidden="true" { @for class in blocks.take(BLOCKS_MAX) { i class=(class) {} } }
+        span .replicas aria-hidden="true" { @for tone in blocks { i class=(tone.class()) {} } }
         span .quiet { (figures.join(" · ")) }
     };
-    let name = &process.process;
     let url = if app.page.may(&routes::ENV_LOGS) {
         app.url(format!("/logs?process={name}"))
     } else {
         "#instances".to_owned()
     };
-    link(&url, tone, (name.as_str(), &format!("{ready}/{desired} ready")), &facts, &needs(app, name))
+    let readiness = format!("{ready}/{desired} ready");
+    link(&url, process_tone(process), (name.as_str(), &readiness), &facts, &needs(app, name))
 }
 
-fn task(app: &AppPage, task: &TaskRow) -> Markup {
+fn process_tone(process: &ProcessStatus) -> Tone {
+    let &ProcessStatus { desired, ready, starting, draining, failing, .. } = process;
+    if failing > 0 {
+        Tone::Bad
+    } else if starting + draining > 0 {
+        Tone::Busy
+    } else if desired == 0 && ready == 0 {
+        Tone::Idle
+    } else if ready < desired {
+        Tone::Warn
+    } else {
+        Tone::Ok
+    }
+}
+
+/// The memory that the instances of a process use together, with their limit; none if no instance has reported any.
+fn memory_of(process: &Name, instances: &[InstanceRow]) -> Option<String> {
+    let mut used = 0;
+    let mut limit = 0;
+    for instance in instances {
+        if instance.process == *process
+            && let Some(usage) = instance.usage
+        {
+            used += usage.memory_bytes;
+            limit += usage.memory_limit_bytes;
+        }
+    }
+    if limit > 0 { Some(components::size_of_limit(used, limit)) } else { None }
+}
+
+fn task_box(app: &AppPage, task: &TaskRow) -> Markup {
     let state = task.last.as_ref().map_or_else(|| "not run yet".to_owned(), |run| run.state.to_string());
     let trigger = match &task.trigger {
         TaskTrigger::Deploy => "runs before a release serves".to_owned(),
@@ -202,7 +269,7 @@ fn needs(app: &AppPage, name: &Name) -> String {
     app.status.depends_on.get(name).map(|others| format!("depends on {}", listed(others))).unwrap_or_default()
 }
 
-fn volume(app: &AppPage, volume: &VolumeRow) -> Markup {
+fn volume_box(app: &AppPage, volume: &VolumeRow) -> Markup {
     let tone = volumes::tone(volume);
     let state = if tone == Tone::Warn { "has a problem" } else { volume.state.as_str() };
     let facts = html! {

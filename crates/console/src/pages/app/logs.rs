@@ -72,7 +72,7 @@ pub(crate) async fn instance(app: AppPage, Path((_, _, id)): Path<(String, Strin
 pub(crate) async fn last_output(app: &AppPage, id: InstanceId, lines: u32) -> Markup {
     let view = View { instance: Some(id), lines: lines as usize, ..View::default() };
     match Instances::all(app, Some(id)).await {
-        Ok(found) => output(&found.read(app, &view, READ_TIMEOUT).await),
+        Ok(instances) => output(&instances.read(app, &view, READ_TIMEOUT).await),
         Err(problem) => components::unreadable("the output", &problem),
     }
 }
@@ -93,73 +93,97 @@ fn no_instance(id: &str) -> Box<Problem> {
     Problem::new(Code::NotFound, detail).into()
 }
 
+/// Renders the page of an instance: its facts, its log and its graphs.
 async fn instance_content(app: &AppPage, id: InstanceId) -> ApiResult<Markup> {
     let subject = Subject::Instance { env: app.names(), id };
-    // Only the parts that are renewed.
+
+    // An open page reloads only its facts and graphs. Its log has a stream of its own.
     if app.page.is_unattended() {
-        let found = Instances::without_removed(app, Some(id)).await?;
+        let instances = Instances::without_removed(app, Some(id)).await?;
         let graphs = graphs::section(&app.page, subject).await;
-        return Ok(html! { (facts(app, id, found.existing.first())) (graphs) });
+        return Ok(html! { (facts(app, id, instances.existing.first())) (graphs) });
     }
-    let found = Instances::all(app, Some(id)).await?;
-    if found.existing.is_empty() && found.removed.is_empty() {
-        return Err(match found.problem {
+
+    let instances = Instances::all(app, Some(id)).await?;
+    if instances.existing.is_empty() && instances.removed.is_empty() {
+        return Err(match instances.problem {
             Some(why) => Problem::new(Code::Unavailable, why).into(),
             None => no_instance(&id.to_string()),
         });
     }
+
     let view = view_of(&app.page, Some(id));
-    let previous = async {
-        found.existing.first().filter(|row| row.restarts > 0)?;
-        let view = View { previous: true, lines: PREVIOUS_LINES, ..View::default() };
-        Some(found.read(app, &view, READ_TIMEOUT).await)
-    };
-    let (batch, previous, graphs) =
-        tokio::join!(found.read(app, &view, READ_TIMEOUT), previous, graphs::section(&app.page, subject));
+    let (batch, previous_batch, graphs) = tokio::join!(
+        instances.read(app, &view, READ_TIMEOUT),
+        read_before_restart(app, &instances),
+        graphs::section(&app.page, subject),
+    );
+
     Ok(html! {
-        (facts(app, id, found.existing.first()))
-        @if let Some(row) = found.removed.first() { (removed_facts(row, app.page.now)) }
-        @if let Some(previous) = &previous {
-            section .card #previous { h2 { "Last output before the restart" } (output(previous)) }
+        (facts(app, id, instances.existing.first()))
+        @if let Some(row) = instances.removed.first() { (removed_facts(row, app.page.now)) }
+        @if let Some(previous_batch) = &previous_batch {
+            section .card #previous { h2 { "Last output before the restart" } (output(previous_batch)) }
         }
+
         h2 { "Log" }
-        (log_card(app, &view, &found, &batch))
+        (log_card(app, &view, &instances, &batch))
         (graphs)
     })
 }
 
+/// Reads the last lines that an instance printed before its last restart; none if it was never restarted.
+async fn read_before_restart(app: &AppPage, instances: &Instances) -> Option<Batch> {
+    let instance = instances.existing.first()?;
+    if instance.restarts == 0 {
+        return None;
+    }
+
+    let view = View { previous: true, lines: PREVIOUS_LINES, ..View::default() };
+    Some(instances.read(app, &view, READ_TIMEOUT).await)
+}
+
+/// Renders the card with the facts of an instance. `row` is none if the instance was removed.
 fn facts(app: &AppPage, id: InstanceId, row: Option<&InstanceRow>) -> Markup {
-    let page = &app.page;
     html! {
         section .card #instance data-renewed {
             @if let Some(row) = row {
-                div .head {
-                    h2 { (row.process) " " (short_id(id)) " " (components::instance_badge(row)) }
-                    (shell::button(app, Some(row)))
-                }
-                @if let Some(reason) = &row.reason {
-                    p .notice.warn {
-                        strong { (reason.to_string().replace('_', " ")) }
-                        @if let Some(detail) = &row.detail { ": " (detail) }
-                    }
-                }
-                @for note in &row.notes { p .notice.warn { (note) } }
-                dl {
-                    dt { "State changed" } dd { (time(row.since, page.now)) }
-                    dt { "Release" } dd { (row.release) }
-                    dt { "Host" } dd { (host_link(page, row.node.as_str())) @if row.is_microvm { ", in a microVM" } }
-                    dt { "Restarts" } dd { @if row.restarts > 0 { (badge(Tone::Warn, row.restarts)) } @else { "0" } }
-                    @if let Some(usage) = row.usage {
-                        dt { "Memory" } dd { (components::size_meter(usage.memory_bytes, usage.memory_limit_bytes)) }
-                        dt { "CPU" } dd { (holdfast_api::percent(usage.cpu_millicores, 1000)) " of a core" }
-                    }
-                    dt { "Address" } dd { span .id { (row.address) } }
-                    dt { "ID" } dd { span .id { (id) } }
-                }
+                (existing_facts(app, id, row))
             } @else {
                 h2 { "Instance " (short_id(id)) " " (badge(Tone::Idle, "removed")) }
                 p { span .id { (id) } " has ended. Its host keeps its log for some days." }
             }
+        }
+    }
+}
+
+fn existing_facts(app: &AppPage, id: InstanceId, row: &InstanceRow) -> Markup {
+    let page = &app.page;
+    html! {
+        div .head {
+            h2 { (row.process) " " (short_id(id)) " " (components::instance_badge(row)) }
+            (shell::button(app, Some(row)))
+        }
+
+        @if let Some(reason) = &row.reason {
+            p .notice.warn {
+                strong { (reason.to_string().replace('_', " ")) }
+                @if let Some(detail) = &row.detail { ": " (detail) }
+            }
+        }
+        @for note in &row.notes { p .notice.warn { (note) } }
+
+        dl {
+            dt { "State changed" } dd { (time(row.since, page.now)) }
+            dt { "Release" } dd { (row.release) }
+            dt { "Host" } dd { (host_link(page, row.node.as_str())) @if row.is_microvm { ", in a microVM" } }
+            dt { "Restarts" } dd { @if row.restarts > 0 { (badge(Tone::Warn, row.restarts)) } @else { "0" } }
+            @if let Some(usage) = row.usage {
+                dt { "Memory" } dd { (components::size_meter(usage.memory_bytes, usage.memory_limit_bytes)) }
+                dt { "CPU" } dd { (holdfast_api::percent(usage.cpu_millicores, 1000)) " of a core" }
+            }
+            dt { "Address" } dd { span .id { (row.address) } }
+            dt { "ID" } dd { span .id { (id) } }
         }
     }
 }
@@ -199,12 +223,12 @@ pub(super) async fn viewer(app: &AppPage, instance: Option<InstanceId>) -> ApiRe
         return Ok(Markup::default());
     }
     let view = view_of(&app.page, instance);
-    let found = Instances::all(app, instance).await?;
-    let batch = found.read(app, &view, READ_TIMEOUT).await;
-    Ok(log_card(app, &view, &found, &batch))
+    let instances = Instances::all(app, instance).await?;
+    let batch = instances.read(app, &view, READ_TIMEOUT).await;
+    Ok(log_card(app, &view, &instances, &batch))
 }
 
-fn log_card(app: &AppPage, view: &View, found: &Instances, batch: &Batch) -> Markup {
+fn log_card(app: &AppPage, view: &View, instances: &Instances, batch: &Batch) -> Markup {
     let command = match view.instance {
         Some(id) => format!("holdfast logs {id}"),
         None => "holdfast logs -f".to_owned(),
@@ -212,7 +236,7 @@ fn log_card(app: &AppPage, view: &View, found: &Instances, batch: &Batch) -> Mar
     html! {
         @if let Err(notice) = app.page.include(&assets::LOGS) { (notice) }
         div .card #log {
-            (controls(app, view, found, batch))
+            (controls(app, view, instances, batch))
             div #log-notes { (notes(batch)) }
             div #log-view role="region" aria-label="Lines of the log" tabindex="0" {
                 div #log-lines data-max=(PAGE_LINES) { (rows(app, &batch.lines)) }
@@ -227,52 +251,70 @@ fn log_card(app: &AppPage, view: &View, found: &Instances, batch: &Batch) -> Mar
     }
 }
 
-fn controls(app: &AppPage, view: &View, found: &Instances, batch: &Batch) -> Markup {
+/// Renders the form above a log: its filters, the buttons that move through time, and the download.
+fn controls(app: &AppPage, view: &View, instances: &Instances, batch: &Batch) -> Markup {
     let url = &app.page.url;
-    let mut processes: BTreeSet<&str> = app.status.processes.iter().map(|row| row.process.as_str()).collect();
-    processes.extend(found.existing.iter().map(|row| row.process.as_str()));
-    processes.extend(found.removed.iter().map(|row| row.process.as_str()));
-    processes.extend(Some(view.process.as_str()).filter(|name| !name.is_empty()));
-    let first = batch.lines.first().map(Line::at).or(view.at).unwrap_or(app.page.now);
-    let node = text_or_empty(found.removed.first().and_then(|row| row.node));
-    let raw = |id: InstanceId| {
-        format!("/instances/{id}/log?{}", query(&[("env", &app.status.id), ("node", &node)]))
-    };
+    let first_time = batch.lines.first().map(Line::at).or(view.at).unwrap_or(app.page.now);
+
     html! {
         form .choose #log-form action={ (url.path) "#moment" } aria-label="Log" {
             p {
                 label for="log-filter" { "Filter" }
                 input #log-filter name="q" type="search" value=(url.param("q")) autocomplete="off" spellcheck="false";
             }
-            @if view.instance.is_none() {
-                p {
-                    label for="log-process" { "Process or task" }
-                    select #log-process name="process" {
-                        option value="" { "All" }
-                        @for name in processes { option value=(name) selected[name == view.process] { (name) } }
-                    }
-                }
-            }
+            @if view.instance.is_none() { (process_choice(app, view, instances)) }
             button #log-apply { "Apply" }
+
             button #log-pause type="button" hidden { "Pause" }
-            button #log-earlier name="at" value=(first.as_ms()) { "Earlier" }
-            @if let Some(at) = view.at {
-                button #log-later name="at" value=(batch.lines.last().map_or(at, Line::at).as_ms().saturating_add(1)) { "Later" }
+            button #log-earlier name="at" value=(first_time.as_ms()) { "Earlier" }
+            @if let Some(shown_time) = view.at {
+                @let last_time = batch.lines.last().map_or(shown_time, Line::at);
+                button #log-later name="at" value=(last_time.as_ms().saturating_add(1)) { "Later" }
                 button .primary #log-live name="at" value="" { "Back to live" }
-                // After the buttons: the first value of a name counts.
-                input #log-at type="hidden" name="at" value=(at.as_ms());
+
+                // The first value of a name counts, so this field must follow the buttons that set another time.
+                input #log-at type="hidden" name="at" value=(shown_time.as_ms());
             }
+
             @if let Some(id) = view.instance {
-                a .button #log-download href={ (raw(id)) "&tail=" (u32::MAX) } download { "Download" }
-                noscript { a .button href={ (raw(id)) "&tail=20&follow=true" } { "Follow, as text" } }
+                @let raw_url = raw_log_url(app, instances, id);
+                a .button #log-download href={ (raw_url) "&tail=" (u32::MAX) } download { "Download" }
+                noscript { a .button href={ (raw_url) "&tail=20&follow=true" } { "Follow, as text" } }
             } @else {
                 button #log-download name="download" value="true" title={ "Up to " (DOWNLOAD_LINES) " lines" } { "Download" }
             }
+
             span .badge.idle #log-state role="status" {
-                @if let Some(at) = view.at { "Around " (clock(at)) } @else { "Not live" }
+                @if let Some(shown_time) = view.at { "Around " (clock(shown_time)) } @else { "Not live" }
             }
         }
     }
+}
+
+/// Renders the choice among the processes and tasks that are declared, have a log, or are selected now.
+fn process_choice(app: &AppPage, view: &View, instances: &Instances) -> Markup {
+    let mut names: BTreeSet<&str> = app.status.processes.iter().map(|row| row.process.as_str()).collect();
+    names.extend(instances.existing.iter().map(|row| row.process.as_str()));
+    names.extend(instances.removed.iter().map(|row| row.process.as_str()));
+    if !view.process.is_empty() {
+        names.insert(&view.process);
+    }
+
+    html! {
+        p {
+            label for="log-process" { "Process or task" }
+            select #log-process name="process" {
+                option value="" { "All" }
+                @for name in names { option value=(name) selected[name == view.process] { (name) } }
+            }
+        }
+    }
+}
+
+/// The URL of an instance's log as text. That of a removed instance names the host that keeps the log.
+fn raw_log_url(app: &AppPage, instances: &Instances, id: InstanceId) -> String {
+    let node = text_or_empty(instances.removed.first().and_then(|row| row.node));
+    format!("/instances/{id}/log?{}", query(&[("env", &app.status.id), ("node", &node)]))
 }
 
 /// Month, day and time in UTC.
@@ -301,11 +343,13 @@ fn rows(app: &AppPage, lines: &[Line]) -> Markup {
     // The link of a line drops the filter, to show its context.
     let process = query(&[("process", &url.param("process"))]);
     let link = format!("{}?{process}{}at=", url.path, if process.is_empty() { "" } else { "&" });
+
     let marked = moment(&app.page).and_then(|at| lines.iter().position(|line| line.at() >= at));
     let marked_at = marked.map(|index| lines[index].at());
     html! {
         @for (index, line) in lines.iter().enumerate() {
-            @let (at, is_stderr) = (line.at(), line.stream == LogStream::Stderr);
+            @let at = line.at();
+            @let is_stderr = line.stream == LogStream::Stderr;
             div .stderr[is_stderr] .marked[marked_at == Some(at)] id=[(marked == Some(index)).then_some("moment")]
                 title=[is_stderr.then_some("stderr")] data-at=(at.as_ms()) {
                 @if at > Timestamp::ZERO { a href={ (link) (at.as_ms()) "#moment" } title=(at) { (clock(at)) } " " }
@@ -340,10 +384,12 @@ pub(super) async fn follow(app: AppPage, instance: Option<InstanceId>) -> Respon
         Ok(refused) => return security_headers::secured(refused.status().into_response()),
         Err(problem) => return layout::problem_page(&problem),
     };
+
     let view = view_of(&app.page, instance);
     let app = Arc::new(app);
     let (sender, mut batches) = tokio::sync::mpsc::channel(1);
     tokio::spawn(reader::follow(Arc::clone(&app), view, events, sender));
+
     let messages = stream::poll_fn(move |context| batches.poll_recv(context)).map(move |batch: Batch| {
         let lines = rows(&app, &batch.lines).into_string();
         let notes = notes(&batch).into_string();
@@ -355,8 +401,9 @@ pub(super) async fn follow(app: AppPage, instance: Option<InstanceId>) -> Respon
 
 async fn download(app: &AppPage) -> ApiResult<Response> {
     let view = View { lines: DOWNLOAD_LINES, ..view_of(&app.page, None) };
-    let found = Instances::all(app, None).await?;
-    let batch = found.read(app, &view, DOWNLOAD_TIMEOUT).await;
+    let instances = Instances::all(app, None).await?;
+    let batch = instances.read(app, &view, DOWNLOAD_TIMEOUT).await;
+
     let mut text = String::new();
     for problem in &batch.problems {
         text.push_str(&format!("# incomplete: {problem}\n"));
@@ -368,6 +415,7 @@ async fn download(app: &AppPage) -> ApiResult<Response> {
         let Line { process, instance, stream, .. } = line;
         text.push_str(&format!("{} {process} {instance} {} | {}\n", line.at(), stream.as_str(), line.text));
     }
+
     let file = format!("attachment; filename={}-{}.log", app.status.app, app.status.env);
     Ok(security_headers::secured(([(header::CONTENT_DISPOSITION, file)], text).into_response()))
 }

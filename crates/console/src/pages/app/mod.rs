@@ -26,7 +26,7 @@ use axum::{
     http::request::Parts,
     response::{IntoResponse, Response},
 };
-use holdfast_api::{EnvStatus, InstanceRow, ProcessStatus, operation::Declared, routes};
+use holdfast_api::{EnvStatus, InstanceRow, operation::Declared, routes};
 use holdfast_types::EnvHealth;
 use maud::{Markup, html};
 use serde_json::{Value, json};
@@ -159,15 +159,23 @@ impl AppPage {
         let page = &self.page;
         let [app, env] = self.names();
         let title = format!("{tab} · {app}/{env}");
-        let tabs =
+
+        let visible_tabs =
             TABS.iter().filter(|(.., read)| holdfast_server_http::browser::may(&page.user.roles, read));
-        let tabs =
-            components::tabs("App", tabs.map(|(path, title, _)| (self.url(path), *title, *title == tab)));
+        let tabs = components::tabs(
+            "App",
+            visible_tabs.map(|(path, title, _)| (self.url(path), *title, *title == tab)),
+        );
         let whole = html! {
-            (self.header()) (tabs)
-            @match &content { Ok(content) => (content), Err(problem) => (page.problem(problem)) }
+            (self.header())
+            (tabs)
+            @match &content {
+                Ok(content) => (content),
+                Err(problem) => (page.problem(problem)),
+            }
         };
-        // An update has no part that would replace the problem.
+
+        // A page with a problem is not refreshed, because no part of an update would replace the problem.
         let refresh = if content.is_ok() { Refresh::OnEventsAndTimer } else { Refresh::Never };
         let response = page.render(&title, refresh, Ok(whole));
         match content {
@@ -179,57 +187,90 @@ impl AppPage {
     /// The form that deploys an image. If nothing runs the app's image, the user has to choose a process.
     fn deploy_form(&self) -> Markup {
         let release = self.status.release.as_ref();
-        let (first, image) = match release {
+        let (empty_choice, image) = match release {
             Some(release) if release.has_only_own_images => (CHOOSE, ""),
-            _ => ("those with the app's image", release.map_or("", |it| it.image.reference.as_str())),
+            Some(release) => ("those with the app's image", release.image.reference.as_str()),
+            None => ("those with the app's image", ""),
         };
-        let mut names: BTreeSet<&str> = self.status.processes.iter().map(|it| it.process.as_str()).collect();
-        names.extend(release.iter().flat_map(|it| it.images.keys()).map(|name| name.as_str()));
-        let choices = std::iter::once(("", first)).chain(names.into_iter().map(|name| (name, name)));
+
+        let mut names: BTreeSet<&str> =
+            self.status.processes.iter().map(|row| row.process.as_str()).collect();
+        if let Some(release) = release {
+            names.extend(release.images.keys().map(|name| name.as_str()));
+        }
+        let mut choices = vec![("", empty_choice)];
+        choices.extend(names.into_iter().map(|name| (name, name)));
+
         self.forms().choices("process", choices).value("image", image).folded(&self.page, &ACTIONS[..1])
     }
 
+    /// Renders the header of every tab: the name, state and addresses of the environment, and its actions.
     fn header(&self) -> Markup {
-        let page = &self.page;
         let status = &self.status;
-        let sum = |count: fn(&ProcessStatus) -> u32| status.processes.iter().map(count).sum::<u32>();
         let urls: BTreeSet<&String> = status.routes.iter().filter_map(|route| route.url.as_ref()).collect();
-        let forms = self
-            .forms()
-            .choices("process", status.processes.iter().map(|process| (&process.process, &process.process)))
-            .value("replicas", status.processes.first().map_or(1, |process| process.desired));
-        let is_stopped = status.verdict.health == EnvHealth::Stopped;
-        let can_start = is_stopped || status.processes.iter().any(|process| process.desired == 0);
+
         html! {
             div .head {
                 div #app-status data-renewed {
                     h1 { (status.app) span .quiet { "/" (status.env) } }
-                    p .facts {
-                        (components::health(status.verdict.health))
-                        " · " span title="Instances that are ready, of those desired" { (sum(|it| it.ready)) "/" (sum(|it| it.desired)) }
-                        @if let Some(serving) = &status.serving {
-                            " · " a href=(self.url(format_args!("/deploys/{}", serving.deploy))) { "release " (serving.release) }
-                            " · " (serving.by) ", " (time(serving.at, page.now))
-                        } @else if let Some(release) = &status.release {
-                            // The first deploy is under way.
-                            " · release " (release.number)
-                        } @else { " · no release serves" }
-                        @if let Some(at) = status.expires { " · preview, deleted with its volumes " (time(at, page.now)) }
-                    }
+                    p .facts { (self.status_line()) }
                     p .addresses {
                         @for url in urls.iter().take(ADDRESSES) { a href=(url) target="_blank" { (url) } " " }
-                        @if urls.len() > ADDRESSES { a href=(self.url("/settings#routes")) { (urls.len() - ADDRESSES) " more" } }
+                        @if urls.len() > ADDRESSES {
+                            a href=(self.url("/settings#routes")) { (urls.len() - ADDRESSES) " more" }
+                        }
                     }
                 }
-                div .toolbar #app-actions data-renewed {
-                    (self.deploy_form())
-                    (forms.folded(page, &ACTIONS[1..2]))
-                    @if page.may(&routes::ROLLBACK) { a .button #rollback-link href=(self.url("/rollback")) { "Roll back" } }
-                    @if !is_stopped { (forms.folded(page, &ACTIONS[2..4])) }
-                    @if can_start { (forms.folded(page, &ACTIONS[4..])) }
-                    (shell::button(self, None))
-                }
+                div .toolbar #app-actions data-renewed { (self.toolbar()) }
             }
+        }
+    }
+
+    fn status_line(&self) -> Markup {
+        let status = &self.status;
+        let now = self.page.now;
+        let ready: u32 = status.processes.iter().map(|process| process.ready).sum();
+        let desired: u32 = status.processes.iter().map(|process| process.desired).sum();
+
+        html! {
+            (components::health(status.verdict.health))
+            " · " span title="Instances that are ready, of those desired" { (ready) "/" (desired) }
+
+            @if let Some(serving) = &status.serving {
+                " · " a href=(self.url(format_args!("/deploys/{}", serving.deploy))) { "release " (serving.release) }
+                " · " (serving.by) ", " (time(serving.at, now))
+            } @else if let Some(release) = &status.release {
+                // The first deploy is under way.
+                " · release " (release.number)
+            } @else {
+                " · no release serves"
+            }
+
+            @if let Some(expiry) = status.expires { " · preview, deleted with its volumes " (time(expiry, now)) }
+        }
+    }
+
+    fn toolbar(&self) -> Markup {
+        let page = &self.page;
+        let processes = &self.status.processes;
+        let forms = self
+            .forms()
+            .choices("process", processes.iter().map(|process| (&process.process, &process.process)))
+            .value("replicas", processes.first().map_or(1, |process| process.desired));
+
+        let is_stopped = self.status.verdict.health == EnvHealth::Stopped;
+        let can_start = is_stopped || processes.iter().any(|process| process.desired == 0);
+        let scale = &ACTIONS[1..2];
+        let restart_and_stop = &ACTIONS[2..4];
+        let start = &ACTIONS[4..];
+
+        html! {
+            (self.deploy_form())
+            (forms.folded(page, scale))
+            @if page.may(&routes::ROLLBACK) { a .button #rollback-link href=(self.url("/rollback")) { "Roll back" } }
+            @if !is_stopped { (forms.folded(page, restart_and_stop)) }
+            @if can_start { (forms.folded(page, start)) }
+            (shell::button(self, None))
         }
     }
 }

@@ -59,7 +59,8 @@ const DNS_TIMEOUT: Duration = Duration::from_secs(1);
 fn secret_fault(form: &FormData) -> Option<String> {
     match form.get("name").parse::<SecretKey>() {
         Err(error) => Some(format!("invalid name: {}", error.why)),
-        Ok(_) => form.get("value").is_empty().then(|| "the value is empty".to_owned()),
+        Ok(_) if form.get("value").is_empty() => Some("the value is empty".to_owned()),
+        Ok(_) => None,
     }
 }
 
@@ -87,21 +88,27 @@ pub(crate) async fn show(app: AppPage) -> Response {
     let secrets = page.get(&routes::SECRETS, &names, "").await;
     let dns = read_dns(&app).await;
     let certificates = read_certificates(&app).await;
-    // Only a preview is deleted without the role for guarded actions.
+
+    // Only a preview can be deleted without the role for guarded actions.
     let may_delete = app.status.expires.is_some() || page.may(&routes::VOLUME_DELETE);
-    let delete = app.forms().folded(page, ACTIONS[2..].iter().filter(|_| may_delete));
+    let delete_form = if may_delete { app.forms().folded(page, &ACTIONS[2..]) } else { Markup::default() };
+
+    let variables_part = manifest_part(&app, &manifest, "edit-variables", variables);
+    let text_part = manifest_part(&app, &manifest, "edit-manifest", manifest_text);
+    let routes_part = html! {
+        (route_list(&app, &dns, &certificates))
+        (edit_link(&app, "edit-routes", "Edit routes in the manifest"))
+    };
+
     let content = html! {
         div .settings {
             (set_variables(&app, &secrets))
-            (card("variables", "Variables of the manifest", &of_manifest(&app, &manifest, "edit-variables", variables)))
+            (card("variables", "Variables of the manifest", &variables_part))
             (secrets_card(&app, &secrets))
-            (card("routes", "Routes", &html! {
-                (route_list(&app, &dns, &certificates))
-                (edit_link(&app, "edit-routes", "Edit routes in the manifest"))
-            }))
+            (card("routes", "Routes", &routes_part))
             (card("volumes", "Volumes", &volume_list(&app)))
-            (card("manifest", "Manifest", &of_manifest(&app, &manifest, "edit-manifest", manifest_text)))
-            @if !delete.0.is_empty() { section .card.acts #danger { h2 { "Danger zone" } (delete) } }
+            (card("manifest", "Manifest", &text_part))
+            @if !delete_form.0.is_empty() { section .card.acts #danger { h2 { "Danger zone" } (delete_form) } }
         }
     };
     app.render("Settings", Ok(content))
@@ -142,13 +149,12 @@ fn edit_link(app: &AppPage, id: &str, label: &str) -> Markup {
 }
 
 /// A part of the manifest with the link to its editor, or why there is none.
-fn of_manifest(
+fn manifest_part(
     app: &AppPage,
     manifest: &ApiResult<Option<ReleaseManifest>>,
     link_id: &str,
     part: fn(&Manifest) -> Markup,
 ) -> Markup {
-    let link = |label: &str| edit_link(app, link_id, label);
     match manifest {
         Ok(Some(current)) if current.are_files_hidden => html! {
             p .note {
@@ -160,9 +166,12 @@ fn of_manifest(
         Ok(Some(current)) => html! {
             p .note { "As declared in release " (current.release) "." }
             (part(&current.manifest))
-            (link("Edit the manifest"))
+            (edit_link(app, link_id, "Edit the manifest"))
         },
-        Ok(None) => html! { p .none { "Nothing is deployed yet." } (link("Deploy a manifest")) },
+        Ok(None) => html! {
+            p .none { "Nothing is deployed yet." }
+            (edit_link(app, link_id, "Deploy a manifest"))
+        },
         Err(problem) => unreadable("the manifest", problem),
     }
 }
@@ -188,18 +197,28 @@ fn variables(manifest: &Manifest) -> Markup {
     if users.is_empty() {
         return html! { p .none { "No variables. Add them to " code { "env" } " of a process in the manifest." } };
     }
+
     let rows: Vec<Variable<'_>> =
         users.into_iter().map(|((name, value), users)| Variable { name, value, users }).collect();
-    let all: usize = manifest.workloads().count();
-    let name = |Variable { name, .. }: &Variable<'_>| html! { span .variable { (name) } };
-    let value = |Variable { value, .. }: &Variable<'_>| html! { span .variable { (value) } };
-    let processes = |Variable { users, .. }: &Variable<'_>| {
-        html! { @if users.len() == all { span .quiet { "all" } } @else { (users.join(", ")) } }
-    };
-    let columns: [Column<'_, Variable<'_>>; 3] =
-        [("Name", &name), ("Value", &value), ("Processes", &processes)];
-    let is_shared = rows.iter().all(|row| row.users.len() == all);
-    table("", "List of variables", "none", &rows, &columns[..if is_shared { 2 } else { 3 }])
+    let workload_count = manifest.workloads().count();
+    let columns: [Column<'_, Variable<'_>>; 3] = [
+        ("Name", &|row| html! { span .variable { (row.name) } }),
+        ("Value", &|row| html! { span .variable { (row.value) } }),
+        ("Processes", &|row| users_cell(row, workload_count)),
+    ];
+
+    // The last column is left out if every process and task has every variable.
+    let are_all_shared = rows.iter().all(|row| row.users.len() == workload_count);
+    let shown_columns = if are_all_shared { &columns[..2] } else { &columns[..] };
+    table("", "List of variables", "none", &rows, shown_columns)
+}
+
+fn users_cell(variable: &Variable<'_>, workload_count: usize) -> Markup {
+    if variable.users.len() == workload_count {
+        html! { span .quiet { "all" } }
+    } else {
+        html! { (variable.users.join(", ")) }
+    }
 }
 
 fn secrets_card(app: &AppPage, secrets: &ApiResult<SecretsStatus>) -> Markup {
@@ -221,18 +240,6 @@ fn secrets_card(app: &AppPage, secrets: &ApiResult<SecretsStatus>) -> Markup {
 }
 
 fn secret_list(app: &AppPage, status: &SecretsStatus) -> Markup {
-    let delivery = |row: &SecretRow| {
-        let all = status.instances.len();
-        let old = status.instances.iter().filter(|instance| instance.version < Some(row.version)).count();
-        match (old, status.deploy) {
-            (0, _) if all == 0 => badge(Tone::Idle, "no instances"),
-            (0, _) => badge(Tone::Ok, "current"),
-            (_, deploy) => html! {
-                (badge(if deploy.is_some() { Tone::Busy } else { Tone::Warn }, "not delivered"))
-                span .note { (old) " of " (all) " instances have an older version" }
-            },
-        }
-    };
     html! {
         @for name in &status.missing {
             p .notice.bad { (badge(Tone::Bad, "missing")) " The deploy waits for " code { (name) } "." }
@@ -240,12 +247,13 @@ fn secret_list(app: &AppPage, status: &SecretsStatus) -> Markup {
         @if let Some(deploy) = status.deploy {
             p { "Version " (status.version) " is " a href=(app.url(format_args!("/deploys/{deploy}"))) { "rolling out" } "." }
         }
+
         @if status.secrets.is_empty() {
             p .none { "No secrets. The app gets one as a variable, or where the manifest refers to it as " code { "${secrets.NAME}" } "." }
         } @else {
             (table("", "List of secrets", "none", &status.secrets, &[
                 ("Name", &|row: &SecretRow| html! { span .variable { (row.name) } }),
-                ("State", &delivery),
+                ("State", &|row| delivery_cell(status, row)),
                 ("Version", &|row| html! { (row.version) }),
                 ("Set by", &|row| html! { (row.by) ", " (time(row.at, app.page.now)) }),
                 ("Required", &|row| html! { @if row.required { "yes" } @else { "no" } }),
@@ -254,35 +262,72 @@ fn secret_list(app: &AppPage, status: &SecretsStatus) -> Markup {
     }
 }
 
+/// Says whether all instances have the current version of a secret.
+fn delivery_cell(status: &SecretsStatus, secret: &SecretRow) -> Markup {
+    let total = status.instances.len();
+    if total == 0 {
+        return badge(Tone::Idle, "no instances");
+    }
+
+    let outdated = status.instances.iter().filter(|instance| instance.version < Some(secret.version)).count();
+    if outdated == 0 {
+        return badge(Tone::Ok, "current");
+    }
+
+    let tone = if status.deploy.is_some() { Tone::Busy } else { Tone::Warn };
+    html! {
+        (badge(tone, "not delivered"))
+        span .note { (outdated) " of " (total) " instances have an older version" }
+    }
+}
+
 fn route_list(app: &AppPage, dns: &ApiResult<Dns>, certificates: &ApiResult<Vec<CertificateRow>>) -> Markup {
     if app.status.routes.is_empty() {
         return html! { p .none { "No routes: the app is private. Add " code { "[[routes]]" } " to the manifest." } };
     }
-    let unknown = || badge(Tone::Warn, "unknown");
-    let dns_of = |route: &RouteRow| match (&route.host, dns) {
-        (None, _) => or_dash(None::<u8>),
-        (Some(host), _) if host.is_local() => badge(Tone::Idle, "local"),
-        (Some(host), Ok(dns)) => dns_cell(dns, host),
-        (Some(_), Err(_)) => unknown(),
-    };
-    let certificate_of = |route: &RouteRow| match (route.mode, &route.host, certificates) {
-        (RouteMode::Http, Some(host), Ok(rows)) => certificate_cell(rows, host, app.page.now),
-        (RouteMode::Http, ..) => unknown(),
-        (RouteMode::Tls, ..) => html! { span .quiet { "the app's own" } },
-        _ => or_dash(None::<u8>),
-    };
+
+    let columns: [Column<'_, RouteRow>; 2] = [
+        ("DNS", &|route| route_dns_cell(route, dns)),
+        ("Certificate", &|route| route_certificate_cell(route, certificates, app.page.now)),
+    ];
     html! {
         @if let Err(problem) = dns { (unreadable("the DNS records", problem)) }
         @if let Err(problem) = certificates { (unreadable("the certificates", problem)) }
         @if let Ok(Dns { unchecked: Some(why), .. }) = dns {
             p .note { "DNS was not checked: " (why) ". " code { "holdfast doctor" } " checks it from your machine." }
         }
-        (routes_table("List of routes", &app.status.routes, &[("DNS", &dns_of), ("Certificate", &certificate_of)]))
+
+        (routes_table("List of routes", &app.status.routes, &columns))
+
         @if app.status.expires.is_some() {
             @for line in app.status.routes.iter().filter_map(RouteRow::password_command) {
                 p .note { "This preview has a password of its own. To see it, run " code { (line) } "." }
             }
         }
+    }
+}
+
+fn route_dns_cell(route: &RouteRow, dns: &ApiResult<Dns>) -> Markup {
+    let Some(host) = &route.host else { return or_dash(None::<u8>) };
+    if host.is_local() {
+        return badge(Tone::Idle, "local");
+    }
+    match dns {
+        Ok(dns) => dns_cell(dns, host),
+        Err(_) => badge(Tone::Warn, "unknown"),
+    }
+}
+
+fn route_certificate_cell(
+    route: &RouteRow,
+    certificates: &ApiResult<Vec<CertificateRow>>,
+    now: Timestamp,
+) -> Markup {
+    match (route.mode, &route.host, certificates) {
+        (RouteMode::Http, Some(host), Ok(rows)) => certificate_cell(rows, host, now),
+        (RouteMode::Http, ..) => badge(Tone::Warn, "unknown"),
+        (RouteMode::Tls, ..) => html! { span .quiet { "the app's own" } },
+        _ => or_dash(None::<u8>),
     }
 }
 
@@ -294,12 +339,12 @@ fn dns_cell(dns: &Dns, host: &HostPattern) -> Markup {
     };
     let (tone, word) =
         if dns.unchecked.is_some() { (Tone::Idle, "not checked") } else { judge(&dns.status, name) };
-    let found = name.resolved.as_deref().unwrap_or_default();
+    let resolved = name.resolved.as_deref().unwrap_or_default();
     let wanted = dns.status.wanted(name);
     html! {
         (badge(tone, word))
         @if tone != Tone::Ok {
-            @for address in found { span .note { "Resolves to " (address) } }
+            @for address in resolved { span .note { "Resolves to " (address) } }
             @for address in &wanted {
                 span .note { "Needs " code { (name.name) @if address.is_ipv4() { " A " } @else { " AAAA " } (address) } }
             }
@@ -309,23 +354,29 @@ fn dns_cell(dns: &Dns, host: &HostPattern) -> Markup {
 
 /// Compares the answer of DNS with the addresses of the edges.
 fn judge(status: &DnsStatus, name: &DnsName) -> (Tone, &'static str) {
+    let Some(resolved) = name.resolved.as_deref() else { return (Tone::Warn, "no answer") };
     let wanted = status.wanted(name);
-    let is_edge = |address: &IpAddr| status.edges.iter().any(|edge| edge.addresses.contains(address));
-    let is_proxy = |address: &IpAddr| {
-        let mut networks = status.edges.iter().flat_map(|edge| &edge.trusted_proxies);
-        !is_edge(address) && networks.any(|network| network.contains(*address))
-    };
-    match name.resolved.as_deref() {
-        None => (Tone::Warn, "no answer"),
-        Some([]) => (Tone::Bad, "no record"),
-        Some(found) if found.iter().all(is_proxy) => (Tone::Ok, "points to a proxy"),
-        Some(_) if wanted.is_empty() => (Tone::Warn, "no edge address"),
-        Some(found) if found.iter().any(|address| !wanted.contains(address)) => {
-            (Tone::Bad, "points elsewhere")
-        }
-        Some(found) if wanted.iter().any(|address| !found.contains(address)) => (Tone::Warn, "incomplete"),
-        Some(_) => (Tone::Ok, "points here"),
+
+    if resolved.is_empty() {
+        (Tone::Bad, "no record")
+    } else if resolved.iter().all(|address| is_proxy(status, address)) {
+        (Tone::Ok, "points to a proxy")
+    } else if wanted.is_empty() {
+        (Tone::Warn, "no edge address")
+    } else if resolved.iter().any(|address| !wanted.contains(address)) {
+        (Tone::Bad, "points elsewhere")
+    } else if wanted.iter().any(|address| !resolved.contains(address)) {
+        (Tone::Warn, "incomplete")
+    } else {
+        (Tone::Ok, "points here")
     }
+}
+
+/// Whether an address is that of a proxy which an edge trusts, and not that of an edge.
+fn is_proxy(status: &DnsStatus, address: &IpAddr) -> bool {
+    let is_edge = status.edges.iter().any(|edge| edge.addresses.contains(address));
+    let mut trusted_networks = status.edges.iter().flat_map(|edge| &edge.trusted_proxies);
+    !is_edge && trusted_networks.any(|network| network.contains(*address))
 }
 
 fn certificate_cell(rows: &[CertificateRow], host: &HostPattern, now: Timestamp) -> Markup {
@@ -341,7 +392,9 @@ fn certificate_cell(rows: &[CertificateRow], host: &HostPattern, now: Timestamp)
     };
     html! {
         (badge(tone, row.state.as_str()))
-        @if let Some(found) = &row.certificate { span .note { (found.issuer) ", expiry " (time(found.not_after, now)) } }
+        @if let Some(certificate) = &row.certificate {
+            span .note { (certificate.issuer) ", expiry " (time(certificate.not_after, now)) }
+        }
         @if let Some(error) = &row.error { span .note { (error) " " a href="/certificates" { "Certificates" } } }
     }
 }

@@ -80,25 +80,41 @@ pub(crate) async fn open(
         Ok(()) => page.get(&routes::ENV, &[&app, &env], "").await,
         Err(problem) => Err(problem),
     };
-    let refused = |problem: &Problem| FormOutcome::refused(problem, Some(actor));
     let app = match status {
         Ok(status) => AppPage { page, status },
-        Err(problem) => return refused(&problem).on(page.render(TITLE, Refresh::Never, Err(problem))),
+        Err(problem) => {
+            let outcome = FormOutcome::refused(&problem, Some(actor));
+            return outcome.on(page.render(TITLE, Refresh::Never, Err(problem)));
+        }
     };
+
     let rows = match running(&app).await {
         Ok(rows) => rows,
-        Err(problem) => return refused(&problem).on(app.render(TITLE, Err(problem))),
-    };
-    let path = app.page.path(routes::EXEC.path(), &app.names());
-    let granted = choose(&rows, &app.page.url.param("instance"))
-        .and_then(|row| browser.grant_shell(&path, row.id).map(|grant| terminal(&app, row, &grant)));
-    let render = |first: Markup| app.render(TITLE, Ok(html! { (first) (instances(&app, &rows)) }));
-    match granted {
-        Ok(terminal) => allow_terminal(render(terminal), &headers),
         Err(problem) => {
-            refused(&problem).on(layout::with_status(render(components::problem(&problem)), &problem))
+            let outcome = FormOutcome::refused(&problem, Some(actor));
+            return outcome.on(app.render(TITLE, Err(problem)));
+        }
+    };
+
+    match grant_terminal(&app, browser, &rows) {
+        Ok(terminal) => allow_terminal(render_above_instances(&app, &terminal, &rows), &headers),
+        Err(problem) => {
+            let response = render_above_instances(&app, &components::problem(&problem), &rows);
+            FormOutcome::refused(&problem, Some(actor)).on(layout::with_status(response, &problem))
         }
     }
+}
+
+/// Chooses the instance, gets a grant for a shell in it, and renders the terminal with that grant.
+fn grant_terminal(app: &AppPage, browser: Browser<'_>, rows: &[InstanceRow]) -> ApiResult<Markup> {
+    let exec_path = app.page.path(routes::EXEC.path(), &app.names());
+    let instance = choose(rows, &app.page.url.param("instance"))?;
+    let grant = browser.grant_shell(&exec_path, instance.id)?;
+    Ok(terminal(app, instance, &grant))
+}
+
+fn render_above_instances(app: &AppPage, content: &Markup, rows: &[InstanceRow]) -> Response {
+    app.render(TITLE, Ok(html! { (content) (instances(app, rows)) }))
 }
 
 /// `GET /apps/{app}/{env}/shell/socket`: hands the connection to `exec`, which checks the grant and the origin.
@@ -114,6 +130,7 @@ pub(crate) async fn connect(
             request = request.header(name, value);
         }
     }
+
     let problem = match page.send(request.body(Body::empty())).await {
         Ok(mut response) if response.status() == StatusCode::SWITCHING_PROTOCOLS => {
             response.headers_mut().insert(header::SEC_WEBSOCKET_PROTOCOL, HeaderValue::from_static(PROTOCOL));
@@ -122,6 +139,8 @@ pub(crate) async fn connect(
         Ok(refused) => body_of(refused).await.expect_err("exec switches protocols or fails"),
         Err(problem) => problem,
     };
+
+    // A browser does not tell the page why a WebSocket was refused, so the session keeps the reason for it.
     let hint = problem.hint.as_ref().map(|hint| format!(". Next step: {hint}")).unwrap_or_default();
     let browser = Browser { http: &page.console.http, headers: &headers, connection: &connection };
     browser.set_shell_refusal(&format!("{}{hint}", problem.detail));

@@ -22,23 +22,26 @@ pub(crate) async fn show(app: AppPage) -> Response {
     let page = &app.page;
     let names = app.names();
     let cursor = page.url.param("cursor");
-    let rows = query(&[("cursor", &cursor)]);
-    let instances = page.get(&routes::INSTANCES, &names, &rows).await;
+    let instances = page.get(&routes::INSTANCES, &names, &query(&[("cursor", &cursor)])).await;
     let tasks = page.get(&routes::TASKS, &names, "").await;
-    let recent =
-        app.status.deploy.as_ref().filter(|it| it.ended.is_none_or(|at| page.now < at.plus(DEPLOY_SHOWN)));
-    let timeline = match recent {
-        Some(deploy) => Some(timeline::read(&app, deploy.id).await),
-        None => None,
-    };
-    let known = instances.as_ref().map(|it| it.rows.as_slice()).unwrap_or_default();
-    let is_whole = cursor.is_empty() && instances.as_ref().is_ok_and(|it| it.next.is_none());
+
+    let mut rollout_card = Markup::default();
+    if let Some(deploy) = &app.status.deploy
+        && deploy.ended.is_none_or(|ended| page.now < ended.plus(DEPLOY_SHOWN))
+    {
+        let timeline = timeline::read(&app, deploy.id).await;
+        rollout_card = rollout(&app, deploy, &timeline);
+    }
+
+    // The picture adds up the memory of instances, so it gets either all of them or none.
+    let listed_instances = instances.as_ref().map(|list| list.rows.as_slice()).unwrap_or_default();
+    let is_whole_list = cursor.is_empty() && instances.as_ref().is_ok_and(|list| list.next.is_none());
+    let picture_instances = if is_whole_list { listed_instances } else { &[] };
+
     let content = html! {
-        div #state data-renewed { (verdict(&app, known)) }
-        div #rollout data-renewed {
-            @if let Some((deploy, timeline)) = recent.zip(timeline.as_ref()) { (rollout(&app, deploy, timeline)) }
-        }
-        (components::card("picture", "Structure", &structure(&app, &tasks, if is_whole { known } else { &[] })))
+        div #state data-renewed { (verdict(&app, listed_instances)) }
+        div #rollout data-renewed { (rollout_card) }
+        (components::card("picture", "Structure", &structure(&app, &tasks, picture_instances)))
         div #instances data-renewed {
             @match &instances {
                 Ok(instances) => { (instances_table(&app, instances)) }
@@ -96,8 +99,8 @@ fn next_step(
         EnvFault::Process { process, .. } => {
             let failing = instances
                 .iter()
-                .filter(|it| it.process == *process && (it.reason.is_some() || it.restarts > 0));
-            let worst = failing.max_by_key(|it| (it.reason.is_some(), it.since))?;
+                .filter(|row| row.process == *process && (row.reason.is_some() || row.restarts > 0));
+            let worst = failing.max_by_key(|row| (row.reason.is_some(), row.since))?;
             Some((app.url(format!("/instances/{}", worst.id)), "Show its output"))
         }
         EnvFault::Task { .. } => Some((app.url("/tasks"), "Show its runs")),
@@ -105,10 +108,11 @@ fn next_step(
         EnvFault::Volume { volume: Some(id), .. } => {
             Some((app.url(format!("/volumes/{id}")), "Show the volume"))
         }
-        _ => {
-            let name = fault.node().filter(|_| app.page.may(&routes::NODES))?;
+        _ if app.page.may(&routes::NODES) => {
+            let name = fault.node()?;
             Some((format!("/nodes/{name}"), "Show the host"))
         }
+        _ => None,
     }
 }
 
@@ -129,7 +133,7 @@ fn structure(app: &AppPage, tasks: &ApiResult<Page<TaskRow>>, instances: &[Insta
     let status = &app.status;
     html! {
         @if let Err(problem) = tasks { (components::problem(problem)) }
-        (diagram::render(app, tasks.as_ref().map(|it| it.rows.as_slice()).unwrap_or_default(), instances))
+        (diagram::render(app, tasks.as_ref().map(|list| list.rows.as_slice()).unwrap_or_default(), instances))
         p .note {
             (status.verdict.summary) "."
             @if let Some(release) = &status.release {
@@ -143,10 +147,11 @@ fn structure(app: &AppPage, tasks: &ApiResult<Page<TaskRow>>, instances: &[Insta
 }
 
 fn instances_table(app: &AppPage, instances: &Page<InstanceRow>) -> Markup {
-    // Ended instances keep their pages.
+    // Stopped instances are not listed, but keep their own pages.
     let mut rows: Vec<&InstanceRow> =
         instances.rows.iter().filter(|row| row.state != InstanceState::Stopped).collect();
     rows.sort_by_key(|row| (row.reason.is_none(), row.process.clone()));
+
     html! {
         (table("", "Instances", "none is running", rows, &[
             ("Instance", &|row: &InstanceRow| app.instance_link(row)),

@@ -79,33 +79,45 @@ fn tasks_table(app: &AppPage, tasks: &[TaskRow]) -> Markup {
     let now = app.page.now;
     let columns: [Column<'_, TaskRow>; 5] = [
         ("Task", &|task| html! { (task.name) }),
-        ("Runs", &|task| match &task.trigger {
-            TaskTrigger::Deploy => html! { "at each deploy" },
-            TaskTrigger::Request => html! { "on request" },
-            schedule @ TaskTrigger::Schedule { .. } => html! { code { (schedule) } },
-        }),
-        ("Next", &|task| match task.next {
-            Some(at) => time(at, now),
-            None if task.paused => html! { span .quiet { "paused" } },
-            None => or_dash(None::<u8>),
-        }),
-        ("Last result", &|task| {
-            html! {
-                @if let Some(run) = &task.last {
-                    (components::state(run.state)) " " a href=(run_url(app, run)) { (time(run.created, now)) }
-                } @else {
-                    span .quiet { "never run" }
-                }
-                @if let Some(alert) = &task.alert { " " (badge(Tone::Warn, format_args!("alert {alert}"))) }
-            }
-        }),
-        ("Actions", &|task| {
-            let button = app.forms().hidden("name", &task.name).button(&app.page, &ACTIONS[0], "Run now");
-            html! { div id={ "task-" (task.name) } { (button) " " (schedule_button(app, task)) } }
-        }),
+        ("Runs", &trigger),
+        ("Next", &|task| next_run(task, now)),
+        ("Last result", &|task| last_result(app, task)),
+        ("Actions", &|task| task_buttons(app, task)),
     ];
-    let shown = columns.len() - usize::from(!app.page.may(&routes::RUN_START));
-    table("", "Tasks", "none", tasks, &columns[..shown])
+    let shown_columns = if app.page.may(&routes::RUN_START) { &columns[..] } else { &columns[..4] };
+    table("", "Tasks", "none", tasks, shown_columns)
+}
+
+fn trigger(task: &TaskRow) -> Markup {
+    match &task.trigger {
+        TaskTrigger::Deploy => html! { "at each deploy" },
+        TaskTrigger::Request => html! { "on request" },
+        schedule @ TaskTrigger::Schedule { .. } => html! { code { (schedule) } },
+    }
+}
+
+fn next_run(task: &TaskRow, now: Timestamp) -> Markup {
+    match task.next {
+        Some(next) => time(next, now),
+        None if task.paused => html! { span .quiet { "paused" } },
+        None => or_dash(None::<u8>),
+    }
+}
+
+fn last_result(app: &AppPage, task: &TaskRow) -> Markup {
+    html! {
+        @if let Some(run) = &task.last {
+            (components::state(run.state)) " " a href=(run_url(app, run)) { (time(run.created, app.page.now)) }
+        } @else {
+            span .quiet { "never run" }
+        }
+        @if let Some(alert) = &task.alert { " " (badge(Tone::Warn, format_args!("alert {alert}"))) }
+    }
+}
+
+fn task_buttons(app: &AppPage, task: &TaskRow) -> Markup {
+    let run_button = app.forms().hidden("name", &task.name).button(&app.page, &ACTIONS[0], "Run now");
+    html! { div id={ "task-" (task.name) } { (run_button) " " (schedule_button(app, task)) } }
 }
 
 /// The button that pauses or resumes the schedule of a task; nothing if it has no schedule.
@@ -170,35 +182,44 @@ async fn run_content(app: &AppPage, id: &str) -> ApiResult<Markup> {
     })
 }
 
+/// Renders the card with the facts of a run, and the forms that stop it or confirm its result.
 fn facts(app: &AppPage, run: &RunRow) -> Markup {
     let page = &app.page;
     let forms = app.forms().hidden("run", run.id);
+    let stop_action = &ACTIONS[1];
+    let confirm_action = &ACTIONS[2];
     let is_unknown = run.state == RunState::Unknown;
+    let may_still_run = is_unknown || !run.state.has_ended();
+    let detail = run.detail.as_deref().unwrap_or_default();
+
     html! {
         section .card #run data-renewed data-state=(run.state) {
             div .head {
                 h2 { (run.name) " " (short_id(run.id)) " " (components::state(run.state)) }
-                @if !run.state.has_ended() || is_unknown { div #stop-run { (forms.button(page, &ACTIONS[1], "Stop")) } }
+                @if may_still_run { div #stop-run { (forms.button(page, stop_action, "Stop")) } }
             }
-            @if let Some(detail) = run.detail.as_ref().filter(|detail| !detail.is_empty()) {
+            @if !detail.is_empty() {
                 p class={ "notice " (Tone::of_state(run.state).class()) } { (detail) }
             }
+
             dl {
                 @if let Some(code) = run.exit_code { dt { "Exit code" } dd { (code) } }
                 dt { "Duration" } dd { (duration(run, page.now)) }
                 dt { "Created" } dd { (time(run.created, page.now)) }
                 dt { "Cause" } dd {
-                    (cause(run)) @if let Some(at) = run.instant { ", due " (components::exact_time(at, page.now)) }
+                    (cause(run))
+                    @if let Some(due_time) = run.instant { ", due " (components::exact_time(due_time, page.now)) }
                 }
                 @if !run.command.is_empty() { dt { "Command" } dd { code { (run.command.join(" ")) } } }
                 @if run.release > 0 { dt { "Release" } dd { (run.release) } }
                 @if let Some(host) = &run.node { dt { "Host" } dd { (host_link(page, host.as_str())) } }
                 dt { "ID" } dd { span .id { (run.id) } }
             }
+
             @if is_unknown {
                 h3 { "The result is unknown" }
                 p { "This run may have done its work. It is not repeated. Check what it did, then confirm the result." }
-                (forms.open(page, &ACTIONS[2]))
+                (forms.open(page, confirm_action))
             }
         }
     }

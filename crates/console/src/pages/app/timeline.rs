@@ -36,10 +36,13 @@ impl Axis {
 
     /// The left edge and the width of a phase, in percent.
     fn extent(self, phase: &TimelinePhase) -> (f64, f64) {
-        let percent =
-            |at: Timestamp| at.since(self.from).as_ms() as f64 * 100.0 / (self.step_ms * self.steps) as f64;
-        let left = percent(phase.from).min(100.0 - WIDTH_MIN);
-        (left, (percent(phase.to) - left).max(WIDTH_MIN))
+        let left = self.percent(phase.from).min(100.0 - WIDTH_MIN);
+        (left, (self.percent(phase.to) - left).max(WIDTH_MIN))
+    }
+
+    /// The position of a time on the axis.
+    fn percent(self, time: Timestamp) -> f64 {
+        time.since(self.from).as_ms() as f64 * 100.0 / (self.step_ms * self.steps) as f64
     }
 
     fn labels(self) -> Markup {
@@ -73,14 +76,17 @@ pub(super) fn render(app: &AppPage, timeline: &DeployTimeline) -> Markup {
     if timeline.bars.is_empty() {
         return html! { p .none { "No instance has been started or stopped by this deploy." } };
     }
+
     let axis = Axis::new(timeline.from, timeline.to);
-    let occurs =
-        |name: PhaseKind| timeline.bars.iter().flat_map(|bar| &bar.phases).any(|phase| phase.name == name);
+    let phases = timeline.bars.iter().flat_map(|bar| &bar.phases);
+    let shown_kinds: Vec<PhaseKind> = phases.map(|phase| phase.name).collect();
     html! {
         ol .deploy-bars { @for bar in &timeline.bars { (row(app, axis, bar)) } }
         (axis.labels())
         p .phases.note aria-hidden="true" {
-            @for name in PhaseKind::ALL { @if occurs(name) { span { i class=(class(name)) {} " " (name) } } }
+            @for kind in PhaseKind::ALL {
+                @if shown_kinds.contains(&kind) { span { i class=(class(kind)) {} " " (kind) } }
+            }
         }
         @if timeline.is_partial { p .note { "This deploy is too large to show whole. Its later steps are in the events." } }
     }
@@ -100,27 +106,32 @@ const fn class(phase: PhaseKind) -> &'static str {
     }
 }
 
+fn phase_text(phase: &TimelinePhase) -> String {
+    format!("{} {}", phase.name, span(phase.to.since(phase.from).as_ms()))
+}
+
 fn row(app: &AppPage, axis: Axis, bar: &TimelineBar) -> Markup {
-    let text = |phase: &TimelinePhase| format!("{} {}", phase.name, span(phase.to.since(phase.from).as_ms()));
-    let at = bar.phases.last().map_or(axis.from, |phase| phase.from);
+    let last_phase_start = bar.phases.last().map_or(axis.from, |phase| phase.from);
+    let logs_url = app.url(format!("/logs?process={}&at={}", bar.process, last_phase_start.as_ms()));
+    let phase_texts: Vec<String> = bar.phases.iter().map(phase_text).collect();
+
     html! {
         li data-instance=(bar.instance) {
             span {
-                @if app.page.may(&routes::ENV_LOGS) {
-                    a href=(app.url(format!("/logs?process={}&at={}", bar.process, at.as_ms()))) { (bar.process) }
-                } @else { (bar.process) }
+                @if app.page.may(&routes::ENV_LOGS) { a href=(logs_url) { (bar.process) } } @else { (bar.process) }
                 " " (short_id(bar.instance)) " "
                 span .note {
                     @if bar.is_old { "old, release " (bar.release) ", " } @else if bar.is_task { "task, " }
                     "on " (bar.node)
                 }
-                span .unseen { ": " (bar.phases.iter().map(text).collect::<Vec<_>>().join(", ")) }
+                span .unseen { ": " (phase_texts.join(", ")) }
             }
+
             svg height="14" aria-hidden="true" {
                 @for phase in &bar.phases {
                     @let (left, width) = axis.extent(phase);
                     rect class=(class(phase.name)) x=(format!("{left:.1}%")) width=(format!("{width:.1}%")) height="14" {
-                        title { (text(phase)) }
+                        title { (phase_text(phase)) }
                     }
                 }
             }

@@ -158,8 +158,11 @@ fn render_with_forms(page: &PageContext, view: &ChangeView) -> Markup {
     }
 }
 
+/// Renders a change: its state, the proposed values, the apps that they reach, and its history.
 fn render(view: &ChangeView, url: &PageUrl, can_edit: bool, now: Timestamp) -> Markup {
     let change = &view.change;
+    let is_open = !matches!(change.stage, ChangeStage::Published | ChangeStage::Withdrawn);
+
     html! {
         dl .card #state data-renewed {
             dt { "State" } dd { (stage(change, now)) }
@@ -179,14 +182,14 @@ fn render(view: &ChangeView, url: &PageUrl, can_edit: bool, now: Timestamp) -> M
             dt { "Approved by" } dd { (approvals(view)) }
             dt { "ID" } dd { span .id { (change.id) } }
         }
+
         (edits_table(view, url, can_edit))
         @if let Some(next) = &view.next { p { a href=(url.with("cursor", next.as_str())) { "More keys" } } }
-        div #affected data-renewed {
-            @if !matches!(change.stage, ChangeStage::Published | ChangeStage::Withdrawn) { (affected(view)) }
-        }
+        div #affected data-renewed { @if is_open { (affected(view)) } }
+
         (table("steps", "History", "none", &view.steps, &[
             ("Step", &|step: &ChangeStepRow| html! { (step.label()) }),
-            ("User", &|step| html! { @match &step.by { Some(who) => (author(who)), None => "automatic" } }),
+            ("User", &|step| html! { @match &step.by { Some(user) => (author(user)), None => "automatic" } }),
             ("Time", &|step| time(step.at, now)),
             ("Comment", &|step| html! { (step.text) }),
             ("Event", &|step| event_link(step.event)),
@@ -234,10 +237,6 @@ fn approvals(view: &ChangeView) -> Markup {
 
 fn edits_table(view: &ChangeView, url: &PageUrl, can_edit: bool) -> Markup {
     let namespace = &view.change.namespace;
-    // A published change has itself made the newest version.
-    let is_published = view.change.stage == ChangeStage::Published;
-    let own = u32::from(is_published);
-    let edit_command = format!("holdfast config edit {}", view.change.id);
     table(
         "edits",
         "Proposed values",
@@ -245,43 +244,62 @@ fn edits_table(view: &ChangeView, url: &PageUrl, can_edit: bool) -> Markup {
         &view.edits,
         &[
             ("Key", &|row: &ThreeWayRow| key_link(namespace, row.key.as_str())),
-            ("Base", &|row| {
-                html! {
-                    div .diff-old[is_published] { (value(row.base.as_ref().map(Side::from))) }
-                    @if row.base_version > 0 { p .note { "version " (row.base_version) } }
-                }
-            }),
-            ("Current", &|row| {
-                html! {
-                    div .diff-old[!is_published] { @match (&row.now, &row.proposed) {
-                        // Approvers see all of a value that is removed.
-                        (Some(now), PutBody::Delete | PutBody::Inherit) => (value_up_to(usize::MAX, Side::from(now))),
-                        (now, _) => (value(now.as_ref().map(Side::from))),
-                    } }
-                    @if row.now_version != row.base_version + own {
-                        p { (badge(Tone::Warn, "changed since")) " now version " (row.now_version) }
-                    } @else if let Some(from) = row.now.as_ref().map(|now| &now.from).filter(|from| *from != namespace) {
-                        p .note { "inherited from " (from) }
-                    }
-                }
-            }),
+            ("Base", &|row| base_cell(view, row)),
+            ("Current", &|row| current_cell(view, row)),
             ("Proposed", &|row| {
                 html! {
                     div .diff-new { (proposed(view.change.stage, row)) }
-                    @if can_edit {
-                        @match &row.proposed {
-                            PutBody::Set(body) if editable(Side::from(body)).is_none() => {
-                                (from_file(&edit_command, &row.key, Side::from(body)))
-                            }
-                            _ => p {
-                        a href={ (url.with("edit", row.key.as_str())) "#edit-change-value" } { "Edit " (row.key) }
-                    }
-                        }
-                    }
+                    @if can_edit { (edit_link(view, url, row)) }
                 }
             }),
         ],
     )
+}
+
+/// The value that a key had when it was added to the change.
+fn base_cell(view: &ChangeView, row: &ThreeWayRow) -> Markup {
+    let is_published = view.change.stage == ChangeStage::Published;
+    html! {
+        div .diff-old[is_published] { (value(row.base.as_ref().map(Side::from))) }
+        @if row.base_version > 0 { p .note { "version " (row.base_version) } }
+    }
+}
+
+/// The value that a key has now, with a warning if another change has set it meanwhile.
+fn current_cell(view: &ChangeView, row: &ThreeWayRow) -> Markup {
+    let current_value = match (&row.now, &row.proposed) {
+        // Approvers see all of a value that is removed.
+        (Some(current), PutBody::Delete | PutBody::Inherit) => value_up_to(usize::MAX, Side::from(current)),
+        (current, _) => value(current.as_ref().map(Side::from)),
+    };
+    let parent_namespace =
+        row.now.as_ref().map(|current| &current.from).filter(|origin| **origin != view.change.namespace);
+
+    // A published change has itself made one more version.
+    let is_published = view.change.stage == ChangeStage::Published;
+    let expected_version = if is_published { row.base_version + 1 } else { row.base_version };
+
+    html! {
+        div .diff-old[!is_published] { (current_value) }
+        @if row.now_version != expected_version {
+            p { (badge(Tone::Warn, "changed since")) " now version " (row.now_version) }
+        } @else if let Some(parent_namespace) = parent_namespace {
+            p .note { "inherited from " (parent_namespace) }
+        }
+    }
+}
+
+/// The link to the form that edits a key, or the command if its value is too long for a form.
+fn edit_link(view: &ChangeView, url: &PageUrl, row: &ThreeWayRow) -> Markup {
+    if let PutBody::Set(body) = &row.proposed
+        && editable(Side::from(body)).is_none()
+    {
+        let edit_command = format!("holdfast config edit {}", view.change.id);
+        return from_file(&edit_command, &row.key, Side::from(body));
+    }
+    html! {
+        p { a href={ (url.with("edit", row.key.as_str())) "#edit-change-value" } { "Edit " (row.key) } }
+    }
 }
 
 /// The proposed value of a key and its difference.
@@ -289,13 +307,15 @@ fn proposed(stage: ChangeStage, row: &ThreeWayRow) -> Markup {
     let is_published = stage == ChangeStage::Published;
     let before = if is_published { &row.base } else { &row.now };
     let before = before.as_ref().map(Side::from);
-    // The inherited value can have changed since the change was published.
-    let inherited = row.inherited.as_ref().filter(|_| !is_published);
+
+    // The inherited value can have changed since the change was published, so it is not shown afterwards.
+    let inherited = if is_published { None } else { row.inherited.as_ref() };
     let after = match &row.proposed {
         PutBody::Set(body) => Some(Side::from(body)),
         PutBody::Inherit => inherited.map(Side::from),
         PutBody::Delete => None,
     };
+
     html! {
         @match (&row.proposed, after) {
             // Without a value to compare with, approvers see all of the new one.
@@ -309,27 +329,28 @@ fn proposed(stage: ChangeStage, row: &ThreeWayRow) -> Markup {
     }
 }
 
-/// The steps of a review, with one click each.
+/// Renders the buttons for the steps of a review.
 ///
-/// `published_as_approved`: the id has the revision, so an open page never gets the buttons of another one. It gets the
-/// notice that a newer page has hidden under its id.
+/// `published_as_approved`: the id of the toolbar contains the revision, so an open page never gets the buttons of a
+/// newer revision. Instead it gets the notice that the newer page has hidden under the old id.
 fn toolbar(page: &PageContext, view: &ChangeView, forms: &Forms, available: &[&Action]) -> Markup {
     let revision = view.change.revision;
-    let is_open = |action: &Action| view.open_steps.iter().any(|open| Some(open.step) == step_of(action));
     html! {
         div .toolbar.review id={ "review-" (revision) } data-renewed {
             @for action in TOOLBAR.into_iter().filter_map(crate::pages::find) {
                 @let is_available = available.iter().any(|other| other.key == action.key);
+                @let is_open = view.open_steps.iter().any(|open| Some(open.step) == step_of(action));
                 @if !action.fields.is_empty() {
                     (forms.folded(page, is_available.then_some(action)))
                 } @else if is_available {
                     (forms.button(page, action, action.title))
-                } @else if is_open(action) {
+                } @else if is_open {
                     // The disabled button keeps its position, so that Publish never appears where Approve was.
                     button disabled { (action.title) }
                 }
             }
         }
+
         @for earlier in revision.saturating_sub(EARLIER_REVISIONS)..revision {
             div id={ "review-" (earlier) } data-renewed hidden {
                 (badge(Tone::Warn, "new revision")) a .button href=(page.url) { "Review revision " (revision) }
@@ -353,17 +374,22 @@ fn step_of(action: &Action) -> Option<ChangeAction> {
 
 /// The actions that the user can take now.
 fn available(view: &ChangeView) -> Vec<&'static Action> {
-    let can =
-        |step: ChangeAction| view.open_steps.iter().any(|open| open.step == step && open.why_not.is_none());
+    if view.open_steps.is_empty() {
+        return Vec::new();
+    }
+
     let is_outdated = view.edits.iter().any(|row| row.base_version != row.now_version);
     let actions = ACTIONS.iter().filter(|action| match action.key {
-        _ if view.open_steps.is_empty() => false,
         "comment-change" | "edit-change" | "leave-out" | "rename-change" => true,
         "rebase-change" => is_outdated,
-        "break-glass" => !can(ChangeAction::Publish),
-        _ => step_of(action).is_some_and(can),
+        "break-glass" => !can_take(view, ChangeAction::Publish),
+        _ => step_of(action).is_some_and(|step| can_take(view, step)),
     });
     actions.collect()
+}
+
+fn can_take(view: &ChangeView, step: ChangeAction) -> bool {
+    view.open_steps.iter().any(|open| open.step == step && open.why_not.is_none())
 }
 
 /// The forms of a change, and why the user cannot take some of its steps.
@@ -376,12 +402,14 @@ fn forms(page: &PageContext, view: &ChangeView) -> Forms {
         .hidden("hash", change.hash.as_deref().unwrap_or_default())
         .choices("drop", view.edits.iter().map(|row| (&row.key, &row.key)))
         .value("title", &change.title);
-    // The key that the user edits.
+
+    // The form is filled in with the key that the user has chosen to edit.
     let key = page.url.param("edit");
     let edited = view.edits.iter().find(|row| row.key.as_str() == key);
     if let Some(PutBody::Set(body)) = edited.map(|row| &row.proposed) {
         forms = fill_in(forms.value("key", &key), Side::from(body));
     }
+
     for open in &view.open_steps {
         let action = ACTIONS.iter().find(|action| step_of(action) == Some(open.step));
         if let (Some(why), Some(action)) = (&open.why_not, action) {

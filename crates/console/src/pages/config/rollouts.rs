@@ -3,7 +3,7 @@
 use super::{author, key_link, namespace_link};
 use crate::{
     actions::Action,
-    components::{self, Tone, badge, head, or_dash, table, time},
+    components::{self, Column, Tone, badge, head, or_dash, table, time},
     form_fields::{Field, FormData, Kind, number},
     forms::Forms,
     layout::Refresh,
@@ -97,29 +97,32 @@ struct PageData {
 
 /// `GET /config/{namespace}/rollout`
 pub(crate) async fn show(page: PageContext, Path(path): Path<String>) -> Response {
-    let content = collect(&page, &path).await.map(|data| {
-        let rollout = data.answer.rollout.as_ref();
-        let mut forms = Forms::default().hidden("namespace", &data.path).value("stages", &data.answer.stages);
-        if let Some(row) = rollout {
-            forms = forms.hidden("release", row.release).hidden("stage", row.stage);
-        }
-        let paused = rollout.map(|row| row.paused.is_some());
-        let actions = ACTIONS.iter().filter(|action| match action.key {
-            "set-stages" => true,
-            "resume-release" => paused == Some(true),
-            "pause-release" => paused == Some(false),
-            _ => paused.is_some(),
-        });
-        let (main, rare): (Vec<&Action>, Vec<&Action>) = actions
-            .partition(|action| matches!(action.key, "promote-release" | "resume-release" | "pause-release"));
-        html! {
-            (head(html! { "Rollout of " (namespace_link(&data.path)) }, &forms.folded(&page, main)))
-            (render(&data))
-            (next_page(&page, data.clients.next.as_deref()))
-            (forms.show(&page, rare))
-        }
-    });
+    let content = collect(&page, &path).await.map(|data| render_with_forms(&page, &data));
     page.render("Rollout", Refresh::OnEventsAndTimer, content)
+}
+
+fn render_with_forms(page: &PageContext, data: &PageData) -> Markup {
+    let rollout = data.answer.rollout.as_ref();
+    let mut forms = Forms::default().hidden("namespace", &data.path).value("stages", &data.answer.stages);
+    if let Some(row) = rollout {
+        forms = forms.hidden("release", row.release).hidden("stage", row.stage);
+    }
+
+    let actions = ACTIONS.iter().filter(|action| match action.key {
+        "set-stages" => true,
+        "resume-release" => rollout.is_some_and(|row| row.paused.is_some()),
+        "pause-release" => rollout.is_some_and(|row| row.paused.is_none()),
+        _ => rollout.is_some(),
+    });
+    let (main, rare): (Vec<&Action>, Vec<&Action>) = actions
+        .partition(|action| matches!(action.key, "promote-release" | "resume-release" | "pause-release"));
+
+    html! {
+        (head(html! { "Rollout of " (namespace_link(&data.path)) }, &forms.folded(page, main)))
+        (render(data))
+        (next_page(page, data.clients.next.as_deref()))
+        (forms.show(page, rare))
+    }
 }
 
 async fn collect(page: &PageContext, path: &str) -> ApiResult<PageData> {
@@ -145,6 +148,7 @@ fn render(data: &PageData) -> Markup {
                 @if stages.is_empty() { "to all clients at once." } @else { "in stages: " code { (stages) } }
             }
         }
+
         (table("clients", "Clients", "none: clients are listed if they watch with a name", &data.clients.rows, &[
             ("Client", &|row: &ClientRow| html! { (row.client) }),
             ("Namespace", &|row| namespace_link(&row.namespace)),
@@ -161,7 +165,6 @@ fn render(data: &PageData) -> Markup {
 }
 
 fn rollout(row: &RolloutRow, path: &NamespacePath, now: Timestamp) -> Markup {
-    let stages: Vec<(usize, &StageRow)> = (1..).zip(&row.stages).collect();
     html! {
         dl {
             dt { "Release" }
@@ -179,20 +182,36 @@ fn rollout(row: &RolloutRow, path: &NamespacePath, now: Timestamp) -> Markup {
                 (key_link(path, key.as_str()))
             } }
         }
-        (table("", "Stages", "none", &stages, &[
-            ("Stage", &|(index, _): &(usize, &StageRow)| html! { "stage " (index) }),
-            ("Clients", &|(_, stage)| {
-                let names: Vec<&str> = stage.clients.iter().map(|client| client.as_str()).collect();
-                or_dash((!names.is_empty()).then(|| names.join(", ")))
-            }),
-            ("Share of all clients", &|(_, stage)| html! { (stage.percent) "%" }),
-            ("Duration", &|(_, stage)| stage.bake.map_or_else(|| html! { "until continued" }, |bake| html! { (bake) })),
-            ("State", &|(index, _)| html! { @match index.cmp(&usize::from(row.stage)) {
-                Ordering::Less => (badge(Tone::Ok, "done")),
-                Ordering::Equal => (badge(Tone::Busy, "current")),
-                Ordering::Greater => (badge(Tone::Idle, "pending")),
-            } }),
-        ]))
+
+        (stages_table(row))
+    }
+}
+
+fn stages_table(rollout: &RolloutRow) -> Markup {
+    let numbered_stages: Vec<(usize, &StageRow)> = (1..).zip(&rollout.stages).collect();
+    let columns: [Column<'_, (usize, &StageRow)>; 5] = [
+        ("Stage", &|(number, _)| html! { "stage " (number) }),
+        ("Clients", &|(_, stage)| stage_clients(stage)),
+        ("Share of all clients", &|(_, stage)| html! { (stage.percent) "%" }),
+        ("Duration", &|(_, stage)| match stage.bake {
+            Some(duration) => html! { (duration) },
+            None => html! { "until continued" },
+        }),
+        ("State", &|(number, _)| match number.cmp(&usize::from(rollout.stage)) {
+            Ordering::Less => badge(Tone::Ok, "done"),
+            Ordering::Equal => badge(Tone::Busy, "current"),
+            Ordering::Greater => badge(Tone::Idle, "pending"),
+        }),
+    ];
+    table("", "Stages", "none", &numbered_stages, &columns)
+}
+
+fn stage_clients(stage: &StageRow) -> Markup {
+    let names: Vec<&str> = stage.clients.iter().map(|client| client.as_str()).collect();
+    if names.is_empty() {
+        or_dash(None::<u8>)
+    } else {
+        html! { (names.join(", ")) }
     }
 }
 

@@ -103,32 +103,38 @@ pub(crate) static ACTIONS: &[Action] = &[
 
 /// Each setting of the form; `null` is inherited. Invalid values are refused by the API, which names the field.
 fn settings(form: &FormData) -> [(String, Value); 7] {
-    let setting = |name: &str| match form.get(name) {
-        "" => Value::Null,
-        "yes" => json!(true),
-        "no" => json!(false),
-        text => text.parse::<u64>().map_or_else(|_| json!(text), |number| json!(number)),
-    };
-    let people = |roles: &str, people: &str| {
-        let [roles, people] =
-            [roles, people].map(|name| form.get(name).split_whitespace().collect::<Vec<_>>());
-        if roles.is_empty() && people.is_empty() {
-            Value::Null
-        } else {
-            json!({ "roles": roles, "people": people })
-        }
-    };
     let bytes = form.get("bytes");
     [
-        ("direct", setting("direct")),
-        ("approvals", setting("approvals")),
-        ("four_eyes", setting("four_eyes")),
-        ("reviewers", people("roles", "people")),
-        ("writers", people("writer_roles", "writers")),
-        ("entries", setting("entries")),
+        ("direct", setting(form, "direct")),
+        ("approvals", setting(form, "approvals")),
+        ("four_eyes", setting(form, "four_eyes")),
+        ("reviewers", people_setting(form, "roles", "people")),
+        ("writers", people_setting(form, "writer_roles", "writers")),
+        ("entries", setting(form, "entries")),
         ("bytes", if bytes.is_empty() { Value::Null } else { json!(bytes) }),
     ]
     .map(|(name, value)| (name.to_owned(), value))
+}
+
+fn setting(form: &FormData, field: &str) -> Value {
+    match form.get(field) {
+        "" => Value::Null,
+        "yes" => json!(true),
+        "no" => json!(false),
+        text => match text.parse::<u64>() {
+            Ok(number) => json!(number),
+            Err(_) => json!(text),
+        },
+    }
+}
+
+fn people_setting(form: &FormData, roles_field: &str, people_field: &str) -> Value {
+    let roles: Vec<&str> = form.get(roles_field).split_whitespace().collect();
+    let people: Vec<&str> = form.get(people_field).split_whitespace().collect();
+    if roles.is_empty() && people.is_empty() {
+        return Value::Null;
+    }
+    json!({ "roles": roles, "people": people })
 }
 
 struct PageData {
@@ -156,16 +162,22 @@ pub(crate) async fn show(page: PageContext, Path(path): Path<String>) -> Respons
 
 async fn collect(page: &PageContext, path: &str) -> ApiResult<PageData> {
     let namespace = page.get(&routes::NAMESPACE, &[path], "").await?;
+
+    // The list of parents ends before the first one that the user may not read.
     let mut parents = Vec::<NamespaceRow>::new();
     let mut next = namespace.inherits.clone();
-    while let Some(path) = next.take().filter(|_| parents.len() < limits::CONFIG_INHERITANCE_DEPTH_MAX) {
-        let row = match page.get(&routes::NAMESPACE, &[path.as_str()], "").await {
+    while let Some(parent_path) = next
+        && parents.len() < limits::CONFIG_INHERITANCE_DEPTH_MAX
+    {
+        let parent = match page.get(&routes::NAMESPACE, &[parent_path.as_str()], "").await {
+            Ok(parent) => parent,
             Err(problem) if problem.code == holdfast_api::Code::Forbidden => break,
-            row => row?,
+            Err(problem) => return Err(problem),
         };
-        next = row.inherits.clone();
-        parents.push(row);
+        next = parent.inherits.clone();
+        parents.push(parent);
     }
+
     let schema = page.get(&routes::NAMESPACE_SCHEMA, &[path], "").await?;
     let rollout = page.get(&routes::CONFIG_ROLLOUT, &[path], "").await?;
     Ok(PageData { namespace, parents, schema, rollout })
@@ -204,20 +216,19 @@ fn pretty(answer: &SchemaAnswer) -> String {
 fn rules_table(data: &PageData) -> Markup {
     let namespace = &data.namespace;
     let rules = &data.namespace.effective;
-    let needs_review =
-        |own: &NamespaceSettings| own.approvals.is_some_and(|count| count > 0) || own.four_eyes == Some(true);
     let is_reviewed = needs_review(rules);
     let written = if rules.direct == Some(true) { "directly or as changes" } else { "only as changes" };
-    let own_changes = if rules.four_eyes == Some(true) { "no" } else { "yes" };
+    let authors_approve = if rules.four_eyes == Some(true) { "no" } else { "yes" };
     let entries = format!("{}; in use: {}", rules.entries.unwrap_or_default(), namespace.values);
-    let [limit, used] =
-        [rules.bytes.unwrap_or_default(), ByteSize::from_bytes(namespace.bytes)].map(components::size);
+    let limit = components::size(rules.bytes.unwrap_or_default());
+    let used = components::size(ByteSize::from_bytes(namespace.bytes));
+
     let rows = [
         Rule {
             name: "Values are written",
             value: written.to_owned(),
             // Required reviews also forbid direct writes, unless a nearer namespace allows them.
-            is_set: &|own| own.direct.is_some() || is_reviewed && needs_review(own),
+            is_set: &|own| own.direct.is_some() || (is_reviewed && needs_review(own)),
         },
         Rule { name: "Writers", value: names(rules.writers.as_ref()), is_set: &|own| own.writers.is_some() },
         Rule {
@@ -227,7 +238,7 @@ fn rules_table(data: &PageData) -> Markup {
         },
         Rule {
             name: "Authors can approve",
-            value: own_changes.to_owned(),
+            value: authors_approve.to_owned(),
             is_set: &|own| own.four_eyes.is_some(),
         },
         Rule { name: "Reviewers", value: reviewers(namespace), is_set: &|own| own.reviewers.is_some() },
@@ -238,6 +249,7 @@ fn rules_table(data: &PageData) -> Markup {
             is_set: &|own| own.bytes.is_some(),
         },
     ];
+
     table(
         "rules",
         "Rules",
@@ -246,16 +258,23 @@ fn rules_table(data: &PageData) -> Markup {
         &[
             ("Rule", &|rule: &Rule<'_>| html! { (rule.name) }),
             ("Value", &|rule| html! { (rule.value) }),
-            ("Set in", &|rule| {
-                let mut all = std::iter::once(namespace).chain(&data.parents);
-                match all.find(|row| (rule.is_set)(&row.settings)) {
-                    Some(row) if row.path == namespace.path => html! { "this namespace" },
-                    Some(row) => rules_link(&row.path),
-                    None => html! { "default" },
-                }
-            }),
+            ("Set in", &|rule| origin_of(rule, data)),
         ],
     )
+}
+
+fn needs_review(settings: &NamespaceSettings) -> bool {
+    settings.approvals.is_some_and(|count| count > 0) || settings.four_eyes == Some(true)
+}
+
+/// Names the nearest namespace that sets a rule.
+fn origin_of(rule: &Rule<'_>, data: &PageData) -> Markup {
+    let mut nearest_first = std::iter::once(&data.namespace).chain(&data.parents);
+    match nearest_first.find(|row| (rule.is_set)(&row.settings)) {
+        Some(row) if row.path == data.namespace.path => html! { "this namespace" },
+        Some(row) => rules_link(&row.path),
+        None => html! { "default" },
+    }
 }
 
 /// A row of the table of rules.
@@ -268,34 +287,44 @@ struct Rule<'a> {
 
 /// The forms with what the namespace itself sets.
 fn forms(data: &PageData) -> Forms {
-    fn text(value: Option<impl ToString>) -> String {
-        value.map(|value| value.to_string()).unwrap_or_default()
-    }
-    fn words(names: &[impl ToString]) -> String {
-        names.iter().map(ToString::to_string).collect::<Vec<_>>().join(" ")
-    }
-    let yes_or_no = |value: Option<bool>| value.map(|is| if is { "yes" } else { "no" });
     let namespace = &data.namespace;
     let own = &data.namespace.settings;
-    let [reviewers, writers] =
-        [&own.reviewers, &own.writers].map(|people| people.clone().unwrap_or_default());
-    let is_own = data.schema.of.as_ref() == Some(&namespace.path);
+    let reviewers = own.reviewers.clone().unwrap_or_default();
+    let writers = own.writers.clone().unwrap_or_default();
+    let has_own_schema = data.schema.of.as_ref() == Some(&namespace.path);
+
     Forms::default()
         .hidden("namespace", &namespace.path)
         .hidden(IF_MATCH, namespace.changed)
         .value("inherits", text(namespace.inherits.as_ref()))
         .value("description", &namespace.description)
-        .value("direct", text(yes_or_no(own.direct)))
+        .value("direct", yes_or_no(own.direct))
         .value("approvals", text(own.approvals))
-        .value("four_eyes", text(yes_or_no(own.four_eyes)))
+        .value("four_eyes", yes_or_no(own.four_eyes))
         .value("roles", words(&reviewers.roles))
         .value("people", words(&reviewers.people))
         .value("writer_roles", words(&writers.roles))
         .value("writers", words(&writers.people))
         .value("entries", text(own.entries))
         .value("bytes", text(own.bytes))
-        .value("schema", if is_own { pretty(&data.schema) } else { String::new() })
+        .value("schema", if has_own_schema { pretty(&data.schema) } else { String::new() })
         .value("stages", &data.rollout.stages)
+}
+
+fn text(value: Option<impl ToString>) -> String {
+    value.map(|value| value.to_string()).unwrap_or_default()
+}
+
+fn words(names: &[impl ToString]) -> String {
+    names.iter().map(ToString::to_string).collect::<Vec<_>>().join(" ")
+}
+
+fn yes_or_no(value: Option<bool>) -> &'static str {
+    match value {
+        Some(true) => "yes",
+        Some(false) => "no",
+        None => "",
+    }
 }
 
 #[cfg(test)]

@@ -3,7 +3,7 @@
 use super::{author, key_link, namespace_link, namespace_url, render_values};
 use crate::{
     actions::{Action, repeated},
-    components::{self, Tone, badge, card, event_link, head, or_dash, table, time},
+    components::{self, Column, Tone, badge, card, event_link, head, or_dash, table, time},
     form_fields::{Field, FormData, Kind},
     forms::Forms,
     layout::Refresh,
@@ -95,33 +95,37 @@ pub(super) fn edits(form: &FormData) -> Value {
     let put = match form.get("becomes") {
         "inherit" => json!("inherit"),
         "delete" => json!("delete"),
-        _ => {
-            let kind = form.get("kind");
-            let text = text(form);
-            let value = match kind {
-                // Invalid JSON was refused by `check`.
-                "json" => exact_json::read(text.as_bytes()).unwrap_or_default(),
-                // A secret is not shown in the form: an empty one is unchanged.
-                "secret" if text.is_empty() => Value::Null,
-                _ => json!(text),
-            };
-            let mut set = json!({ "value": value });
-            for name in ["kind", "description"] {
-                if !form.get(name).is_empty() {
-                    set[name] = json!(form.get(name));
-                }
-            }
-            if !form.get("tags").is_empty() {
-                set["tags"] = form.get("tags").split_whitespace().collect();
-            }
-            json!({ "set": set })
-        }
+        _ => json!({ "set": new_value(form) }),
     };
+
     let mut edit = json!({ "key": form.get("key"), "put": put });
     if let Ok(version) = form.get(VERSION).parse::<u32>() {
         edit["expect"] = json!(version);
     }
     json!([edit])
+}
+
+/// The value that a form sets, with its type, description and tags. Empty fields are left out, and so stay unchanged.
+fn new_value(form: &FormData) -> Value {
+    let text = text(form);
+    let value = match form.get("kind") {
+        // Invalid JSON was refused by `check`.
+        "json" => exact_json::read(text.as_bytes()).unwrap_or_default(),
+        // A secret is not shown in the form: an empty one is unchanged.
+        "secret" if text.is_empty() => Value::Null,
+        _ => json!(text),
+    };
+
+    let mut set = json!({ "value": value });
+    for name in ["kind", "description"] {
+        if !form.get(name).is_empty() {
+            set[name] = json!(form.get(name));
+        }
+    }
+    if !form.get("tags").is_empty() {
+        set["tags"] = form.get("tags").split_whitespace().collect();
+    }
+    set
 }
 
 /// What is wrong with a JSON text.
@@ -229,9 +233,14 @@ fn lines(limit: usize, text: &str, render: fn(&str) -> Markup) -> Markup {
 
 /// The lines of a difference, coloured by their signs.
 fn diff(limit: usize, all: &[String]) -> Markup {
-    // Line ends of Windows would not be visible.
-    let plain = |line: &String| line.strip_prefix("      ").unwrap_or(line).replace('\r', "\\r");
-    lines(limit, &all.iter().map(plain).collect::<Vec<_>>().join("\n"), |text| {
+    let mut shown_lines = Vec::new();
+    for line in all {
+        let unindented = line.strip_prefix("      ").unwrap_or(line);
+        // Line ends of Windows would not be visible.
+        shown_lines.push(unindented.replace('\r', "\\r"));
+    }
+
+    lines(limit, &shown_lines.join("\n"), |text| {
         html! {
             @for line in text.split_inclusive('\n') {
                 @if line.starts_with('+') { ins .diff-new { (line) } }
@@ -251,9 +260,12 @@ pub(super) fn difference(
 ) -> Markup {
     let all: Vec<String> = match (before, after) {
         (Some(old), Some(new)) => {
-            let kinds = (old.kind != new.kind).then(|| format!("{}, was {}", new.kind, old.kind));
-            // The first line is the key, which the table has.
-            kinds.into_iter().chain(config_display::lines(key, before, after).split_off(1)).collect()
+            // The first line is the key, which the table shows already.
+            let mut lines = config_display::lines(key, before, after).split_off(1);
+            if old.kind != new.kind {
+                lines.insert(0, format!("{}, was {}", new.kind, old.kind));
+            }
+            lines
         }
         (None, Some(after)) => config_display::notes(None, after),
         (_, None) => Vec::new(),
@@ -301,7 +313,13 @@ fn render_with_forms(page: &PageContext, data: &PageData) -> Markup {
     if let Some(row) = &data.value {
         forms = fill_in(forms, Side::from(row));
     }
-    let older = data.versions.get(VERSIONS).map(|_| data.versions[VERSIONS - 1].0.version.to_string());
+
+    // The history was read with one version more than the page shows.
+    let mut older = None;
+    if data.versions.len() > VERSIONS {
+        let (last_shown, _) = &data.versions[VERSIONS - 1];
+        older = Some(last_shown.version.to_string());
+    }
     let title = html! { (data.key) span .quiet { " in " } (namespace_link(&data.namespace.path)) };
 
     html! {
@@ -315,9 +333,10 @@ async fn collect(page: &PageContext, path: &str, key: &str) -> ApiResult<PageDat
     let path_params = [path, key];
     let namespace = page.get(&routes::NAMESPACE, &[path], "").await?;
     let layers = page.get(&routes::VALUE_EXPLAIN, &path_params, "").await?.rows;
-    // One more than is shown, to compare the last one with.
-    let history = query(&[("limit", &(VERSIONS + 1)), ("cursor", &page.url.param("cursor"))]);
-    let history = optional(page.get(&routes::VALUE_HISTORY, &path_params, &history).await)?;
+
+    // One more version is read than is shown, to compare the last one with.
+    let history_query = query(&[("limit", &(VERSIONS + 1)), ("cursor", &page.url.param("cursor"))]);
+    let history = optional(page.get(&routes::VALUE_HISTORY, &path_params, &history_query).await)?;
     let mut versions = Vec::new();
     for row in history.into_iter().flat_map(|page: Page<VersionRow>| page.rows) {
         let value = match row.kind {
@@ -328,6 +347,7 @@ async fn collect(page: &PageContext, path: &str, key: &str) -> ApiResult<PageDat
         };
         versions.push((row, value));
     }
+
     let key = key
         .parse()
         .map_err(|error: holdfast_types::ParseError| Problem::new(Code::InvalidRequest, error.to_string()))?;
@@ -343,62 +363,82 @@ fn optional<T>(result: ApiResult<T>) -> ApiResult<Option<T>> {
     }
 }
 
+/// Renders a key: its value, the namespaces that it is inherited through, and its versions.
 fn render(data: &PageData) -> Markup {
     let path = &data.namespace.path;
     let key = &data.key;
-    let verb = if data.namespace.effective.direct == Some(true) { "set" } else { "draft" };
-    let older = data.versions.iter().skip(1).map(|(_, value)| value.as_ref());
-    let versions: Vec<Version<'_>> = data
-        .versions
-        .iter()
-        .zip(older.chain([None]))
-        .map(|((row, value), before)| Version { row, after: value.as_ref(), before })
-        .collect();
+    let current_value = match &data.value {
+        Some(row) => value_details(data, row),
+        None => html! { p { "No value." } },
+    };
+
     html! {
-        (card("value", "Value", &html! {
-            @match &data.value {
-                Some(row) => {
-                    div { (value(Some(Side::from(row)))) }
-                    dl {
-                        dt { "Type" } dd { (row.kind) }
-                        dt { "Defined in" }
-                        dd { (namespace_link(&row.from)) ", version " (row.version) ", release " (row.release) }
-                        @if !row.description.is_empty() { dt { "Description" } dd { (row.description) } }
-                        @if !row.tags.is_empty() {
-                            dt { "Tags" }
-                            dd { (row.tags.iter().map(ToString::to_string).collect::<Vec<_>>().join(", ")) }
-                        }
-                    }
-                    (from_file(&format!("holdfast config {verb} {path}"), key, Side::from(row)))
-                }
-                None => p { "No value." },
-            }
-        }))
-        (table("layers", "Inheritance, this namespace first", "none", &data.layers, &[
-            ("Namespace", &|layer: &LayerRow| namespace_link(&layer.namespace)),
-            ("Result", &|layer| match layer.effect {
-                LayerEffect::Holds => badge(Tone::Ok, layer.effect.as_str()),
-                _ => html! { (layer.effect.as_str()) },
-            }),
-            ("Value", &|layer| match &layer.value {
-                Some(row) => html! { code { (Side::from(row).short()) } },
-                None => or_dash(None::<u8>),
-            }),
-        ]))
-        (table("history", "Versions, newest first", "none in this namespace", versions.iter().take(VERSIONS), &[
-            ("Version", &|Version { row, .. }: &Version<'_>| html! { "version " (row.version) }),
-            ("Time", &|Version { row, .. }| time(row.at, data.now)),
-            ("Author", &|Version { row, .. }| author(&row.by)),
-            ("Change", &|Version { row, .. }| html! { (row.became) }),
-            ("Value or difference", &|Version { after, before, .. }| {
-                let after = after.map(Side::from);
-                let preview = config_display::preview(key, before.map(Side::from), after);
-                if preview.len() == 1 { value(after) } else { diff(DISPLAY_BYTES_MAX, &preview) }
-            }),
-            ("Published", &|Version { row, .. }| html! { "release " (row.release) ", event " (event_link(row.event)) }),
-        ]))
+        (card("value", "Value", &current_value))
+        (layers_table(&data.layers))
+        (history_table(data))
         (components::command(&format!("holdfast config explain {path} {key}")))
     }
+}
+
+fn value_details(data: &PageData, row: &ValueRow) -> Markup {
+    let path = &data.namespace.path;
+    let verb = if data.namespace.effective.direct == Some(true) { "set" } else { "draft" };
+    let tags: Vec<String> = row.tags.iter().map(ToString::to_string).collect();
+
+    html! {
+        div { (value(Some(Side::from(row)))) }
+        dl {
+            dt { "Type" } dd { (row.kind) }
+            dt { "Defined in" }
+            dd { (namespace_link(&row.from)) ", version " (row.version) ", release " (row.release) }
+            @if !row.description.is_empty() { dt { "Description" } dd { (row.description) } }
+            @if !tags.is_empty() { dt { "Tags" } dd { (tags.join(", ")) } }
+        }
+        (from_file(&format!("holdfast config {verb} {path}"), &data.key, Side::from(row)))
+    }
+}
+
+fn layers_table(layers: &[LayerRow]) -> Markup {
+    let columns: [Column<'_, LayerRow>; 3] = [
+        ("Namespace", &|layer| namespace_link(&layer.namespace)),
+        ("Result", &|layer| match layer.effect {
+            LayerEffect::Holds => badge(Tone::Ok, layer.effect.as_str()),
+            _ => html! { (layer.effect.as_str()) },
+        }),
+        ("Value", &|layer| match &layer.value {
+            Some(row) => html! { code { (Side::from(row).short()) } },
+            None => or_dash(None::<u8>),
+        }),
+    ];
+    table("layers", "Inheritance, this namespace first", "none", layers, &columns)
+}
+
+fn history_table(data: &PageData) -> Markup {
+    let mut versions = Vec::new();
+    for (index, (row, value)) in data.versions.iter().take(VERSIONS).enumerate() {
+        let older_value = data.versions.get(index + 1).and_then(|(_, value)| value.as_ref());
+        versions.push(Version { row, after: value.as_ref(), before: older_value });
+    }
+
+    let columns: [Column<'_, Version<'_>>; 6] = [
+        ("Version", &|version| html! { "version " (version.row.version) }),
+        ("Time", &|version| time(version.row.at, data.now)),
+        ("Author", &|version| author(&version.row.by)),
+        ("Change", &|version| html! { (version.row.became) }),
+        ("Value or difference", &|version| value_or_difference(&data.key, version)),
+        (
+            "Published",
+            &|Version { row, .. }| html! { "release " (row.release) ", event " (event_link(row.event)) },
+        ),
+    ];
+    table("history", "Versions, newest first", "none in this namespace", &versions, &columns)
+}
+
+/// Shows the difference to the previous version, or the value itself if that difference is only one line.
+fn value_or_difference(key: &ConfigKey, version: &Version<'_>) -> Markup {
+    let after = version.after.map(Side::from);
+    let preview = config_display::preview(key, version.before.map(Side::from), after);
+    if preview.len() == 1 { value(after) } else { diff(DISPLAY_BYTES_MAX, &preview) }
 }
 
 /// `GET /config/{namespace}/compare`: what differs between two releases.
@@ -422,13 +462,8 @@ async fn compared(page: &PageContext, path: &str) -> ApiResult<(NamespacePath, P
 fn render_comparison(page: &PageContext, (path, rows): &(NamespacePath, Page<ComparedRow>)) -> Markup {
     let to = page.url.param("to").parse::<u32>().ok();
     let from = page.url.param("from").parse::<u32>().ok().or_else(|| to.map(|to| to.saturating_sub(1)));
-    let name = |release: Option<u32>, otherwise: &str| match release {
-        Some(0) => "Before the first release".to_owned(),
-        Some(release) => format!("Release {release}"),
-        None => otherwise.to_owned(),
-    };
-    let before = name(from, "Previous release");
-    let after = name(to, "Newest release");
+    let before = release_title(from, "Previous release");
+    let after = release_title(to, "Newest release");
     let numbers: Vec<String> = from.into_iter().chain(to).map(|release| format!(" {release}")).collect();
 
     html! {
@@ -442,6 +477,7 @@ fn render_comparison(page: &PageContext, (path, rows): &(NamespacePath, Page<Com
             }
             p { button { "Compare" } }
         }
+
         (table("", "Differences", "none", &rows.rows, &[
             ("Key", &|row: &ComparedRow| key_link(path, row.key.as_str())),
             (&before, &|row| html! { div .diff-old { (value(row.before.as_ref().map(Side::from))) } }),
@@ -452,6 +488,14 @@ fn render_comparison(page: &PageContext, (path, rows): &(NamespacePath, Page<Com
         ]))
         (next_page(page, rows.next.as_deref()))
         (components::command(&format!("holdfast config diff {path}{}", numbers.concat())))
+    }
+}
+
+fn release_title(release: Option<u32>, otherwise: &str) -> String {
+    match release {
+        Some(0) => "Before the first release".to_owned(),
+        Some(release) => format!("Release {release}"),
+        None => otherwise.to_owned(),
     }
 }
 

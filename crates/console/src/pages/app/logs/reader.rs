@@ -16,7 +16,9 @@ use futures_util::{
     future::join_all,
     stream::{BoxStream, FuturesUnordered},
 };
-use holdfast_api::{InstanceRow, InstanceState, LogLine, LogRow, LogStream, MergedLines, log_lines, routes};
+use holdfast_api::{
+    InstanceRow, InstanceState, LogLine, LogRow, LogStream, MergedLines, Problem, log_lines, routes,
+};
 use holdfast_types::{DurationMs, InstanceId, Name, NodeId, Timestamp};
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -43,7 +45,7 @@ const LOGS_MAX: usize = 500;
 const REMOVED_LOGS_MAX: usize = 50;
 /// Logs that one view follows. The others are polled.
 const FOLLOWS_MAX: usize = 100;
-/// The same per host: well below an environment's share of the host's log readers.
+/// Logs of one host that a view follows: well below an environment's share of the host's log readers.
 const FOLLOWS_PER_HOST: usize = 8;
 /// Logs of one host that are read at a time, besides those.
 const READS_PER_HOST: usize = 4;
@@ -79,6 +81,10 @@ impl View {
     /// The lines that are read of each log.
     fn depth(&self) -> usize {
         if self.text.is_empty() { self.lines } else { self.lines.max(SEARCHED_LINES) }
+    }
+
+    fn includes_process(&self, process: &Name) -> bool {
+        self.process.is_empty() || self.process == process.as_str()
     }
 
     /// Keeps the lines that fit.
@@ -156,16 +162,16 @@ struct Selection {
 }
 
 impl Instances {
-    /// Finds all, or one.
+    /// Lists the existing and the removed instances of the environment, or only the one with this id.
     pub(super) async fn all(app: &AppPage, only: Option<InstanceId>) -> ApiResult<Self> {
-        let mut found = Self::without_removed(app, only).await?;
-        if only.is_none() || found.existing.is_empty() {
-            found.add_removed(app, only).await;
+        let mut instances = Self::without_removed(app, only).await?;
+        if only.is_none() || instances.existing.is_empty() {
+            instances.add_removed(app, only).await;
         }
-        Ok(found)
+        Ok(instances)
     }
 
-    /// The same without a request to any agent.
+    /// Lists only the existing instances, which needs no request to an agent.
     pub(super) async fn without_removed(app: &AppPage, only: Option<InstanceId>) -> ApiResult<Self> {
         let mut existing = app.page.all(&routes::INSTANCES, &app.names(), "").await?;
         existing.retain(|row| only.is_none_or(|id| id == row.id));
@@ -192,35 +198,24 @@ impl Instances {
         self.problem = Some(format!("{why}, so logs of removed instances may be missing"));
     }
 
-    /// Selects existing instances, then the removed ones that are nearest in time.
+    /// Selects the logs that a view reads: those of existing instances, then those of the removed instances that ran
+    /// nearest to the time of the view.
     fn select(&self, view: &View, now: Timestamp) -> Selection {
-        let is_wanted = |process: &Name| view.process.is_empty() || view.process == process.as_str();
-        let at = view.at.unwrap_or(now);
-        let distance = |row: &LogRow| row.began.since(at).max(at.since(row.ended.unwrap_or(at))).as_ms();
-        let mut removed: Vec<&LogRow> = self.removed.iter().filter(|row| is_wanted(&row.process)).collect();
-        removed.sort_by_key(|row| distance(row));
-        let further = removed.iter().filter(|row| distance(row) > 0).count();
-        let existing = self.existing.iter().filter(|row| is_wanted(&row.process)).map(|row| Source {
-            id: row.id,
-            process: row.process.clone(),
-            host: row.node.to_string(),
-            node: None,
-            is_live: !matches!(
-                row.state,
-                InstanceState::Stopped | InstanceState::Failed | InstanceState::Succeeded
-            ),
-        });
-        let removed = removed.into_iter().map(|row| Source {
-            id: row.instance,
-            process: row.process.clone(),
-            host: text_or_empty(row.node),
-            node: row.node,
-            is_live: false,
-        });
-        let mut sources: Vec<Source> = existing.chain(removed).collect();
-        let all = sources.len();
-        sources.truncate((all - further.saturating_sub(REMOVED_LOGS_MAX)).min(LOGS_MAX));
-        Selection { left_out: all - sources.len(), sources, problem: self.problem.clone() }
+        let view_time = view.at.unwrap_or(now);
+        let mut removed: Vec<&LogRow> =
+            self.removed.iter().filter(|row| view.includes_process(&row.process)).collect();
+        removed.sort_by_key(|row| distance_ms(row, view_time));
+        let distant_count = removed.iter().filter(|row| distance_ms(row, view_time) > 0).count();
+
+        let existing = self.existing.iter().filter(|row| view.includes_process(&row.process));
+        let mut sources: Vec<Source> = existing.map(Source::of_existing).collect();
+        sources.extend(removed.into_iter().map(Source::of_removed));
+
+        // The distant logs are the last ones in the list.
+        let total = sources.len();
+        let excess_distant = distant_count.saturating_sub(REMOVED_LOGS_MAX);
+        sources.truncate((total - excess_distant).min(LOGS_MAX));
+        Selection { left_out: total - sources.len(), sources, problem: self.problem.clone() }
     }
 
     /// Reads the lines of a view once.
@@ -229,6 +224,37 @@ impl Instances {
         let selection = self.select(view, app.page.now);
         reader.read_all(&selection.sources, limit).await;
         reader.take(&selection)
+    }
+}
+
+/// How long before or after a time an instance ran; zero if it ran at that time.
+fn distance_ms(row: &LogRow, time: Timestamp) -> u64 {
+    let began_after = row.began.since(time);
+    let ended_before = time.since(row.ended.unwrap_or(time));
+    began_after.max(ended_before).as_ms()
+}
+
+impl Source {
+    fn of_existing(row: &InstanceRow) -> Self {
+        let has_ended =
+            matches!(row.state, InstanceState::Stopped | InstanceState::Failed | InstanceState::Succeeded);
+        Self {
+            id: row.id,
+            process: row.process.clone(),
+            host: row.node.to_string(),
+            node: None,
+            is_live: !has_ended,
+        }
+    }
+
+    fn of_removed(row: &LogRow) -> Self {
+        Self {
+            id: row.instance,
+            process: row.process.clone(),
+            host: text_or_empty(row.node),
+            node: row.node,
+            is_live: false,
+        }
     }
 }
 
@@ -276,6 +302,19 @@ enum Part {
     After(Timestamp),
 }
 
+/// Why a log is missing or incomplete. The text is shown above the lines.
+#[derive(Debug, thiserror::Error)]
+enum ReadError {
+    #[error("{}", .0.detail)]
+    NotOpened(Box<Problem>),
+    #[error("a log from host {host} is incomplete: {error}")]
+    Interrupted { host: String, error: axum::Error },
+    #[error("{reason}")]
+    RefusedByAgent { reason: String },
+    #[error("host {host} did not answer in time, so its lines may be missing")]
+    TimedOut { host: String },
+}
+
 type Lines = BoxStream<'static, Result<LogLine, axum::Error>>;
 
 struct Reader<'a> {
@@ -306,7 +345,7 @@ pub(super) async fn follow(app: Arc<AppPage>, view: View, events: Body, batches:
     tokio::select! {
         () = session => {}
         () = batches.closed() => {}
-        _ = reader.run(&is_changed, &batches) => {}
+        () = reader.run(&is_changed, &batches) => {}
     }
 }
 
@@ -333,51 +372,64 @@ impl Reader<'_> {
         Batch { lines: lines.into_lines(), problems, left_out: selection.left_out, is_live }
     }
 
-    /// Sends a batch in every round, which is also the heartbeat. Ends if the instances cannot be listed.
-    async fn run(&self, is_changed: &AtomicBool, batches: &mpsc::Sender<Batch>) -> Option<()> {
-        let mut found = Instances::all(self.app, self.view.instance).await.ok()?;
-        let mut selection = found.select(self.view, self.now());
+    /// Sends the lines of the view, and then new lines as they come. Each round begins with a batch, even an empty one,
+    /// which serves as a heartbeat. Returns when the receiver is gone or the instances cannot be listed.
+    ///
+    /// `is_changed` is set by events about instances, and makes the next round list them again.
+    async fn run(&self, is_changed: &AtomicBool, batches: &mpsc::Sender<Batch>) {
+        let Ok(instances) = Instances::all(self.app, self.view.instance).await else { return };
+        let mut selection = instances.select(self.view, self.now());
         self.read_all(&selection.sources, READ_TIMEOUT).await;
-        let mut follows = FuturesUnordered::new();
-        let mut followed = BTreeMap::<InstanceId, String>::new();
+
+        let mut follow_tasks = FuturesUnordered::new();
+        let mut followed_hosts = BTreeMap::<InstanceId, String>::new();
         let mut flush = tokio::time::interval(FLUSH_INTERVAL);
-        let mut round = 0_u32;
         flush.set_missed_tick_behavior(MissedTickBehavior::Delay);
-        loop {
-            batches.send(self.take(&selection)).await.ok()?;
-            if self.view.at.is_some() {
-                return None;
+
+        for round in 1_u32.. {
+            let is_receiver_gone = batches.send(self.take(&selection)).await.is_err();
+            let shows_past = self.view.at.is_some();
+            if is_receiver_gone || shows_past {
+                return;
             }
+
+            // Live logs are followed as far as the limits allow. The other logs are polled in this round.
             let mut polled = Vec::new();
             for source in &selection.sources {
-                if followed.contains_key(&source.id) || self.cursor(source.id).is_complete {
+                if followed_hosts.contains_key(&source.id) || self.cursor(source.id).is_complete {
                     continue;
                 }
-                let on_host = followed.values().filter(|host| **host == source.host).count();
-                if source.is_live && on_host < FOLLOWS_PER_HOST && followed.len() < FOLLOWS_MAX {
-                    followed.insert(source.id, source.host.clone());
-                    follows.push(self.follow_one(source.clone()));
+                let follows_on_host = followed_hosts.values().filter(|host| **host == source.host).count();
+                let has_room = follows_on_host < FOLLOWS_PER_HOST && followed_hosts.len() < FOLLOWS_MAX;
+                if source.is_live && has_room {
+                    followed_hosts.insert(source.id, source.host.clone());
+                    follow_tasks.push(self.follow_one(source.clone()));
                 } else {
                     polled.push(source.clone());
                 }
             }
-            round += 1;
+
+            // Followed lines are sent while the poll runs.
             let mut poll = std::pin::pin!(self.poll(polled, round, is_changed));
-            let listed = loop {
+            let new_list = loop {
                 tokio::select! {
-                    listed = &mut poll => break listed,
-                    Some(id) = follows.next() => drop(followed.remove(&id)),
+                    new_list = &mut poll => break new_list,
+                    Some(ended_id) = follow_tasks.next() => {
+                        followed_hosts.remove(&ended_id);
+                    }
                     _ = flush.tick() => {
                         let batch = self.take(&selection);
-                        if !batch.lines.is_empty() {
-                            batches.send(batch).await.ok()?;
+                        if !batch.lines.is_empty() && batches.send(batch).await.is_err() {
+                            return;
                         }
                     }
                 }
             };
-            if let Some(listed) = listed {
-                found = listed.ok()?;
-                selection = found.select(self.view, self.now());
+
+            match new_list {
+                Some(Ok(instances)) => selection = instances.select(self.view, self.now()),
+                Some(Err(_)) => return,
+                None => {}
             }
         }
     }
@@ -391,15 +443,17 @@ impl Reader<'_> {
     ) -> Option<ApiResult<Instances>> {
         self.read_all(&due, READ_TIMEOUT).await;
         tokio::time::sleep(ROUND).await;
-        if !is_changed.swap(false, Ordering::Relaxed) && !round.is_multiple_of(ROUNDS_PER_LIST) {
+
+        let is_list_due = is_changed.swap(false, Ordering::Relaxed) || round.is_multiple_of(ROUNDS_PER_LIST);
+        if !is_list_due {
             return None;
         }
         Some(Instances::all(self.app, self.view.instance).await)
     }
 
     async fn follow_one(&self, source: Source) -> InstanceId {
-        if let Err(why) = self.read(&source, Part::Follow).await {
-            self.state().problems.insert(source.id, why);
+        if let Err(error) = self.read(&source, Part::Follow).await {
+            self.state().problems.insert(source.id, error.to_string());
         }
         source.id
     }
@@ -425,60 +479,76 @@ impl Reader<'_> {
             let before = self.read(source, Part::Before(at)).await;
             self.read(source, Part::After(at)).await.and(before)
         };
-        let late = format!("host {} did not answer in time, so its lines may be missing", source.host);
-        match timeout_at(deadline, read).await.unwrap_or(Err(late)) {
-            Ok(()) => {
+
+        let error = match timeout_at(deadline, read).await {
+            Ok(Ok(())) => {
                 let mut state = self.state();
                 let cursor = state.cursors.entry(source.id).or_default();
                 cursor.polled = began;
                 cursor.is_complete = !source.is_live;
+                return;
             }
-            Err(why) => drop(self.state().problems.insert(source.id, why)),
-        }
+            Ok(Err(error)) => error,
+            Err(_) => ReadError::TimedOut { host: source.host.clone() },
+        };
+        self.state().problems.insert(source.id, error.to_string());
     }
 
-    async fn read(&self, source: &Source, part: Part) -> Result<(), String> {
-        let mut known = self.cursor(source.id);
+    /// Reads a part of one log, and keeps the lines that are new and match the filter.
+    async fn read(&self, source: &Source, part: Part) -> Result<(), ReadError> {
+        let mut cursor = self.cursor(source.id);
         let depth = self.view.depth();
-        let host = &source.host;
-        let mut lines = self.open(source, part, known).await.map_err(|problem| problem.detail)?;
+        let mut lines = self.open(source, part, cursor).await.map_err(ReadError::NotOpened)?;
         self.state().problems.remove(&source.id);
-        let mut matched = 0;
+
+        let mut match_count = 0;
+        // The number of new lines, where a long line counts as several.
         let mut weight = 0;
-        let mut window = Instant::now();
+        let mut window_start = Instant::now();
         let mut last_ns = 0;
+
         while let Some(line) = lines.next().await {
-            let line = line.map_err(|error| format!("a log from host {host} is incomplete: {error}"))?;
+            let line = line.map_err(|error| ReadError::Interrupted { host: source.host.clone(), error })?;
             if line.is_refusal {
-                return Err(printable(&line.text));
+                return Err(ReadError::RefusedByAgent { reason: printable(&line.text) });
             }
+
             match part {
-                Part::After(_) if matched >= self.view.lines / 2 || weight >= depth => break,
-                Part::Follow if window.elapsed() > ROUND => (weight, window) = (0, Instant::now()),
-                // A flood: the next round opens the log at its end. Lines of one time are counted, so they stay together.
+                Part::After(_) if match_count >= self.view.lines / 2 || weight >= depth => break,
+                Part::Follow if window_start.elapsed() > ROUND => {
+                    weight = 0;
+                    window_start = Instant::now();
+                }
+                // The log is flooded, so the next round opens it at its end. A cursor counts the lines that have the
+                // same time, so reading never stops between such lines.
                 Part::Follow if weight > 2 * depth && line.at != last_ns => break,
                 _ => {}
             }
-            if !known.skips(line.at) {
-                weight += 1 + line.text.len() / LINE_BYTES;
-                last_ns = line.at;
-                matched += usize::from(self.add(source, &line));
+
+            if cursor.skips(line.at) {
+                continue;
+            }
+            weight += 1 + line.text.len() / LINE_BYTES;
+            last_ns = line.at;
+            if self.add(source, &line) {
+                match_count += 1;
             }
         }
         Ok(())
     }
 
-    async fn open(&self, source: &Source, part: Part, known: Cursor) -> ApiResult<Lines> {
+    async fn open(&self, source: &Source, part: Part, cursor: Cursor) -> ApiResult<Lines> {
         let page = &self.app.page;
         let depth = self.view.depth();
-        let last = timestamp(known.at_ns);
+        let last = timestamp(cursor.at_ns);
         let (tail, since, until) = match part {
             // An agent skips files that are older than `since`, so polling an idle log costs little.
-            Part::Last => (depth, last.max(known.polled.minus(POLL_OVERLAP)), None),
+            Part::Last => (depth, last.max(cursor.polled.minus(POLL_OVERLAP)), None),
             Part::Follow => (depth, last, None),
             Part::Before(at) => (depth, Timestamp::ZERO, Some(at.as_ms())),
             Part::After(at) => (u32::MAX as usize, at, None),
         };
+
         let params = query(&[
             ("lines", &true),
             ("tail", &tail),
@@ -501,6 +571,7 @@ impl Reader<'_> {
     fn add(&self, source: &Source, line: &LogLine) -> bool {
         let text = format!("{}{}", line.stream.mark(), printable(&line.text));
         let is_match = self.view.text.is_empty() || text.to_lowercase().contains(&self.view.text);
+
         let mut state = self.state();
         state.cursors.entry(source.id).or_default().advance(line.at);
         if is_match {
@@ -513,6 +584,7 @@ impl Reader<'_> {
                 Line { at_ns: line.at, instance, process, stream: line.stream, text },
             );
         }
+
         if state.lines.lines().len() > 2 * self.view.lines || state.added_bytes > VIEW_BYTES {
             state.added_bytes = 0;
             self.view.trim(&mut state.lines);
