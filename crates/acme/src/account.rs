@@ -9,7 +9,7 @@ use crate::{
 };
 use base64::prelude::{BASE64_URL_SAFE_NO_PAD, Engine};
 use holdfast_types::certificate::Cause;
-use instant_acme::{Account, AccountCredentials, ExternalAccountKey, NewAccount};
+use instant_acme::{Account, AccountBuilder, AccountCredentials, ExternalAccountKey, NewAccount};
 use serde::{Deserialize, Serialize};
 
 /// The text of a [`Secret::Account`].
@@ -23,10 +23,10 @@ struct Stored {
 /// Decodes the key of an external account. Some CAs pad it, or use the other alphabet.
 pub(crate) fn binding(account: &ExternalAccount) -> Result<ExternalAccountKey, ConfigError> {
     let text = account.key.trim().trim_end_matches('=').replace('+', "-").replace('/', "_");
-    let key = BASE64_URL_SAFE_NO_PAD.decode(text).ok().filter(|key| !key.is_empty());
-    let key =
-        key.ok_or_else(|| ConfigError("--acme-eab-key-file does not hold a key in base64url".to_owned()))?;
-    Ok(ExternalAccountKey::new(account.kid.clone(), &key))
+    match BASE64_URL_SAFE_NO_PAD.decode(text) {
+        Ok(key) if !key.is_empty() => Ok(ExternalAccountKey::new(account.kid.clone(), &key)),
+        _ => Err(ConfigError("--acme-eab-key-file does not hold a key in base64url".to_owned())),
+    }
 }
 
 /// Whether the CA says that it has no such account, or has closed it.
@@ -35,49 +35,80 @@ pub(crate) fn is_gone(error: &Error) -> bool {
 }
 
 impl<H: Host> IssuerState<H> {
-    /// The stored account, or a new one if there is none or its URL is `gone`.
+    /// Returns the stored account, or creates one if there is none. `gone` is the URL of an account that the CA no longer
+    /// has, which is replaced too.
     pub(crate) async fn account(&self, transport: &Transport, gone: Option<&str>) -> Result<Account, Error> {
         let _alone = self.account_turn.lock().await;
-        let which = Secret::Account(self.config.directory.clone());
-        let builder = || Account::builder_with_http(Box::new(transport.clone()));
-        let email = self.config.email.clone();
-        let contact = email.as_ref().map(|email| format!("mailto:{email}"));
-        let contact: Vec<&str> = contact.iter().map(String::as_str).collect();
-        let text = |stored: &Stored| Some(serde_json::to_string(stored).expect("JSON is serializable"));
 
-        let stored =
-            self.host.secret(&which).await?.and_then(|text| serde_json::from_str::<Stored>(&text).ok());
-        if let Some(stored) = stored
+        let text = self.host.secret(&self.account_secret()).await?;
+        if let Some(text) = text
+            && let Ok(stored) = serde_json::from_str::<Stored>(&text)
             && let Ok(credentials) = AccountCredentials::deserialize(&stored.credentials)
         {
-            let account = builder().from_credentials(credentials).await?;
+            let account = builder(transport).from_credentials(credentials).await?;
             if Some(account.id()) != gone {
-                if stored.email != email {
-                    // Certificates matter more than the contact.
-                    match with_nonces!(account.update_contacts(&contact).await) {
-                        Ok(()) => self.host.store_secret(&which, text(&Stored { email, ..stored })).await?,
-                        Err(error) => {
-                            tracing::warn!(%error, "the contact of the ACME account was not changed")
-                        }
-                    }
-                }
+                self.update_contact(&account, stored).await?;
                 return Ok(account);
             }
         }
 
+        self.create_account(transport).await
+    }
+
+    /// Tells the CA the configured email address, if it has another one.
+    async fn update_contact(&self, account: &Account, stored: Stored) -> Result<(), Error> {
+        if stored.email == self.config.email {
+            return Ok(());
+        }
+
+        let mailto = self.mailto_url();
+        let contacts = Vec::from_iter(mailto.as_deref());
+        if let Err(error) = with_nonces!(account.update_contacts(&contacts).await) {
+            // Certificates matter more than the contact.
+            tracing::warn!(%error, "the contact of the ACME account was not changed");
+            return Ok(());
+        }
+        self.store_account(stored.credentials).await
+    }
+
+    async fn create_account(&self, transport: &Transport) -> Result<Account, Error> {
         self.check(Limit::Accounts, &self.ledger.lock())?;
-        let new =
-            NewAccount { contact: &contact, terms_of_service_agreed: true, only_return_existing: false };
+
+        let mailto = self.mailto_url();
+        let contacts = Vec::from_iter(mailto.as_deref());
+        let request =
+            NewAccount { contact: &contacts, terms_of_service_agreed: true, only_return_existing: false };
         let binding = self.config.external_account.as_ref().and_then(|account| binding(account).ok());
-        let made =
-            with_nonces!(builder().create(&new, self.config.directory.clone(), binding.as_ref()).await);
-        let (account, credentials) = made.map_err(no_account)?;
+        let directory = &self.config.directory;
+        let result =
+            with_nonces!(builder(transport).create(&request, directory.clone(), binding.as_ref()).await);
+        let (account, credentials) = result.map_err(no_account)?;
+
         self.count(Limit::Accounts).await?;
         let credentials = serde_json::to_value(credentials).expect("credentials are serializable");
-        self.host.store_secret(&which, text(&Stored { credentials, email })).await?;
+        self.store_account(credentials).await?;
         tracing::info!(account = account.id(), "ACME account created");
         Ok(account)
     }
+
+    /// Stores the credentials together with the configured email address.
+    async fn store_account(&self, credentials: serde_json::Value) -> Result<(), Error> {
+        let stored = Stored { credentials, email: self.config.email.clone() };
+        let text = serde_json::to_string(&stored).expect("JSON is serializable");
+        Ok(self.host.store_secret(&self.account_secret(), Some(text)).await?)
+    }
+
+    fn account_secret(&self) -> Secret {
+        Secret::Account(self.config.directory.clone())
+    }
+
+    fn mailto_url(&self) -> Option<String> {
+        self.config.email.as_ref().map(|email| format!("mailto:{email}"))
+    }
+}
+
+fn builder(transport: &Transport) -> AccountBuilder {
+    Account::builder_with_http(Box::new(transport.clone()))
 }
 
 fn no_account(error: Error) -> Error {

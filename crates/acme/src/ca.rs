@@ -13,6 +13,7 @@ use parking_lot::Mutex;
 use reqwest::Url;
 use serde::Deserialize;
 use std::{
+    path::Path,
     pin::Pin,
     sync::Arc,
     time::{Duration, UNIX_EPOCH},
@@ -55,26 +56,33 @@ pub(crate) struct Window {
 
 impl Ca {
     pub fn new(config: &Config) -> Result<Self, ConfigError> {
-        let url = Url::parse(&config.directory).ok();
-        let url = url.filter(|url| url.scheme() == "https" && config.directory.parse::<hyper::Uri>().is_ok());
-        let url = url.ok_or_else(|| {
-            ConfigError(format!("--acme-directory {} is not an https URL", config.directory))
-        })?;
-        let roots = config.ca_file.as_ref().map(|path| {
-            let roots = std::fs::read(path).map_err(|error| error.to_string());
-            let roots = roots.and_then(|pem| holdfast_egress::certificates(&pem));
-            roots.map_err(|why| ConfigError(format!("--acme-ca-file {}: {why}", path.display())))
-        });
+        let url = match Url::parse(&config.directory) {
+            Ok(url) if url.scheme() == "https" && config.directory.parse::<hyper::Uri>().is_ok() => url,
+            _ => {
+                return Err(ConfigError(format!(
+                    "--acme-directory {} is not an https URL",
+                    config.directory
+                )));
+            }
+        };
+
+        let mut roots = Vec::new();
+        if let Some(path) = &config.ca_file {
+            let pem = std::fs::read(path).map_err(|error| unusable_ca_file(path, error))?;
+            roots = holdfast_egress::certificates(&pem).map_err(|why| unusable_ca_file(path, why))?;
+        }
+
         let policy = holdfast_egress::Policy::new(Vec::new()).naming(&url);
         let client =
             holdfast_egress::Client::new(policy, |builder| builder.timeout(ACME_REQUEST_TIMEOUT.into()));
-        let client = client.trusting(roots.transpose()?.unwrap_or_default()).with_proxies();
+        let client = client.trusting(roots).with_proxies();
         Ok(Self { client, url: config.directory.clone(), pause: config.pause })
     }
 
     pub async fn directory(&self) -> Result<Directory, Error> {
-        let of_all = |error| Error { cause: Cause::Unavailable, ..error };
-        let (_, text) = self.get(&self.url).await.map_err(of_all)?;
+        // Without the directory no name can be ordered, so every failure counts as an outage.
+        let (_, text) =
+            self.get(&self.url).await.map_err(|error| Error { cause: Cause::Unavailable, ..error })?;
         let directory = serde_json::from_slice(&text).map_err(|_| {
             Error::new(
                 Cause::Unavailable,
@@ -84,7 +92,8 @@ impl Ca {
         Ok(Directory { text, ..directory })
     }
 
-    /// `instant-acme` has this too, but needs an account for it and refuses an answer without `Retry-After`.
+    /// Fetches the renewal information of a certificate. `instant-acme` can do that too, but needs an account for it and
+    /// refuses an answer without `Retry-After`.
     pub async fn window(&self, renewal_info: &str, id: &str) -> Result<Window, Error> {
         let (head, body) = self.get(&format!("{}/{id}", renewal_info.trim_end_matches('/'))).await?;
         let info: RenewalInfo = serde_json::from_slice(&body).map_err(instant_acme::Error::from)?;
@@ -93,13 +102,12 @@ impl Ca {
         if end <= start {
             return Err(Error::new(Cause::Refused, "the CA's window for renewal ends before it begins"));
         }
-        let is_plain =
-            |url: &String| url.len() <= ACME_ERROR_BYTES && url.bytes().all(|byte| byte.is_ascii_graphic());
-        let explanation = info.explanation_url.filter(|url| url.starts_with("https://") && is_plain(url));
+
+        let explanation = info.explanation_url.filter(|url| is_plain_https_url(url));
         Ok(Window { span: (start, end), explanation, retry_after: retry_after(&head.headers) })
     }
 
-    /// The pause after so many earlier ones.
+    /// How long to pause before a request is repeated. `earlier` is the number of pauses so far.
     pub fn pause(&self, earlier: u32) -> Duration {
         Backoff::new(self.pause, ACME_REQUEST_BACKOFF_MAX).nth_wait(earlier).into()
     }
@@ -109,57 +117,80 @@ impl Ca {
         self.send(&request, ACME_REQUEST_ATTEMPTS_MAX).await
     }
 
-    /// Repeating a signed request is safe: if the CA has seen it, it refuses the nonce.
-    async fn send(&self, request: &Request<Bytes>, sends: u32) -> Result<(Parts, Bytes), Error> {
-        let mut sent = 0;
+    /// Sends a request, and repeats it after transient failures. Repeating a signed request is safe: if the CA has seen
+    /// it, it refuses the nonce.
+    async fn send(&self, request: &Request<Bytes>, max_attempts: u32) -> Result<(Parts, Bytes), Error> {
+        let mut attempts = 0;
         let began = tokio::time::Instant::now();
         loop {
             let answer = self.send_once(request).await;
-            sent += 1;
-            let has_time = sent < sends && began.elapsed() < std::time::Duration::from(ACME_REQUEST_TIMEOUT);
+            attempts += 1;
+            let may_retry = attempts < max_attempts && began.elapsed() < Duration::from(ACME_REQUEST_TIMEOUT);
             match answer {
-                Err(error) if has_time && is_transient(&error) => {
+                Err(error) if may_retry && is_transient(&error) => {
                     let retry_after = error.retry_after.map(Duration::from).unwrap_or_default();
-                    tokio::time::sleep(self.pause(sent - 1).max(retry_after)).await;
+                    tokio::time::sleep(self.pause(attempts - 1).max(retry_after)).await;
                 }
                 answer => return answer,
             }
         }
     }
 
+    /// Sends a request once and reads the whole answer. An answer that refuses the request is an error.
     async fn send_once(&self, request: &Request<Bytes>) -> Result<(Parts, Bytes), Error> {
-        let away = |error: &(dyn std::error::Error + 'static)| {
-            let is_untrusted = holdfast_egress::Untrusted::of(error).is_some();
-            let why = holdfast_egress::error_chain(error);
-            let hint =
-                if is_untrusted { "; if that is your CA, pass its root as --acme-ca-file" } else { "" };
-            let message = format!("cannot reach the CA at {}: {why}{hint}", self.url);
-            Error { is_untrusted, ..Error::new(Cause::Unavailable, message) }
-        };
-        let url = Url::parse(&request.uri().to_string()).map_err(|error| away(&error))?;
-        let builder =
-            self.client.request(request.method().clone(), url, None).await.map_err(|error| away(&error))?;
-        let builder = builder.headers(request.headers().clone());
-        let builder =
-            if request.method() == Method::POST { builder.body(request.body().clone()) } else { builder };
-        let mut answer = builder.send().await.map_err(|error| away(&error.without_url()))?;
+        let url = Url::parse(&request.uri().to_string()).map_err(|error| self.unreachable(&error))?;
+        let mut builder = self
+            .client
+            .request(request.method().clone(), url, None)
+            .await
+            .map_err(|error| self.unreachable(&error))?;
+        builder = builder.headers(request.headers().clone());
+        if request.method() == Method::POST {
+            builder = builder.body(request.body().clone());
+        }
+        let mut answer = builder.send().await.map_err(|error| self.unreachable(&error.without_url()))?;
+
         let mut body = Vec::new();
-        while let Some(chunk) = answer.chunk().await.map_err(|error| away(&error.without_url()))? {
+        while let Some(chunk) =
+            answer.chunk().await.map_err(|error| self.unreachable(&error.without_url()))?
+        {
             if body.len() + chunk.len() > ACME_RESPONSE_BYTES {
                 let message = format!("the CA's answer is too large (maximum {} bytes)", ACME_RESPONSE_BYTES);
                 return Err(Error::new(Cause::Refused, message));
             }
             body.extend_from_slice(&chunk);
         }
+
         let (mut head, ()) = Response::new(()).into_parts();
         head.status = answer.status();
         head.headers = std::mem::take(answer.headers_mut());
-        match refusal(&head, &body) {
-            // The library signs again with the nonce of this answer.
-            Some(error) if !error.is("badNonce") => Err(error),
-            _ => Ok((head, body.into())),
+
+        // A refused nonce is passed on as an answer, because the library signs again with the new nonce in it.
+        if let Some(error) = refusal(&head, &body)
+            && !error.is("badNonce")
+        {
+            return Err(error);
         }
+        Ok((head, body.into()))
     }
+
+    fn unreachable(&self, error: &(dyn std::error::Error + 'static)) -> Error {
+        let is_untrusted = holdfast_egress::Untrusted::of(error).is_some();
+        let why = holdfast_egress::error_chain(error);
+        let hint = if is_untrusted { "; if that is your CA, pass its root as --acme-ca-file" } else { "" };
+        let message = format!("cannot reach the CA at {}: {why}{hint}", self.url);
+        Error { is_untrusted, ..Error::new(Cause::Unavailable, message) }
+    }
+}
+
+fn unusable_ca_file(path: &Path, why: impl std::fmt::Display) -> ConfigError {
+    ConfigError(format!("--acme-ca-file {}: {why}", path.display()))
+}
+
+fn is_plain_https_url(url: &str) -> bool {
+    url.starts_with("https://")
+        && url.len() <= ACME_ERROR_BYTES
+        && url.bytes().all(|byte| byte.is_ascii_graphic())
 }
 
 /// Whether the same request may succeed in a moment.
@@ -183,15 +214,25 @@ fn refusal(head: &Parts, body: &[u8]) -> Option<Error> {
     Some(Error { cause, retry_after: retry_after(&head.headers), ..error })
 }
 
-/// Seconds, or a date, which is measured by the CA's own clock if it tells it.
+/// Reads `Retry-After`, which is a number of seconds or a date. A date is compared with the CA's own clock, if the
+/// answer has a `Date`.
 fn retry_after(headers: &HeaderMap) -> Option<DurationMs> {
-    let text = |name| headers.get(name)?.to_str().ok();
-    let date = |name| httpdate::parse_http_date(text(name)?).ok()?.duration_since(UNIX_EPOCH).ok();
-    let seconds = text(header::RETRY_AFTER)?.trim().parse::<u64>().ok().or_else(|| {
-        let now = date(header::DATE).or_else(|| UNIX_EPOCH.elapsed().ok())?;
-        Some(date(header::RETRY_AFTER)?.saturating_sub(now).as_secs())
-    })?;
+    let text = headers.get(header::RETRY_AFTER)?.to_str().ok()?;
+    let seconds = match text.trim().parse::<u64>() {
+        Ok(seconds) => seconds,
+        Err(_) => {
+            let now = date_header(headers, header::DATE).or_else(|| UNIX_EPOCH.elapsed().ok())?;
+            let until = date_header(headers, header::RETRY_AFTER)?;
+            until.saturating_sub(now).as_secs()
+        }
+    };
     Some(DurationMs::from_ms(seconds.saturating_mul(1000)).min(ACME_RETRY_AFTER_MAX))
+}
+
+/// The date in a header, as the time since the Unix epoch.
+fn date_header(headers: &HeaderMap, name: header::HeaderName) -> Option<Duration> {
+    let text = headers.get(name)?.to_str().ok()?;
+    httpdate::parse_http_date(text).ok()?.duration_since(UNIX_EPOCH).ok()
 }
 
 /// The client that `instant-acme` gets for one try.
@@ -209,13 +250,15 @@ impl Transport {
         let Ok(body) = body.collect().await;
         let request = Request::from_parts(head, body.to_bytes());
         if request.method() == Method::GET {
-            // The library's only GET. The directory is not fetched for each name.
+            // The library's only GET is for the directory, which is not fetched again for each name.
             let body = Box::new(self.directory.text.clone());
             return Ok(BytesResponse { parts: Response::new(()).into_parts().0, body });
         }
-        // The caller repeats new orders, because it counts them.
-        let sends = if *request.uri() == *self.directory.new_order { 1 } else { ACME_REQUEST_ATTEMPTS_MAX };
-        let (parts, body) = self.ca.send(&request, sends).await?;
+
+        // The caller repeats new orders itself, because it counts them.
+        let max_attempts =
+            if *request.uri() == *self.directory.new_order { 1 } else { ACME_REQUEST_ATTEMPTS_MAX };
+        let (parts, body) = self.ca.send(&request, max_attempts).await?;
         *self.poll_after.lock() = retry_after(&parts.headers);
         Ok(BytesResponse { parts, body: Box::new(body) })
     }

@@ -41,6 +41,7 @@ impl Drop for Group {
     }
 }
 
+/// Runs the user's program to add or remove the TXT record of a name. It is killed after the time `within`.
 pub(crate) async fn run(
     program: &Path,
     action: Action,
@@ -53,24 +54,33 @@ pub(crate) async fn run(
         Action::Cleanup => "cleanup",
     };
     let record = format!("_acme-challenge.{name}.");
-    let failed = |failure: String| {
-        Error::new(Cause::DnsCommand, format!("`{} {action} {record}` {failure}", program.display()))
-    };
+
     let mut command = Command::new(program);
     command.args([action, &record, value]).process_group(0);
     command.stdin(Stdio::null()).stdout(Stdio::null()).stderr(Stdio::piped());
-    let mut child = command.spawn().map_err(|error| failed(format!("cannot be started: {error}")))?;
+
+    run_to_end(command, within).await.map_err(|failure| {
+        Error::new(Cause::DnsCommand, format!("`{} {action} {record}` {failure}", program.display()))
+    })
+}
+
+/// Runs a command in its own process group. The error says how it failed, with the end of its standard error.
+async fn run_to_end(mut command: Command, within: DurationMs) -> Result<(), String> {
+    let mut child = command.spawn().map_err(|error| format!("cannot be started: {error}"))?;
     let mut group = Group(child.id().and_then(|id| Pid::from_raw(id.cast_signed())));
     let mut stderr = child.stderr.take().expect("it is piped");
-    let mut tail = Vec::new();
-    let ended = async {
+
+    // Standard error is read while the program runs, so that a full pipe does not block it.
+    let mut stderr_tail = Vec::new();
+    let exit = async {
         tokio::select! {
             status = child.wait() => status,
-            () = read_tail(&mut stderr, &mut tail) => child.wait().await,
+            () = read_tail(&mut stderr, &mut stderr_tail) => child.wait().await,
         }
     };
-    let failure = match timeout(within.into(), ended).await {
+    let failure = match timeout(within.into(), exit).await {
         Ok(Ok(status)) => {
+            // The program has ended, so its group is not killed.
             group.0 = None;
             if status.success() {
                 return Ok(());
@@ -80,14 +90,16 @@ pub(crate) async fn run(
         Ok(Err(error)) => format!("failed: {error}"),
         Err(_) => format!("timed out after {within}"),
     };
+
+    // A program that still runs is killed before the rest of its output is read.
     drop(group);
-    timeout(STDERR_DRAIN_TIMEOUT, read_tail(&mut stderr, &mut tail)).await.ok();
-    let stderr_text = String::from_utf8_lossy(&tail);
-    Err(failed(if stderr_text.trim().is_empty() {
-        failure
-    } else {
-        format!("{failure}: {}", stderr_text.trim())
-    }))
+    timeout(STDERR_DRAIN_TIMEOUT, read_tail(&mut stderr, &mut stderr_tail)).await.ok();
+
+    let stderr_text = String::from_utf8_lossy(&stderr_tail);
+    match stderr_text.trim() {
+        "" => Err(failure),
+        output => Err(format!("{failure}: {output}")),
+    }
 }
 
 async fn read_tail(stderr: &mut ChildStderr, tail: &mut Vec<u8>) {

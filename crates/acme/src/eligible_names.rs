@@ -12,13 +12,16 @@ pub(crate) const NOT_APPROVED: &str = "DNS-01 is only for routes that an operato
 
 /// Whether the DNS command may be run for a name.
 pub(crate) fn may_use_dns(config: &Config, wanted: &Wanted) -> bool {
-    let is_in = |domain: &HostName| {
-        let labels = base(&wanted.name).strip_suffix(domain.as_str());
-        labels.is_some_and(|labels| labels.is_empty() || labels.ends_with('.'))
-    };
+    let is_in_allowed_domain = config.dns_allow.iter().any(|domain| is_in_domain(base(&wanted.name), domain));
+
     // A wildcard that has a certificate was allowed once, and has no other way to be renewed.
-    let is_kept = wanted.name.wildcard_parent().is_some() && wanted.certificate.is_some();
-    config.dns_command.is_some() && (wanted.is_approved || is_kept || config.dns_allow.iter().any(is_in))
+    let is_wildcard_renewal = wanted.name.wildcard_parent().is_some() && wanted.certificate.is_some();
+    config.dns_command.is_some() && (wanted.is_approved || is_wildcard_renewal || is_in_allowed_domain)
+}
+
+fn is_in_domain(name: &str, domain: &HostName) -> bool {
+    let Some(labels) = name.strip_suffix(domain.as_str()) else { return false };
+    labels.is_empty() || labels.ends_with('.')
 }
 
 /// Why the CA is not asked for this name, with advice.
@@ -27,6 +30,7 @@ pub(crate) fn lacks_setup(config: &Config, edges: &Edges, wanted: &Wanted) -> Op
     let top = name.as_str().rsplit_once('.').map(|(_, top)| top);
     let is_public_ca = config.directory.contains(".api.letsencrypt.org/");
     let is_wildcard = name.wildcard_parent().is_some();
+
     if is_public_ca && top.is_none_or(|top| RESERVED.contains(&top)) {
         // Uploaded certificates belong to orgs, so the console cannot use one.
         let advice = if wanted.owner.is_some() {

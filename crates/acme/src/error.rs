@@ -58,16 +58,20 @@ impl From<HostError> for Error {
 
 impl From<instant_acme::Error> for Error {
     fn from(error: instant_acme::Error) -> Self {
-        let unusable = |why: String| Self::new(Cause::Refused, format!("the CA's answer is unusable: {why}"));
         match error {
             instant_acme::Error::Api(problem) => {
                 let error = Self::of_problem(Cause::Refused, "the CA refused", &problem);
                 if error.is("badNonce") { Self { cause: Cause::Unavailable, ..error } } else { error }
             }
-            instant_acme::Error::Other(other) => {
-                other.downcast::<Self>().map_or_else(|other| unusable(other.to_string()), |ours| *ours)
-            }
-            other => unusable(other.to_string()),
+            instant_acme::Error::Other(other) => match other.downcast::<Self>() {
+                Ok(own_error) => *own_error,
+                Err(other) => unusable_answer(other),
+            },
+            other => unusable_answer(other),
         }
     }
+}
+
+fn unusable_answer(why: impl std::fmt::Display) -> Error {
+    Error::new(Cause::Refused, format!("the CA's answer is unusable: {why}"))
 }

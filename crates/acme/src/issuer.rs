@@ -6,7 +6,7 @@ use crate::{
         self, ACME_RECHECK_MAX, ACME_REISSUE_MIN_INTERVAL, ACME_RENEWAL_INFO_INTERVALS, ACME_RETRY,
         ACME_RETRY_MAX,
     },
-    ca::Ca,
+    ca::{Ca, Window},
     eligible_names::may_use_dns,
     error::Error,
     order::Attempt,
@@ -17,7 +17,7 @@ use crate::{
 };
 use futures_util::FutureExt;
 use holdfast_types::{
-    HostPattern, Timestamp,
+    DurationMs, HostPattern, Timestamp,
     certificate::{Cause, Ledger, Renewal, Validation},
 };
 use parking_lot::Mutex;
@@ -34,14 +34,20 @@ pub struct Issuer {
 impl Issuer {
     /// Checks the flags and reads the CA file. Asks no server: call it at start, to refuse bad flags.
     pub fn new(config: Config) -> Result<Self, ConfigError> {
-        config.external_account.as_ref().map(account::binding).transpose()?;
-        if let Some(email) =
-            config.email.as_ref().filter(|email| !email.contains('@') || email.contains([',', ' ', ':']))
+        // The key is decoded here only to check it.
+        if let Some(external_account) = &config.external_account {
+            account::binding(external_account)?;
+        }
+
+        if let Some(email) = &config.email
+            && (!email.contains('@') || email.contains([',', ' ', ':']))
         {
             return Err(ConfigError(format!("--acme-email {email} is not one email address")));
         }
-        // A bare name is looked for in PATH when it is run.
-        if let Some(path) = config.dns_command.as_ref().filter(|path| path.components().count() > 1)
+
+        // A bare name is looked for in PATH when it is run, so only a path can be checked.
+        if let Some(path) = &config.dns_command
+            && path.components().count() > 1
             && !path.metadata().is_ok_and(|file| file.is_file() && file.permissions().mode() & 0o111 != 0)
         {
             return Err(ConfigError(format!(
@@ -49,6 +55,7 @@ impl Issuer {
                 path.display()
             )));
         }
+
         Ok(Self { ca: Arc::new(Ca::new(&config)?), config })
     }
 
@@ -70,7 +77,7 @@ impl Issuer {
             shared.host.busy(jobs.len());
             tokio::select! {
                 () = shared.host.wait(wake) => {}
-                // Only here, so that a name is never planned with what was read before its job ended.
+                // A name stops running only here, so that it is never planned with data from before its job ended.
                 Some(Ok(name)) = jobs.join_next() => drop(shared.memory.lock().running.remove(&name)),
             }
         }
@@ -78,11 +85,12 @@ impl Issuer {
 }
 
 impl<H: Host> IssuerState<H> {
-    /// Returns when to look again.
+    /// Starts the jobs that are due, and returns when to look again.
     fn start_jobs(self: &Arc<Self>, jobs: &mut JoinSet<HostPattern>) -> Timestamp {
         let wanted = self.host.wanted();
         let edges = self.host.edges();
         let now = self.host.now();
+
         let mut memory = self.memory.lock();
         let ledger = self.ledger.lock();
         memory.prune(&wanted, now);
@@ -95,6 +103,7 @@ impl<H: Host> IssuerState<H> {
             now,
         }
         .plan();
+
         let wake = plan.wake;
         let start: Vec<_> = plan.start.into_iter().map(|(wanted, job)| (wanted.clone(), job)).collect();
         for (wanted, job) in start {
@@ -116,7 +125,8 @@ impl<H: Host> IssuerState<H> {
                 }
             }
         };
-        let rest = match AssertUnwindSafe(work).catch_unwind().await {
+
+        let pause = match AssertUnwindSafe(work).catch_unwind().await {
             Ok(Ok(())) => return wanted.name,
             Ok(Err(error)) => {
                 tracing::warn!(name = %wanted.name, %error, "the state of a certificate was not stored");
@@ -124,12 +134,12 @@ impl<H: Host> IssuerState<H> {
             }
             Err(_) => ACME_RECHECK_MAX,
         };
-        let until = self.host.now().plus(rest);
+        let until = self.host.now().plus(pause);
         self.memory.lock().paused_until.insert(wanted.name.clone(), until);
         wanted.name
     }
 
-    /// Makes a try and stores how it went.
+    /// Tries to get a certificate for a name. After a failure it stores the reason, and when and how to try again.
     async fn order(&self, wanted: &Wanted) -> Result<(), Error> {
         let name = &wanted.name;
         let began = self.host.now();
@@ -139,49 +149,43 @@ impl<H: Host> IssuerState<H> {
             self.memory.lock().dns_failures.remove(name);
             return Ok(());
         };
+
         let mut failure = error.failure();
         let now = self.host.now();
         tracing::warn!(%name, error = failure.message, "no certificate");
-        // No field says what a limit is about, but CAs name the domain if it is about one.
-        let affects_all_names = error.cause == Cause::Unavailable
-            || (error.is("rateLimited") && !error.message.contains(rate_limit::registered_domain(name)));
-        if affects_all_names {
+
+        // A refusal or a failed validation shows that the CA works, and so ends an outage.
+        let is_rejected = matches!(error.cause, Cause::Validation | Cause::Refused);
+        if affects_all_names(&error, name) {
             self.memory.lock().ca_failed(failure.clone(), began, now, random());
             *self.directory.lock() = None;
-        } else if matches!(error.cause, Cause::Validation | Cause::Refused) {
+        } else if is_rejected {
             self.memory.lock().outage = None;
         }
-        if attempt.needs_dns && matches!(error.cause, Cause::DnsCommand | Cause::Validation | Cause::Refused)
-        {
+
+        if attempt.needs_dns && (is_rejected || error.cause == Cause::DnsCommand) {
             failure = self.memory.lock().dns_failed(wanted, &failure, now, random());
         }
+
         let mut renewal = backoff::failed(wanted, failure, &self.config.directory, now, random());
         if let Some(wait) = error.retry_after {
-            let until = now.plus(if affects_all_names { wait.min(ACME_RETRY_MAX) } else { wait });
-            let spent = Ledger(
-                [(rate_limit::retry_after_entry(&self.config, (!affects_all_names).then_some(name)), until)]
-                    .into(),
-            );
-            self.ledger.lock().merge(&spent, now);
-            self.host.spend(spent).await?;
+            let until = self.record_retry_after(&error, name, wait, now).await?;
             renewal.retry_at = renewal.retry_at.max(until);
         }
-        // Waiting here keeps the CA's error on show, in place of a note about the limit.
-        renewal.retry_at =
-            renewal.retry_at.max(Limit::FailedValidations(name).room_at(&self.ledger.lock(), 1));
-        match attempt.failed_method {
-            Some(Validation::Http) => renewal.validation = Some(Validation::TlsAlpn),
-            // The name may lead to edges that the CA cannot reach.
-            Some(Validation::TlsAlpn) if may_use_dns(&self.config, wanted) => {
-                renewal.validation = Some(Validation::Dns)
-            }
-            Some(Validation::TlsAlpn) => renewal.validation = Some(Validation::Http),
-            Some(Validation::Dns) => renewal.validation = None,
-            None => {}
+
+        // The next try also waits for the limit of failed validations. An earlier one would only replace the CA's error
+        // by a note about that limit.
+        let limit_end = Limit::FailedValidations(name).room_at(&self.ledger.lock(), 1);
+        renewal.retry_at = renewal.retry_at.max(limit_end);
+
+        if let Some(failed_method) = attempt.failed_method {
+            renewal.validation = self.method_after(failed_method, wanted);
         }
-        // The try may have stored a certificate, and failed after that.
+
+        // Nothing is stored if the name is gone, or if the try has stored a certificate and failed only after that.
         let Some(stored) = self.unchanged(wanted) else { return Ok(()) };
-        // A user has asked for a try during this one, perhaps after removing the cause of its failure.
+
+        // A user may have asked for another try during this one, perhaps after removing the cause of its failure.
         if stored.renewal.requested && stored.renewal != wanted.renewal {
             renewal.request();
         }
@@ -189,47 +193,80 @@ impl<H: Host> IssuerState<H> {
         Ok(())
     }
 
-    /// Asks for renewal information, and stores it if it is new.
+    /// Records in the ledger that the CA has asked to wait, for this name or for all. Returns the end of the wait.
+    async fn record_retry_after(
+        &self,
+        error: &Error,
+        name: &HostPattern,
+        wait: DurationMs,
+        now: Timestamp,
+    ) -> Result<Timestamp, Error> {
+        let (entry, until) = if affects_all_names(error, name) {
+            (rate_limit::retry_after_entry(&self.config, None), now.plus(wait.min(ACME_RETRY_MAX)))
+        } else {
+            (rate_limit::retry_after_entry(&self.config, Some(name)), now.plus(wait))
+        };
+
+        let spent = Ledger([(entry, until)].into());
+        self.ledger.lock().merge(&spent, now);
+        self.host.spend(spent).await?;
+        Ok(until)
+    }
+
+    /// The method of validation that the next try prefers, after this one has failed.
+    fn method_after(&self, failed_method: Validation, wanted: &Wanted) -> Option<Validation> {
+        match failed_method {
+            Validation::Http => Some(Validation::TlsAlpn),
+            // The name may lead to edges that the CA cannot reach.
+            Validation::TlsAlpn if may_use_dns(&self.config, wanted) => Some(Validation::Dns),
+            Validation::TlsAlpn => Some(Validation::Http),
+            Validation::Dns => None,
+        }
+    }
+
+    /// Asks the CA when to renew a certificate, stores its answer if that is new, and plans the next request.
     async fn suggestion(&self, wanted: &Wanted) -> Result<(), Error> {
-        let Some((facts, id)) =
-            wanted.certificate.as_ref().and_then(|facts| Some((facts, facts.renewal_id.as_ref()?)))
-        else {
-            return Ok(());
-        };
-        let window = async {
-            match &self.transport().await?.directory.renewal_info {
-                Some(url) => self.ca.window(url, id).await.map(Some),
-                None => Ok(None),
-            }
-        };
-        let window = window.await;
+        let Some(facts) = &wanted.certificate else { return Ok(()) };
+        let Some(renewal_id) = &facts.renewal_id else { return Ok(()) };
+
+        let answer = self.fetch_window(renewal_id).await;
         let now = self.host.now();
-        let retry_after = match &window {
+        let retry_after = match &answer {
             Ok(Some(window)) => window.retry_after,
+            // The CA has no renewal information at all, so no certificate asks for it for a while.
             Ok(None) => {
                 self.memory.lock().suggestions_from = now.plus(ACME_RENEWAL_INFO_INTERVALS[2]);
                 None
             }
             Err(error) if error.cause == Cause::Refused => None,
+            // Only these requests pause. Orders go on, because they do not depend on this part of the CA.
             Err(error) => {
-                // Orders go on: they do not depend on this part of the CA.
                 let wait =
                     error.retry_after.unwrap_or_default().clamp(ACME_REISSUE_MIN_INTERVAL, ACME_RETRY_MAX);
                 self.memory.lock().suggestions_from = now.plus(wait);
                 Some(wait)
             }
         };
-        let known = wanted.renewal.suggestion.as_ref().and_then(|suggestion| suggestion.window);
-        if let Ok(Some(window)) = window
-            && known != Some(window.span)
+
+        let stored_span = wanted.renewal.suggestion.as_ref().and_then(|suggestion| suggestion.window);
+        if let Ok(Some(window)) = answer
+            && stored_span != Some(window.span)
             && let Some(present) = self.unchanged(wanted)
         {
             let suggestion = Some(backoff::suggestion(facts, window.span, window.explanation, random()));
             self.host.store_renewal(&wanted.name, Renewal { suggestion, ..present.renewal }).await?;
         }
-        let next = now.plus(backoff::next_suggestion(facts, retry_after));
-        self.memory.lock().suggestion_at.insert(facts.fingerprint.clone(), next);
+
+        let next_request = now.plus(backoff::next_suggestion(facts, retry_after));
+        self.memory.lock().suggestion_at.insert(facts.fingerprint.clone(), next_request);
         Ok(())
+    }
+
+    /// Fetches the renewal information of a certificate; none if the CA does not offer any.
+    async fn fetch_window(&self, renewal_id: &str) -> Result<Option<Window>, Error> {
+        let transport = self.transport().await?;
+        let Some(url) = &transport.directory.renewal_info else { return Ok(None) };
+        self.ca.window(url, renewal_id).await.map(Some)
     }
 
     /// The name as it is stored now, if it is still wanted and has the same certificate.
@@ -237,6 +274,14 @@ impl<H: Host> IssuerState<H> {
         self.host
             .wanted()
             .into_iter()
-            .find(|now| now.name == before.name && now.certificate == before.certificate)
+            .find(|present| present.name == before.name && present.certificate == before.certificate)
     }
+}
+
+/// Whether an error of one name would meet all other names too.
+fn affects_all_names(error: &Error, name: &HostPattern) -> bool {
+    // No field says what a rate limit is about, but CAs name the domain in the message if it is about one.
+    let is_account_limit =
+        error.is("rateLimited") && !error.message.contains(rate_limit::registered_domain(name));
+    error.cause == Cause::Unavailable || is_account_limit
 }

@@ -15,7 +15,7 @@ use crate::{
     error::Error,
     parse_certificate,
     rate_limit::{self, Limit},
-    reachability_check,
+    reachability_check::{self, Ways},
     state::IssuerState,
 };
 use holdfast_types::{
@@ -24,8 +24,8 @@ use holdfast_types::{
     plan::Challenge,
 };
 use instant_acme::{
-    Account, AuthorizationHandle, AuthorizationStatus, Authorizations, CertificateIdentifier,
-    ChallengeStatus, ChallengeType, Identifier, NewOrder, Order, OrderStatus,
+    Account, AuthorizationHandle, AuthorizationState, AuthorizationStatus, Authorizations,
+    CertificateIdentifier, ChallengeStatus, ChallengeType, Identifier, NewOrder, Order, OrderStatus,
 };
 use rcgen::{CertificateParams, DistinguishedName, KeyPair};
 use serde::{Deserialize, Serialize};
@@ -86,6 +86,7 @@ impl<'a, H: Host> Attempt<'a, H> {
                 return Err(error);
             }
         };
+
         self.withdraw().await?;
         let facts = &certificate.facts;
         let renewal = backoff::issued(&wanted.renewal, facts, &shared.config.directory, shared.host.now());
@@ -94,6 +95,7 @@ impl<'a, H: Host> Attempt<'a, H> {
         shared.count(Limit::Duplicates(&wanted.name)).await
     }
 
+    /// Resumes the stored order, or else places a new one, and takes it to its certificate.
     async fn obtain(&mut self) -> Result<Certificate, Error> {
         let Self { shared, wanted, .. } = *self;
         let text = shared.host.secret(&Secret::Order(wanted.name.clone())).await?;
@@ -103,7 +105,7 @@ impl<'a, H: Host> Attempt<'a, H> {
         }
         self.give_up().await?;
 
-        let (ways, doubt) = self.choose_ways().await?;
+        let Ways { ways, doubt } = self.choose_ways().await?;
         let transport = shared.transport().await?;
         let mut account = shared.account(&transport, None).await?;
         let mut order = match self.create_order(&transport, &account).await {
@@ -111,8 +113,10 @@ impl<'a, H: Host> Attempt<'a, H> {
                 account = shared.account(&transport, Some(account.id())).await?;
                 self.create_order(&transport, &account).await?
             }
-            placed => placed?,
+            result => result?,
         };
+
+        // The order is stored before it is worked on, so that a later try can resume it.
         let key = KeyPair::generate().map_err(own_fault)?.serialize_pem();
         let url = order.url().to_owned();
         let account = account.id().to_owned();
@@ -121,26 +125,31 @@ impl<'a, H: Host> Attempt<'a, H> {
         self.complete(&transport, &mut order).await
     }
 
-    /// The ways of validation, the best first, and what could not be confirmed.
-    async fn choose_ways(&mut self) -> Result<(Vec<Validation>, Option<String>), Error> {
+    /// Checks where the name leads, and chooses the ways in which the CA may validate it.
+    async fn choose_ways(&mut self) -> Result<Ways, Error> {
         let Self { shared, wanted, .. } = *self;
-        let Some(host) = wanted.name.exact() else { return Ok((vec![Validation::Dns], None)) };
+        let Some(host) = wanted.name.exact() else { return Ok(Ways::only_dns()) };
         let preferred = wanted.renewal.validation;
         let has_dns = may_use_dns(&shared.config, wanted);
+
         match reachability_check::check(shared, &host, preferred).await {
-            Ok((mut ways, doubt)) if has_dns => {
+            Ok(Ways { mut ways, doubt }) if has_dns => {
                 let index = if preferred == Some(Validation::Dns) { 0 } else { ways.len() };
                 ways.insert(index, Validation::Dns);
-                Ok((ways, doubt))
+                Ok(Ways { ways, doubt })
             }
+            // The name leads to no edge.
             Err(error) if error.cause == Cause::Dns && has_dns => {
                 self.needs_dns = true;
-                shared.paused_dns_failure(wanted).map_or(Ok((vec![Validation::Dns], None)), Err)
+                match shared.paused_dns_failure(wanted) {
+                    Some(last_error) => Err(last_error),
+                    None => Ok(Ways::only_dns()),
+                }
             }
             Err(error) if error.cause == Cause::Dns && shared.config.dns_command.is_some() => {
                 Err(Error::new(Cause::Dns, format!("{error}; {NOT_APPROVED}")))
             }
-            checked => checked,
+            result => result,
         }
     }
 
@@ -148,14 +157,17 @@ impl<'a, H: Host> Attempt<'a, H> {
     async fn resume(&mut self) -> Result<Option<Certificate>, Error> {
         let shared = self.shared;
         let now = self.shared.host.now();
-        let Some(stored) = self.stored.clone().filter(|it| now.since(it.made_at) < ACME_ORDER_AGE) else {
+        let Some(stored) = self.stored.clone() else { return Ok(None) };
+        if now.since(stored.made_at) >= ACME_ORDER_AGE {
             return Ok(None);
-        };
+        }
+
         let transport = shared.transport().await?;
         let account = shared.account(&transport, None).await?;
         if account.id() != stored.account {
             return Ok(None);
         }
+
         let result = match with_nonces!(account.order(stored.url.clone()).await) {
             Ok(mut order) => self.complete(&transport, &mut order).await,
             Err(error) => Err(error),
@@ -167,24 +179,21 @@ impl<'a, H: Host> Attempt<'a, H> {
         }
     }
 
-    /// Places a new order. Each one that the CA may have taken is counted.
+    /// Places a new order, and repeats the request after transient failures. Every request counts against the rate limits,
+    /// because the CA may have accepted it.
     async fn create_order(&self, transport: &Transport, account: &Account) -> Result<Order, Error> {
         let Self { shared, wanted, .. } = *self;
         let identifiers = [Identifier::Dns(wanted.name.to_string())];
-        let is_ours = wanted.renewal.issued_by.as_ref() == Some(&shared.config.directory);
-        let present =
-            wanted.certificate.as_ref().filter(|_| is_ours && transport.directory.renewal_info.is_some());
-        let mut replaces = present.and_then(|facts| facts.renewal_id.as_ref()?.split_once('.'));
-        let mut sent = 0;
+        let mut replaces = self.replaced_certificate(transport);
+        let mut attempts = 0;
         let began = Instant::now();
+
         loop {
             let mut new = NewOrder::new(&identifiers);
-            if let Some((key, serial)) = replaces {
-                new = new.replaces(CertificateIdentifier {
-                    authority_key_identifier: key.into(),
-                    serial: serial.into(),
-                });
+            if let Some(certificate) = &replaces {
+                new = new.replaces(certificate.clone());
             }
+
             shared.take(Limit::Orders).await?;
             for share in Limit::shares(wanted) {
                 shared.count(share).await?;
@@ -193,46 +202,62 @@ impl<'a, H: Host> Attempt<'a, H> {
                 Ok(order) => return Ok(order),
                 Err(error) => error,
             };
-            sent += 1;
-            // CAs refuse `replaces` with various errors, for example after an order that was lost.
-            if error.cause == Cause::Refused && !account::is_gone(&error) && replaces.take().is_some() {
+            attempts += 1;
+
+            // CAs refuse `replaces` with various errors, for example after an order that was lost. The order is then
+            // sent again without it.
+            if replaces.is_some() && error.cause == Cause::Refused && !account::is_gone(&error) {
+                replaces = None;
                 continue;
             }
-            if !is_transient(&error)
-                || sent >= ACME_REQUEST_ATTEMPTS_MAX
-                || began.elapsed() > std::time::Duration::from(ACME_REQUEST_TIMEOUT)
-            {
+
+            let may_retry = attempts < ACME_REQUEST_ATTEMPTS_MAX
+                && began.elapsed() <= Duration::from(ACME_REQUEST_TIMEOUT);
+            if !may_retry || !is_transient(&error) {
                 return Err(error);
             }
             let retry_after = error.retry_after.map(Duration::from).unwrap_or_default();
-            tokio::time::sleep(transport.ca.pause(sent - 1).max(retry_after)).await;
+            tokio::time::sleep(transport.ca.pause(attempts - 1).max(retry_after)).await;
         }
     }
 
-    /// Takes an order from any state to its certificate.
+    /// Names the certificate that a new order replaces, if this CA has issued it and offers renewal information.
+    fn replaced_certificate(&self, transport: &Transport) -> Option<CertificateIdentifier<'a>> {
+        let Self { shared, wanted, .. } = *self;
+        let is_from_this_ca = wanted.renewal.issued_by.as_ref() == Some(&shared.config.directory);
+        if !is_from_this_ca || transport.directory.renewal_info.is_none() {
+            return None;
+        }
+
+        let renewal_id = wanted.certificate.as_ref()?.renewal_id.as_ref()?;
+        let (key, serial) = renewal_id.split_once('.')?;
+        Some(CertificateIdentifier { authority_key_identifier: key.into(), serial: serial.into() })
+    }
+
+    /// Takes an order from any state to its certificate: validates the name, finalizes the order, waits for the CA, and
+    /// downloads the certificate.
     async fn complete(&mut self, transport: &Transport, order: &mut Order) -> Result<Certificate, Error> {
+        // The authorization of an invalid order has the reason why its validation has failed.
         if matches!(order.state().status, OrderStatus::Pending | OrderStatus::Invalid) {
             self.validate(transport, order).await?;
             with_nonces!(order.refresh().await.map(drop))?;
         }
+
         let key = self.stored().key.clone();
         let mut poll = Poll::new(transport);
         let mut is_finalized = false;
         loop {
             let state = order.state();
-            match (state.status, &state.error) {
-                (OrderStatus::Valid, _) => break,
-                (OrderStatus::Invalid, Some(problem)) => {
-                    return Err(Error::of_problem(
-                        Cause::Refused,
-                        "the CA marked the order invalid",
-                        problem,
-                    ));
+            match state.status {
+                OrderStatus::Valid => break,
+                OrderStatus::Invalid => {
+                    let message = "the CA marked the order invalid";
+                    return Err(match &state.error {
+                        Some(problem) => Error::of_problem(Cause::Refused, message, problem),
+                        None => Error::new(Cause::Refused, message),
+                    });
                 }
-                (OrderStatus::Invalid, None) => {
-                    return Err(Error::new(Cause::Refused, "the CA marked the order invalid"));
-                }
-                (OrderStatus::Ready, _) if !is_finalized => {
+                OrderStatus::Ready if !is_finalized => {
                     self.finalize(order, &key).await?;
                     is_finalized = true;
                 }
@@ -242,13 +267,11 @@ impl<'a, H: Host> Attempt<'a, H> {
                 }
             }
         }
+
         let chain = with_nonces!(order.certificate().await)?.unwrap_or_default();
-        let unusable =
-            |why: String| Error::new(Cause::Refused, format!("the CA's certificate is unusable: {why}"));
-        let certificate =
-            parse_certificate::read(&chain, &key).map_err(|error| unusable(error.to_string()))?;
+        let certificate = parse_certificate::read(&chain, &key).map_err(unusable_certificate)?;
         if !certificate.facts.covers(&self.wanted.name) {
-            return Err(unusable(format!("it is not for {}", self.wanted.name)));
+            return Err(unusable_certificate(format!("it is not for {}", self.wanted.name)));
         }
         Ok(certificate)
     }
@@ -259,6 +282,7 @@ impl<'a, H: Host> Attempt<'a, H> {
         params.distinguished_name = DistinguishedName::new();
         let request =
             KeyPair::from_pem(key).and_then(|key| params.serialize_request(&key)).map_err(own_fault)?;
+
         if self.wanted.certificate.is_none() {
             self.shared.take(Limit::Domain(name)).await?;
         }
@@ -276,99 +300,108 @@ impl<'a, H: Host> Attempt<'a, H> {
         }
     }
 
-    /// Returns when the order's authorization is valid. The CA may reuse one that is.
+    /// Has the CA validate the name, and waits until the order's authorization is valid. The CA may reuse an earlier
+    /// authorization, which is valid at once.
     async fn validate(&mut self, transport: &Transport, order: &mut Order) -> Result<(), Error> {
         let status =
             with_nonces!(authorization(&mut order.authorizations()).await.map(|state| state.status))?;
-        let mut refusal =
-            if status == AuthorizationStatus::Pending { self.answer(order).await? } else { None };
-        let mut all = order.authorizations();
+        let mut refusal = None;
+        if status == AuthorizationStatus::Pending {
+            refusal = self.answer_challenge(order).await?;
+        }
+
+        let mut authorizations = order.authorizations();
         let mut poll = Poll::new(transport);
-        let mut state = authorization(&mut all).await?;
+        let mut state = authorization(&mut authorizations).await?;
         while state.status == AuthorizationStatus::Pending {
             poll.pause("validated the name").await?;
             with_nonces!(state.refresh().await.map(drop))?;
-            let is_untouched =
-                state.challenges.iter().all(|challenge| challenge.status == ChallengeStatus::Pending);
-            if let Some(refusal) =
-                refusal.take().filter(|_| is_untouched && state.status == AuthorizationStatus::Pending)
+
+            // A refusal of the answer counts only if the first poll shows that the CA has not begun to validate.
+            let is_untouched = state.status == AuthorizationStatus::Pending
+                && state.challenges.iter().all(|challenge| challenge.status == ChallengeStatus::Pending);
+            if let Some(error) = refusal.take()
+                && is_untouched
             {
-                return Err(refusal);
+                return Err(error);
             }
         }
+
         if state.status == AuthorizationStatus::Valid {
             return Ok(());
         }
-        let failed = state
+        Err(self.note_failed_validation(&state))
+    }
+
+    /// Remembers which method has failed, and returns the CA's reason as an error.
+    fn note_failed_validation(&mut self, state: &AuthorizationState) -> Error {
+        let failed_challenge = state
             .challenges
             .iter()
             .find_map(|challenge| Some((&challenge.r#type, challenge.error.as_ref()?)));
-        let Some((kind, problem)) = failed else {
+        let Some((failed_type, problem)) = failed_challenge else {
             let cause =
                 if state.status == AuthorizationStatus::Invalid { Cause::Validation } else { Cause::Refused };
-            return Err(Error::new(cause, format!("the CA's authorization is {:?}", state.status)));
+            return Error::new(cause, format!("the CA's authorization is {:?}", state.status));
         };
         self.failed_method =
-            self.stored().ways.iter().copied().find(|method| challenge_type(*method) == *kind);
-        let method = self.failed_method.map(|method| format!(" by {method}")).unwrap_or_default();
-        let mut error = Error::of_problem(
-            Cause::Validation,
-            &format!("the CA could not validate the name{method}"),
-            problem,
-        );
-        error.message.extend(self.stored().doubt.iter().map(|doubt| format!("; {doubt}")));
-        Err(error)
+            self.stored().ways.iter().copied().find(|method| challenge_type(*method) == *failed_type);
+
+        let by_method = self.failed_method.map(|method| format!(" by {method}")).unwrap_or_default();
+        let context = format!("the CA could not validate the name{by_method}");
+        let mut error = Error::of_problem(Cause::Validation, &context, problem);
+        if let Some(doubt) = &self.stored().doubt {
+            error.message.push_str(&format!("; {doubt}"));
+        }
+        error
     }
 
-    /// Puts the answer to a challenge in place and tells the CA. Returns the CA's refusal of that, which means nothing
-    /// if it has taken an earlier copy of the request.
-    async fn answer(&mut self, order: &mut Order) -> Result<Option<Error>, Error> {
-        let mut all = order.authorizations();
-        let mut state = authorization(&mut all).await?;
-        let status = |method: &Validation| {
-            state
-                .challenges
-                .iter()
-                .find(|challenge| challenge.r#type == challenge_type(*method))
-                .map(|found| found.status)
-        };
+    /// Puts the answer to a challenge in place, and tells the CA that it can validate.
+    ///
+    /// If the CA refuses that request, the refusal is returned in `Ok`: the CA may have accepted an earlier copy of it.
+    async fn answer_challenge(&mut self, order: &mut Order) -> Result<Option<Error>, Error> {
+        let mut authorizations = order.authorizations();
+        let mut state = authorization(&mut authorizations).await?;
+
+        // A challenge that an earlier try has begun is continued. Otherwise the best one that the CA offers is chosen.
         let ways = &self.stored().ways;
-        let begun = ways
-            .iter()
-            .find(|method| status(method).is_some_and(|status| status != ChallengeStatus::Pending));
-        let is_begun = begun.is_some();
-        let method = begun.or_else(|| ways.iter().find(|method| status(method).is_some()));
-        let Some(mut challenge) = method.and_then(|method| state.challenge(challenge_type(*method))) else {
-            let ways: Vec<String> = ways.iter().map(Validation::to_string).collect();
-            return Err(Error::new(Cause::Refused, format!("the CA does not offer {}", ways.join(" or "))));
+        let begun_method = ways.iter().copied().find(|method| has_begun(&state, *method));
+        let offered_method = ways.iter().copied().find(|method| challenge_status(&state, *method).is_some());
+        let method = begun_method.or(offered_method);
+        let Some(mut challenge) = method.and_then(|method| state.challenge(challenge_type(method))) else {
+            let names: Vec<String> = ways.iter().map(Validation::to_string).collect();
+            return Err(Error::new(Cause::Refused, format!("the CA does not offer {}", names.join(" or "))));
         };
+
         let answer = challenge.key_authorization();
-        let at_edges = self.wanted.name.exact().filter(|_| method != Some(&Validation::Dns));
-        match at_edges {
-            Some(host) => {
-                self.shared
-                    .host
-                    .offer(Challenge { host, key_authorization: answer.as_str().to_owned() })
-                    .await?;
-            }
-            None if is_begun => {}
-            None => {
-                // An earlier try may have left the record, and providers refuse a second one like it.
-                self.withdraw().await?;
-                let value = answer.dns_value();
-                self.store(Stored { record: Some(value.clone()), ..self.stored().clone() }).await?;
-                let presented = self.dns_command(Action::Present, &value).await;
-                self.failed_method = presented.is_err().then_some(Validation::Dns);
-                presented?;
-            }
+        if method != Some(Validation::Dns)
+            && let Some(host) = self.wanted.name.exact()
+        {
+            let key_authorization = answer.as_str().to_owned();
+            self.shared.host.offer(Challenge { host, key_authorization }).await?;
+        } else if begun_method.is_none() {
+            self.present_record(&answer.dns_value()).await?;
         }
-        if is_begun {
+
+        if begun_method.is_some() {
             return Ok(None);
         }
         match with_nonces!(challenge.set_ready().await) {
+            Ok(()) => Ok(None),
             Err(error) if error.cause == Cause::Refused => Ok(Some(error)),
-            result => result.map(|()| None),
+            Err(error) => Err(error),
         }
+    }
+
+    /// Adds the TXT record for DNS-01. Its value is stored first, so that a later try can remove the record.
+    async fn present_record(&mut self, value: &str) -> Result<(), Error> {
+        // An earlier try may have left the record, and providers refuse a second one like it.
+        self.withdraw().await?;
+        self.store(Stored { record: Some(value.to_owned()), ..self.stored().clone() }).await?;
+
+        let result = self.dns_command(Action::Present, value).await;
+        self.failed_method = if result.is_err() { Some(Validation::Dns) } else { None };
+        result
     }
 
     async fn withdraw(&self) -> Result<(), Error> {
@@ -393,9 +426,10 @@ impl<'a, H: Host> Attempt<'a, H> {
     }
 
     async fn dns_command(&self, action: Action, value: &str) -> Result<(), Error> {
-        // The order may be of a leader that had one.
-        let missing = || Error::new(Cause::DnsCommand, "this server has no --acme-dns-command");
-        let program = self.shared.config.dns_command.as_ref().ok_or_else(missing)?;
+        // The order may have been placed by another leader, which had a command.
+        let Some(program) = &self.shared.config.dns_command else {
+            return Err(Error::new(Cause::DnsCommand, "this server has no --acme-dns-command"));
+        };
         dns_command::run(
             program,
             action,
@@ -419,10 +453,20 @@ impl<'a, H: Host> Attempt<'a, H> {
 
 /// The one authorization of an order for one name. The library fetches it once.
 async fn authorization<'a>(all: &'a mut Authorizations<'_>) -> Result<AuthorizationHandle<'a>, Error> {
-    Ok(all
-        .next()
-        .await
-        .ok_or_else(|| Error::new(Cause::Refused, "the CA's order has no authorization"))??)
+    match all.next().await {
+        Some(authorization) => Ok(authorization?),
+        None => Err(Error::new(Cause::Refused, "the CA's order has no authorization")),
+    }
+}
+
+/// The status of the challenge for a method; none if the CA does not offer it.
+fn challenge_status(state: &AuthorizationState, method: Validation) -> Option<ChallengeStatus> {
+    let challenge = state.challenges.iter().find(|challenge| challenge.r#type == challenge_type(method))?;
+    Some(challenge.status)
+}
+
+fn has_begun(state: &AuthorizationState, method: Validation) -> bool {
+    challenge_status(state, method).is_some_and(|status| status != ChallengeStatus::Pending)
 }
 
 const fn challenge_type(method: Validation) -> ChallengeType {
@@ -431,6 +475,10 @@ const fn challenge_type(method: Validation) -> ChallengeType {
         Validation::TlsAlpn => ChallengeType::TlsAlpn01,
         Validation::Dns => ChallengeType::Dns01,
     }
+}
+
+fn unusable_certificate(why: impl std::fmt::Display) -> Error {
+    Error::new(Cause::Refused, format!("the CA's certificate is unusable: {why}"))
 }
 
 fn own_fault(error: rcgen::Error) -> Error {

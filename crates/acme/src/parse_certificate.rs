@@ -50,7 +50,7 @@ pub fn check_upload(chain: &str, key: &str, now: Timestamp) -> Result<Certificat
     Ok(certificate)
 }
 
-/// Checks all but the time.
+/// Reads a chain and its key, and checks everything except the times between which the certificate is valid.
 pub(crate) fn read(chain: &str, key: &str) -> Result<Certificate, ReadError> {
     let key_limit = if key == chain { CHAIN_PEM_BYTES } else { limits::KEY_PEM_BYTES };
     for (what, size, max) in [("chain", chain.len(), CHAIN_PEM_BYTES), ("key", key.len(), key_limit)] {
@@ -58,19 +58,25 @@ pub(crate) fn read(chain: &str, key: &str) -> Result<Certificate, ReadError> {
             return refuse(format!("the {what} is too large: {size} bytes (maximum {max})"));
         }
     }
+
     // The parser's errors quote lines, which may be those of a key.
     let Ok(ders) = CertificateDer::pem_slice_iter(chain.as_bytes()).collect::<Result<Vec<_>, _>>() else {
         return refuse("the chain is damaged: it is not valid PEM");
     };
-    let parsed = ders.iter().enumerate().map(|(index, der)| match x509_parser::parse_x509_certificate(der) {
-        Ok((_, certificate)) => Ok(certificate),
-        Err(error) => refuse(format!("certificate {} of the chain cannot be read: {error}", index + 1)),
-    });
-    let parsed = parsed.collect::<Result<Vec<_>, _>>()?;
+    let mut parsed = Vec::new();
+    for (index, der) in ders.iter().enumerate() {
+        match x509_parser::parse_x509_certificate(der) {
+            Ok((_, certificate)) => parsed.push(certificate),
+            Err(error) => {
+                return refuse(format!("certificate {} of the chain cannot be read: {error}", index + 1));
+            }
+        }
+    }
     let Some(leaf) = parsed.first() else {
         return refuse("no certificate found: the chain must be PEM, with -----BEGIN CERTIFICATE-----");
     };
     check_order(&parsed)?;
+
     let facts = facts(leaf, &ders[0])?;
     let key = read_key(key, &ders[0])?;
     let chain = ders.iter().map(|der| pem("CERTIFICATE", der)).collect();
@@ -92,21 +98,18 @@ fn check_order(chain: &[X509Certificate<'_>]) -> Result<(), ReadError> {
     Ok(())
 }
 
+/// Reads the names, the issuer and the validity of a server's certificate. Fails if it cannot serve any name.
 fn facts(leaf: &X509Certificate<'_>, der: &[u8]) -> Result<Facts, ReadError> {
     let mut names = Vec::<HostPattern>::new();
     let mut renewal_id = None;
     for extension in leaf.extensions() {
         match extension.parsed_extension() {
-            ParsedExtension::SubjectAlternativeName(found) => {
-                names.extend(found.general_names.iter().filter_map(|name| match name {
-                    GeneralName::DNSName(name) => name.to_ascii_lowercase().parse().ok(),
-                    _ => None,
-                }));
+            ParsedExtension::SubjectAlternativeName(alternatives) => {
+                names.extend(alternatives.general_names.iter().filter_map(dns_name));
             }
-            ParsedExtension::AuthorityKeyIdentifier(found) => {
-                let parts = found.key_identifier.as_ref().map(|key| [key.0, leaf.raw_serial()]);
+            ParsedExtension::AuthorityKeyIdentifier(authority) => {
                 renewal_id =
-                    parts.map(|parts| parts.map(|part| BASE64_URL_SAFE_NO_PAD.encode(part)).join("."));
+                    authority.key_identifier.as_ref().map(|key| encode_renewal_id(key.0, leaf.raw_serial()));
             }
             ParsedExtension::ExtendedKeyUsage(usage) if !usage.server_auth && !usage.any => {
                 return refuse("the certificate is not for servers: its extended key usage lacks serverAuth");
@@ -114,6 +117,7 @@ fn facts(leaf: &X509Certificate<'_>, der: &[u8]) -> Result<Facts, ReadError> {
             _ => {}
         }
     }
+
     names.sort();
     names.dedup();
     if names.is_empty() {
@@ -122,15 +126,29 @@ fn facts(leaf: &X509Certificate<'_>, der: &[u8]) -> Result<Facts, ReadError> {
             shown(leaf.subject())
         ));
     }
-    let time = |time: ASN1Time| Timestamp::from_ms(u64::try_from(time.timestamp()).unwrap_or(0) * 1000);
+
     Ok(Facts {
         fingerprint: Digest::from_sha256(Sha256::digest(der).into()),
         names,
         issuer: shown(leaf.issuer()),
-        not_before: time(leaf.validity().not_before),
-        not_after: time(leaf.validity().not_after),
+        not_before: timestamp(leaf.validity().not_before),
+        not_after: timestamp(leaf.validity().not_after),
         renewal_id,
     })
+}
+
+fn dns_name(name: &GeneralName<'_>) -> Option<HostPattern> {
+    let GeneralName::DNSName(name) = name else { return None };
+    name.to_ascii_lowercase().parse().ok()
+}
+
+/// The id under which a CA has the renewal information of a certificate.
+fn encode_renewal_id(authority_key: &[u8], serial: &[u8]) -> String {
+    [BASE64_URL_SAFE_NO_PAD.encode(authority_key), BASE64_URL_SAFE_NO_PAD.encode(serial)].join(".")
+}
+
+fn timestamp(time: ASN1Time) -> Timestamp {
+    Timestamp::from_ms(u64::try_from(time.timestamp()).unwrap_or(0) * 1000)
 }
 
 /// The organization and the common name.
@@ -160,6 +178,7 @@ fn read_key(text: &str, leaf: &CertificateDer<'static>) -> Result<String, ReadEr
              or Ed25519",
         );
     };
+
     match rustls::sign::CertifiedKey::new(vec![leaf.clone()], signer).keys_match() {
         Ok(()) => {}
         Err(rustls::Error::InconsistentKeys(InconsistentKeys::KeyMismatch)) => {
@@ -169,6 +188,7 @@ fn read_key(text: &str, leaf: &CertificateDer<'static>) -> Result<String, ReadEr
         }
         Err(error) => return refuse(format!("the certificate cannot be served: {error}")),
     }
+
     let label = match key {
         PrivateKeyDer::Pkcs1(_) => "RSA PRIVATE KEY",
         PrivateKeyDer::Sec1(_) => "EC PRIVATE KEY",

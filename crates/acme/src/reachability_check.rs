@@ -43,106 +43,189 @@ pub(crate) enum ProbeResult {
     NoResponse,
 }
 
-/// The ways of validation, the best first, and what could not be confirmed.
+/// How the CA may validate a name.
+pub(crate) struct Ways {
+    /// The best way is the first.
+    pub ways: Vec<Validation>,
+    /// What the check of the name could not confirm. It is added to the error if the validation fails.
+    pub doubt: Option<String>,
+}
+
+impl Ways {
+    pub fn only_dns() -> Self {
+        Self { ways: vec![Validation::Dns], doubt: None }
+    }
+}
+
+/// Checks that a name leads to the edges, and returns the ways in which they can answer a challenge for it.
 pub(crate) async fn check<H: Host>(
     shared: &IssuerState<H>,
     host: &HostName,
     preferred: Option<Validation>,
-) -> Result<(Vec<Validation>, Option<String>), Error> {
+) -> Result<Ways, Error> {
     let edges = shared.host.edges();
-    let mut found = Vec::new();
-    let warning = match dns_lookup::addresses(host, shared.config.resolver).await {
+    let mut results = Vec::new();
+    let doubt = match dns_lookup::addresses(host, shared.config.resolver).await {
         None => Some(format!("this server could not look up {host}")),
         Some(addresses) => {
-            let is_known = |address: &IpAddr| !address.is_unspecified() && edges.addresses.contains(address);
-            let (known, mut unknown): (Vec<_>, Vec<_>) = addresses.into_iter().partition(is_known);
-            unknown.truncate(NAME_CHECK_ADDRESSES);
-            found.extend(known.into_iter().map(|address| (address, ProbeResult::Edge)));
-            if !unknown.is_empty() {
-                let random = || format!("{:016x}{:016x}", crate::random(), crate::random());
-                let challenge =
-                    Challenge { host: host.clone(), key_authorization: [random(), random()].join(".") };
-                shared.host.offer(challenge.clone()).await?;
-                found.extend(
-                    join_all(unknown.into_iter().map(|address| probe(&challenge, &edges, address))).await,
-                );
-                shared.host.withdraw(host).await?;
-            }
-            evaluate(host, &found, &edges.addresses).map_err(|message| Error::new(Cause::Dns, message))?
+            results = probe_all(shared, host, &edges, addresses).await?;
+            evaluate(host, &results, &edges.addresses).map_err(|message| Error::new(Cause::Dns, message))?
         }
     };
-    let by_tls =
-        found.iter().any(|(_, found)| *found == ProbeResult::EdgeByTls).then_some(Validation::TlsAlpn);
-    let methods = [edges.http_port.map(|_| Validation::Http), edges.tls_port.map(|_| Validation::TlsAlpn)];
-    let mut methods: Vec<_> = methods.into_iter().flatten().collect();
-    if methods.is_empty() {
+
+    let mut ways = Vec::new();
+    if edges.http_port.is_some() {
+        ways.push(Validation::Http);
+    }
+    if edges.tls_port.is_some() {
+        ways.push(Validation::TlsAlpn);
+    }
+    if ways.is_empty() {
         return Err(Error::new(Cause::Setup, "the last edge has stopped listening"));
     }
-    methods.sort_by_key(|method| Some(*method) != preferred.or(by_tls));
-    Ok((methods, warning))
+
+    // TLS comes first if it is preferred, or if there is no preference and an address has answered only by TLS.
+    let needs_tls = results.iter().any(|(_, result)| *result == ProbeResult::EdgeByTls);
+    let is_tls_first = match preferred {
+        Some(method) => method == Validation::TlsAlpn,
+        None => needs_tls,
+    };
+    if is_tls_first {
+        ways.reverse();
+    }
+    Ok(Ways { ways, doubt })
 }
 
-/// Refuses on evidence; otherwise returns what is in doubt.
+/// Finds out what is at each address of a name. Only addresses that are not known to be those of edges are probed.
+async fn probe_all<H: Host>(
+    shared: &IssuerState<H>,
+    host: &HostName,
+    edges: &Edges,
+    addresses: Vec<IpAddr>,
+) -> Result<Vec<(IpAddr, ProbeResult)>, Error> {
+    let mut results = Vec::new();
+    let mut unknown_addresses = Vec::new();
+    for address in addresses {
+        if !address.is_unspecified() && edges.addresses.contains(&address) {
+            results.push((address, ProbeResult::Edge));
+        } else {
+            unknown_addresses.push(address);
+        }
+    }
+    unknown_addresses.truncate(NAME_CHECK_ADDRESSES);
+    if unknown_addresses.is_empty() {
+        return Ok(results);
+    }
+
+    let challenge =
+        Challenge { host: host.clone(), key_authorization: [random_hex(), random_hex()].join(".") };
+    shared.host.offer(challenge.clone()).await?;
+    let probes = unknown_addresses.into_iter().map(|address| probe(&challenge, edges, address));
+    results.extend(join_all(probes).await);
+    shared.host.withdraw(host).await?;
+    Ok(results)
+}
+
+fn random_hex() -> String {
+    format!("{:016x}{:016x}", crate::random(), crate::random())
+}
+
+/// Judges the results of the probes. Fails with a message for the user if they show that the name leads elsewhere.
+/// Otherwise it returns a note on the addresses that have not answered, if there are any.
 pub(crate) fn evaluate(
     host: &HostName,
-    found: &[(IpAddr, ProbeResult)],
-    known: &[IpAddr],
+    results: &[(IpAddr, ProbeResult)],
+    edge_addresses: &[IpAddr],
 ) -> Result<Option<String>, String> {
-    let list = |addresses: &[IpAddr]| addresses.iter().map(IpAddr::to_string).collect::<Vec<_>>().join(", ");
-    let addresses_with = |kinds: &[ProbeResult]| -> Vec<IpAddr> {
-        found.iter().filter(|(_, found)| kinds.contains(found)).map(|(address, _)| *address).collect()
+    let mut edge_addresses = edge_addresses.to_vec();
+    edge_addresses.retain(|address| !address.is_unspecified());
+    let edges = if edge_addresses.is_empty() {
+        "an edge".to_owned()
+    } else {
+        format!("an edge ({})", join(&edge_addresses))
     };
-    let known: Vec<IpAddr> = known.iter().copied().filter(|address| !address.is_unspecified()).collect();
-    let edges = if known.is_empty() { "an edge".to_owned() } else { format!("an edge ({})", list(&known)) };
-    if found.is_empty() {
+    if results.is_empty() {
         return Err(format!(
             "{host} has no address in DNS, so the CA was not asked; add an A or AAAA record for {edges}"
         ));
     }
-    let ours = addresses_with(&[ProbeResult::Edge, ProbeResult::EdgeByTls]);
-    let silent = addresses_with(&[ProbeResult::NoResponse]);
-    // NAT explains silence only at a public address, and only if the edges have no other.
-    let is_elsewhere = |address: &IpAddr| {
-        holdfast_egress::is_inside(*address)
-            || known.iter().any(|own| !holdfast_egress::is_inside(*own) && own.is_ipv4() == address.is_ipv4())
-    };
-    let has_no_edge = ours.is_empty() && silent.iter().all(is_elsewhere);
-    if has_no_edge || !addresses_with(&[ProbeResult::Other]).is_empty() {
-        let besides = if ours.is_empty() { String::new() } else { format!("{}, but also to ", list(&ours)) };
+
+    let reached = addresses_with(results, &[ProbeResult::Edge, ProbeResult::EdgeByTls]);
+    let silent = addresses_with(results, &[ProbeResult::NoResponse]);
+    let has_other_server = results.iter().any(|(_, result)| *result == ProbeResult::Other);
+    let may_reach_edge =
+        !reached.is_empty() || silent.iter().any(|address| may_be_nat(*address, &edge_addresses));
+
+    if has_other_server || !may_reach_edge {
+        let besides =
+            if reached.is_empty() { String::new() } else { format!("{}, but also to ", join(&reached)) };
+        let elsewhere = addresses_with(results, &[ProbeResult::Other, ProbeResult::NoResponse]);
         return Err(format!(
             "{host} leads to {besides}{}, where no edge of this cluster answers, so the CA was not asked; point its A \
              and AAAA records at {edges}, or, if an address does lead to an edge, pass it to the server as \
              --public-address",
-            list(&addresses_with(&[ProbeResult::Other, ProbeResult::NoResponse]))
+            join(&elsewhere)
         ));
     }
-    Ok((!silent.is_empty())
-        .then(|| format!("this server could not reach an edge at {} either", list(&silent))))
+
+    if silent.is_empty() {
+        return Ok(None);
+    }
+    Ok(Some(format!("this server could not reach an edge at {} either", join(&silent))))
 }
 
-/// Asks at the CA's ports, and at the edges' own, which a private CA may use.
+/// Whether NAT could explain that an address does not answer. That is so only for a public address, and only if the
+/// edges have no public address of the same IP version.
+fn may_be_nat(address: IpAddr, edge_addresses: &[IpAddr]) -> bool {
+    let has_public_edge = edge_addresses
+        .iter()
+        .any(|edge| !holdfast_egress::is_inside(*edge) && edge.is_ipv4() == address.is_ipv4());
+    !holdfast_egress::is_inside(address) && !has_public_edge
+}
+
+fn addresses_with(results: &[(IpAddr, ProbeResult)], kinds: &[ProbeResult]) -> Vec<IpAddr> {
+    results.iter().filter(|(_, result)| kinds.contains(result)).map(|(address, _)| *address).collect()
+}
+
+fn join(addresses: &[IpAddr]) -> String {
+    addresses.iter().map(IpAddr::to_string).collect::<Vec<_>>().join(", ")
+}
+
+/// Asks an address for a challenge by HTTP and by TLS, and returns the most telling result.
 async fn probe(challenge: &Challenge, edges: &Edges, address: IpAddr) -> (IpAddr, ProbeResult) {
-    // The metadata services of clouds are there.
+    // The metadata services of clouds have link-local addresses.
     if matches!(address, IpAddr::V4(four) if four.is_link_local()) || address.is_unspecified() {
         return (address, ProbeResult::NoResponse);
     }
-    let endpoints = |own: Option<u16>, standard| {
-        let ports = own.map(|own| [Some(own), (own != standard).then_some(standard)]);
-        ports.into_iter().flatten().flatten().map(move |port| SocketAddr::new(address, port))
-    };
+
     let within = NAME_CHECK_TIMEOUT.into();
-    let (http, tls) = tokio::join!(
-        join_all(endpoints(edges.http_port, 80).map(|at| timeout(within, by_http(challenge, at)))),
-        join_all(endpoints(edges.tls_port, 443).map(|at| timeout(within, by_tls(challenge, at)))),
-    );
-    let found = http.into_iter().chain(tls).filter_map(|found| found.ok().flatten()).min();
-    (address, found.unwrap_or(ProbeResult::NoResponse))
+    let http_probes = endpoints(address, edges.http_port, 80)
+        .into_iter()
+        .map(|endpoint| timeout(within, by_http(challenge, endpoint)));
+    let tls_probes = endpoints(address, edges.tls_port, 443)
+        .into_iter()
+        .map(|endpoint| timeout(within, by_tls(challenge, endpoint)));
+    let (http_results, tls_results) = tokio::join!(join_all(http_probes), join_all(tls_probes));
+
+    let results = http_results.into_iter().chain(tls_results).filter_map(|result| result.ok().flatten());
+    (address, results.min().unwrap_or(ProbeResult::NoResponse))
+}
+
+/// The edges' own port, which a private CA may use, and the standard port. Empty if the edges do not listen.
+fn endpoints(address: IpAddr, edge_port: Option<u16>, standard_port: u16) -> Vec<SocketAddr> {
+    let Some(edge_port) = edge_port else { return Vec::new() };
+    let mut endpoints = vec![SocketAddr::new(address, edge_port)];
+    if edge_port != standard_port {
+        endpoints.push(SocketAddr::new(address, standard_port));
+    }
+    endpoints
 }
 
 async fn by_http(challenge: &Challenge, at: SocketAddr) -> Option<ProbeResult> {
     let host = challenge.host.as_str();
     let expected = challenge.key_authorization.as_bytes();
     let path = format!("/.well-known/acme-challenge/{}", challenge.key_authorization.split('.').next()?);
+
     // A CDN may send the CA to HTTPS first, where the CA accepts any certificate. No other redirect is followed.
     let secure = format!("https://{host}{path}");
     let redirects = Policy::custom(move |next| {
@@ -151,6 +234,7 @@ async fn by_http(challenge: &Challenge, at: SocketAddr) -> Option<ProbeResult> {
     let client =
         reqwest::Client::builder().no_proxy().redirect(redirects).tls_danger_accept_invalid_certs(true);
     let client = client.user_agent("holdfast").resolve(host, SocketAddr::new(at.ip(), 0)).build().ok()?;
+
     let request = client.get(format!("http://{host}:{}{path}", at.port()));
     let mut answer = holdfast_egress::send(request).await.ok()?;
     let mut body = Vec::new();
@@ -170,6 +254,7 @@ async fn by_tls(challenge: &Challenge, at: SocketAddr) -> Option<ProbeResult> {
     let config = ClientConfig::builder().dangerous().with_custom_certificate_verifier(verifier.clone());
     let mut config = config.with_no_client_auth();
     config.alpn_protocols = vec![b"acme-tls/1".to_vec()];
+
     let name = ServerName::try_from(challenge.host.to_string()).ok()?;
     let stream = TcpStream::connect(at).await.ok()?;
     let error = tokio_rustls::TlsConnector::from(Arc::new(config)).connect(name, stream).await.err()?;

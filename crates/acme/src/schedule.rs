@@ -11,7 +11,7 @@ use crate::{
 };
 use holdfast_types::{
     Digest, DurationMs, HostPattern, Timestamp,
-    certificate::{Cause, Failure, Ledger},
+    certificate::{Cause, Failure, Ledger, Renewal},
 };
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -83,117 +83,160 @@ pub(crate) struct Plan<'a> {
     pub wake: Timestamp,
 }
 
-impl<'a> View<'a> {
-    pub fn plan(&self) -> Plan<'a> {
-        let mut wake = self.now.plus(ACME_RETRY_MAX);
-        let mut is_due = |at: Timestamp| {
-            wake = if at > self.now { wake.min(at) } else { wake };
-            at <= self.now
-        };
-        let outage_end = self.outage_end();
-        let mut orders = Vec::new();
-        let mut others = Vec::new();
-        // One at a time: these are never urgent, and one answer may show that the others are needless.
-        let mut is_fetching_suggestion = self.memory.running.values().any(|job| *job == Job::Suggestion);
-        for wanted in self.wanted.iter().filter(|wanted| !self.memory.running.contains_key(&wanted.name)) {
-            if !is_due(self.memory.paused_until.get(&wanted.name).copied().unwrap_or_default()) {
-                continue;
-            }
-            if !is_due(self.due(wanted)) {
-                if is_due(self.suggestion_due(wanted).max(outage_end)) && !is_fetching_suggestion {
-                    is_fetching_suggestion = true;
-                    others.push((wanted, Job::Suggestion));
-                }
-            } else if let Some((failure, until)) = self.blocker(wanted, outage_end) {
-                is_due(until);
-                let last = wanted.renewal.failure().filter(|last| last.cause == failure.cause);
-                let is_reported = last.is_some_and(|last| failure.cause != Cause::Setup || *last == failure);
-                if !is_reported {
-                    others.push((wanted, Job::Note(failure, if until == NEVER { self.now } else { until })));
-                }
-            } else {
-                orders.push(wanted);
-            }
-        }
-        let orders = self.first_orders(orders).into_iter().map(|wanted| (wanted, Job::Order));
-        let free = ACME_JOBS.saturating_sub(self.memory.running.len());
-        Plan { start: orders.chain(others).take(free).collect(), wake }
+/// Tells which times have come, and remembers the earliest one that has not.
+struct Timer {
+    now: Timestamp,
+    wake: Timestamp,
+}
+
+impl Timer {
+    /// Whether a time has come. If it has not, the issuer wakes at that time or earlier.
+    fn is_due(&mut self, time: Timestamp) -> bool {
+        self.wake_by(time);
+        time <= self.now
     }
 
-    /// The names that may be ordered now, the most urgent of each org and environment first.
+    fn wake_by(&mut self, time: Timestamp) {
+        if time > self.now {
+            self.wake = self.wake.min(time);
+        }
+    }
+}
+
+impl<'a> View<'a> {
+    /// Decides which jobs to start now, and when to look again. Orders come before all other jobs.
+    pub fn plan(&self) -> Plan<'a> {
+        let mut timer = Timer { now: self.now, wake: self.now.plus(ACME_RETRY_MAX) };
+        let outage_end = self.outage_end();
+        let mut due_orders = Vec::new();
+        let mut other_jobs = Vec::new();
+
+        // Renewal information is fetched for one name at a time. It is never urgent, and one answer may show that the
+        // other requests are needless.
+        let mut is_fetching_suggestion = self.memory.running.values().any(|job| *job == Job::Suggestion);
+
+        for wanted in self.wanted {
+            let paused_until = self.memory.paused_until.get(&wanted.name).copied().unwrap_or_default();
+            if self.memory.running.contains_key(&wanted.name) || !timer.is_due(paused_until) {
+                continue;
+            }
+
+            if !timer.is_due(self.due(wanted)) {
+                let suggestion_time = self.suggestion_due(wanted).max(outage_end);
+                if timer.is_due(suggestion_time) && !is_fetching_suggestion {
+                    is_fetching_suggestion = true;
+                    other_jobs.push((wanted, Job::Suggestion));
+                }
+                continue;
+            }
+
+            let Some((failure, blocked_until)) = self.blocker(wanted, outage_end) else {
+                due_orders.push(wanted);
+                continue;
+            };
+            timer.wake_by(blocked_until);
+            if !is_reported(wanted, &failure) {
+                let retry_at = if blocked_until == NEVER { self.now } else { blocked_until };
+                other_jobs.push((wanted, Job::Note(failure, retry_at)));
+            }
+        }
+
+        let orders = self.first_orders(due_orders).into_iter().map(|wanted| (wanted, Job::Order));
+        let free_slots = ACME_JOBS.saturating_sub(self.memory.running.len());
+        Plan { start: orders.chain(other_jobs).take(free_slots).collect(), wake: timer.wake }
+    }
+
+    /// Chooses the names that may be ordered now, the most urgent of each org and environment first.
     fn first_orders(&self, mut names: Vec<&'a Wanted>) -> Vec<&'a Wanted> {
-        let running = self.memory.running.values().filter(|job| **job == Job::Order).count();
-        let max = if self.memory.outage.is_some() {
-            // In turns, or a name that makes the CA fail would hold up all others.
+        let max_orders = if self.memory.outage.is_some() {
+            // During an outage the names take turns. Otherwise one that makes the CA fail would hold up all others.
             names.sort_by_key(|wanted| wanted.renewal.last_try.as_ref().map(|last| last.at));
             1
         } else {
-            let new = self.now.plus(NEW_NAME_RANK);
-            names.sort_by_key(|wanted| wanted.certificate.as_ref().map_or(new, |facts| facts.not_after));
-            let names_by_env = self.in_turns(names, |wanted| wanted.owner.map(|(_, env)| env));
-            names = self.in_turns(names_by_env, |wanted| wanted.owner.map(|(org, _)| org));
-            let has_room = |count: &usize| {
-                !self.config.counts_limits || Limit::Orders.room_at(self.ledger, *count as u64) <= self.now
-            };
-            (1..=ACME_JOBS).take_while(has_room).count()
+            let new_name_rank = self.now.plus(NEW_NAME_RANK);
+            names.sort_by_key(|wanted| {
+                wanted.certificate.as_ref().map_or(new_name_rank, |facts| facts.not_after)
+            });
+            names = self.in_turns(names, |wanted| wanted.owner.map(|(_, env)| env));
+            names = self.in_turns(names, |wanted| wanted.owner.map(|(org, _)| org));
+            (1..=ACME_JOBS).take_while(|count| self.has_room_for_orders(*count)).count()
         };
+
         if self.config.dns_command.is_some() {
-            // A name and its wildcard have one TXT name, and many DNS commands replace or remove all its records.
-            let mut records: BTreeSet<&str> = self.memory.running.keys().map(base).collect();
-            names.retain(|&wanted| records.insert(base(&wanted.name)));
+            // A name and its wildcard share one TXT name, and many DNS commands replace or remove all its records. So
+            // only one of the two is ordered at a time.
+            let mut busy_records: BTreeSet<&str> = self.memory.running.keys().map(base).collect();
+            names.retain(|&wanted| busy_records.insert(base(&wanted.name)));
         }
-        names.truncate(max.saturating_sub(running));
+
+        let running_orders = self.memory.running.values().filter(|job| **job == Job::Order).count();
+        names.truncate(max_orders.saturating_sub(running_orders));
         names
+    }
+
+    fn has_room_for_orders(&self, count: usize) -> bool {
+        !self.config.counts_limits || Limit::Orders.room_at(self.ledger, count as u64) <= self.now
     }
 
     /// Lets holders take turns, first those with the fewest jobs. The names of each keep their order.
     fn in_turns<K: Ord>(&self, names: Vec<&'a Wanted>, holder: impl Fn(&Wanted) -> K) -> Vec<&'a Wanted> {
-        let mut jobs = BTreeMap::<K, usize>::new();
-        let mut turn =
-            |wanted: &Wanted| *jobs.entry(holder(wanted)).and_modify(|count| *count += 1).or_default();
+        let mut job_counts = BTreeMap::<K, usize>::new();
         for running in self.wanted.iter().filter(|wanted| self.memory.running.contains_key(&wanted.name)) {
-            turn(running);
+            *job_counts.entry(holder(running)).or_default() += 1;
         }
-        let mut turns: Vec<_> = names.into_iter().map(|wanted| (turn(wanted), wanted)).collect();
+
+        // The turn of a name is the number of jobs that its holder has before it.
+        let mut turns = Vec::new();
+        for wanted in names {
+            let job_count = job_counts.entry(holder(wanted)).or_default();
+            turns.push((*job_count, wanted));
+            *job_count += 1;
+        }
+
         turns.sort_by_key(|(turn, _)| *turn);
         turns.into_iter().map(|(_, wanted)| wanted).collect()
     }
 
+    /// When a name needs its next order.
     fn due(&self, wanted: &Wanted) -> Timestamp {
         let renewal = &wanted.renewal;
         let directory = &self.config.directory;
+
         // A certificate of another CA, such as a staging one, is replaced at once.
-        let is_ours = renewal.issued_by.as_ref().is_none_or(|by| by == directory);
-        let present = wanted.certificate.as_ref().filter(|_| is_ours);
-        let is_obsolete = renewal.last_try.as_ref().is_some_and(|last| {
-            // New flags may be the cure, and they come with a restart.
+        let is_from_other_ca = renewal.issued_by.as_ref().is_some_and(|issuer| issuer != directory);
+        let present = if is_from_other_ca { None } else { wanted.certificate.as_ref() };
+
+        // The wait after the last try no longer applies with another CA, or after a restart, which may have brought the
+        // flags that fix its failure.
+        let is_wait_obsolete = renewal.last_try.as_ref().is_some_and(|last| {
             let fixable = [Cause::Setup, Cause::Dns, Cause::DnsCommand, Cause::Unavailable];
             let is_fixable = last.failure.as_ref().is_some_and(|failure| fixable.contains(&failure.cause));
             last.directory != *directory || (is_fixable && last.at < self.memory.started)
         });
-        if is_obsolete {
-            return holdfast_types::certificate::Renewal { retry_at: Timestamp::ZERO, ..renewal.clone() }
-                .due(present);
+        if is_wait_obsolete {
+            return Renewal { retry_at: Timestamp::ZERO, ..renewal.clone() }.due(present);
         }
         renewal.due(present)
     }
 
     fn suggestion_due(&self, wanted: &Wanted) -> Timestamp {
-        let is_ours = wanted.renewal.issued_by.as_ref() == Some(&self.config.directory);
-        let facts = wanted.certificate.as_ref();
-        let facts = facts.filter(|facts| is_ours && facts.renewal_id.is_some() && self.now < facts.not_after);
-        facts.map_or(NEVER, |facts| {
-            let own = self.memory.suggestion_at.get(&facts.fingerprint).copied().unwrap_or_default();
-            own.max(self.memory.suggestions_from).max(self.retry_after(None))
-        })
+        let Some(facts) = &wanted.certificate else { return NEVER };
+        let is_from_this_ca = wanted.renewal.issued_by.as_ref() == Some(&self.config.directory);
+        if !is_from_this_ca || facts.renewal_id.is_none() || self.now >= facts.not_after {
+            return NEVER;
+        }
+
+        let planned = self.memory.suggestion_at.get(&facts.fingerprint).copied().unwrap_or_default();
+        planned.max(self.memory.suggestions_from).max(self.retry_after(None))
     }
 
     /// When the CA is asked again after it has failed.
     fn outage_end(&self) -> Timestamp {
         let Some(outage) = &self.memory.outage else { return Timestamp::ZERO };
         let certificates = self.wanted.iter().filter_map(|wanted| wanted.certificate.as_ref());
-        let max = certificates.map(|facts| backoff::max_wait(facts, outage.last_at));
-        outage.last_at.plus(backoff::wait(outage.count, max.fold(ACME_RECHECK_MAX, Ord::min), outage.random))
+        let max_waits = certificates.map(|facts| backoff::max_wait(facts, outage.last_at));
+        let max_wait = max_waits.fold(ACME_RECHECK_MAX, Ord::min);
+        outage.last_at.plus(backoff::wait(outage.count, max_wait, outage.random))
     }
 
     fn retry_after(&self, name: Option<&HostPattern>) -> Timestamp {
@@ -206,25 +249,49 @@ impl<'a> View<'a> {
         if let Some(message) = lacks_setup(self.config, self.edges, wanted) {
             return Some((Failure { cause: Cause::Setup, message }, NEVER));
         }
+
+        // A try that a user has just requested does not wait for the end of an outage.
         let retry_after = self.retry_after(None).max(self.retry_after(Some(name)));
         let is_just_requested = wanted.renewal.requested && wanted.renewal.retry_at == Timestamp::ZERO;
         let until = if is_just_requested { retry_after } else { retry_after.max(outage_end) };
         if until > self.now {
-            let known =
-                self.memory.outage.as_ref().map(|outage| &outage.failure).or(wanted.renewal.failure());
-            let message = format!("the CA has asked us to wait until {until}");
-            return Some((known.cloned().unwrap_or(Failure { cause: Cause::RateLimit, message }), until));
+            let outage_failure = self.memory.outage.as_ref().map(|outage| &outage.failure);
+            let failure = match outage_failure.or(wanted.renewal.failure()) {
+                Some(failure) => failure.clone(),
+                None => Failure {
+                    cause: Cause::RateLimit,
+                    message: format!("the CA has asked us to wait until {until}"),
+                },
+            };
+            return Some((failure, until));
         }
-        let domain = wanted.certificate.is_none().then_some(Limit::Domain(name));
-        let counted = [Limit::Orders, Limit::FailedValidations(name), Limit::Duplicates(name)]
-            .into_iter()
-            .chain(domain)
-            .chain(Limit::shares(wanted));
-        let counted =
-            counted.filter(|_| self.config.counts_limits).map(|limit| (limit, limit.room_at(self.ledger, 1)));
-        let (limit, until) = counted.max_by_key(|(_, at)| *at).filter(|(_, at)| *at > self.now)?;
+
+        if self.config.counts_limits { self.exhausted_limit(wanted) } else { None }
+    }
+
+    /// Finds the rate limit that holds up an order for this name longest, and returns when it has room again.
+    fn exhausted_limit(&self, wanted: &Wanted) -> Option<(Failure, Timestamp)> {
+        let name = &wanted.name;
+        let mut limits = vec![Limit::Orders, Limit::FailedValidations(name), Limit::Duplicates(name)];
+        if wanted.certificate.is_none() {
+            limits.push(Limit::Domain(name));
+        }
+        limits.extend(Limit::shares(wanted));
+
+        let limit = limits.into_iter().max_by_key(|limit| limit.room_at(self.ledger, 1))?;
+        let until = limit.room_at(self.ledger, 1);
+        if until <= self.now {
+            return None;
+        }
         Some((Failure { cause: Cause::RateLimit, message: limit.message() }, until))
     }
+}
+
+/// Whether the stored failure of a name says already why it waits. Only a fault of the setup is stored again when its
+/// message changes.
+fn is_reported(wanted: &Wanted, failure: &Failure) -> bool {
+    let Some(stored) = wanted.renewal.failure() else { return false };
+    if failure.cause == Cause::Setup { stored == failure } else { stored.cause == failure.cause }
 }
 
 impl Memory {
@@ -234,7 +301,7 @@ impl Memory {
         self.dns_failures.retain(|_, failure| failure.retry_at.plus(ACME_RETRY_MAX) > now);
         if self.suggestion_at.len() > 2 * wanted.len() {
             let present: BTreeSet<_> =
-                wanted.iter().filter_map(|one| Some(&one.certificate.as_ref()?.fingerprint)).collect();
+                wanted.iter().filter_map(|name| Some(&name.certificate.as_ref()?.fingerprint)).collect();
             self.suggestion_at.retain(|fingerprint, _| present.contains(fingerprint));
         }
     }
@@ -253,8 +320,11 @@ impl Memory {
 
     /// Notes a failure that concerns all names. Tries that ran side by side count as one.
     pub fn ca_failed(&mut self, failure: Failure, began: Timestamp, now: Timestamp, random: u64) {
-        let count =
-            self.outage.as_ref().map_or(1, |last| last.count.saturating_add((last.last_at <= began).into()));
+        let count = match &self.outage {
+            None => 1,
+            Some(last) if last.last_at <= began => last.count.saturating_add(1),
+            Some(last) => last.count,
+        };
         self.outage = Some(Outage { failure, count, last_at: now, random });
     }
 }

@@ -191,9 +191,9 @@ mod tests {
         let hash = hashed("correct horse battery", [7; 16]);
         assert!(hash.starts_with("$argon2id$v=19$m=19456,t=2,p=1$"), "{hash}");
         assert!(hash.len() <= holdfast_domain::PASSWORD_HASH_BYTES);
-        assert!(fits("correct horse battery", &hash));
-        assert!(!fits("correct horse batterz", &hash));
-        assert!(!fits("correct horse battery", "") && !fits("", &dummy_hash()));
+        assert!(matches_hash("correct horse battery", &hash));
+        assert!(!matches_hash("correct horse batterz", &hash));
+        assert!(!matches_hash("correct horse battery", "") && !matches_hash("", &dummy_hash()));
         let real = PasswordHash::new(&hash).expect("a hash");
         let dummy_hash = dummy_hash();
         let dummy_hash = PasswordHash::new(&dummy_hash).expect("a hash");
@@ -218,8 +218,10 @@ mod tests {
     #[test]
     fn rejects_weak_passwords() {
         let fits = |text: &str| acceptable(&Password::new(text), "ann").is_ok();
-        assert!(fits("tables of green rain") && fits(&"a".repeat(limits::PASSWORD_MAX_BYTES)));
-        assert!(!fits("short") && !fits("Ann was here 1234") && !fits(""));
-        assert!(!fits(&"a".repeat(limits::PASSWORD_MAX_BYTES + 1)));
+        assert!(
+            matches_hash("tables of green rain") && matches_hash(&"a".repeat(limits::PASSWORD_MAX_BYTES))
+        );
+        assert!(!matches_hash("short") && !matches_hash("Ann was here 1234") && !matches_hash(""));
+        assert!(!matches_hash(&"a".repeat(limits::PASSWORD_MAX_BYTES + 1)));
     }
 }
