@@ -218,10 +218,8 @@ mod tests {
     #[test]
     fn rejects_weak_passwords() {
         let fits = |text: &str| acceptable(&Password::new(text), "ann").is_ok();
-        assert!(
-            matches_hash("tables of green rain") && matches_hash(&"a".repeat(limits::PASSWORD_MAX_BYTES))
-        );
-        assert!(!matches_hash("short") && !matches_hash("Ann was here 1234") && !matches_hash(""));
-        assert!(!matches_hash(&"a".repeat(limits::PASSWORD_MAX_BYTES + 1)));
+        assert!(fits("tables of green rain") && fits(&"a".repeat(limits::PASSWORD_MAX_BYTES)));
+        assert!(!fits("short") && !fits("Ann was here 1234") && !fits(""));
+        assert!(!fits(&"a".repeat(limits::PASSWORD_MAX_BYTES + 1)));
     }
 }
