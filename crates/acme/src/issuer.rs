@@ -173,8 +173,8 @@ impl<H: Host> IssuerState<H> {
             renewal.retry_at = renewal.retry_at.max(until);
         }
 
-        // The next try also waits for the limit of failed validations. An earlier one would only replace the CA's error
-        // by a note about that limit.
+        // The next try also waits until the limit of failed validations allows it. An earlier try would be stopped by
+        // that limit, and its error would hide the error from the CA.
         let limit_end = Limit::FailedValidations(name).room_at(&self.ledger.lock(), 1);
         renewal.retry_at = renewal.retry_at.max(limit_end);
 
@@ -182,7 +182,7 @@ impl<H: Host> IssuerState<H> {
             renewal.validation = self.method_after(failed_method, wanted);
         }
 
-        // Nothing is stored if the name is gone, or if the try has stored a certificate and failed only after that.
+        // The failure is not stored if the name is no longer wanted, or has got a new certificate meanwhile.
         let Some(stored) = self.unchanged(wanted) else { return Ok(()) };
 
         // A user may have asked for another try during this one, perhaps after removing the cause of its failure.
@@ -233,13 +233,13 @@ impl<H: Host> IssuerState<H> {
         let now = self.host.now();
         let retry_after = match &answer {
             Ok(Some(window)) => window.retry_after,
-            // The CA has no renewal information at all, so no certificate asks for it for a while.
+            // This CA offers no renewal information, so these requests pause for all certificates.
             Ok(None) => {
                 self.memory.lock().suggestions_from = now.plus(ACME_RENEWAL_INFO_INTERVALS[2]);
                 None
             }
             Err(error) if error.cause == Cause::Refused => None,
-            // Only these requests pause. Orders go on, because they do not depend on this part of the CA.
+            // After a failure these requests pause too. Orders go on, because they do not depend on them.
             Err(error) => {
                 let wait =
                     error.retry_after.unwrap_or_default().clamp(ACME_REISSUE_MIN_INTERVAL, ACME_RETRY_MAX);
@@ -251,10 +251,10 @@ impl<H: Host> IssuerState<H> {
         let stored_span = wanted.renewal.suggestion.as_ref().and_then(|suggestion| suggestion.window);
         if let Ok(Some(window)) = answer
             && stored_span != Some(window.span)
-            && let Some(present) = self.unchanged(wanted)
+            && let Some(current) = self.unchanged(wanted)
         {
             let suggestion = Some(backoff::suggestion(facts, window.span, window.explanation, random()));
-            self.host.store_renewal(&wanted.name, Renewal { suggestion, ..present.renewal }).await?;
+            self.host.store_renewal(&wanted.name, Renewal { suggestion, ..current.renewal }).await?;
         }
 
         let next_request = now.plus(backoff::next_suggestion(facts, retry_after));

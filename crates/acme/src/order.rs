@@ -189,23 +189,23 @@ impl<'a, H: Host> Attempt<'a, H> {
         let began = Instant::now();
 
         loop {
-            let mut new = NewOrder::new(&identifiers);
+            let mut new_order = NewOrder::new(&identifiers);
             if let Some(certificate) = &replaces {
-                new = new.replaces(certificate.clone());
+                new_order = new_order.replaces(certificate.clone());
             }
 
             shared.take(Limit::Orders).await?;
             for share in Limit::shares(wanted) {
                 shared.count(share).await?;
             }
-            let error = match with_nonces!(account.new_order(&new).await) {
+            let error = match with_nonces!(account.new_order(&new_order).await) {
                 Ok(order) => return Ok(order),
                 Err(error) => error,
             };
             attempts += 1;
 
-            // CAs refuse `replaces` with various errors, for example after an order that was lost. The order is then
-            // sent again without it.
+            // A CA may refuse to replace a certificate, for example if a lost order has replaced it already. CAs use
+            // different errors for that, so after any refusal the order is sent again without `replaces`.
             if replaces.is_some() && error.cause == Cause::Refused && !account::is_gone(&error) {
                 replaces = None;
                 continue;
@@ -237,7 +237,7 @@ impl<'a, H: Host> Attempt<'a, H> {
     /// Takes an order from any state to its certificate: validates the name, finalizes the order, waits for the CA, and
     /// downloads the certificate.
     async fn complete(&mut self, transport: &Transport, order: &mut Order) -> Result<Certificate, Error> {
-        // The authorization of an invalid order has the reason why its validation has failed.
+        // An invalid order goes through `validate` too, because its authorization says why the validation failed.
         if matches!(order.state().status, OrderStatus::Pending | OrderStatus::Invalid) {
             self.validate(transport, order).await?;
             with_nonces!(order.refresh().await.map(drop))?;
@@ -361,18 +361,21 @@ impl<'a, H: Host> Attempt<'a, H> {
     /// If the CA refuses that request, the refusal is returned in `Ok`: the CA may have accepted an earlier copy of it.
     async fn answer_challenge(&mut self, order: &mut Order) -> Result<Option<Error>, Error> {
         let mut authorizations = order.authorizations();
-        let mut state = authorization(&mut authorizations).await?;
+        let mut authorization = authorization(&mut authorizations).await?;
 
         // A challenge that an earlier try has begun is continued. Otherwise the best one that the CA offers is chosen.
         let ways = &self.stored().ways;
-        let begun_method = ways.iter().copied().find(|method| has_begun(&state, *method));
-        let offered_method = ways.iter().copied().find(|method| challenge_status(&state, *method).is_some());
+        let begun_method = ways.iter().copied().find(|method| has_begun(&authorization, *method));
+        let offered_method =
+            ways.iter().copied().find(|method| challenge_status(&authorization, *method).is_some());
         let method = begun_method.or(offered_method);
-        let Some(mut challenge) = method.and_then(|method| state.challenge(challenge_type(method))) else {
+        let Some(mut challenge) = method.and_then(|method| authorization.challenge(challenge_type(method)))
+        else {
             let names: Vec<String> = ways.iter().map(Validation::to_string).collect();
             return Err(Error::new(Cause::Refused, format!("the CA does not offer {}", names.join(" or "))));
         };
 
+        // The edges serve the answer to an HTTP or TLS challenge. For a DNS challenge it goes into a record.
         let answer = challenge.key_authorization();
         if method != Some(Validation::Dns)
             && let Some(host) = self.wanted.name.exact()
@@ -383,6 +386,7 @@ impl<'a, H: Host> Attempt<'a, H> {
             self.present_record(&answer.dns_value()).await?;
         }
 
+        // The CA already knows that a begun challenge is ready.
         if begun_method.is_some() {
             return Ok(None);
         }

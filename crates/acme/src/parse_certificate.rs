@@ -50,8 +50,9 @@ pub fn check_upload(chain: &str, key: &str, now: Timestamp) -> Result<Certificat
     Ok(certificate)
 }
 
-/// Reads a chain and its key, and checks everything except the times between which the certificate is valid.
+/// Parses a certificate chain and its private key from PEM, and checks them. Expiry is not checked here.
 pub(crate) fn read(chain: &str, key: &str) -> Result<Certificate, ReadError> {
+    // One text may hold both the chain and the key.
     let key_limit = if key == chain { CHAIN_PEM_BYTES } else { limits::KEY_PEM_BYTES };
     for (what, size, max) in [("chain", chain.len(), CHAIN_PEM_BYTES), ("key", key.len(), key_limit)] {
         if size > max {
@@ -59,7 +60,7 @@ pub(crate) fn read(chain: &str, key: &str) -> Result<Certificate, ReadError> {
         }
     }
 
-    // The parser's errors quote lines, which may be those of a key.
+    // The parser's error is not shown, because it may quote a line of the private key.
     let Ok(ders) = CertificateDer::pem_slice_iter(chain.as_bytes()).collect::<Result<Vec<_>, _>>() else {
         return refuse("the chain is damaged: it is not valid PEM");
     };
@@ -164,7 +165,7 @@ fn shown(name: &X509Name<'_>) -> String {
     text.chars().filter(|letter| !letter.is_control()).take(NAME_CHARS_MAX).collect()
 }
 
-/// The key in PEM, if it is that of `leaf`.
+/// Parses a private key, checks that it belongs to the certificate `leaf`, and returns it as PEM.
 fn read_key(text: &str, leaf: &CertificateDer<'static>) -> Result<String, ReadError> {
     if text.contains("BEGIN ENCRYPTED PRIVATE KEY") || text.contains("Proc-Type: 4,ENCRYPTED") {
         return refuse("the key is encrypted; remove its passphrase with `openssl pkey -in KEY -out PLAIN`");

@@ -111,8 +111,8 @@ impl<'a> View<'a> {
         let mut due_orders = Vec::new();
         let mut other_jobs = Vec::new();
 
-        // Renewal information is fetched for one name at a time. It is never urgent, and one answer may show that the
-        // other requests are needless.
+        // Renewal information is fetched for one name at a time. It is never urgent, and the first answer may show that
+        // the CA offers none.
         let mut is_fetching_suggestion = self.memory.running.values().any(|job| *job == Job::Suggestion);
 
         for wanted in self.wanted {
@@ -121,6 +121,7 @@ impl<'a> View<'a> {
                 continue;
             }
 
+            // A certificate that is not due for renewal may still be due for new renewal information.
             if !timer.is_due(self.due(wanted)) {
                 let suggestion_time = self.suggestion_due(wanted).max(outage_end);
                 if timer.is_due(suggestion_time) && !is_fetching_suggestion {
@@ -130,6 +131,7 @@ impl<'a> View<'a> {
                 continue;
             }
 
+            // An order that is blocked does not start. Its reason is stored instead, unless it is stored already.
             let Some((failure, blocked_until)) = self.blocker(wanted, outage_end) else {
                 due_orders.push(wanted);
                 continue;

@@ -22,6 +22,7 @@ use std::sync::Mutex;
 impl FromRequestParts<Console> for PageContext {
     type Rejection = Response;
 
+    /// Finds the session of a request and reads its user. Without a valid session the response is the login page.
     async fn from_request_parts(parts: &mut Parts, console: &Console) -> Result<Self, Response> {
         let http = &console.http;
         let url = PageUrl::new(parts.uri.path_and_query().map_or("/", http::uri::PathAndQuery::as_str));
@@ -46,7 +47,8 @@ impl FromRequestParts<Console> for PageContext {
                 return Err(login::required(parts, &format!("Your session has ended: {}.", problem.detail)));
             }
             Err(problem) => {
-                return Err(FormOutcome::refused(&problem, Some(actor)).on(layout::problem_page(&problem)));
+                let outcome = FormOutcome::refused(&problem, Some(actor));
+                return Err(outcome.on(layout::problem_page(&problem)));
             }
         };
         user.org = shown_org(&user, session.org.as_ref()).cloned();

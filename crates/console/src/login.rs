@@ -232,12 +232,14 @@ fn with_cookies(mut response: Response, cookies: impl IntoIterator<Item = Header
     response
 }
 
-/// Answers a form with a name and a password: with a session, or with the page of the next step.
+/// Handles a login form that has a name and a password. Opens a session, or shows the page of the next step: the code
+/// of the second factor, or its enrolment.
 async fn with_password(console: &Console, browser: Browser<'_>, login: &Login) -> Response {
     let auth = &console.http.auth;
     let to = local_page(&login.to);
 
-    // The forms that follow the first one carry the password in sealed form.
+    // The first form has the password as the user typed it. It is then sealed, and the forms of later steps carry only
+    // the sealed password.
     let mut password = Password::new(&login.password);
     let mut sealed_password = login.sealed_password.clone();
     if sealed_password.is_empty() {
@@ -269,10 +271,13 @@ async fn with_password(console: &Console, browser: Browser<'_>, login: &Login) -
         Err(problem) => problem,
     };
 
+    // The login was refused. The problem says whether it needs another step.
     match LoginStep::asked_by(&problem) {
         Some(LoginStep::Enrolment) => begin_enrolment(console, browser, &pending, request.password).await,
+        // No code has been entered yet, so there is no error to show.
         Some(LoginStep::Code) if request.code.is_none() => pending.code_page(None),
         Some(LoginStep::Code) if request.enrolment.is_none() => pending.code_page(Some(&problem)),
+        // A wrong code during an enrolment shows the same secret again.
         Some(LoginStep::Code) => {
             let secret = Password::new(&login.secret);
             let enrolment = Enrolment { id: login.enrolment.clone(), secret, uri: Password::new(&login.uri) };

@@ -24,7 +24,7 @@ use serde_json::Value;
 /// How long the result of an action waits for the page that it is shown on.
 const RENDER_AGAIN_TIMEOUT: std::time::Duration = std::time::Duration::from_secs(3);
 
-/// `POST /do/{action}`
+/// `POST /do/{action}`: checks a submitted form, and calls the API operation of its action.
 pub(crate) async fn submit(page: PageContext, Path(key): Path<String>, request: Request) -> Response {
     let Some(action) = pages::find(&key) else {
         let problem = Problem::new(Code::NotFound, format!("there is no form {}", encoded(&key)));
@@ -45,8 +45,11 @@ pub(crate) async fn submit(page: PageContext, Path(key): Path<String>, request: 
         return outcome.on(page.render(action.title, Refresh::Never, Err(problem)));
     }
 
-    // `keep_kind` runs even if another check fails, because a refused form is shown again with the kind that it sets.
+    // The first submit of a guarded action only asks for its explanation.
     let is_explanation = action.is_guarded() && form.get(EXPLAINED).is_empty();
+
+    // These three checks all run before the first error is returned. `keep_kind` must run in any case, because it adds
+    // the kind of a value to the form, which a refusal shows again.
     let org_check = check_org(&page, &form);
     let kind_check = keep_kind(&page, action, &mut form).await;
     let base_check = new_app::check_base(&page, &form).await;
@@ -54,7 +57,8 @@ pub(crate) async fn submit(page: PageContext, Path(key): Path<String>, request: 
         org_check.and(kind_check).and(base_check).and_then(|()| check(action, &form, is_explanation));
     if let Err(problem) = all_checks {
         let outcome = FormOutcome::refused(&problem, Some(page.actor));
-        return outcome.on(refuse(&page, action, &form, &problem, false).await);
+        let is_sent = false;
+        return outcome.on(refuse(&page, action, &form, &problem, is_sent).await);
     }
 
     match call(&page, action, &form, is_explanation).await {

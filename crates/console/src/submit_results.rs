@@ -23,7 +23,7 @@ pub(crate) const EXPLAINED: &str = "explained";
 /// The field with the name that is typed to confirm an action.
 pub(crate) const TYPED: &str = "typed";
 
-/// What a guarded action will do, and the form that confirms it.
+/// Renders what a guarded action will do, and the form that confirms it.
 pub(crate) fn explanation(
     page: &PageContext,
     action: &Action,
@@ -150,8 +150,8 @@ fn result(action: &Action, form: &FormData, value: &Value) -> ResultParts {
         components::json_value("Result", value)
     };
 
-    // The note stays while the page below it is renewed, so it must not describe the present. A deploy needs no note,
-    // because its page shows its state.
+    // This message stays on the page while the content below it refreshes, so it cannot say how the work is going. A
+    // deploy needs no such remark, because the page below shows its progress.
     let is_deploy = receipt.as_ref().is_some_and(|receipt| receipt.result.deploy.is_some());
     let news = html! {
         @if is_started && !is_deploy {

@@ -7,7 +7,7 @@ use holdfast_server_core::Core;
 use holdfast_server_http::{Http, Result, Versioned};
 use holdfast_types::{EventId, Timestamp};
 
-/// The status from the log and from the report of the leader; none if there has never been a backup.
+/// Combines the backups that the log records with the leader's report. Returns `None` if neither knows of a backup.
 pub(crate) fn status<'a>(
     core: &Core,
     mut reports: impl Iterator<Item = &'a MemberReport>,
@@ -29,14 +29,15 @@ pub(crate) fn status<'a>(
             behind_events: head.get().saturating_sub(event.get()),
             age_ms: now.since(completed_at).as_ms(),
         });
-        for (step, why, at) in report.failing.clone() {
-            failures.push(BackupFailure { step, why, at, goes_on: true });
+        for (step, why, failed_at) in report.failing.clone() {
+            failures.push(BackupFailure { step, why, at: failed_at, goes_on: true });
         }
     }
 
-    // The log adds the failures of steps that the leader does not report.
+    // Failures that only the log knows of are listed too.
     for (&step, failure) in &recorded.failed {
-        if !failures.iter().any(|other| other.step == step) {
+        let is_listed = failures.iter().any(|listed| listed.step == step);
+        if !is_listed {
             let goes_on = failure.over.is_none();
             failures.push(BackupFailure { step, why: failure.why.clone(), at: failure.at, goes_on });
         }

@@ -18,7 +18,7 @@ pub(crate) async fn show(read: Read, (): ()) -> Result<RecoveryStatus> {
     Ok(status(&read).await)
 }
 
-/// What the loss of a machine would cost. Only the leader knows that.
+/// Lists what would be lost together with a machine, and how to prevent that. Only the leader has the facts for it.
 pub(crate) async fn status(read: &Read) -> RecoveryStatus {
     let http = &read.http;
     let state = &*read.state;
@@ -36,7 +36,7 @@ pub(crate) async fn status(read: &Read) -> RecoveryStatus {
         return status;
     }
 
-    // Other servers have the log, the master key and the images.
+    // The loss of this server costs nothing if other servers have the log, the master key and the images.
     let has_other_servers =
         http.cluster.as_ref().is_some_and(|cluster| cluster.log().status().voters.len() >= 2);
     if !has_other_servers {
@@ -52,7 +52,8 @@ pub(crate) async fn status(read: &Read) -> RecoveryStatus {
     for url in urls {
         if let Some(what) = store_check::on_own_machine(http, &url).await {
             status.losses.push(format!("all backups in {url}, if it is the server's machine"));
-            let command = if state.volumes.cluster_store.as_ref().is_some_and(|store| store.url == url) {
+            let is_cluster_store = state.volumes.cluster_store.as_ref().is_some_and(|store| store.url == url);
+            let command = if is_cluster_store {
                 "holdfast backups enable URL --replace"
             } else {
                 "holdfast volumes store set URL --replace"
@@ -64,18 +65,21 @@ pub(crate) async fn status(read: &Read) -> RecoveryStatus {
     status
 }
 
+/// Adds what would be lost with the only server: changes since the last backup, secrets, and pushed images.
 fn add_server_losses(http: &Http, state: &State, now: Timestamp, status: &mut RecoveryStatus) {
     let backups = http.cluster.as_ref().and_then(|cluster| cluster.backups());
     let report = backups.and_then(|backups| backups.report());
 
-    // A backup in another place than the current one does not count.
-    let last_backup = state
-        .backups
-        .made
-        .as_ref()
-        .filter(|backup| report.as_ref().is_none_or(|report| report.place == backup.place));
+    // A backup counts only if it is in the place where backups go now.
+    let mut last_backup = state.backups.made.as_ref();
+    if let Some(report) = &report {
+        last_backup = last_backup.filter(|backup| backup.place == report.place);
+    }
+
+    // The log is saved up to the end of its archive, or else up to the last backup.
     let archived = report.as_ref().and_then(|report| report.archived);
-    let saved_until = archived.or(last_backup.map(|backup| (backup.event, backup.at)));
+    let backed_up = last_backup.map(|backup| (backup.event, backup.at));
+    let saved_until = archived.or(backed_up);
     match saved_until {
         Some((event, _)) if event >= state.head => {}
         Some((_, saved_at)) => {

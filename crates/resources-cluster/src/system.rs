@@ -137,7 +137,7 @@ fn disk_warning(http: &Http) -> Option<String> {
     Some(why)
 }
 
-/// `GET /health/ready`: whether it takes writes, as far as can be checked without writing.
+/// `GET /health/ready`: checks, without writing anything, whether this server can accept writes.
 pub(crate) async fn ready(State(http): State<Http>) -> Result<Versioned<Ready>> {
     let head = http.core.head();
     let applied = *http.core.viewed().borrow();

@@ -110,7 +110,8 @@ fn progress(upgrade: &Upgrade, survey: &Survey, now: Timestamp) -> UpgradeProgre
     }
 }
 
-/// What the list of problems says about versions. It is silent while an upgrade runs.
+/// Finds the faults of versions: a stopped upgrade, mixed versions, a new release, or an upgrade that is not
+/// finalised. Reports nothing while an upgrade runs.
 pub(crate) fn faults(state: &State, survey: &Survey, newest: Option<ProgramVersion>) -> Vec<VersionFault> {
     if state.upgrades.running().is_some() {
         return Vec::new();
@@ -139,9 +140,9 @@ pub(crate) fn faults(state: &State, survey: &Survey, newest: Option<ProgramVersi
         return vec![VersionFault::NewRelease(newest)];
     }
 
-    let is_final =
-        survey.oldest(state).is_none_or(|oldest| oldest >= running) && state.format >= limits::EVENT_FORMAT;
-    if is_final { Vec::new() } else { vec![VersionFault::NotFinalised(running)] }
+    let is_oldest_current = survey.oldest(state).is_none_or(|oldest| oldest >= running);
+    let is_finalised = is_oldest_current && state.format >= limits::EVENT_FORMAT;
+    if is_finalised { Vec::new() } else { vec![VersionFault::NotFinalised(running)] }
 }
 
 /// `POST /v1/cluster/upgrade`

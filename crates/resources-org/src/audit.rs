@@ -103,7 +103,7 @@ struct AuditReader {
     journals: Vec<AuditJournal>,
 }
 
-/// `GET /v1/audit`
+/// `GET /v1/audit`: returns a page of audit records from the log and the journals of all servers, or a stream of them.
 pub(crate) async fn show(
     extract::State(http): extract::State<Http>,
     caller: Caller,
@@ -220,7 +220,7 @@ impl AuditReader {
         futures_util::future::join_all(reads).await
     }
 
-    /// Reads the journal of one server. If the server gives no lines, those that were read from it before are returned.
+    /// Reads a page of one server's journal. If that fails, the page comes from the lines that were mirrored earlier.
     async fn read_journal(
         &self,
         member: Member,
@@ -241,7 +241,7 @@ impl AuditReader {
             AuditJournal { node, name: member.name, unread: None, as_of: None, last_line: None };
         journal.unread = match response {
             Ok(JournalResponse::Piece(mut page)) => {
-                // Lines of the first version do not have the node.
+                // Lines in the oldest format do not name their server.
                 for row in &mut page.rows {
                     row.node = row.node.or(node);
                 }
@@ -346,7 +346,7 @@ pub fn merge(
 
     let mut queues = Vec::new();
     for (source, mut page) in sources {
-        // The last rows of a source reach to its end.
+        // A page with the last rows ends where its source ends, so nothing follows it.
         if is_last {
             page.more = false;
         }
@@ -354,12 +354,13 @@ pub fn merge(
         queues.push(SourceQueue { source, page, rows });
     }
 
+    // Each step takes the earliest row of all sources. With `is_last`, only the latest `wanted` rows are kept.
     let mut rows: VecDeque<Sourced> = VecDeque::new();
     while is_last || rows.len() < wanted {
         let unfinished = queues.iter_mut().filter(|queue| queue.has_more());
         let Some(queue) = unfinished.min_by_key(|queue| queue.next_position()) else { break };
 
-        // The next row may be in the unread part of this source, so the merge cannot go on.
+        // If this queue is empty, the earliest row may be on its source's next page, so the merge stops here.
         let Some(row) = queue.rows.pop_front() else { break };
 
         rows.push_back((queue.source, row));
@@ -368,10 +369,14 @@ pub fn merge(
         }
     }
 
+    // For each source, `start` ends up before its first taken row, and `cursor` after its last one.
     for queue in &queues {
         let mut taken_rows = rows.iter().filter(|(source, _)| *source == queue.source).map(|(_, row)| row);
         if is_last {
-            let line_before_first = taken_rows.clone().next().map_or(queue.page.reached, |row| row.seq - 1);
+            let line_before_first = match taken_rows.clone().next() {
+                Some(first_row) => first_row.seq - 1,
+                None => queue.page.reached,
+            };
             advance(&mut start, queue.source, line_before_first);
         }
 

@@ -50,12 +50,12 @@ fn row(webhook: &Webhook) -> Option<ChannelRow> {
     })
 }
 
-/// `POST …/channels`
+/// `POST …/channels`: creates a channel for alerts. Its URL is stored encrypted.
 pub(crate) async fn create(write: Write<ChannelRequest>, org: OrgId) -> Result<Command> {
     let http = &write.http;
     let ChannelRequest { name, kind, secret_url, alerts } = write.body;
 
-    // Alerts about nodes and servers name environments of every org.
+    // Alerts about nodes and servers can name the environments of other orgs, so only operators may subscribe.
     let has_cluster_alerts = alerts.iter().any(|alert| is_cluster_alert(alert));
     if has_cluster_alerts && !write.state.operates_cluster(write.caller.actor()) {
         let detail = "alerts about nodes and servers require the role operator on the cluster";
@@ -79,7 +79,8 @@ pub(crate) async fn create(write: Write<ChannelRequest>, org: OrgId) -> Result<C
     let channel = Channel { kind, target };
 
     // The path often contains a password, so only the scheme and the host are stored in plain text.
-    let shown_url = url.splitn(4, '/').take(3).collect::<Vec<_>>().join("/") + "/…";
+    let scheme_and_host: Vec<&str> = url.splitn(4, '/').take(3).collect();
+    let shown_url = format!("{}/…", scheme_and_host.join("/"));
     let alerts = alerts.into_iter().map(Into::into).collect();
     Ok(Command::Webhook(WebhookCommand::CreateChannel { org, name, url: shown_url.into(), alerts, channel }))
 }

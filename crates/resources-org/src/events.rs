@@ -297,7 +297,7 @@ fn row(visible: &Visibility, envelope: &Envelope) -> EventRow {
     let subject = envelope.event.subject();
     let id = id_of(subject, &visible.state.cluster);
 
-    // For these subjects the stored scope is that of another resource, and only decides who may read the event.
+    // The scope stored with these subjects only decides who may read the event. It is not their app or environment.
     let scope = match subject {
         Subject::Request(_) | Subject::Change(_) | Subject::Org(_) => None,
         _ => envelope.scope.as_ref(),
@@ -378,11 +378,11 @@ pub(crate) fn data(event: &Event) -> Value {
     }
     let Value::Object(fields) = &mut data else { return data };
 
-    // Guesses could be compared with the hash of a secret. Only the hashes of configuration are not of secrets.
+    // The hash of a secret would let a reader test guesses. It is kept only for configuration, which is not secret.
     if !matches!(event, Event::Config(_)) {
         fields.remove("hash");
     }
-    // `body` is the hash of a request, which covers the files of its manifest.
+    // `body` is the hash of a request, and so of any secret files in its manifest.
     fields.remove("body");
 
     if let Some(Value::Array(edits)) = fields.get_mut("edits") {

@@ -77,6 +77,7 @@ impl Catalog {
         name.unwrap_or_else(|| receipt::id_of(subject, &state.cluster))
     }
 
+    /// Checks whether the resource that an event is about has been deleted since, or belongs to a deleted environment.
     pub(crate) fn is_deleted(&self, subject: Subject) -> bool {
         let state = &self.visible.state;
         match subject {
@@ -87,9 +88,12 @@ impl Catalog {
             }
             Subject::Deploy(id) => !self.history.deploys.contains_key(&id),
             Subject::Instance(id) => {
-                let env = state.runs.get(id).map(|run| run.of.env);
-                let env = env.or_else(|| state.instances.get(&id).map(|instance| instance.env));
-                env.is_none_or(|env| state.is_deleted(env))
+                let run_env = state.runs.get(id).map(|run| run.of.env);
+                let instance_env = state.instances.get(&id).map(|instance| instance.env);
+                match run_env.or(instance_env) {
+                    Some(env) => state.is_deleted(env),
+                    None => true,
+                }
             }
             Subject::Route(id) => !state.routes.contains_key(&id),
             Subject::Volume(id) => state

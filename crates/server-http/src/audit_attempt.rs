@@ -50,7 +50,7 @@ impl Attempt {
     }
 
     /// Notes that the request was made in a session of this actor.
-    pub fn is_of(extensions: &Extensions, actor: Actor) {
+    pub fn set_actor(extensions: &Extensions, actor: Actor) {
         if let Some(attempt) = extensions.get::<Self>() {
             attempt.captured().actor = Some(actor);
         }

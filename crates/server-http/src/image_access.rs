@@ -73,19 +73,22 @@ pub(crate) async fn check_manifest(
     Ok(())
 }
 
-/// Fails if an image that is closed to developers would fill a volume that a developer's image gets: by sharing it, or
-/// in the release that gets it back if the deploy fails. `restricted`: those of `images` that are developers'.
+/// Checks that a deploy does not leak the files of a private image to developers through a volume.
+///
+/// An image can copy its files into a volume that it mounts. A developer's image can then read them if it shares the
+/// volume, or if it gets the volume back after the deploy fails. In both cases developers must be allowed to pull the
+/// first image. `restricted` lists those of `images` that developers have chosen.
 pub(crate) async fn check_fallback(
     http: &Http,
-    env: EnvId,
+    env_id: EnvId,
     manifest: &Manifest,
     images: &Pins,
     names: &VolumeNames,
     restricted: &[PinnedImage],
 ) -> Result<()> {
     let state = http.core.state();
-    let Some(org) = state.org_of(env) else { return Ok(()) };
-    let Some(env) = state.envs.get(&env) else { return Ok(()) };
+    let Some(org) = state.org_of(env_id) else { return Ok(()) };
+    let Some(env) = state.envs.get(&env_id) else { return Ok(()) };
 
     for volume in &manifest.volumes {
         let name = names.present(&volume.name);
@@ -97,9 +100,11 @@ pub(crate) async fn check_fallback(
         let mut fallback_images = Vec::new();
         for deploy in [env.serving, env.rolling] {
             let Some(release) = state.release_of(deploy) else { continue };
-            let mounting_images = mounting_in(release, name);
-            fallback_images
-                .extend(mounting_images.into_iter().filter(|image| release.restricted.contains(image)));
+            for image in mounting_in(release, name) {
+                if release.restricted.contains(image) {
+                    fallback_images.push(image);
+                }
+            }
         }
 
         for image in operator_images {

@@ -133,14 +133,16 @@ fn differing(removed: &[Vec<u8>], added: &[Vec<u8>], paths: Vec<String>) -> io::
     Ok(compared.filter(|(_, (before, after))| before != after).map(|(path, _)| path).collect())
 }
 
-/// For each path, the files and links below it, by name and content. Times and owners do not count.
+/// Hashes each file and link that the layers have below one of `paths`, and returns one set of hashes for each path.
+/// A hash covers the name and the content, but not times or owners.
 fn entries(layers: &[Vec<u8>], paths: &[String]) -> io::Result<Vec<Entries>> {
     let mut entries_by_path = vec![Entries::new(); paths.len()];
     let mut bytes_left = UNPACKED_BYTES_MAX;
     for layer in layers {
         let mut archive = tar::Archive::new(decompress(layer)?.take(bytes_left));
 
-        // Raw entries keep long names out of memory. A header still has the beginning of its name.
+        // In raw mode the archive does not load very long names into memory. An entry then has only the start of its
+        // name, which is enough to match a path.
         for entry in archive.entries()?.raw(true) {
             let mut entry = entry?;
             let kind = entry.header().entry_type();

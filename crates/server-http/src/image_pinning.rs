@@ -121,7 +121,8 @@ pub(crate) async fn resolve_all(
     queries.buffered(CONCURRENT_QUERIES).try_collect().await
 }
 
-/// Resolves a reference within [`limits::IMAGE_RESOLVE_TIMEOUT`].
+/// Looks up an image reference for a caller, among the pushed images or in its registry. Takes at most
+/// [`limits::IMAGE_RESOLVE_TIMEOUT`].
 pub async fn resolve(
     http: &Http,
     caller: &Caller,
@@ -130,7 +131,7 @@ pub async fn resolve(
     pinned: Option<Digest>,
 ) -> Result<Arc<ResolvedImage>> {
     if let Some((repository, name)) = Repository::of(reference) {
-        // Before anything else, so that the answer says nothing about the images of others.
+        // The role is checked before the lookup, so that the error does not reveal whether the image exists.
         if !caller.reaches_into(&http.core.state(), &repository.scope()) {
             return Err(refused(
                 Code::Forbidden,
@@ -153,8 +154,9 @@ pub async fn resolve(
     let query = ImageQuery { reference: reference.to_owned(), pinned, trust, login };
     let image = query_source(http, query).await?;
 
+    // A caller who deploys only previews may use an image of another environment only if it is public. A query without
+    // the login tests that.
     if has_login && is_closed_to_previews(http, caller, org, &image.pinned.digest) {
-        // A public image, such as that of a database, is not production's own.
         let pinned = Some(image.pinned.digest.clone());
         let anonymous = ImageQuery { reference: reference.to_owned(), pinned, trust, login: Login::None };
         match query_source(http, anonymous).await {

@@ -255,6 +255,7 @@ impl<'a> Targets<'a> {
         }
     }
 
+    /// Adds the environments in which a command runs the caller's code or reads data.
     fn add_command(&mut self, command: &'a Command) {
         match command {
             Command::Deploy(command) => self.add_deploy(command),
@@ -296,31 +297,32 @@ impl<'a> Targets<'a> {
         }
     }
 
+    /// Adds the environment of a deploy or a rollback, with the release that would run there.
     fn add_deploy(&mut self, command: &'a DeployCommand) {
         let state = self.state;
         match command {
-            DeployCommand::Apply { org, env, manifest, images, .. } => {
-                let label = EnvLabel { app: manifest.app.clone(), env: env.clone() };
-                let Some(env) = state.env_of(*org, &label) else { return };
+            DeployCommand::Apply { org, env: env_name, manifest, images, .. } => {
+                let label = EnvLabel { app: manifest.app.clone(), env: env_name.clone() };
+                let Some(env_id) = state.env_of(*org, &label) else { return };
 
-                let next = NextRelease {
+                let next_release = NextRelease {
                     manifest,
                     images,
-                    volume_names: state.volume_names_for(env, manifest),
-                    restricted: state.restricted_images(self.caller.actor(), env, images),
-                    keeps_images_of: state.release_of(state.envs[&env].target()).map(Arc::as_ref),
+                    volume_names: state.volume_names_for(env_id, manifest),
+                    restricted: state.restricted_images(self.caller.actor(), env_id, images),
+                    keeps_images_of: state.release_of(state.envs[&env_id].target()).map(Arc::as_ref),
                 };
-                self.add(env, Through::Deploy(next));
+                self.add(env_id, Through::Deploy(next_release));
             }
 
-            DeployCommand::Rollback { env, release, .. } => {
-                let default_release = state.envs.get(env).and_then(|env| state.rollback_target(env));
+            DeployCommand::Rollback { env: env_id, release, .. } => {
+                let default_release = state.envs.get(env_id).and_then(|env| state.rollback_target(env));
                 if let Some(release) = release.or(default_release) {
-                    self.add_rollback(*env, release);
+                    self.add_rollback(*env_id, release);
                 }
             }
 
-            // These run what is deployed already.
+            // These commands start no new code. They only run releases that are deployed already.
             DeployCommand::Scale { .. }
             | DeployCommand::ScaleTogether { .. }
             | DeployCommand::Stop { .. }
@@ -349,6 +351,7 @@ impl<'a> Targets<'a> {
         self.add(env, Through::Deploy(next));
     }
 
+    /// Adds the environment that a Git connection or one of its pushes deploys to.
     fn add_git(&mut self, command: &'a GitCommand) {
         let (env, step) = match command {
             GitCommand::Connect { org, label, .. } => return self.add_inputs_by_name(*org, label),
@@ -357,9 +360,9 @@ impl<'a> Targets<'a> {
 
         match step {
             GitStep::Apply { apply, .. } => self.add_command(apply),
-            GitStep::Build { push } | GitStep::Approve { push } => {
+            GitStep::Build { push: number } | GitStep::Approve { push: number } => {
                 if let Some(connection) = self.state.git.get(&env)
-                    && let Some(push) = connection.pushes.get(push)
+                    && let Some(push) = connection.pushes.get(number)
                     && let Some(org) = self.state.org_of(env)
                     && let Some(label) = self.state.push_target(env, push.pull)
                 {
@@ -367,7 +370,7 @@ impl<'a> Targets<'a> {
                 }
             }
 
-            // What these start is checked for the connection's own token.
+            // These steps need no check here. Any deploy that follows them is checked against the connection's token.
             GitStep::Disconnect
             | GitStep::Pause
             | GitStep::Resume { .. }
@@ -425,6 +428,7 @@ impl<'a> Targets<'a> {
         }
     }
 
+    /// Adds the environment whose secrets a command changes or reveals.
     fn add_secrets(&mut self, command: &'a SecretsCommand) {
         match command {
             SecretsCommand::Change { env, .. }
@@ -440,13 +444,16 @@ impl<'a> Targets<'a> {
                 if let Some(apply) = &preparation.apply {
                     self.add_deploy(apply);
                 }
-                // If the deploy fails, the values stay until its rollback, and the release that serves gets them with a restart.
+                // The new values can also reach the old release: they stay if the deploy fails, and a restart
+                // loads them.
                 self.add(preparation.env, Through::Inputs);
             }
             SecretsCommand::Reveal { env, name, .. } => {
-                // The login of a database is open to those who can run commands in it. Other secrets need a scope.
+                // Revealing the login of a database needs the same access as running a command in that database.
+                // Other secrets are guarded by a scope, which is not checked here.
                 let record = self.state.envs.get(env);
-                let release = record.and_then(|env| self.state.release_of(env.target().or(env.latest)));
+                let deploy = record.and_then(|record| record.target().or(record.latest));
+                let release = self.state.release_of(deploy);
                 if let Some(release) = release
                     && self.state.is_database_login(*env, name)
                 {

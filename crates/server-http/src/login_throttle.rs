@@ -185,35 +185,40 @@ fn network(address: Option<IpAddr>) -> Option<IpAddr> {
 struct Failures(BTreeMap<Counter, (Instant, u32)>);
 
 impl Failures {
-    /// Adds a failure to each counter, or returns how long to wait.
-    fn count(&mut self, all: &[Counter], now: Instant) -> Option<Duration> {
+    /// Adds a failure to each of the counters. If one of them is at its limit, counts nothing and returns how long the
+    /// client must wait.
+    fn count(&mut self, counters: &[Counter], now: Instant) -> Option<Duration> {
         let mut wait = Duration::ZERO;
-        for by in all {
-            if let Some((since, count)) = self.0.get(by)
-                && *count >= by.limit()
+        for counter in counters {
+            if let Some((since, failures)) = self.0.get(counter)
+                && *failures >= counter.limit()
             {
-                wait = wait.max(by.time_left(*since, now));
+                wait = wait.max(counter.time_left(*since, now));
             }
         }
         if !wait.is_zero() {
             return Some(wait);
         }
 
-        if self.0.len() + all.len() > LOGIN_THROTTLE_ENTRIES_MAX {
-            self.0.retain(|by, (since, _)| !by.time_left(*since, now).is_zero());
+        // Expired counters are removed only when the table is about to overflow.
+        if self.0.len() + counters.len() > LOGIN_THROTTLE_ENTRIES_MAX {
+            self.0.retain(|counter, (since, _)| !counter.time_left(*since, now).is_zero());
         }
-        for by in all {
-            // The smallest counter is dropped: otherwise many invented names would reset that of a real one.
-            if !self.0.contains_key(by) && self.0.len() >= LOGIN_THROTTLE_ENTRIES_MAX {
+
+        for counter in counters {
+            // A full table drops the counter with the fewest failures. An attacker therefore cannot reset the counter
+            // of a real user by trying many invented names.
+            if !self.0.contains_key(counter) && self.0.len() >= LOGIN_THROTTLE_ENTRIES_MAX {
                 self.drop_smallest();
             }
 
-            let (since, count) = self.0.entry(by.clone()).or_insert((now, 0));
-            if by.time_left(*since, now).is_zero() {
+            let (since, failures) = self.0.entry(counter.clone()).or_insert((now, 0));
+            let has_expired = counter.time_left(*since, now).is_zero();
+            if has_expired {
                 *since = now;
-                *count = 0;
+                *failures = 0;
             }
-            *count += 1;
+            *failures += 1;
         }
         None
     }

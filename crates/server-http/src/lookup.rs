@@ -108,17 +108,19 @@ impl FromPath for NodeBuild {
 }
 
 impl NodeBuild {
-    fn running_on(state: &State, node: NodeId, run: &str) -> Option<Self> {
-        let run: InstanceId = run.parse().ok()?;
+    /// Finds the build with this run id, if it is running on `node` and is still allowed to deploy.
+    fn running_on(state: &State, node: NodeId, run_id: &str) -> Option<Self> {
+        let run: InstanceId = run_id.parse().ok()?;
         let build = state.build(run)?;
         let instance = state.instances.get(&run)?;
         if instance.node != node || !instance.is_live() {
             return None;
         }
 
-        // The user or the push may have lost its rights since the build started.
         let env_id = instance.env;
         let record = state.envs.get(&env_id)?.clone();
+
+        // The user or the Git connection that started the build may have lost its rights since then.
         if !state.may_deploy(build.by, env_id) {
             return None;
         }

@@ -50,8 +50,9 @@ pub fn openapi() -> Value {
     })
 }
 
+/// Builds the OpenAPI object of one operation. The schemas that it refers to are added to `types`.
 fn operation(row: &Declared, types: &mut SchemaGenerator) -> Value {
-    let who = match row.access {
+    let audience = match row.access {
         Access::Open => "Open to all.".to_owned(),
         Access::May(permission) => {
             format!("For the roles {}.", permission.holders("and"))
@@ -59,7 +60,7 @@ fn operation(row: &Declared, types: &mut SchemaGenerator) -> Value {
         Access::Node => "For nodes.".to_owned(),
     };
     let mut operation =
-        json!({ "summary": row.summary, "description": who, "operationId": operation_id(row) });
+        json!({ "summary": row.summary, "description": audience, "operationId": operation_id(row) });
 
     let parameters = parameters(row);
     if !parameters.is_empty() {
@@ -114,7 +115,7 @@ fn parameter(name: &str, location: &str) -> Value {
     json!({ "name": name, "in": location, "required": location == "path", "schema": { "type": json_type } })
 }
 
-/// The successful response of an operation, under its status code.
+/// Builds the `responses` object of an operation, with only its successful response.
 fn success(answer: Answer, types: &mut SchemaGenerator) -> Value {
     let content = match answer {
         Answer::Nothing => return json!({ "204": { "description": "Done." } }),
@@ -139,7 +140,7 @@ fn success(answer: Answer, types: &mut SchemaGenerator) -> Value {
         })),
 
         Answer::Stream(page, message, other_message) => {
-            // The description names the types, so the document has to define them.
+            // `schema` is called for its effect: it adds the type to the document, since the description names it.
             message.schema(types);
             let mut names = vec![message.name()];
             if let Some(other_message) = other_message {

@@ -75,40 +75,45 @@ pub async fn begin_enrolment(http: &Http, body: &EnrolmentRequest, parts: &Parts
     second_factor::begin_enrolment(&http.core, user.id, &user.person).await
 }
 
+/// Verifies a name and a password, within the limits on failed logins. The second factor is not checked here.
 async fn check_password(http: &Http, name: &str, password: &Password, parts: &Parts) -> Result<Candidate> {
     let auth = &http.auth;
     let address = parts.extensions.get::<Peer>().map(|peer| peer.0);
     let name = name.trim().parse::<Name>().ok();
-    // Invalid names are counted together.
-    let counted = name.as_ref().map_or("", Name::as_str).to_owned();
+
+    // All invalid names share one counter of failures, under the empty name.
+    let throttled_name = name.as_ref().map_or("", Name::as_str).to_owned();
 
     let state = http.core.state();
     let id = name.and_then(|name| state.person_names.get(&name).copied());
     let person = id.and_then(|id| state.people.get(&id));
-    let device = Device::of(&http.core, &parts.headers, &parts.extensions).await;
-    let device = device.filter(|device| Some(device.member) == id);
 
-    // Without a free place the password is not tried.
-    let slot = auth.hashers.reserve(if device.is_some() { Lane::Known } else { Lane::Unknown })?;
-    let attempt = auth.logins.begin(&counted, address, device)?;
+    // A device counts as known only if this same user has logged in from it before.
+    let device = Device::of(&http.core, &parts.headers, &parts.extensions).await;
+    let known_device = device.filter(|device| Some(device.member) == id);
+
+    // The hasher is reserved first, so that a login that finds all hashers busy does not count as a failure.
+    let lane = if known_device.is_some() { Lane::Known } else { Lane::Unknown };
+    let hasher = auth.hashers.reserve(lane)?;
+    let attempt = auth.logins.begin(&throttled_name, address, known_device)?;
 
     // A user without a password is treated like an unknown one.
     let hash = person.map(|person| person.hash.clone()).filter(|hash| !hash.is_empty());
-    let fits = slot.check(password, hash).await?;
-    let verified = if fits { id.zip(person) } else { None };
-    let Some((id, checked)) = verified else {
+    let is_correct = hasher.check(password, hash).await?;
+    let verified = if is_correct { id.zip(person) } else { None };
+    let Some((id, verified_person)) = verified else {
         auth.logins.failed();
-        tracing::info!(name = counted, ?address, "a login failed");
+        tracing::info!(name = throttled_name, ?address, "a login failed");
         return Err(refused(Code::Unauthenticated, "the name or the password is wrong"));
     };
 
-    // Verifying took a while: the password or the second factor may have changed.
+    // Hashing takes a while, so the user is read again: the password or the second factor may have changed meanwhile.
     let state = http.core.state();
-    let Some(person) = state.people.get(&id).filter(|person| person.proves(checked.password)) else {
+    let Some(person) = state.people.get(&id).filter(|person| person.proves(verified_person.password)) else {
         return Err(sessions::session_ended());
     };
 
-    audit_attempt::Attempt::is_of(&parts.extensions, Actor::Person(id));
+    audit_attempt::Attempt::set_actor(&parts.extensions, Actor::Person(id));
     Ok(Candidate { id, person: person.clone(), attempt })
 }
 

@@ -19,7 +19,8 @@ pub struct Executed {
     pub(crate) caused: Vec<Envelope>,
 }
 
-/// The receipt of a write. A secret is shown in this answer only.
+/// Builds the receipt of an executed write from the events that it caused. `secret` is a new credential, which the
+/// client gets only in this response.
 pub(crate) async fn receipt(
     http: &Http,
     request_id: RequestId,
@@ -45,7 +46,7 @@ pub(crate) async fn receipt(
     }
     result.warnings.extend(holdfast_domain::ended_by_grant(&state, &caused_events));
 
-    // Every request causes `RequestDecided`, whatever else it does.
+    // Every request causes a `RequestDecided` event. If there is no other event, nothing has changed.
     let is_unchanged = caused_events.iter().all(|event| matches!(event, Event::RequestDecided { .. }));
     if is_unchanged {
         result.unchanged = Some(done.summary);
@@ -174,8 +175,8 @@ fn add_volume(caused: &[Envelope], result: &mut ResultBody) {
     }
 }
 
-/// Data that an event splits or begins to lose, and what a requirement leaves to do. These commands have no plan that
-/// could warn of it.
+/// Returns the warnings that an event deserves, such as data that is split between instances or no longer kept, or a
+/// microVM requirement that is not met yet. They go into the receipt, because these commands show no plan first.
 fn warnings(http: &Http, state: &State, event: &Event) -> Option<Vec<String>> {
     match event {
         Event::ScaleSet { env, process, replicas } => {
@@ -193,14 +194,19 @@ fn warnings(http: &Http, state: &State, event: &Event) -> Option<Vec<String>> {
         Event::ReleaseAvailable { release } => {
             let new_release = state.releases.get(release)?;
             let env = state.envs.get(&new_release.env)?;
-            let previous_id = env.releases.iter().take_while(|id| *id != release).last()?;
-            let previous_warnings = data_warnings(state.releases.get(previous_id)?);
+            let earlier_ids = env.releases.iter().take_while(|id| *id != release);
+            let previous_release = state.releases.get(earlier_ids.last()?)?;
+            let previous_warnings = data_warnings(previous_release);
 
+            // Warnings that the previous release had too are not repeated.
             let mut warnings = data_warnings(new_release);
             warnings.retain(|warning| !previous_warnings.contains(warning));
             Some(warnings)
         }
-        Event::DomainSet { .. } => Some(vec![holdfast_domain::routes::generated::taken_warning(state)?]),
+        Event::DomainSet { .. } => {
+            let warning = holdfast_domain::routes::generated::taken_warning(state)?;
+            Some(vec![warning])
+        }
         Event::MicrovmsSet { org, env, required } => {
             let mut warnings = holdfast_domain::microvms::warnings(state, *org, env.as_ref());
             if let Some(own_requirement) = *required {

@@ -83,7 +83,8 @@ pub enum Transport {
     Tls(ApiCertificates),
 }
 
-/// Serves a listener with this transport until `shutdown`. The port is then free if nothing else holds the listener.
+/// Accepts and serves connections until `shutdown` is cancelled. Then it drops the listener, and waits until all
+/// connections have ended.
 pub fn serve_with(
     listener: Arc<Listener>,
     transport: Transport,
@@ -110,6 +111,7 @@ pub fn serve_with(
                 }
             };
 
+            // If the pool is full, a new connection may always replace one that has sent nothing yet.
             let Some(client_address) = stream.address() else { continue };
             let Some(permit) = slots.admit(client_address.into(), None, || true) else { continue };
 
@@ -136,7 +138,7 @@ pub fn serve_with(
             tracing::warn!("closing connections still open after {}", limits::SERVER_DRAIN);
         }
 
-        // No connection may outlive the server, since the next server needs its log.
+        // Connections keep the log open, and the next server needs it. So none of them may outlive this server.
         force_close.cancel();
         connections.wait().await;
     })
@@ -168,6 +170,7 @@ enum Negotiated {
 }
 
 impl Connection {
+    /// Serves one connection, after a TLS handshake if the transport and the client use TLS.
     async fn serve(self, stream: Accepted) {
         let stream = match stream {
             Accepted::Port(stream) => stream,
@@ -177,7 +180,7 @@ impl Connection {
             }
         };
 
-        // Small answers are sent at once.
+        // Without this option, the kernel would hold back small responses.
         let _best_effort = stream.set_nodelay(true);
         let peer = stream.peer_addr().ok().map(|peer| Peer(peer.ip()));
 
@@ -207,6 +210,7 @@ impl Connection {
         }
     }
 
+    /// Serves HTTP/1 requests on a stream until the client closes it or the server stops.
     async fn serve_http(
         self,
         stream: impl AsyncRead + AsyncWrite + Unpin + Send + 'static,
@@ -215,6 +219,7 @@ impl Connection {
     ) {
         let stopping = self.stopping.clone();
         let usage = self.usage;
+        // Handlers read the facts about the connection from the extensions of each request.
         let service = self.router.map_request(move |mut request: hyper::Request<hyper::body::Incoming>| {
             usage.set_spoken();
             request.extensions_mut().insert(stopping.clone());
@@ -227,11 +232,11 @@ impl Connection {
             request
         });
 
-        let reader = WriteTimeout::new(stream, READER_STALL.into());
+        let timed_stream = WriteTimeout::new(stream, READER_STALL.into());
         let connection = http1::Builder::new()
             .timer(TokioTimer::new())
             .header_read_timeout(Duration::from(REQUEST_HEAD_WAIT))
-            .serve_connection(TokioIo::new(reader), TowerToHyperService::new(service));
+            .serve_connection(TokioIo::new(timed_stream), TowerToHyperService::new(service));
         let mut connection = std::pin::pin!(connection.with_upgrades());
 
         let ended = tokio::select! {

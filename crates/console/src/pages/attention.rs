@@ -151,6 +151,8 @@ fn failure<T>(result: &ApiResult<T>) -> Option<&Problem> {
     result.as_ref().err().map(|error| &**error).filter(|error| error.code != Code::Forbidden)
 }
 
+/// Turns a problem into an item of the list, unless it is only advice. `forbidden` has the checks whose results the
+/// user may not see.
 fn of_problem(row: &ProblemRow, forbidden: &[Check]) -> Option<Item> {
     let tone = match row.severity {
         Severity::Advice => return None,
@@ -159,16 +161,17 @@ fn of_problem(row: &ProblemRow, forbidden: &[Check]) -> Option<Item> {
         Severity::Critical => Tone::Bad,
     };
 
-    let FaultText { status, subject, reason, next, .. } = row.fault.text();
+    let FaultText { status, subject, reason, next: next_command, .. } = row.fault.text();
+
+    // A user who may not see hosts or servers gets no link to their pages.
     let (step, hint) = match (&row.fault, row.affects.first()) {
-        // The user can neither open the page of a host nor run its commands.
-        (Fault::Infrastructure { .. }, Some(first)) if forbidden.contains(&Check::Nodes) => {
-            (Step::new("View app", url_of(first)), None)
+        (Fault::Infrastructure { .. }, Some(first_env)) if forbidden.contains(&Check::Nodes) => {
+            (Step::new("View app", url_of(first_env)), None)
         }
         _ if row.fault.check() == Check::Ready && forbidden.contains(&Check::Members) => {
-            (Step::new("Reload", "/"), next)
+            (Step::new("Reload", "/"), next_command)
         }
-        _ => (step(row), next),
+        _ => (step(row), next_command),
     };
 
     let subject_url = match &row.fault {

@@ -210,15 +210,14 @@ fn recorded_in(row: &AuditRow, journals: &[AuditJournal]) -> Markup {
     }
 }
 
+/// Renders all facts of an audit record: who made which request, and how it was confirmed.
 fn details(row: &AuditRow) -> Markup {
     let request = &row.request;
+    let actor_id = row.actor.split(' ').next().unwrap_or_default();
+
     html! {
         dl {
-            dt { "Actor" }
-            dd {
-                @let id = row.actor.split(' ').next().unwrap_or_default();
-                a .id href={ "/audit?" (query(&[("actor", &id)])) } { (row.actor) }
-            }
+            dt { "Actor" } dd { a .id href={ "/audit?" (query(&[("actor", &actor_id)])) } { (row.actor) } }
             dt { "Source" } dd { (or_dash(row.source.as_ref())) }
             @if let Some(id) = request.id {
                 dt { "Request" } dd { a .id href={ "/requests?id=" (id) } { (id) } }
@@ -228,10 +227,11 @@ fn details(row: &AuditRow) -> Markup {
             @if let Some(body) = &request.body { dt { "Body" } dd { pre { (pretty(body)) } } }
             @if let Some(cut) = &request.cut { dt { "Not recorded" } dd { (cut) } }
 
-            @if let Some(given) = &row.confirmation {
-                dt { "Confirmed by" } dd { (given.kind) }
+            @if let Some(confirmation) = &row.confirmation {
+                @let acknowledged = &confirmation.acknowledged;
+                dt { "Confirmed by" } dd { (confirmation.kind) }
                 dt { "Acknowledged" }
-                dd { @if given.acknowledged.is_empty() { "nothing" } @else { (given.acknowledged.join(", ")) } }
+                dd { @if acknowledged.is_empty() { "nothing" } @else { (acknowledged.join(", ")) } }
             }
             @if let Some(more) = row.more {
                 dt { "Summarizes" } dd { (more.count) " requests, from " (more.from) " to " (more.until) }

@@ -97,15 +97,20 @@ fn render(
     }
 }
 
+/// Renders a card for each graph, grouped by route, and links to the routes whose graphs are not shown.
 fn cards(page: &PageContext, set: &GraphSet, limit: &str, has_plots: bool) -> Markup {
-    let mut other_routes: Vec<&String> = set.routes.iter().collect();
-    other_routes
-        .retain(|route| set.graphs.iter().all(|graph| graph.route.as_deref() != Some(route.as_str())));
+    let mut other_routes = Vec::new();
+    for route in &set.routes {
+        let is_shown = set.graphs.iter().any(|graph| graph.route.as_deref() == Some(route.as_str()));
+        if !is_shown {
+            other_routes.push(route);
+        }
+    }
 
     html! {
         @if let Some(warning) = &set.warning { p .notice.warn { "The graphs are not current: " (warning) "." } }
 
-        @for group in set.graphs.chunk_by(|one, next| one.route == next.route) {
+        @for group in set.graphs.chunk_by(|left, right| left.route == right.route) {
             @if let Some(route) = &group[0].route { h2 { (route) } }
             div .columns.graphs {
                 @for graph in group {

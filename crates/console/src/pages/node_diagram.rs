@@ -57,17 +57,21 @@ pub(super) fn memory(
     scale: u64,
 ) -> Markup {
     let mut shown: Vec<&PlacedInstance> = instances.iter().collect();
-    // Sleeping instances share a pool of memory, which is part of the shared block.
+    // Sleeping instances share a pool of memory, so they get no blocks of their own.
     shown.retain(|placed| placed.instance.state != InstanceState::Asleep);
-    shown.sort_by_key(|placed| Reverse((instance_state(node, placed).0, placed.memory.bytes())));
+    shown.sort_by_key(|placed| {
+        let (tone, _) = instance_state(node, placed);
+        Reverse((tone, placed.memory.bytes()))
+    });
     shown.truncate(limit);
 
     let mut sizes: Vec<u64> = shown.iter().map(|placed| placed.memory.bytes()).collect();
     let used = node.used.memory.bytes();
-    let others = (node.instances.values().sum::<u32>() as usize).saturating_sub(shown.len());
-    let rest = used.saturating_sub(sizes.iter().sum());
+    let instance_count = node.instances.values().sum::<u32>() as usize;
+    let others = instance_count.saturating_sub(shown.len());
+    let others_bytes = used.saturating_sub(sizes.iter().sum());
     if others > 0 {
-        sizes.push(rest);
+        sizes.push(others_bytes);
     }
 
     let width = (100.0 * used as f64 / scale.max(1) as f64).clamp(ALLOCATED_PERCENT_MIN, 100.0);
@@ -84,7 +88,7 @@ pub(super) fn memory(
                 }
             }
             @if let Some(area) = areas.get(shown.len()) {
-                @let title = format!("Other instances: {others}, {}", size(ByteSize::from_bytes(rest)));
+                @let title = format!("Other instances: {others}, {}", size(ByteSize::from_bytes(others_bytes)));
                 a href={ "/nodes/" (node.name) } tabindex="-1" { (block(*area, Tone::Idle, &title, ["other", ""])) }
             }
         }
@@ -182,7 +186,7 @@ pub(super) fn round_trip(link: &Link) -> Option<String> {
     link.round_trip_us.map(|us| format!("{}.{} ms", us / 1000, us % 1000 / 100))
 }
 
-/// The hosts on a ring, with a line for each link. Nothing if there are too many to read.
+/// Draws the hosts on a ring, with a line for each link. Draws nothing if there are too many hosts to read.
 pub(super) fn ring(nodes: &[NodeRow], links: &[ReportedLink<'_>]) -> Markup {
     if nodes.len() > RING_HOSTS {
         return html! {};

@@ -268,7 +268,7 @@ async fn details(page: &PageContext, name: &str) -> ApiResult<Markup> {
     let (tone, word) = state(node);
     let forms = Forms::default().hidden("node", name);
 
-    // Missing heartbeats hide whether a host is active or draining. Such a host has both buttons.
+    // A host with missing heartbeats may be active or draining, so it gets both buttons.
     let can_drain = !matches!(
         node.state,
         NodeState::Draining | NodeState::Enrolled | NodeState::Disabled | NodeState::Revoked

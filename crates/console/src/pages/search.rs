@@ -152,7 +152,7 @@ fn heading(kind: ResourceKind) -> &'static str {
     }
 }
 
-/// The pages whose title has the text, and those that look up a request by its id.
+/// Finds the pages whose title contains the text. If the text is a request id, finds the pages about that request.
 fn pages(page: &PageContext, text: &str) -> Vec<Hit> {
     if let Ok(id) = text.parse::<RequestId>() {
         let mut hits = vec![Hit::page(&format!("/requests?id={id}"), "Outcome of this request", "")];
@@ -174,11 +174,12 @@ fn pages(page: &PageContext, text: &str) -> Vec<Hit> {
     let text = text.to_lowercase();
     let mut title_hits = Vec::new();
     let mut entry_hits = Vec::new();
-    for (path, title, entry) in candidates {
-        let hit = Hit::page(path, title, if title == entry { "" } else { entry });
+    for (path, title, menu_entry) in candidates {
+        let subtitle = if title == menu_entry { "" } else { menu_entry };
+        let hit = Hit::page(path, title, subtitle);
         if title.to_lowercase().contains(&text) {
             title_hits.push(hit);
-        } else if entry.to_lowercase().contains(&text) {
+        } else if menu_entry.to_lowercase().contains(&text) {
             entry_hits.push(hit);
         }
     }

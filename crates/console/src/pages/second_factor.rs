@@ -39,11 +39,12 @@ pub(crate) static ACTIONS: &[Action] = &[
         .body(|_| json!({ "required": false })),
 ];
 
-/// The card with the state of both, and the forms that apply to that state.
+/// Renders the card that says whether the user has a second factor and whether the org requires one, with the forms
+/// that change either.
 pub(super) async fn render(page: &PageContext) -> ApiResult<Markup> {
-    let mut own = None;
+    let mut own_factor = None;
     if page.user.member.is_some() {
-        own = Some(page.get(&routes::OWN_SECOND_FACTOR, &[], "").await?);
+        own_factor = Some(page.get(&routes::OWN_SECOND_FACTOR, &[], "").await?);
     }
 
     let mut is_required = false;
@@ -52,17 +53,20 @@ pub(super) async fn render(page: &PageContext) -> ApiResult<Markup> {
         is_required = orgs.iter().any(|org| org.name.as_str() == page.org() && org.requires_second_factor);
     }
 
-    let mut keys = vec![if is_required { "waive-second-factor" } else { "require-second-factor" }];
-    if let Some(own) = own.as_ref().filter(|own| own.enabled) {
-        keys.push("recovery-codes");
-        if own.required_by.is_none() {
-            keys.push("disable-second-factor");
+    let org_action_key = if is_required { "waive-second-factor" } else { "require-second-factor" };
+    let mut action_keys = vec![org_action_key];
+    if let Some(factor) = &own_factor
+        && factor.enabled
+    {
+        action_keys.push("recovery-codes");
+        if factor.required_by.is_none() {
+            action_keys.push("disable-second-factor");
         }
     }
-    let actions = ACTIONS.iter().filter(|action| keys.contains(&action.key));
+    let actions = ACTIONS.iter().filter(|action| action_keys.contains(&action.key));
 
     let content = html! {
-        @if let Some(own) = &own { (own_state(own)) }
+        @if let Some(factor) = &own_factor { (own_state(factor)) }
         p {
             "Org " (page.org())
             @if is_required { " requires" } @else { " does not require" }

@@ -3,7 +3,7 @@
 //! The leader does it, since nodes report their plans to it. It is one event, and all later plans follow the plans that
 //! the event names.
 
-use super::{Executor, forward_to_executor};
+use super::{Executor, RecordedIn, forward_to_executor};
 use crate::nodes::{
     foreign_nodes::{self, ADOPT_NODES, Apart},
     plans::ADOPT_DRAIN_TIMEOUT,
@@ -25,6 +25,7 @@ use serde_json::{Value, json};
 use sha2::{Digest, Sha256};
 use std::collections::BTreeMap;
 
+/// Explains or executes the adoption of all nodes that hold a plan of another log.
 pub(crate) async fn adopt(
     extract::State(http): extract::State<Http>,
     caller: Caller,
@@ -32,7 +33,8 @@ pub(crate) async fn adopt(
 ) -> Result<Response> {
     let body: ClusterActRequest = request.json()?;
     if let Some(cluster) = &http.cluster
-        && let Some(answer) = forward_to_executor(&http, cluster, &request, Executor::Leader, true).await?
+        && let Some(answer) =
+            forward_to_executor(&http, cluster, &request, Executor::Leader, RecordedIn::Log).await?
     {
         return Ok(answer);
     }
@@ -118,6 +120,7 @@ impl Plan {
         self.taken.iter().map(|each| each.generation).max().unwrap_or_default()
     }
 
+    /// Builds the preview that the user confirms.
     pub fn shown(&self, state: &State) -> ActionPreview {
         let Self { identity, taken, apart, .. } = self;
         let nodes = join_names(apart.rows.iter().map(node_label));
@@ -189,6 +192,7 @@ impl Plan {
         json!(facts)
     }
 
+    /// Lists what the adoption will do to plans, agents and edges, as sentences for the preview.
     fn will(&self, state: &State) -> Vec<String> {
         let Self { taken, apart, .. } = self;
         let plans = join_names(
@@ -221,16 +225,16 @@ impl Plan {
         will
     }
 
-    /// What agents stop, start and keep: one by one for the first, as totals for the rest.
+    /// Adds sentences about the instances that agents will stop, start and keep. The first agents are described one by
+    /// one, and the rest are summed up.
     fn describe_agents(&self, state: &State, will: &mut Vec<String>) {
         let Apart { rows, silent, .. } = &self.apart;
         let agents: Vec<&ApartRow> = rows.iter().filter(|row| row.role == NodeRole::Agent).collect();
         let (listed, unlisted) = agents.split_at(agents.len().min(LISTED_NAMES_MAX));
 
         for row in listed {
-            for (verb, ids) in
-                [("stops and removes", &row.stops), ("starts", &row.starts), ("keeps", &row.keeps)]
-            {
+            let changes = [("stops and removes", &row.stops), ("starts", &row.starts), ("keeps", &row.keeps)];
+            for (verb, ids) in changes {
                 if !ids.is_empty() {
                     let instances = join_names(ids.iter().map(|id| instance_label(state, id)));
                     will.push(format!("{} {verb} {}: {instances}", row.name, ids.len()));

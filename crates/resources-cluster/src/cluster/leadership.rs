@@ -1,6 +1,6 @@
 //! Leadership transfer and fencing.
 
-use super::{Executor, cluster, forward_to_executor, name_of, named};
+use super::{Executor, RecordedIn, cluster, forward_to_executor, name_of, named};
 use axum::{extract::State, response::Response};
 use holdfast_api::{ActDone, ClusterActRequest, Code, Problem};
 use holdfast_domain::Confirmed;
@@ -17,8 +17,17 @@ use holdfast_server_storage::audit::Ended;
 use holdfast_types::NodeId;
 use serde_json::json;
 
-/// `POST /v1/cluster/handover`: the leader does it. If the leader's disk does not answer, its journal cannot store the
-/// confirmation: then another server confirms it and asks the leader.
+/// Whether the disk of the current leader answers.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum LeaderDisk {
+    Answers,
+    Hangs,
+}
+
+/// `POST /v1/cluster/handover`: makes another server the leader.
+///
+/// Normally the current leader executes this request. If its disk hangs, it cannot write the confirmation to its
+/// journal. Another server then takes the confirmation, and asks the leader to step down.
 pub(crate) async fn handover(
     State(http): State<Http>,
     caller: Caller,
@@ -28,13 +37,15 @@ pub(crate) async fn handover(
     let cluster = cluster(&http)?;
     let successor = named(cluster, &body)?;
 
+    // A leader whose disk hangs passes the request to its successor. Any other server keeps the request.
     let hanging_leader = cluster.hanging_leader();
     let executor = match &hanging_leader {
         None => Executor::Leader,
         Some(leader) if leader.node == cluster.node_id() => Executor::Member(successor),
         Some(_) => Executor::Member(cluster.node_id()),
     };
-    if let Some(answer) = forward_to_executor(&http, cluster, &request, executor, false).await? {
+    if let Some(answer) = forward_to_executor(&http, cluster, &request, executor, RecordedIn::Journal).await?
+    {
         return Ok(answer);
     }
 
@@ -45,7 +56,7 @@ pub(crate) async fn handover(
     if let Some(leader) = hanging_leader
         && leader.node != cluster.node_id()
     {
-        let preview = handover_preview(cluster, leader.node, successor, true);
+        let preview = handover_preview(cluster, leader.node, successor, LeaderDisk::Hangs);
         return guarded_action::run(&http, &caller, request, act, preview, move |confirmed| async move {
             match task_cluster.request_handover(&leader, successor, in_epoch(&confirmed)).await {
                 Ok(result) => handover_succeeded(&task_cluster, &result, &name),
@@ -58,7 +69,7 @@ pub(crate) async fn handover(
         .await;
     }
 
-    let preview = handover_preview(cluster, cluster.node_id(), successor, false);
+    let preview = handover_preview(cluster, cluster.node_id(), successor, LeaderDisk::Answers);
     guarded_action::run(&http, &caller, request, act, preview, move |confirmed| async move {
         let timeout = LEADER_TRANSFER_TIMEOUT.into();
         match task_cluster.log().hand_over(successor, &in_epoch(&confirmed), timeout).await {
@@ -91,8 +102,13 @@ fn handover_failed(code: Code, why: String) -> Finished {
     Finished::failed(Ended::Failed, why, problem.into())
 }
 
-/// What a handover would do. If `hangs`, the disk of the current leader does not answer.
-fn handover_preview(cluster: &Cluster, leader: NodeId, to: NodeId, hangs: bool) -> Result<ActionPreview> {
+/// Describes a handover from `leader` to the server `to`, or refuses it if that server cannot take over.
+fn handover_preview(
+    cluster: &Cluster,
+    leader: NodeId,
+    to: NodeId,
+    disk: LeaderDisk,
+) -> Result<ActionPreview> {
     let status = cluster.log().status();
     let head = cluster.log().head();
     let from = name_of(cluster, leader);
@@ -106,7 +122,7 @@ fn handover_preview(cluster: &Cluster, leader: NodeId, to: NodeId, hangs: bool) 
     }
 
     let epoch = head.epoch;
-    let will = if hangs {
+    let will = if disk == LeaderDisk::Hangs {
         vec![
             format!("{from} steps down at once, since its disk does not answer."),
             format!("{name} is elected and opens the epoch after {epoch}."),
@@ -123,7 +139,7 @@ fn handover_preview(cluster: &Cluster, leader: NodeId, to: NodeId, hangs: bool) 
             format!("If anything fails before the election, {from} continues as before."),
         ]
     };
-    let proven_by = if hangs {
+    let proven_by = if disk == LeaderDisk::Hangs {
         format!("{name} has everything that {from} sent to the others before the election")
     } else {
         format!("{name} has every entry before the election")
@@ -153,7 +169,8 @@ pub(crate) async fn fence(State(http): State<Http>, caller: Caller, request: Raw
     let body: ClusterActRequest = request.json()?;
     let cluster = cluster(&http)?;
     let node = named(cluster, &body)?;
-    if let Some(answer) = forward_to_executor(&http, cluster, &request, Executor::Member(node), false).await?
+    if let Some(answer) =
+        forward_to_executor(&http, cluster, &request, Executor::Member(node), RecordedIn::Journal).await?
     {
         return Ok(answer);
     }
@@ -166,7 +183,7 @@ pub(crate) async fn fence(State(http): State<Http>, caller: Caller, request: Raw
         .await
 }
 
-/// What a fence would do.
+/// Describes the fencing of this server, which keeps it from leading until another server has opened a new epoch.
 fn fence_preview(cluster: &Cluster, is_leader: bool) -> ActionPreview {
     let head = cluster.log().head();
     let name = name_of(cluster, cluster.node_id());

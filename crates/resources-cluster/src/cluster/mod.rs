@@ -108,16 +108,25 @@ enum Executor {
     Leader,
 }
 
-/// The answer of another server that carries out the action; none if this one does. `in_log`: whether the log keeps a
-/// verdict under the request id.
+/// Where the outcome of a guarded action is recorded.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum RecordedIn {
+    /// The log keeps it under the request id, so a lost answer can be looked up.
+    Log,
+    /// Only the audit journal of the executing server has it.
+    Journal,
+}
+
+/// Forwards a guarded action to the server that executes it, and returns that server's answer. Returns `None` if this
+/// server is the executor.
 async fn forward_to_executor(
     http: &Http,
     cluster: &Cluster,
     request: &RawRequest,
-    by: Executor,
-    in_log: bool,
+    executor: Executor,
+    recorded_in: RecordedIn,
 ) -> Result<Option<Response>> {
-    let node = match by {
+    let node = match executor {
         Executor::Member(node) => node,
         Executor::Leader if http.core.leads() => cluster.node_id(),
         Executor::Leader => {
@@ -131,7 +140,8 @@ async fn forward_to_executor(
     if node == cluster.node_id() {
         return Ok(None);
     }
-    forwarding::to_member(cluster, node, request, in_log).await.map(Some)
+    let is_in_log = recorded_in == RecordedIn::Log;
+    forwarding::to_member(cluster, node, request, is_in_log).await.map(Some)
 }
 
 /// The name of a member for users.
@@ -148,7 +158,7 @@ pub(crate) async fn status(read: Read, (): ()) -> Result<ClusterStatus> {
     status_of(&read.http).await
 }
 
-/// The cluster as this server sees it, after it has asked the others.
+/// Asks all members for their reports, and combines them with this server's own view of the cluster.
 pub(crate) async fn status_of(http: &Http) -> Result<ClusterStatus> {
     let cluster = cluster(http)?;
     let status = cluster.log().status();
@@ -164,17 +174,19 @@ pub(crate) async fn status_of(http: &Http) -> Result<ClusterStatus> {
 
     let mut members = Vec::new();
     for (node, member) in &status.members {
-        let local_time = clock_warnings::of(&clocks, *node);
-        let mut row = row(*node, member, reports.remove(node), newest_event.get(), local_time);
+        let member_time = clock_warnings::of(&clocks, *node);
+        let mut row = member_row(*node, member, reports.remove(node), newest_event.get(), member_time);
         row.votes = status.stable_voters.contains(node);
         row.clock_ahead_ms = clocks.members.get(node).copied();
 
         if *node == status.own {
             row.heard_ms = Some(0);
         } else {
+            // A member is heard from when it calls this server, and when it answers a call.
             let last_contact = contacts.get(node).map(|contact| contact.last_heard);
             let last_answer = health.get(node).and_then(|health| health.last_heard);
-            row.heard_ms = last_contact.max(last_answer).map(|time| now.since(time).as_ms());
+            let last_heard = Option::max(last_contact, last_answer);
+            row.heard_ms = last_heard.map(|time| now.since(time).as_ms());
         }
 
         if let Some(clock_trouble) = clock_warnings::trouble(&clocks, *node) {
@@ -221,12 +233,13 @@ fn takes_part(report: Option<&std::result::Result<MemberReport, TransportError>>
 /// The name of a member without a name.
 const UNNAMED: &str = "unnamed";
 
-/// What a member reports. `now` is the time by its own clock.
-fn row(
+/// Builds the row of a member from its report, or from the error of asking for it. `now` is the time by the member's
+/// own clock.
+fn member_row(
     node: NodeId,
     member: &Member,
     report: Option<std::result::Result<MemberReport, TransportError>>,
-    newest: u64,
+    newest_event: u64,
     now: Timestamp,
 ) -> MemberRow {
     let mut row = MemberRow {
@@ -267,7 +280,7 @@ fn row(
         epoch: Some(report.epoch),
         applied_event: Some(report.applied),
         index: Some(report.index),
-        lag_events: Some(newest.saturating_sub(report.event.get())),
+        lag_events: Some(newest_event.saturating_sub(report.event.get())),
         disk_free: report.disk_free.map(ByteSize::from_bytes),
         fenced: report.fenced,
         short_of_space: report.short_of_space,

@@ -1,6 +1,6 @@
 //! `POST /v1/cluster/promote`: makes another server the leader.
 
-use super::{Executor, cluster, forward_to_executor, leadership::in_epoch, name_of, named};
+use super::{Executor, RecordedIn, cluster, forward_to_executor, leadership::in_epoch, name_of, named};
 use axum::{extract::State, response::Response};
 use holdfast_api::{ActDone, ClusterActRequest, Code, Problem};
 use holdfast_log::{
@@ -25,7 +25,8 @@ pub(crate) async fn promote(
     let body: ClusterActRequest = request.json()?;
     let cluster = cluster(&http)?;
     let node = named(cluster, &body)?;
-    if let Some(answer) = forward_to_executor(&http, cluster, &request, Executor::Member(node), false).await?
+    if let Some(answer) =
+        forward_to_executor(&http, cluster, &request, Executor::Member(node), RecordedIn::Journal).await?
     {
         return Ok(answer);
     }
@@ -96,11 +97,12 @@ fn denial(denied: &Denied) -> ApiError {
     refused(Code::Denied, detail).with_hint(hint)
 }
 
+/// Describes the promotion of this server to leader. `validation` has the answers of the other voters.
 fn preview(cluster: &Cluster, validation: &Validation) -> ActionPreview {
-    let own = cluster.node_id();
+    let own_id = cluster.node_id();
     let status = cluster.log().status();
     let head = cluster.log().head();
-    let name = name_of(cluster, own);
+    let name = name_of(cluster, own_id);
     let previous_leader = match cluster.log().sequencer() {
         Some(node) => name_of(cluster, node),
         None => "nobody".to_owned(),

@@ -1,6 +1,6 @@
 //! Removes a member.
 
-use super::{ACTION_TIMEOUT, Executor, cluster, forward_to_executor, name_of, named, takes_part};
+use super::{ACTION_TIMEOUT, Executor, RecordedIn, cluster, forward_to_executor, name_of, named, takes_part};
 use axum::{extract, response::Response};
 use holdfast_api::{ActDone, ClusterActRequest, Code};
 use holdfast_domain::{ClusterCommand, Command, State};
@@ -14,7 +14,7 @@ use holdfast_types::NodeId;
 use serde_json::json;
 use std::{collections::BTreeSet, time::Duration};
 
-/// `POST /v1/cluster/remove`: permanent.
+/// `POST /v1/cluster/remove`: removes a server from the cluster for good. The leader executes it.
 pub(crate) async fn remove(
     extract::State(http): extract::State<Http>,
     caller: Caller,
@@ -22,7 +22,9 @@ pub(crate) async fn remove(
 ) -> Result<Response> {
     let body: ClusterActRequest = request.json()?;
     let cluster = cluster(&http)?;
-    if let Some(answer) = forward_to_executor(&http, cluster, &request, Executor::Leader, true).await? {
+    if let Some(answer) =
+        forward_to_executor(&http, cluster, &request, Executor::Leader, RecordedIn::Log).await?
+    {
         return Ok(answer);
     }
 
@@ -87,6 +89,7 @@ fn write_quorum(cluster: &Cluster, voters: usize) -> usize {
     if cluster.settings().postgres.is_some() { 1 } else { voters / 2 + 1 }
 }
 
+/// Describes the removal of a server. Refuses it if the other servers could not accept writes, or would lack an image.
 async fn removal_preview(http: &Http, cluster: &Cluster, node: NodeId) -> Result<ActionPreview> {
     let status = cluster.log().status();
     let name = name_of(cluster, node);
@@ -123,6 +126,7 @@ async fn removal_preview(http: &Http, cluster: &Cluster, node: NodeId) -> Result
         will.push("It still knows the password of the database, so change that password.".to_owned());
     }
 
+    // Voters beyond the quorum are spare: they may fail without stopping writes.
     let voters_now = status.voters.len();
     let spare_now = voters_now - write_quorum(cluster, voters_now);
     let spare_after = voters_after - needed;

@@ -1,6 +1,6 @@
 //! `POST /v1/cluster/restore-tail`: gives a database that went back the entries of a member's copy.
 
-use super::{Executor, cluster, forward_to_executor, name_of, named};
+use super::{Executor, RecordedIn, cluster, forward_to_executor, name_of, named};
 use axum::{extract::State, response::Response};
 use holdfast_api::{ActDone, ClusterActRequest, Code};
 use holdfast_log::cluster::postgres::{CopyError, DatabaseError};
@@ -12,7 +12,7 @@ use holdfast_server_http::{
 use holdfast_server_storage::audit::Ended;
 use serde_json::json;
 
-/// The named server does it.
+/// Appends the entries that the database has lost, from the copy of the log on the server that the request names.
 pub(crate) async fn restore_tail(
     State(http): State<Http>,
     caller: Caller,
@@ -21,7 +21,8 @@ pub(crate) async fn restore_tail(
     let body: ClusterActRequest = request.json()?;
     let cluster = cluster(&http)?;
     let node = named(cluster, &body)?;
-    if let Some(answer) = forward_to_executor(&http, cluster, &request, Executor::Member(node), false).await?
+    if let Some(answer) =
+        forward_to_executor(&http, cluster, &request, Executor::Member(node), RecordedIn::Journal).await?
     {
         return Ok(answer);
     }
@@ -33,9 +34,9 @@ pub(crate) async fn restore_tail(
     guarded_action::run(&http, &caller, request, act, preview, move |_| async move {
         match log.restore_tail().await {
             Ok(end) => {
-                let done = format!("the database has the entries of {name}, up to event {}", end.event);
-                let answer = ActDone { event: Some(end.event), ..ActDone::executed(done.clone()) };
-                Finished::executed(done, Versioned::new(end.event, answer))
+                let summary = format!("the database has the entries of {name}, up to event {}", end.event);
+                let answer = ActDone { event: Some(end.event), ..ActDone::executed(summary.clone()) };
+                Finished::executed(summary, Versioned::new(end.event, answer))
             }
             Err(error) => {
                 let (code, hint) = match error {
@@ -52,6 +53,7 @@ pub(crate) async fn restore_tail(
 
 const DIVERGED: &str = "another server has written since; accept that state: holdfast cluster recover --data-dir DIR --log URL --reason TEXT";
 
+/// Describes the restore. Refuses it unless the database ends before this server's copy of the log.
 fn preview(cluster: &Cluster, name: &str) -> Result<ActionPreview> {
     let Some(status) = cluster.log().database() else {
         return Err(refused(Code::Conflict, "this cluster uses the embedded log"));

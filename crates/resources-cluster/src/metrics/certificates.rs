@@ -6,6 +6,7 @@ use holdfast_domain::certificates::NO_ORG;
 use holdfast_resources_apps::certificates::state_of;
 use holdfast_server_http::ApiState;
 
+/// Writes the metrics of certificates: their states, the first expiry, and failing ACME orders.
 pub(crate) fn figures(http: &ApiState, page: &mut Page) {
     let state = http.core.state();
     let now = http.core.now();
@@ -13,8 +14,9 @@ pub(crate) fn figures(http: &ApiState, page: &mut Page) {
 
     let mut host_states = Vec::new();
     for (org, host) in state.https_hosts() {
-        // Without ACME the console is served with the server's own certificate.
-        if org != NO_ORG || http.acme.is_on() {
+        // The console's host belongs to no org. It counts only with ACME: otherwise it uses the server's own certificate.
+        let is_console = org == NO_ORG;
+        if !is_console || http.acme.is_on() {
             host_states.push(state_of(stored.chosen(org, host), now));
         }
     }
@@ -22,7 +24,7 @@ pub(crate) fn figures(http: &ApiState, page: &mut Page) {
     let mut counts = Vec::new();
     for variant in CertificateState::ALL {
         if variant != CertificateState::Unused {
-            let count = host_states.iter().filter(|state| **state == variant).count();
+            let count = host_states.iter().filter(|host_state| **host_state == variant).count();
             counts.push((variant.as_str(), count));
         }
     }
@@ -37,7 +39,11 @@ pub(crate) fn figures(http: &ApiState, page: &mut Page) {
         or_infinity(seconds_left),
     );
 
-    let failed = stored.renewals.iter().filter(|(_, renewal)| renewal.failure().is_some());
-    let failing = failed.filter(|((org, host), _)| http.acme.is_on() && state.needs_acme(*org, host)).count();
+    let mut failing = 0_usize;
+    for ((org, host), renewal) in &stored.renewals {
+        if renewal.failure().is_some() && http.acme.is_on() && state.needs_acme(*org, host) {
+            failing += 1;
+        }
+    }
     page.gauge("certificate_orders_failing", "Hosts whose last order has failed.", failing);
 }

@@ -6,17 +6,25 @@ use holdfast_server_http::ApiState;
 use holdfast_types::{MemberRole, NodeId};
 use std::{sync::atomic::Ordering::Relaxed, time::Duration};
 
+/// Writes the metrics of leadership: this member's role, the epoch, and whether there is a quorum for writes.
 pub(crate) fn authority(http: &ApiState, page: &mut Page) {
     let head = http.core.head();
     let leads = http.core.leads();
     let status = http.cluster.as_ref().map(|cluster| cluster.log().status());
 
-    let own_role = status.as_ref().map_or(MemberRole::Leader, |status| status.state);
+    // A server without a cluster is its own leader.
+    let own_role = match &status {
+        Some(status) => status.state,
+        None => MemberRole::Leader,
+    };
     let roles = MemberRole::ALL.map(|role| (role.as_str(), u8::from(role == own_role)));
     page.by("role", "gauge", "1 for the current role of this member.", "role", roles);
     page.gauge("leads", "1 if this member is the leader.", u8::from(leads));
 
-    let term = status.as_ref().map_or(head.term, |status| status.term);
+    let term = match &status {
+        Some(status) => status.term,
+        None => head.term,
+    };
     page.gauge("log_epoch", "The current epoch.", head.epoch);
     page.gauge("log_term", "The latest election term known to this member.", term);
     let help = "Epochs opened in this log, one per leader change.";
@@ -24,16 +32,24 @@ pub(crate) fn authority(http: &ApiState, page: &mut Page) {
     let begun = http.core.metrics().leads_begun.load(Relaxed);
     page.counter("leads_begun_total", "Times this process became the leader.", begun);
 
-    // If the leader's disk hangs, a majority still answers it, but it can read nothing new.
+    // Recent contact is enough for a quorum. Current reads are not required, because they stop while the leader's disk
+    // hangs, although a majority still answers.
     let contact_age = status.as_ref().and_then(|status| status.last_contact);
     let has_recent_contact = contact_age.is_some_and(|age| age < Duration::from(MEMBER_LIST_TTL));
-    let has_quorum =
-        has_recent_contact || http.cluster.as_ref().is_none_or(|cluster| is_current(http, cluster));
+    let has_quorum = match &http.cluster {
+        Some(cluster) => has_recent_contact || is_current(http, cluster),
+        None => true,
+    };
     page.gauge("quorum", "1 if a leader with a quorum was recently in contact.", u8::from(has_quorum));
 
-    let not_ready = http.cluster.as_ref().and_then(|cluster| cluster.why_not_ready(leads));
-    let hangs = http.cluster.as_ref().is_some_and(|cluster| cluster.hanging_leader().is_some());
-    let writable = not_ready.is_none() && http.core.is_open() && !http.core.is_full() && !hangs;
+    let mut is_cluster_ready = true;
+    let mut leader_hangs = false;
+    if let Some(cluster) = &http.cluster {
+        is_cluster_ready = cluster.why_not_ready(leads).is_none();
+        leader_hangs = cluster.hanging_leader().is_some();
+    }
+    let is_writer_ready = is_cluster_ready && http.core.is_open() && !http.core.is_full();
+    let writable = is_writer_ready && !leader_hangs;
     let help = "1 if this member expects writes through it to succeed.";
     page.gauge("writable", help, u8::from(writable));
 }
@@ -42,6 +58,7 @@ fn is_current(http: &ApiState, cluster: &Cluster) -> bool {
     cluster.age(&http.core).is_some_and(|age| age < Duration::from(MEMBER_LIST_TTL))
 }
 
+/// Writes the metrics of the cluster's members: their number, and the lag, last contact and clock of each.
 pub(crate) fn members(http: &ApiState, page: &mut Page) {
     let Some(cluster) = &http.cluster else { return };
     let status = cluster.log().status();
@@ -84,7 +101,7 @@ pub(crate) fn members(http: &ApiState, page: &mut Page) {
         let last_contact = contacts.get(node).map(|contact| contact.last_heard);
         let last_answer = health.get(node).and_then(|health| health.last_heard);
         if *node != status.own
-            && let Some(last_heard) = last_contact.max(last_answer)
+            && let Some(last_heard) = Option::max(last_contact, last_answer)
         {
             let age = now.since(last_heard).as_ms() as f64 / 1000.0;
             member_line(page, "member_contact_age_seconds", *node, &member.name, age);
@@ -103,10 +120,12 @@ fn member_line(page: &mut Page, metric: &str, node: NodeId, name: &str, value: i
     page.line(metric, &[("member", &node.to_string()), ("name", name)], value);
 }
 
+/// Writes the metrics of the disk that has the log: its space, whether it responds, and the newest snapshot.
 pub(crate) fn disk(http: &ApiState, page: &mut Page) {
     let Some(cluster) = &http.cluster else { return };
-    // File times come from this machine's clock.
     let dir = cluster.data_dir().join("log");
+
+    // The time of a snapshot is that of its file, so its age is measured by this machine's clock.
     let now = http.core.clocks().all.own;
     let report = cluster.report();
 
@@ -119,15 +138,15 @@ pub(crate) fn disk(http: &ApiState, page: &mut Page) {
 
     let help = "1 while writes are refused because the disk is full.";
     page.gauge("disk_short", help, u8::from(report.short_of_space));
-    let silent = cluster.disk_hangs().map_or(0.0, |silent| silent.as_secs_f64());
+    let silent_secs = cluster.disk_hangs().unwrap_or_default().as_secs_f64();
     page.gauge(
         "disk_silent_seconds",
         "How long the log's disk has been unresponsive; 0 if it responds.",
-        silent,
+        silent_secs,
     );
 
-    if let Some((event, made)) = report.snapshot {
-        let age = now.since(made).as_ms() as f64 / 1000.0;
+    if let Some((event, made_at)) = report.snapshot {
+        let age = now.since(made_at).as_ms() as f64 / 1000.0;
         page.gauge("snapshot_event", "The event that the newest snapshot reflects.", event);
         page.gauge("snapshot_age_seconds", "Age of the newest snapshot.", age);
     }

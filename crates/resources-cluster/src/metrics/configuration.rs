@@ -3,6 +3,7 @@
 use super::Page;
 use holdfast_server_http::ApiState;
 
+/// Writes the metrics of configuration: rollouts, clients and webhooks.
 pub(crate) fn figures(http: &ApiState, page: &mut Page) {
     let state = http.core.state();
     let now = http.core.heartbeat_time();
@@ -12,7 +13,7 @@ pub(crate) fn figures(http: &ApiState, page: &mut Page) {
     let paused = rollouts.iter().filter(|rollout| rollout.paused.is_some()).count();
     page.gauge("config_rollouts_paused", "Paused rollouts.", paused);
 
-    // Clients report to the leader, which also sends webhooks.
+    // Only the leader receives the heartbeats of clients.
     if http.core.leads() {
         let (clients, unhealthy) = http.core.heartbeats().clients().with_recent(now, |fleet| {
             let mut clients = 0_usize;

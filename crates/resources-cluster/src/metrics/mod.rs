@@ -65,6 +65,7 @@ fn seconds_since(time: Timestamp, now: Timestamp) -> f64 {
     now.since(time).as_ms() as f64 / 1000.0
 }
 
+/// Writes the metrics of the log and its writer: position, write times, commands, and remembered requests.
 fn log_figures(http: &ApiState, page: &mut Page) {
     let head = http.core.head();
     let state = http.core.state();
@@ -80,7 +81,7 @@ fn log_figures(http: &ApiState, page: &mut Page) {
     let help = "Batches that the log did not confirm.";
     page.counter("log_append_failures_total", help, figures.append_failures());
 
-    let outcomes = Outcome::ALL.map(|(ending, word)| (word, figures.commands(ending)));
+    let outcomes = Outcome::ALL.map(|(outcome, label)| (label, figures.commands(outcome)));
     page.by("commands_total", "counter", "Completed commands, by outcome.", "outcome", outcomes);
     let help = "Commands that a rule refused, by problem code.";
     page.by("commands_refused_total", "counter", help, "code", figures.refusals());
@@ -94,8 +95,8 @@ fn log_figures(http: &ApiState, page: &mut Page) {
         "Maximum accepted age of a request id.",
         remembered.as_ms() / 1000,
     );
-    let trouble = u8::from(http.core.snapshot_trouble().is_some());
-    page.gauge("snapshot_failed", "1 if the last snapshot failed.", trouble);
+    let has_snapshot_failed = http.core.snapshot_trouble().is_some();
+    page.gauge("snapshot_failed", "1 if the last snapshot failed.", u8::from(has_snapshot_failed));
 }
 
 struct ViewFigures {
@@ -143,7 +144,8 @@ fn config_figures(http: &ApiState, page: &mut Page) {
     page.gauge("config_reviews_lowered_age_seconds", help, lowered_age);
 }
 
-/// The log's part is the same on every member; the archive and the failures are those of the leader's process.
+/// Writes the metrics of backups. Every member knows the last backup and drill from the log. Only the leader, which
+/// makes the backups, reports the archive and the failures.
 fn backup_figures(http: &ApiState, page: &mut Page) {
     let state = http.core.state();
     let head = http.core.head().event;
@@ -202,13 +204,14 @@ fn audit_figures(http: &ApiState, page: &mut Page) {
     page.counter("audit_lost_total", "Audit records that could not be written.", figures.lost);
 }
 
+/// Writes the metrics of the HTTP API: streams, watches, logins and requests.
 fn http_figures(http: &ApiState, page: &mut Page) {
-    let people = &http.streams;
-    let nodes = &http.node_streams;
-    page.gauge("streams", "Open user streams and long polls.", people.taken());
-    page.gauge("streams_limit", "Maximum user streams and long polls.", people.limit());
-    page.gauge("node_streams", "Open node streams and long polls.", nodes.taken());
-    page.gauge("node_streams_limit", "Maximum node streams and long polls.", nodes.limit());
+    let user_streams = &http.streams;
+    let node_streams = &http.node_streams;
+    page.gauge("streams", "Open user streams and long polls.", user_streams.taken());
+    page.gauge("streams_limit", "Maximum user streams and long polls.", user_streams.limit());
+    page.gauge("node_streams", "Open node streams and long polls.", node_streams.taken());
+    page.gauge("node_streams_limit", "Maximum node streams and long polls.", node_streams.limit());
 
     let watches = &http.watches;
     let feed = &http.change_feed;

@@ -28,6 +28,7 @@ struct LeaseAge<'a> {
     role: &'static str,
 }
 
+/// Writes the metrics that come from heartbeats: the age of each lease, and the number of nodes in trouble.
 fn leases(http: &ApiState, page: &mut Page) {
     let (observed, now) = http.core.observed();
     let state = http.core.state();
@@ -40,7 +41,7 @@ fn leases(http: &ApiState, page: &mut Page) {
                 NodeRole::Agent => ("agent", report.and_then(|report| report.agent.as_ref())),
                 NodeRole::Edge => ("edge", report.and_then(|report| report.edge.as_ref())),
             };
-            // A node that was never heard counts as silent since this server became leader.
+            // Heartbeats are observed only since this server became leader, so silence counts from then at the earliest.
             let silent_since = match status {
                 Some(status) => status.last.max(observed.since),
                 None => observed.since,
@@ -50,7 +51,7 @@ fn leases(http: &ApiState, page: &mut Page) {
         }
     }
 
-    // The longest silent ones are listed individually.
+    // The number of series is limited, so only the leases with the longest silence get one.
     leases.sort_unstable_by_key(|lease| (Reverse(lease.age_ms), lease.node, lease.role));
     let left_out = leases.len().saturating_sub(METRICS_NODES);
     page.gauge("leases_left_out", "Node roles omitted from the per-node series.", left_out);
@@ -98,6 +99,7 @@ fn scheduler(http: &ApiState, page: &mut Page) {
     page.gauge("nodes_down", "Offline nodes that are neither disabled nor confirmed as lost.", down.count());
 }
 
+/// Writes how many nodes, instances and deploys are in each state, and how late the most overdue deploy is.
 fn states(http: &ApiState, page: &mut Page) {
     use holdfast_domain::state::{DeployState as Deploy, InstanceState as Instance, NodeState as Node};
     const NODES: [Node; 4] = [Node::Enrolled, Node::Active, Node::Draining, Node::Disabled];
@@ -131,13 +133,14 @@ fn states(http: &ApiState, page: &mut Page) {
     page.by("deploys", "gauge", help, "state", deploys);
 
     let now = http.core.now();
-    let active = state
-        .deploys
-        .values()
-        .filter(|deploy| deploy.state.is_active() && !state.is_draining_requests(deploy.env));
-    let overdue = active.map(|deploy| now.since(deploy.deadline).as_ms()).max().unwrap_or(0);
+    let mut overdue_ms = 0;
+    for deploy in state.deploys.values() {
+        if deploy.state.is_active() && !state.is_draining_requests(deploy.env) {
+            overdue_ms = overdue_ms.max(now.since(deploy.deadline).as_ms());
+        }
+    }
     let help = "How far the most overdue running deploy is past its deadline; 0 if none is.";
-    page.gauge("deploy_overdue_seconds", help, overdue as f64 / 1000.0);
+    page.gauge("deploy_overdue_seconds", help, overdue_ms as f64 / 1000.0);
 }
 
 /// The number of values equal to each variant, by its name.

@@ -52,12 +52,12 @@ impl NodeTunnel<'_> {
     }
 }
 
+/// Writes the metrics of the tunnels between nodes. Only the leader has their reports.
 pub(crate) fn figures(http: &ApiState, page: &mut Page) {
     if !http.core.leads() {
         return;
     }
 
-    // The worst nodes are listed first.
     let state = http.core.state();
     let mut nodes = Vec::new();
     for (id, node) in &state.nodes {
@@ -67,6 +67,8 @@ pub(crate) fn figures(http: &ApiState, page: &mut Page) {
             report: tunnel(&http.core, &state, *id),
         });
     }
+
+    // The number of series is limited. Nodes whose tunnel has failed come first, then those with the most links down.
     nodes.sort_by_key(|node| Reverse((node.report.error.is_some(), node.report.links_down)));
     nodes.truncate(METRICS_NODES);
 
@@ -84,6 +86,8 @@ pub(crate) fn figures(http: &ApiState, page: &mut Page) {
     for node in &nodes {
         links.extend(node.report.links.iter().map(|link| (node.name, link)));
     }
+
+    // Links that are down come first, then those with the highest loss.
     links.sort_by_key(|(_, link)| (link.is_up(), Reverse(link.loss_percent)));
     links.truncate(METRICS_LINKS);
 

@@ -9,6 +9,7 @@ use std::cmp::Reverse;
 /// Nodes that have lines of their own in a server's metrics: those silent for longest.
 pub(super) const METRICS_NODES: usize = 1024;
 
+/// Writes the metrics of volumes: their states, their usage, the age of their backups, and the room for new ones.
 pub(crate) fn figures(http: &ApiState, page: &mut Page) {
     use VolumeState::{
         Attached, Creating, Damaged, Deleting, Detached, Failed, Fenced, InUse, NodeLost, Restoring,
@@ -23,13 +24,13 @@ pub(crate) fn figures(http: &ApiState, page: &mut Page) {
     let variants =
         [Creating, Restoring, Failed, Attached, InUse, Detached, Damaged, NodeLost, Fenced, Deleting];
     let counts = variants.map(|variant| {
-        let count = states.iter().filter(|state| **state == variant).count();
+        let count = states.iter().filter(|volume_state| **volume_state == variant).count();
         (variant.as_str().replace(' ', "_"), count)
     });
     page.by("volumes", "gauge", "Volumes, by their state.", "state", counts);
 
+    // The number of series is limited, so volumes with alerts come first.
     let mut current: Vec<_> = state.volumes.all.iter().filter(|(_, volume)| volume.is_current()).collect();
-    // Those with alerts are listed first.
     current.sort_by_key(|(_, volume)| Reverse(volume.alerts.len()));
     let left_out = current.len().saturating_sub(METRICS_NODES);
     page.gauge("volumes_left_out", "Volumes omitted from the per-volume series.", left_out);

@@ -21,6 +21,7 @@ pub(crate) async fn confirm(write: Write<ActRequest>, node: NodeId) -> Result<Gu
     }))
 }
 
+/// Describes what happens if the user confirms that an offline node is lost. Refuses a node that is still online.
 fn explain(state: &State, id: NodeId, node: &Node, content: &Content) -> Result<ActionPreview> {
     let name = &node.name;
     if node.health != NodeHealth::Offline {
@@ -31,7 +32,8 @@ fn explain(state: &State, id: NodeId, node: &Node, content: &Content) -> Result<
     // Runs and instances with volumes are not replaced.
     let mut movable = Vec::new();
     for (instance_id, instance) in state.instances_on(id) {
-        if !instance.is_run && !state.has_volumes(instance_id) && instance.holds_memory() {
+        let stays = instance.is_run || state.has_volumes(instance_id);
+        if !stays && instance.holds_memory() {
             movable.push(instance);
         }
     }
@@ -46,9 +48,11 @@ instance.process
     }
 
     let live_count = movable.iter().filter(|instance| instance.is_live()).count();
-    let live = holdfast_types::wait::counted(live_count, "instance");
+    let live_instances = holdfast_types::wait::counted(live_count, "instance");
     let mut will = vec![
-        format!("This replaces {live} of {name} where there is room, even if many nodes are silent."),
+        format!(
+            "This replaces {live_instances} of {name} where there is room, even if many nodes are silent."
+        ),
         format!("If {name} returns, it stops the replaced instances and takes new ones."),
     ];
     will.extend(warnings::staying_on(state, id));

@@ -66,6 +66,8 @@ fn running_instances(observed: &Observed, node: NodeId) -> Option<&BTreeSet<Inst
     Some(&observed.nodes.get(&node)?.agent.as_ref()?.running)
 }
 
+/// Builds the row of a node role that holds a plan of another log. If an agent has reported its `running` instances,
+/// the row lists those that an adoption would stop, start and keep.
 fn row(
     log: LogRef<'_>,
     node: NodeId,

@@ -116,7 +116,8 @@ fn with_loss(state: &State, mut row: NodeRow) -> NodeRow {
     row
 }
 
-/// A node. Missing heartbeats hide its other states.
+/// Builds the row of a node from its record and its heartbeats. A node with missing heartbeats is shown as suspected
+/// or offline, whatever its recorded state is.
 fn row(state: &State, id: NodeId, node: &Node, observed: &Observed, now: Timestamp) -> NodeRow {
     let report = observed.nodes.get(&id);
     let agent = report.and_then(|report| report.agent.as_ref());
@@ -223,7 +224,7 @@ pub(crate) async fn activate(write: Write, node: NodeId) -> Result<Command> {
     Ok(Command::Node(NodeCommand::Activate { node }))
 }
 
-/// `POST /v1/enrol`: the join token in the body is the credential.
+/// `POST /v1/enrol`: adds a new node and returns its credential. The join token in the body authenticates the request.
 pub(crate) async fn enrol(
     extract::State(http): extract::State<Http>,
     request: RawRequest,
@@ -240,13 +241,13 @@ pub(crate) async fn enrol(
     {
         return earlier_answer;
     }
-    let join = join_token(&http, &request, &body.join_token)?;
-    let submission = Submission::of(&http, &request, Actor::Token(join), None)?;
+    let join_id = join_token(&http, &request, &body.join_token)?;
+    let submission = Submission::of(&http, &request, Actor::Token(join_id), None)?;
     if let Some(executed) = submission.before(&http.core.state())? {
         return Err(enrolled_before(&submission, &executed));
     }
 
-    check_join_token_is_valid(&http, join)?;
+    check_join_token_is_valid(&http, join_id)?;
     if body.roles.is_empty() {
         return Err(refused(Code::InvalidRequest, "a node needs at least one role: agent or edge"));
     }
@@ -256,7 +257,7 @@ pub(crate) async fn enrol(
 
     let credential = own_credential.unwrap_or_else(|| Secret::make(http.core.random()));
     let command = Command::Node(NodeCommand::Enrol {
-        join,
+        join: join_id,
         name: body.name,
         roles: body.roles.into_iter().collect(),
         capacity: body.capacity,
@@ -269,17 +270,18 @@ pub(crate) async fn enrol(
         return Err(enrolled_before(&submission, &executed));
     }
 
-    let _late = http.core.wait_for(executed.event).await;
+    // If the wait times out, the lookup of the node fails below.
+    let _timed_out = http.core.wait_for(executed.event).await;
     let state = http.core.state();
-    let created = executed.done.node.and_then(|id| Some((id, state.nodes.get(&id)?)));
-    let Some((node, created)) = created else {
+    let record = executed.done.node.and_then(|id| state.nodes.get(&id));
+    let (Some(node), Some(record)) = (executed.done.node, record) else {
         return Err(refused(Code::Internal, "the node was enrolled and is not in the state"));
     };
     let enrolled = Enrolled {
         node,
         credential: credential.reveal().to_owned(),
         cluster: http.core.cluster_id(),
-        prefix: created.prefix,
+        prefix: record.prefix,
     };
     Ok(Versioned::new(executed.event, enrolled))
 }

@@ -21,7 +21,8 @@ use tokio::time::Instant;
 /// The error of a node whose announcement has to wait.
 const RATE_LIMITED: &str = "its key or endpoint changes too often, so peers learn of it late; pass a stable address with --advertise";
 
-/// `GET /v1/node/overlay`: waits for a plan other than the one that the node has. The node decides whether it is newer.
+/// `GET /v1/node/overlay`: waits until the overlay plan differs from the one that the node has, and returns it. The
+/// node itself checks whether the returned plan is newer.
 pub(crate) async fn poll(
     extract::State(http): extract::State<Http>,
     caller: Caller,
@@ -31,26 +32,29 @@ pub(crate) async fn poll(
     let node = caller.node()?;
     let _permit = http.overlay_polls.take(node)?;
     let mut changes = http.core.overlay_changes();
-    let until = Instant::now() + Duration::from(limits::POLL_WAIT);
+    let deadline = Instant::now() + Duration::from(limits::POLL_WAIT);
 
     loop {
         caller.still(&http)?;
         let identity = http.core.cluster_id();
-        let is_other = overlay::generation(&http.core.state()) != query.after || identity != query.cluster;
-        if is_other && http.core.foreign_plan_error(node).is_none() {
+        let has_other_plan =
+            overlay::generation(&http.core.state()) != query.after || identity != query.cluster;
+        if has_other_plan && http.core.foreign_plan_error(node).is_none() {
+            // Plans are built one at a time. The yield lets other requests run in between, even on a single thread.
             let _turn = http.overlay_turn.lock().await;
-            // Other requests are served between two plans, also on one thread.
             tokio::task::yield_now().await;
             caller.still(&http)?;
+
             let state = http.core.state();
-            let plan = overlay::plan(&state, &identity, node);
-            let plan = plan.ok_or_else(|| refused(Code::Forbidden, "this node is not known any more"))?;
+            let Some(plan) = overlay::plan(&state, &identity, node) else {
+                return Err(refused(Code::Forbidden, "this node is not known any more"));
+            };
             return Ok(Versioned::new(state.head, plan).into_response());
         }
 
         let is_over = tokio::select! {
             changed = changes.changed() => changed.is_err(),
-            () = tokio::time::sleep_until(until) => true,
+            () = tokio::time::sleep_until(deadline) => true,
             () = stopping.stopped() => true,
         };
         if is_over {
@@ -59,7 +63,8 @@ pub(crate) async fn poll(
     }
 }
 
-/// `POST /v1/node/overlay`: links are kept in memory only; a new key or endpoint is written to the log.
+/// `POST /v1/node/overlay`: takes a node's report about its tunnel. The state of its links is kept in memory only. A
+/// new key or endpoint is written to the log.
 pub(crate) async fn report(
     extract::State(http): extract::State<Http>,
     caller: Caller,
@@ -68,16 +73,16 @@ pub(crate) async fn report(
     let node = caller.node()?;
     let mut report: OverlayReport = request.json()?;
 
-    // A log that has not adopted a node does not write for it.
-    let is_ours = http.core.foreign_plan_error(node).is_none();
+    // Nothing is written to the log for a node that still holds a plan of another log.
+    let is_adopted = http.core.foreign_plan_error(node).is_none();
     let mut result = Ok(StatusCode::NO_CONTENT);
     if let Some(announcement) = report.announcement.take()
-        && is_ours
+        && is_adopted
         && http.core.state().overlay.announced(node) != Some(&announcement)
     {
         let command = Command::Overlay(OverlayCommand::Announce { node, announcement });
         if !http.announcements.allows(node, http.core.steady()) {
-            // Every report repeats the announcement, so the last one is recorded later.
+            // Nothing is lost, because the node repeats its announcement in the next report.
             report.error = Some(RATE_LIMITED.to_owned());
         } else if let Err(error) = submission::decide(&http, caller.actor(), None, command).await {
             report.error = Some(format!("its key and endpoint were not recorded: {}", error.problem.detail));

@@ -50,6 +50,7 @@ pub(crate) async fn edge(
     answer(http, caller, stopping, query, NodeRole::Edge).await
 }
 
+/// Answers a node's request for the plans of one role: with a stream of plans, or with one plan if the node polls.
 async fn answer(
     http: Http,
     caller: Caller,
@@ -62,34 +63,35 @@ async fn answer(
     check_role(&state, node, role)?;
     check_master_key(&http, &state, role).await?;
 
-    let held = validate_plan_id(query.held())?;
+    let held_plan = validate_plan_id(query.held())?;
     let identity = http.core.cluster_id();
-    let origin = state.plan_origin(&identity, &held);
+    let origin = state.plan_origin(&identity, &held_plan);
 
-    // Only the leader knows where the log ends. Another server may not have caught up with the event of the plan, which
-    // does not mean that the plan is of another log.
-    if http.core.leads() && !http.core.is_state_behind(&state, &held) {
+    // Only a leader that has caught up can tell that a plan comes from another log. On any other server an unknown plan
+    // may simply be newer than the server's state.
+    let knows_whole_log = http.core.leads() && !http.core.is_state_behind(&state, &held_plan);
+    if knows_whole_log {
         let log = LogRef { state: &state, identity: &identity };
-        http.core.heartbeats().record_plan(node, role, &held, log);
+        http.core.heartbeats().record_plan(node, role, &held_plan, log);
     } else if let PlanOrigin::Foreign(_) = origin {
-        let detail = format!("this server is at event {}, and does not know {held}", state.head);
+        let detail = format!("this server is at event {}, and does not know {held_plan}", state.head);
         return Err(refused(Code::Unavailable, detail));
     }
     if let Some(why) = http.core.foreign_plan_error(node) {
         return Err(refused(Code::Conflict, why));
     }
 
-    // Generations of another log say nothing about this one, so such a node gets the newest plan in any case.
-    let is_ours = origin == PlanOrigin::Own;
-    let held = if is_ours { held.generation } else { Generation::ZERO };
+    // Generations of different logs cannot be compared, so a node with a plan of another log starts from zero.
+    let is_own_plan = origin == PlanOrigin::Own;
+    let held_generation = if is_own_plan { held_plan.generation } else { Generation::ZERO };
     let mut adopt_deadline = None;
-    if !is_ours && role == NodeRole::Agent {
+    if !is_own_plan && role == NodeRole::Agent {
         adopt_deadline = Some(Instant::now() + Duration::from(ADOPT_DRAIN_TIMEOUT));
     }
 
     let permit = http.node_streams.take(node)?;
 
-    // Last, because it ends the older stream of the node.
+    // Connecting to the log relay ends the node's older stream, so it comes after all checks that can fail.
     let serves_logs = role == NodeRole::Agent && !query.poll;
     let log_requests = if serves_logs { Some(http.log_relay.connect(node)) } else { None };
 
@@ -100,7 +102,7 @@ async fn answer(
         caller,
         node,
         role,
-        held,
+        held: held_generation,
         adopt_deadline,
         changes,
         reported,
@@ -272,11 +274,12 @@ impl PlanStream {
 }
 
 impl Producer for PlanStream {
-    /// The next bytes; none when the server stops or the credential is no longer valid.
+    /// Waits for the next message of the stream: a plan, a request for logs, or a ping. Returns `None` when the server
+    /// stops or the node's credential is no longer valid.
     async fn next(&mut self) -> Option<Bytes> {
-        // On a whole second, so that the server wakes once for the pings of many streams.
-        let early = Duration::from_millis(self.http.core.steady().as_ms() % 1000);
-        let ping_at = Instant::now() + (Duration::from(NODE_STREAM_PING) - early);
+        // The time of the ping is rounded down to a whole second, so that the server wakes once for many streams.
+        let past_second = Duration::from_millis(self.http.core.steady().as_ms() % 1000);
+        let ping_at = Instant::now() + (Duration::from(NODE_STREAM_PING) - past_second);
 
         loop {
             if !self.lives() {

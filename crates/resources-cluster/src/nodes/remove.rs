@@ -70,6 +70,7 @@ fn find(state: &State, id: NodeId) -> Result<&Node> {
     state.nodes.get(&id).map(AsRef::as_ref).ok_or_else(|| missing(format_args!("node {id}")))
 }
 
+/// Describes what disabling a node does to its instances, its edge and its connections.
 fn disable_preview(state: &State, id: NodeId, node: &Node, content: &Content) -> ActionPreview {
     let name = &node.name;
     let mut local_counts = BTreeMap::<String, u32>::new();
@@ -145,6 +146,7 @@ fn affected_processes(state: &State, id: NodeId, local_counts: &BTreeMap<String,
     touches
 }
 
+/// Describes the removal of a node. Refuses it unless the node is disabled and has no volumes.
 fn removal_preview(
     state: &State,
     id: NodeId,
@@ -159,8 +161,10 @@ fn removal_preview(
     }
     state.node_has_no_volumes(id).map_err(|rejection| would_be_refused(&rejection))?;
 
-    // Only the user can know that an offline node is switched off.
     let unstopped = state.instances_on(id).filter(|(_, instance)| instance.holds_memory()).count();
+
+    // A reachable node reports that its instances have stopped. For an offline node the user must confirm that it is
+    // switched off.
     let mut invariants = Vec::new();
     let mut overrides = Vec::new();
     match node.health {

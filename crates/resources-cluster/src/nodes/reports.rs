@@ -19,7 +19,7 @@ use holdfast_types::{
 };
 use std::collections::BTreeMap;
 
-/// `POST /v1/node/lease`: a heartbeat, kept in memory only.
+/// `POST /v1/node/lease`: renews the lease of a node role and records its measurements. Nothing is written to the log.
 pub(crate) async fn lease(
     State(http): State<Http>,
     caller: Caller,
@@ -38,10 +38,13 @@ pub(crate) async fn lease(
     let identity = http.core.cluster_id();
     http.core.heartbeats().record_lease(node, &lease, now, LogRef { state: &state, identity: &identity });
 
-    // Measurements that cannot be read must not cost a node its lease.
+    // Invalid measurements are ignored, so that the node keeps its lease.
     let measurements: Measurements = serde_json::from_slice(&request.body).unwrap_or_default();
-    if let Some(host) = measurements.host.filter(|host| host.memory_size_bytes > 0) {
-        http.core.heartbeats().record_machine_memory(node, ByteSize::from_mib(host.memory_size_bytes >> 20));
+    if let Some(host) = measurements.host
+        && host.memory_size_bytes > 0
+    {
+        let memory_mib = host.memory_size_bytes >> 20;
+        http.core.heartbeats().record_machine_memory(node, ByteSize::from_mib(memory_mib));
     }
     http.graphs.record(&http.core, &state, node, &lease, &measurements);
 
@@ -73,7 +76,7 @@ pub(crate) async fn lease(
         answer.server_names = Some(heartbeats.with_leases(|all| all.server_names.clone()));
         answer.console_host = state.certificates.console.as_ref().and_then(HostPattern::exact);
 
-        // The list is sent only to an edge that has another one.
+        // The edge sends the digest of its list of sources. It gets the whole list only if that digest is outdated.
         let sources = heartbeats.instance_sources(&state);
         answer.instance_sources_digest = Some(sources.digest(&lease.ports.addresses));
         if answer.instance_sources_digest != lease.instance_sources_digest {

@@ -26,7 +26,7 @@ struct ExposedItem {
     note: String,
 }
 
-/// `POST /v1/nodes/{node}/revoke`
+/// `POST /v1/nodes/{node}/revoke`: ends the credential of a node. The preview lists the secrets that the node knew.
 pub(crate) async fn revoke(write: Write<ActRequest>, node: NodeId) -> Result<GuardedAction> {
     let state = &write.state;
     let record = state.nodes.get(&node).ok_or_else(|| missing(format_args!("node {node}")))?;

@@ -12,6 +12,7 @@ use std::collections::BTreeSet;
 /// Notes about refused connections that are listed for one host.
 const REFUSED_CONNECTIONS_MAX: usize = 32;
 
+/// Checks each host, and adds its faults and the passed checks to the list.
 pub(super) fn add(read: &Read, list: &mut ProblemList) {
     let state = &read.state;
     let core = &read.http.core;
@@ -37,7 +38,7 @@ pub(super) fn add(read: &Read, list: &mut ProblemList) {
         }
         faults.extend(row.unknown_volumes.clone().map(NodeFault::UnknownVolumes));
 
-        // What an offline host has reported is outdated.
+        // These checks use the host's reports, which are outdated once it is offline.
         if !row.is_offline() {
             faults.extend(overlay_faults(row, &offline));
             if let Some(machine_memory) = core.heartbeats().machine_memory(row.id) {
@@ -59,8 +60,11 @@ pub(super) fn add(read: &Read, list: &mut ProblemList) {
     let ready = rows.iter().filter(|row| row.is_ready()).count() as u32;
     list.passed.push(Passed::Nodes { count: rows.len() as u32, ready });
 
-    let online = rows.iter().filter(|row| !row.is_offline());
-    let links = online.flat_map(|row| &row.links).filter(|link| !offline.contains(&link.peer)).count() as u32;
+    // Only links between two online hosts are counted.
+    let mut links = 0;
+    for row in rows.iter().filter(|row| !row.is_offline()) {
+        links += row.links.iter().filter(|link| !offline.contains(&link.peer)).count() as u32;
+    }
     if links > 0 {
         list.passed.push(Passed::Overlay { links });
     }

@@ -10,6 +10,7 @@ const BACKUP_AGE_MAX: DurationMs = DurationMs::from_secs(2 * 86_400);
 /// When the last restore drill is old.
 const DRILL_AGE_MAX: DurationMs = DurationMs::from_secs(14 * 86_400);
 
+/// Checks the quorum, each server, the database and the backups of the log, and adds the results to the list.
 pub(super) fn add(status: &ClusterStatus, list: &mut ProblemList) {
     let mut faults = Vec::new();
     if status.quorum
@@ -24,7 +25,9 @@ pub(super) fn add(status: &ClusterStatus, list: &mut ProblemList) {
     }
 
     for row in &status.members {
-        faults.extend(member_fault(status, row).map(|state| Fault::Member { name: row.name.clone(), state }));
+        if let Some(state) = member_fault(status, row) {
+            faults.push(Fault::Member { name: row.name.clone(), state });
+        }
     }
     if !status.apart.is_empty() {
         faults.push(Fault::NodesApart { count: status.apart.len() as u32 });

@@ -42,12 +42,13 @@ fn page(read: &Read<ActivityQuery>, catalog: &Catalog, org: OrgId) -> Result<Pag
     let namespaces = env_namespaces(read, org).unwrap_or_default();
     let filter = TopicFilter { state, query, org, org_scope, namespaces };
 
-    // One entry more than the limit shows whether there is a next page.
     let limit = query.limit.unwrap_or(DEFAULT_ROWS).clamp(1, limits::PAGE_ROWS);
     let newest_event = match query.cursor {
         Some(cursor) => EventId::new(cursor.get().saturating_sub(1)).min(state.head),
         None => state.head,
     };
+
+    // One extra entry is read, to find out whether there is a next page.
     let entries = catalog.history.activity.newest(newest_event, limit + 1, |topic, event| {
         filter.matches(topic) && catalog.visible.has_topic(topic, event)
     });

@@ -154,7 +154,7 @@ fn stop_sentence(event: &StopEvent) -> String {
     if names.is_empty() { format!("{verb} the environment") } else { format!("{verb} {}", names.join(", ")) }
 }
 
-/// Words an event whose sentence depends on its fields. Returns `None` for all other events.
+/// Builds the sentence of an event whose wording depends on its fields. Returns `None` for all other events.
 /// `name` is the name of the event's subject, and `next` is the following event in the log.
 fn sentence_from_fields(event: &Event, name: &str, next: Option<&Envelope>) -> Option<String> {
     let sentence = match event {

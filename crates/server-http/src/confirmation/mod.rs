@@ -135,6 +135,7 @@ impl Confirmations {
         let fields: ConfirmationFields = request.json()?;
         check_field_limits(&fields)?;
 
+        // The token is valid only for this actor, this request, and the state that the preview shows.
         let bound = bound(&preview)?;
         let token = format!("act_{:032x}", self.core.random().u128());
         let issued = Token {
@@ -150,7 +151,7 @@ impl Confirmations {
             self.audit.abandon(&self.core, &evicted_hash);
         }
 
-        // The journal gets this note only if the token is never used.
+        // If the token expires unused, this note records the abandoned action in the audit journal.
         let note = note(Ended::Abandoned, self.label(caller.actor()), request, &preview.act, "");
         self.audit.add_explained(&self.core, hashed(&token), note, expires_at);
         Failpoint::ActExplained.reached();
@@ -277,7 +278,8 @@ impl Confirmations {
         })
     }
 
-    /// Checks a confirmation and uses up its token. Under one lock, so that only one of two equal requests is confirmed.
+    /// Checks the confirmation token of a request and uses it up. Both happen under one lock, so a token confirms only
+    /// one request.
     fn redeem_token(
         &self,
         caller: &Caller,
@@ -299,7 +301,7 @@ impl Confirmations {
         let mut all = self.lock();
         all.tokens.retain(|_, token| token.lives(now));
 
-        // A token is used up only by its owner.
+        // The token of another actor is treated as unknown, and stays valid for its owner.
         let own_token = all.tokens.get(&hash).filter(|token| token.actor == caller.actor());
         let Some(issued) = own_token.cloned() else {
             let detail = format!(
@@ -327,7 +329,7 @@ impl Confirmations {
         Ok(Confirmed {
             actor: caller.actor(),
             kind,
-            acknowledged: preview.overrides.iter().map(|each| each.invariant.clone()).collect(),
+            acknowledged: preview.overrides.iter().map(|risk| risk.invariant.clone()).collect(),
             reason: fields.reason.trim().to_owned(),
             at: now,
         })

@@ -143,6 +143,7 @@ impl Watched {
         Some(self.attempted(parts, kind, Some(problem.code), why, problem.outcome))
     }
 
+    /// Builds the audit record of an attempted request, with its secrets removed.
     fn attempted(
         &self,
         parts: &Parts,
@@ -154,16 +155,17 @@ impl Watched {
         let core = &self.http.core;
         let headers = &parts.headers;
 
-        let (body, is_whole) = self.attempt.body();
-        let is_whole = is_whole || !self.has_body();
-        // A raw value may look like JSON and still be a secret.
+        let (body, is_fully_read) = self.attempt.body();
+        let is_whole = is_fully_read || !self.has_body();
+
+        // A raw body can be a secret. Wrapping it in a `value` field gets it removed below, even if it is valid JSON.
         let body = if is_raw(parts) {
             json!({ "value": String::from_utf8_lossy(&body) }).to_string().into()
         } else {
             body
         };
 
-        let path = parts.uri.path_and_query().map_or("/", |whole| whole.as_str());
+        let path = parts.uri.path_and_query().map_or("/", |path| path.as_str());
         let id = request_id(headers);
         let (request, secrets) = audit::request(id, parts.method.as_str(), path, &body, is_whole);
 

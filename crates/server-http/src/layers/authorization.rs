@@ -24,13 +24,14 @@ use holdfast_api::{
 };
 use holdfast_types::RequestId;
 
-/// Passes a request to its handler if the caller is authorized, and completes the problem of an answer.
+/// Authenticates a request and runs its handler, or forwards it to the server that must answer it. The problem of a
+/// refused request gets its outcome here.
 pub(crate) async fn authorize(http: &Http, call: &error::Call, mut request: Request, next: Next) -> Response {
-    // Without a matched path only the fallback follows.
-    let Some(mounted) = request.extensions().get::<MatchedPath>() else { return next.run(request).await };
+    // A request that matches no route goes to the fallback handler, which needs no authorization.
+    let Some(route) = request.extensions().get::<MatchedPath>() else { return next.run(request).await };
     let request_id = call.request_id;
     let Some(operation) = call.operation else {
-        let problem = error::method_not_allowed(request.method(), mounted.as_str());
+        let problem = error::method_not_allowed(request.method(), route.as_str());
         return ApiError::from(problem).into_response();
     };
 
@@ -38,13 +39,14 @@ pub(crate) async fn authorize(http: &Http, call: &error::Call, mut request: Requ
         return with_outcome(http, None, request_id, refused.into_response());
     }
     if let Some(Ok(caller)) = sessions::authenticated(&http.auth, request.extensions()) {
-        Attempt::is_of(request.extensions(), caller.actor());
+        Attempt::set_actor(request.extensions(), caller.actor());
     }
 
     let request = if forwarding::is_here(http, operation, &request) {
         request
     } else {
-        // Boxed, since most requests are not forwarded.
+        // `forward` gives the request back if this server can answer it after all. Its future is boxed, because
+        // it is large and rarely needed.
         match Box::pin(forward(http, operation, request_id, request)).await {
             Ok(request) => *request,
             Err(response) => return *response,

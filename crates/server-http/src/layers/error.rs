@@ -80,7 +80,8 @@ impl Call {
     }
 }
 
-/// Writes out the problem of an answer, and counts the answer.
+/// Awaits the response of a handler, writes the body of an error response, and updates the metrics. A panic of the
+/// handler becomes an internal error.
 pub(crate) async fn leave(http: &Http, call: &Call, answer: impl Future<Output = Response>) -> Response {
     let Call { ref method, path, operation, request_id, is_registry } = *call;
     let started = Instant::now();
@@ -103,7 +104,7 @@ pub(crate) async fn leave(http: &Http, call: &Call, answer: impl Future<Output =
         }
         set_cluster_date(http, &mut response);
     } else if is_error && !is_from_other_server {
-        // The HTTP library has made this error. Another server would have written its problem already.
+        // This error comes from the HTTP library, so it has no problem as its body yet.
         let problem = from_status(response.status(), method, path);
         write_out(&mut response, problem);
     }

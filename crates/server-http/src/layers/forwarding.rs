@@ -212,6 +212,7 @@ async fn read_source(http: &Http, cluster: &Cluster) -> Option<ReadSource> {
     }
 }
 
+/// Decides which server answers a read, from the freshness that the request asks for.
 async fn read(
     http: &Http,
     cluster: &Cluster,
@@ -221,6 +222,7 @@ async fn read(
     let mut freshness = freshness(&mut request)?;
     let is_forwarded = request.extensions().get::<Forwarded>().is_some();
 
+    // A read of recent data is answered here if this server is current. Otherwise it needs the leader.
     if freshness == Freshness::Recent {
         freshness = match read_source(http, cluster).await {
             Some(ReadSource::Here) => return here(request),
@@ -305,7 +307,8 @@ fn set_query(request: &mut Request, query: &str) {
     }
 }
 
-/// Forwards a request, unless this server leads.
+/// Forwards a request to the leader and returns its answer. If this server is or becomes the leader, the request is
+/// given back to be handled here.
 pub async fn to_leader(
     http: &Http,
     cluster: &Cluster,
@@ -316,7 +319,8 @@ pub async fn to_leader(
         return here(request);
     }
 
-    // A server that is cut off must not use up the lease of a node, which tries another after a few refusals.
+    // A lease request waits less the longer this server has been cut off. The node then has time to try another
+    // server before its lease expires.
     let mut leader_wait = Duration::from(LEADER_WAIT);
     if operation.path == at::LEASE.path()
         && let Some(age) = cluster.age(&http.core)
@@ -331,7 +335,7 @@ pub async fn to_leader(
     let body = extract::body(&parts.headers, body).await?;
     let rpc = to_rpc(cluster, &parts, body.clone());
 
-    // During an election requests wait instead of failing.
+    // There may be no leader during an election, so this repeats until the deadline.
     loop {
         if leads_for(http, cluster, operation) {
             return here(Request::from_parts(parts, Body::from(body)));
@@ -350,14 +354,14 @@ pub async fn to_leader(
                     // The request certainly did not arrive, and another server may lead soon.
                     Err(TransportError::Unreachable(_)) if !is_late => {}
                     Err(error) => {
-                        let id =
+                        let request_id =
                             if operation.has_verdict { extract::request_id(&parts.headers) } else { None };
-                        return Err(lost(&leader, &error, id));
+                        return Err(lost(&leader, &error, request_id));
                     }
                 }
             }
 
-            // There is no leader, or the request was forwarded once already.
+            // A request is never forwarded twice. It waits here in case this server becomes the leader.
             (_, Some(forwarded)) if is_late && !http.core.leads() => {
                 let why = format!(
                     "member {} forwarded the request here, but this member is not the leader",

@@ -57,7 +57,7 @@ pub async fn record_for_member(http: &Http, request: &RawRequest) -> Result<Even
         _ => return Err(refused(Code::InvalidRequest, "this is not the code of a login")),
     };
 
-    Attempt::is_of(&request.parts.extensions, Actor::Person(change.person));
+    Attempt::set_actor(&request.parts.extensions, Actor::Person(change.person));
     decide(http, change).await
 }
 

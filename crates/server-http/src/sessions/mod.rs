@@ -240,10 +240,11 @@ struct Authenticated {
     key: Option<SessionKey>,
 }
 
-/// Finds the session of a request and adds its user for the answering member. A bearer token takes precedence over a
-/// cookie.
+/// Authenticates a request by its session cookie, and stores the user in the request. Does nothing if the request has
+/// a bearer token, which takes precedence.
 pub(crate) fn authenticate(auth: &Authenticator, row: &Declared, request: &mut Request) -> Result<()> {
-    // Any client can send this header, so it counts only in a request that a member has forwarded.
+    // A server that forwards a request names the user in this header. Any client could send it too, so it is removed,
+    // and trusted only in a forwarded request.
     let forwarded_session = request.headers_mut().remove(FORWARDED_SESSION);
     if request.extensions().get::<Forwarded>().is_some() {
         if let Some(authenticated) = forwarded_session.as_ref().and_then(read_forwarded) {
@@ -268,7 +269,7 @@ pub(crate) fn authenticate(auth: &Authenticator, row: &Declared, request: &mut R
     }
 
     if row.needs_reauthentication && !session.is_reauthenticated {
-        Attempt::is_of(request.extensions(), session.owner());
+        Attempt::set_actor(request.extensions(), session.owner());
 
         // A new login would not help a user who lacks the role, so that refusal comes first.
         let state = auth.core.state();
@@ -281,7 +282,7 @@ pub(crate) fn authenticate(auth: &Authenticator, row: &Declared, request: &mut R
         return Err(problem.with_hint(hint).into());
     }
 
-    // Only this server needs the secrets.
+    // In case the request is forwarded, a header that names the user replaces the cookie and the CSRF token.
     request.headers_mut().insert(FORWARDED_SESSION, write_forwarded(session.by));
     request.headers_mut().remove(header::COOKIE);
     request.headers_mut().remove(routes::CSRF);

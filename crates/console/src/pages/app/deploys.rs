@@ -277,6 +277,7 @@ pub(crate) async fn rollback(app: AppPage) -> Response {
     app.render("Deploys", content)
 }
 
+/// Renders the question whether to roll back to a release, with the changes, the warnings, and the form that does it.
 fn question(app: &AppPage, plan: &RollbackPlan) -> Markup {
     let RollbackPlan { release, changes, changed_secrets, warnings } = plan;
     let number = release.number;

@@ -96,53 +96,82 @@ pub(crate) async fn show(app: AppPage) -> Response {
     app.render("Git", content)
 }
 
+/// Renders the Git page of an environment: its connection, grants, pushes and webhook, and the forms that change them.
 async fn content(app: &AppPage) -> ApiResult<Markup> {
     let page = &app.page;
     let status = match page.get(&routes::GIT, &app.names(), "").await {
-        Err(problem) if problem.code == Code::NotFound => {
-            let form = html! {
-                @if app.status.expires.is_some() {
-                    p { "This is a preview. The environment that it belongs to lists its pushes." }
-                } @else {
-                    p { "This environment follows no branch." } (app.forms().open(page, &ACTIONS[0]))
-                }
-            };
-            return Ok(components::card("git", "Deploy each push", &form));
-        }
-        status => status?,
+        Ok(status) => status,
+        Err(problem) if problem.code == Code::NotFound => return Ok(connect_card(app)),
+        Err(problem) => return Err(problem),
     };
     let webhook = page.get(&routes::GIT_WEBHOOK, &app.names(), "").await.ok();
-    let source = &status.source;
-    let ports: Vec<String> = source.publish.iter().map(u16::to_string).collect();
-    let forms =
-        app.forms().value("url", &source.url).value("branch", &source.branch).value("dir", &source.dir);
-    let forms = forms.value("paths", source.paths.join(" ")).value("publish", ports.join(" "));
-    let submodules: Vec<&str> = status.submodules.iter().map(String::as_str).collect();
-    let forms = forms.value("submodules", submodules.join(" "));
+
+    let forms = forms_with_settings(app, &status);
+    let connect = &ACTIONS[0];
+    let disconnect = &ACTIONS[5];
+
     Ok(html! {
         (facts(app, &status))
         div #grants data-renewed { @if !status.grants.is_empty() { (grants(app, &status.grants)) } }
         div #pushes data-renewed { (pushes(app, &status.pushes)) }
         @if let Some(webhook) = &webhook { (webhook_card(webhook)) }
-        (forms.value("previews", source.previews).show(page, [&ACTIONS[0], &ACTIONS[5]]))
+        (forms.show(page, [connect, disconnect]))
     })
 }
 
+/// Renders the card of an environment that follows no branch.
+fn connect_card(app: &AppPage) -> Markup {
+    let is_preview = app.status.expires.is_some();
+    let content = html! {
+        @if is_preview {
+            p { "This is a preview. The environment that it belongs to lists its pushes." }
+        } @else {
+            p { "This environment follows no branch." }
+            (app.forms().open(&app.page, &ACTIONS[0]))
+        }
+    };
+    components::card("git", "Deploy each push", &content)
+}
+
+/// Returns the forms of an app, filled in with the current settings of its connection.
+fn forms_with_settings(app: &AppPage, status: &GitStatus) -> Forms {
+    let source = &status.source;
+    let ports: Vec<String> = source.publish.iter().map(u16::to_string).collect();
+    let submodules: Vec<&str> = status.submodules.iter().map(String::as_str).collect();
+
+    app.forms()
+        .value("url", &source.url)
+        .value("branch", &source.branch)
+        .value("dir", &source.dir)
+        .value("paths", source.paths.join(" "))
+        .value("publish", ports.join(" "))
+        .value("submodules", submodules.join(" "))
+        .value("previews", source.previews)
+}
+
+/// Renders the card of a connection: its branch, its buttons, its problems and its facts.
 fn facts(app: &AppPage, status: &GitStatus) -> Markup {
     let page = &app.page;
     let source = &status.source;
-    let switch = &ACTIONS[if status.paused.is_some() { 3 } else { 2 }];
+    let deploy_now = &ACTIONS[1];
+    let pause_or_resume = if status.paused.is_some() { &ACTIONS[3] } else { &ACTIONS[2] };
+    let last_branch_push = status.pushes.iter().find(|push| push.pull_request.is_none());
+
     html! {
         section .card #git data-renewed {
             div .head {
                 h2 { "Branch " (source.branch) }
-                div { @for action in [&ACTIONS[1], switch] { (app.forms().button(page, action, action.title)) " " } }
+                div {
+                    @for action in [deploy_now, pause_or_resume] { (app.forms().button(page, action, action.title)) " " }
+                }
             }
+
             @if let Some(why) = &status.paused { p .notice.warn { "Deploys from Git are paused: " (why) } }
             @for problem in &status.problems { p .notice.warn { (problem) } }
-            @if let Some(push) = status.pushes.iter().find(|push| push.pull_request.is_none()) {
+            @if let Some(push) = last_branch_push {
                 @for note in &push.notes { p .notice { (note) } }
             }
+
             dl {
                 dt { "Repository" } dd { code { (source.url) } }
                 @if !source.dir.is_empty() { dt { "Folder" } dd { code { (source.dir) } } }
@@ -150,6 +179,7 @@ fn facts(app: &AppPage, status: &GitStatus) -> Markup {
                 @if !status.tokens.is_empty() {
                     dt { "Rights" } dd { @for token in &status.tokens { (token.sentence()) " " } }
                 }
+
                 dt { "Last check" } dd { (maybe_time(status.checked, page.now, "not yet")) }
                 dt { "Last webhook" } dd { (maybe_time(status.notified, page.now, "none")) }
                 @if let Some(key) = &status.deploy_key { dt { "Deploy key" } dd { code { (key) } } }
@@ -159,37 +189,14 @@ fn facts(app: &AppPage, status: &GitStatus) -> Markup {
     }
 }
 
+/// Renders the table of pushes, with a note on approvals if a push waits for one.
 fn pushes(app: &AppPage, rows: &[PushRow]) -> Markup {
-    let url =
-        |push: &PushRow| format!("/apps/{}/{}", app.status.app, push.env.as_ref().unwrap_or(&app.status.env));
     let columns: [Column<'_, PushRow>; 5] = [
-        ("Commit", &|push| {
-            let commit = &push.commit;
-            let id = if push.state == PushState::Waiting { &commit.id } else { commit.short() };
-            html! { code title=(commit.id) { (id) } " " (commit.message) " " span .quiet { (commit.author) } }
-        }),
-        ("For", &|push| match push.pull_request {
-            Some(pull) if push.run.is_some() => {
-                html! { a href=(url(push)) { "pull request " (pull.number) } }
-            }
-            Some(pull) => html! { "pull request " (pull.number) },
-            None => html! { "the branch" },
-        }),
+        ("Commit", &commit_cell),
+        ("For", &|push| target_cell(app, push)),
         ("State", &|push| components::state(push.state)),
         ("Seen", &|push| time(push.seen, app.page.now)),
-        ("Details", &|push| {
-            let forms = app.forms().hidden("push", push.number).hidden("commit", &push.commit.id);
-            html! {
-                @if let Some(why) = &push.why { (why) " " }
-                @if let Some(run) = push.run {
-                    a href={ (url(push)) "/runs/" (run) } { "Build output" } " "
-                    @if let Some((release, deploy)) = push.release.zip(push.deploy) {
-                        a href={ (url(push)) "/deploys/" (deploy) } { "Release " (release) }
-                    }
-                }
-                @if push.state == PushState::Waiting { (forms.button(&app.page, &ACTIONS[4], "Approve")) }
-            }
-        }),
+        ("Details", &|push| details_cell(app, push)),
     ];
 
     html! {
@@ -201,6 +208,46 @@ fn pushes(app: &AppPage, rows: &[PushRow]) -> Markup {
             }
         }
     }
+}
+
+/// A push that waits for an approval shows its whole commit id.
+fn commit_cell(push: &PushRow) -> Markup {
+    let commit = &push.commit;
+    let id = if push.state == PushState::Waiting { &commit.id } else { commit.short() };
+    html! { code title=(commit.id) { (id) } " " (commit.message) " " span .quiet { (commit.author) } }
+}
+
+fn target_cell(app: &AppPage, push: &PushRow) -> Markup {
+    match push.pull_request {
+        Some(pull) if push.run.is_some() => {
+            html! { a href=(env_url(app, push)) { "pull request " (pull.number) } }
+        }
+        Some(pull) => html! { "pull request " (pull.number) },
+        None => html! { "the branch" },
+    }
+}
+
+fn details_cell(app: &AppPage, push: &PushRow) -> Markup {
+    let env_url = env_url(app, push);
+    let forms = app.forms().hidden("push", push.number).hidden("commit", &push.commit.id);
+    let approve = &ACTIONS[4];
+
+    html! {
+        @if let Some(why) = &push.why { (why) " " }
+        @if let Some(run) = push.run {
+            a href={ (env_url) "/runs/" (run) } { "Build output" } " "
+            @if let (Some(release), Some(deploy)) = (push.release, push.deploy) {
+                a href={ (env_url) "/deploys/" (deploy) } { "Release " (release) }
+            }
+        }
+        @if push.state == PushState::Waiting { (forms.button(&app.page, approve, "Approve")) }
+    }
+}
+
+/// Returns the URL of the environment that a push deploys to: its preview, or else the connected environment.
+fn env_url(app: &AppPage, push: &PushRow) -> String {
+    let env = push.env.as_ref().unwrap_or(&app.status.env);
+    format!("/apps/{}/{env}", app.status.app)
 }
 
 fn grants(app: &AppPage, rows: &[PushGrantRow]) -> Markup {

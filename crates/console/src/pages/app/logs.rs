@@ -272,7 +272,7 @@ fn controls(app: &AppPage, view: &View, instances: &Instances, batch: &Batch) ->
                 button #log-later name="at" value=(last_time.as_ms().saturating_add(1)) { "Later" }
                 button .primary #log-live name="at" value="" { "Back to live" }
 
-                // The first value of a name counts, so this field must follow the buttons that set another time.
+                // The server uses the first `at` of the form, so a button above overrides this field.
                 input #log-at type="hidden" name="at" value=(shown_time.as_ms());
             }
 

@@ -77,7 +77,7 @@ struct Dns {
     unchecked: Option<String>,
 }
 
-/// `GET /apps/{app}/{env}/settings`
+/// `GET /apps/{app}/{env}/settings`: shows the variables, secrets, routes, volumes and manifest of an environment.
 pub(crate) async fn show(app: AppPage) -> Response {
     let page = &app.page;
     let names = app.names();
@@ -89,8 +89,9 @@ pub(crate) async fn show(app: AppPage) -> Response {
     let dns = read_dns(&app).await;
     let certificates = read_certificates(&app).await;
 
-    // Only a preview can be deleted without the role for guarded actions.
-    let may_delete = app.status.expires.is_some() || page.may(&routes::VOLUME_DELETE);
+    // Deleting an environment needs the role for guarded actions, unless the environment is a preview.
+    let is_preview = app.status.expires.is_some();
+    let may_delete = is_preview || page.may(&routes::VOLUME_DELETE);
     let delete_form = if may_delete { app.forms().folded(page, &ACTIONS[2..]) } else { Markup::default() };
 
     let variables_part = manifest_part(&app, &manifest, "edit-variables", variables);

@@ -66,7 +66,7 @@ pub(crate) async fn show(app: AppPage) -> Response {
     app.render(TITLE, content)
 }
 
-/// `POST /apps/{app}/{env}/shell`
+/// `POST /apps/{app}/{env}/shell`: shows a terminal for one of the running instances, if the user may open one.
 pub(crate) async fn open(
     page: PageContext,
     Path((app, env)): Path<(String, String)>,

@@ -17,7 +17,7 @@ use maud::{Markup, html};
 /// How long a deploy stays on the page after its end, so that a user who watches it sees the result.
 const DEPLOY_SHOWN: DurationMs = DurationMs::from_secs(120);
 
-/// `GET /apps/{app}/{env}`
+/// `GET /apps/{app}/{env}`: shows the state of an environment, its recent deploy, its structure and its instances.
 pub(crate) async fn show(app: AppPage) -> Response {
     let page = &app.page;
     let names = app.names();
@@ -33,8 +33,12 @@ pub(crate) async fn show(app: AppPage) -> Response {
         rollout_card = rollout(&app, deploy, &timeline);
     }
 
-    // The picture adds up the memory of instances, so it gets either all of them or none.
-    let listed_instances = instances.as_ref().map(|list| list.rows.as_slice()).unwrap_or_default();
+    let listed_instances = match &instances {
+        Ok(list) => list.rows.as_slice(),
+        Err(_) => &[],
+    };
+
+    // The picture adds up the memory of the instances. A partial list would give wrong sums, so it then gets none.
     let is_whole_list = cursor.is_empty() && instances.as_ref().is_ok_and(|list| list.next.is_none());
     let picture_instances = if is_whole_list { listed_instances } else { &[] };
 

@@ -212,7 +212,7 @@ fn pretty(answer: &SchemaAnswer) -> String {
     serde_json::to_string_pretty(&answer.schema).expect("JSON can be written")
 }
 
-/// The rules in effect, each with the nearest namespace that sets it.
+/// Renders the table of the rules in effect, each with the nearest namespace that sets it.
 fn rules_table(data: &PageData) -> Markup {
     let namespace = &data.namespace;
     let rules = &data.namespace.effective;

@@ -459,12 +459,22 @@ async fn compared(page: &PageContext, path: &str) -> ApiResult<(NamespacePath, P
     Ok((path, rows))
 }
 
+/// Renders the values that differ between two releases of a namespace, below the form that chooses the releases.
 fn render_comparison(page: &PageContext, (path, rows): &(NamespacePath, Page<ComparedRow>)) -> Markup {
+    // Without `from`, a release is compared with the one before it.
     let to = page.url.param("to").parse::<u32>().ok();
-    let from = page.url.param("from").parse::<u32>().ok().or_else(|| to.map(|to| to.saturating_sub(1)));
+    let default_from = to.map(|release| release.saturating_sub(1));
+    let from = page.url.param("from").parse::<u32>().ok().or(default_from);
     let before = release_title(from, "Previous release");
     let after = release_title(to, "Newest release");
-    let numbers: Vec<String> = from.into_iter().chain(to).map(|release| format!(" {release}")).collect();
+
+    let mut command = format!("holdfast config diff {path}");
+    if let Some(from) = from {
+        command.push_str(&format!(" {from}"));
+    }
+    if let Some(to) = to {
+        command.push_str(&format!(" {to}"));
+    }
 
     html! {
         h1 { (namespace_link(path)) ": " (before) " and " (after) }
@@ -481,14 +491,18 @@ fn render_comparison(page: &PageContext, (path, rows): &(NamespacePath, Page<Com
         (table("", "Differences", "none", &rows.rows, &[
             ("Key", &|row: &ComparedRow| key_link(path, row.key.as_str())),
             (&before, &|row| html! { div .diff-old { (value(row.before.as_ref().map(Side::from))) } }),
-            (&after, &|row| {
-                let [before, after] = [&row.before, &row.after].map(|row| row.as_ref().map(Side::from));
-                html! { div .diff-new { (value(after)) } (difference(DISPLAY_BYTES_MAX, &row.key, before, after)) }
-            }),
+            (&after, &new_value_cell),
         ]))
         (next_page(page, rows.next.as_deref()))
-        (components::command(&format!("holdfast config diff {path}{}", numbers.concat())))
+        (components::command(&command))
     }
+}
+
+/// Renders the newer value of a key, and how it differs from the older one.
+fn new_value_cell(row: &ComparedRow) -> Markup {
+    let before = row.before.as_ref().map(Side::from);
+    let after = row.after.as_ref().map(Side::from);
+    html! { div .diff-new { (value(after)) } (difference(DISPLAY_BYTES_MAX, &row.key, before, after)) }
 }
 
 fn release_title(release: Option<u32>, otherwise: &str) -> String {

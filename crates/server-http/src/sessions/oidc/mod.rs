@@ -188,7 +188,9 @@ impl ProviderLogin<'_> {
         (opened, self.auth.providers.cookie(""))
     }
 
-    /// Opens a session for the user that is linked to the identity, which is returned in any case.
+    /// Completes a login at the provider `name`, and opens a session for the user who is linked to the identity.
+    ///
+    /// `verified_identity` is set once the provider has confirmed it, even if no user is linked to it.
     async fn open(
         &self,
         name: &str,
@@ -207,7 +209,7 @@ impl ProviderLogin<'_> {
             return Err(Problem::new(Code::LoginExpired, detail).with_hint("start the login again").into());
         };
 
-        // RFC 9207: the response of another provider.
+        // A callback that names its issuer (RFC 9207) must name the provider at which this login began.
         if callback.iss.as_ref().is_some_and(|iss| *iss != client.settings.issuer) {
             return Err(client.refused("the response is from another provider"));
         }
@@ -216,7 +218,7 @@ impl ProviderLogin<'_> {
             return Err(client.refused(why.trim()));
         }
 
-        // Only codes cost a request to the provider.
+        // Redeeming the code sends a request to the provider, so failures count against the login limits from here on.
         let attempt = auth.logins.begin_from(self.address(), login.device)?;
         let subject = client.subject(auth, &callback.code, &login, self.address()).await?;
         auth.logins.forgive(&attempt);

@@ -519,8 +519,8 @@ impl Reader<'_> {
                     weight = 0;
                     window_start = Instant::now();
                 }
-                // The log is flooded, so the next round opens it at its end. A cursor counts the lines that have the
-                // same time, so reading never stops between such lines.
+                // The instance writes faster than the page can show, so the next round skips to the end of its log.
+                // Reading must not stop between lines with the same time, because the cursor counts those lines.
                 Part::Follow if weight > 2 * depth && line.at != last_ns => break,
                 _ => {}
             }
