@@ -35,8 +35,8 @@ pub(crate) fn is_gone(error: &Error) -> bool {
 }
 
 impl<H: Host> IssuerState<H> {
-    /// Returns the stored account, or creates one if there is none. `gone` is the URL of an account that the CA no longer
-    /// has, which is replaced too.
+    /// Returns the stored account, or creates one if there is none. `gone` is the URL of an account that the CA no
+    /// longer has, which is replaced too.
     pub(crate) async fn account(&self, transport: &Transport, gone: Option<&str>) -> Result<Account, Error> {
         let _alone = self.account_turn.lock().await;
 

@@ -92,8 +92,8 @@ impl Ca {
         Ok(Directory { text, ..directory })
     }
 
-    /// Fetches the renewal information of a certificate. `instant-acme` can do that too, but needs an account for it and
-    /// refuses an answer without `Retry-After`.
+    /// Fetches the renewal information of a certificate. `instant-acme` can do that too, but needs an account for it
+    /// and refuses an answer without `Retry-After`.
     pub async fn window(&self, renewal_info: &str, id: &str) -> Result<Window, Error> {
         let (head, body) = self.get(&format!("{}/{id}", renewal_info.trim_end_matches('/'))).await?;
         let info: RenewalInfo = serde_json::from_slice(&body).map_err(instant_acme::Error::from)?;

@@ -179,8 +179,8 @@ impl<'a, H: Host> Attempt<'a, H> {
         }
     }
 
-    /// Places a new order, and repeats the request after transient failures. Every request counts against the rate limits,
-    /// because the CA may have accepted it.
+    /// Places a new order, and repeats the request after transient failures. Every request counts against the rate
+    /// limits, because the CA may have accepted it.
     async fn create_order(&self, transport: &Transport, account: &Account) -> Result<Order, Error> {
         let Self { shared, wanted, .. } = *self;
         let identifiers = [Identifier::Dns(wanted.name.to_string())];

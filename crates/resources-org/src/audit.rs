@@ -528,7 +528,8 @@ struct AuditStream {
 }
 
 impl Producer for AuditStream {
-    /// Waits for the next message. Ends when the server stops, the credential becomes invalid, or the log cannot be read.
+    /// Waits for the next message. Ends when the server stops, the credential becomes invalid, or the log cannot be
+    /// read.
     async fn next(&mut self) -> Option<Bytes> {
         let poll_interval = std::time::Duration::from(AUDIT_POLL_INTERVAL);
         let mut empty_polls = 0;

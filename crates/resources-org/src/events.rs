@@ -362,7 +362,8 @@ fn hide_encrypted_values(tagged: &mut Value) {
 
 /// Returns the fields of an event as readers may see them: without secrets, and with hashes as hex digits.
 pub(crate) fn data(event: &Event) -> Value {
-    // The fields of these events are seeds and the hashes of recovery codes. Kind and subject say all that readers need.
+    // The fields of these events are seeds and the hashes of recovery codes. Kind and subject say all that readers
+    // need.
     if let Event::SecondFactor(_) = event {
         return serde_json::json!({});
     }

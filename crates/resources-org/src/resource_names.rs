@@ -95,6 +95,7 @@ impl Catalog {
                     None => true,
                 }
             }
+
             Subject::Route(id) => !state.routes.contains_key(&id),
             Subject::Volume(id) => state
                 .volumes
@@ -105,6 +106,8 @@ impl Catalog {
             Subject::Person(id) => state.people.get(&id).is_none_or(|person| person.removed.is_some()),
             Subject::Namespace(id) => !state.config.namespaces.contains_key(&id),
             Subject::Webhook(id) => !state.webhooks.all.contains_key(&id),
+
+            // These never count as deleted.
             Subject::Cluster
             | Subject::Org(_)
             | Subject::Token(_)

@@ -192,9 +192,13 @@ impl RawRequest {
 
 /// Whether the headers say that the body is raw content.
 pub(crate) fn is_raw(parts: &Parts) -> bool {
-    let is_json =
-        |media: String| ["application/json", "application/x-www-form-urlencoded"].contains(&media.as_str());
-    parts.method == Method::PUT && !media(parts).is_none_or(is_json)
+    if parts.method != Method::PUT {
+        return false;
+    }
+    match media(parts).as_deref() {
+        None | Some("application/json" | "application/x-www-form-urlencoded") => false,
+        Some(_) => true,
+    }
 }
 
 /// The request id in the headers of a write.

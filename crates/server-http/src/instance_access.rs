@@ -440,6 +440,7 @@ impl<'a> Targets<'a> {
                 self.add_rollback(*env, *release);
                 self.add(*env, Through::Inputs);
             }
+
             SecretsCommand::Prepare(preparation) => {
                 if let Some(apply) = &preparation.apply {
                     self.add_deploy(apply);
@@ -448,6 +449,7 @@ impl<'a> Targets<'a> {
                 // loads them.
                 self.add(preparation.env, Through::Inputs);
             }
+
             SecretsCommand::Reveal { env, name, .. } => {
                 // Revealing the login of a database needs the same access as running a command in that database.
                 // Other secrets are guarded by a scope, which is not checked here.
@@ -460,6 +462,7 @@ impl<'a> Targets<'a> {
                     self.add(*env, Through::Instance(release));
                 }
             }
+
             SecretsCommand::MakeKey { .. } | SecretsCommand::Wrap { .. } => {}
         }
     }

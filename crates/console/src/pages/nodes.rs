@@ -245,7 +245,8 @@ pub(crate) async fn one(page: PageContext, Path(name): Path<String>) -> Response
     page.render(&name, Refresh::OnEventsAndTimer, content)
 }
 
-/// The query for the row of one node. Lists are sorted by name, so its cursor is a text that sorts just before the name.
+/// The query for the row of one node. Lists are sorted by name, so its cursor is a text that sorts just before the
+/// name.
 fn only(name: &str) -> String {
     let mut cursor = name.to_owned();
     let previous_char = cursor.pop().and_then(|last| char::from_u32(u32::from(last).checked_sub(1)?));

@@ -32,7 +32,8 @@ pub(crate) async fn show(page: PageContext) -> Response {
         }
     };
 
-    // The section of actions is rendered even without one, so that an open page loses the form when the request arrives.
+    // The section of actions is rendered even without one, so that an open page loses the form when the request
+    // arrives.
     let actions = if request.state == RequestVerdict::NotSeen { ACTIONS } else { &[] };
     let result = html! {
         (render(&request, page.now))

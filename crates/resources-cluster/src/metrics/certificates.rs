@@ -14,7 +14,8 @@ pub(crate) fn figures(http: &ApiState, page: &mut Page) {
 
     let mut host_states = Vec::new();
     for (org, host) in state.https_hosts() {
-        // The console's host belongs to no org. It counts only with ACME: otherwise it uses the server's own certificate.
+        // The console's host belongs to no org. It counts only with ACME: otherwise it uses the server's own
+        // certificate.
         let is_console = org == NO_ORG;
         if !is_console || http.acme.is_on() {
             host_states.push(state_of(stored.chosen(org, host), now));

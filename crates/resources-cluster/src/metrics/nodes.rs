@@ -41,7 +41,8 @@ fn leases(http: &ApiState, page: &mut Page) {
                 NodeRole::Agent => ("agent", report.and_then(|report| report.agent.as_ref())),
                 NodeRole::Edge => ("edge", report.and_then(|report| report.edge.as_ref())),
             };
-            // Heartbeats are observed only since this server became leader, so silence counts from then at the earliest.
+            // Heartbeats are observed only since this server became leader, so silence counts from then at the
+            // earliest.
             let silent_since = match status {
                 Some(status) => status.last.max(observed.since),
                 None => observed.since,

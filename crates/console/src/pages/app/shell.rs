@@ -216,10 +216,12 @@ fn instances(app: &AppPage, rows: &[InstanceRow]) -> Markup {
 
 /// Allows the styles that xterm.js writes, and the WebSocket, which Safari before 15.4 does not count as `'self'`.
 fn allow_terminal(mut response: Response, request: &HeaderMap) -> Response {
-    let is_plain =
-        |host: &&str| host.bytes().all(|byte| byte.is_ascii_alphanumeric() || b".-:".contains(&byte));
-    let host = request.get(header::HOST).and_then(|host| host.to_str().ok()).filter(is_plain);
-    let sockets = host.map(|host| format!(" ws://{host} wss://{host}")).unwrap_or_default();
+    let host = request.get(header::HOST).and_then(|host| host.to_str().ok());
+    let sockets = match host {
+        Some(host) if is_plain_host(host) => format!(" ws://{host} wss://{host}"),
+        _ => String::new(),
+    };
+
     if let Some(policy) = response.headers_mut().get_mut(header::CONTENT_SECURITY_POLICY) {
         let wider = String::from_utf8_lossy(policy.as_bytes())
             .replace("style-src 'self'", "style-src 'self' 'unsafe-inline'")
@@ -227,4 +229,9 @@ fn allow_terminal(mut response: Response, request: &HeaderMap) -> Response {
         *policy = HeaderValue::from_str(&wider).expect("it is visible ASCII");
     }
     response
+}
+
+/// Checks that a `Host` header has no character that could change the meaning of a policy.
+fn is_plain_host(host: &str) -> bool {
+    host.bytes().all(|byte| byte.is_ascii_alphanumeric() || b".-:".contains(&byte))
 }
