@@ -18,13 +18,14 @@ pub(crate) async fn show(read: Read, (): ()) -> Result<RecoveryStatus> {
     Ok(status(&read).await)
 }
 
-/// What the loss of a machine would cost. Only the leader knows that.
+/// Lists what would be lost together with a machine, and how to prevent that. Only the leader has the facts for it.
 pub(crate) async fn status(read: &Read) -> RecoveryStatus {
     let http = &read.http;
     let state = &*read.state;
     let now = read.http.core.now();
     let store = state.volumes.cluster_store.as_ref().map(|store| store.url.clone());
     let mut status = RecoveryStatus { store, ..RecoveryStatus::default() };
+
     if state.volumes.is_rehearsal {
         let what = "this is a rehearsal: backups, scheduled tasks, webhooks, notifications and ACME are off"
             .to_owned();
@@ -34,17 +35,25 @@ pub(crate) async fn status(read: &Read) -> RecoveryStatus {
         status.problems.push(VolumeProblem::new(what, hint));
         return status;
     }
-    // Other servers have the log, the master key and the images.
-    if http.cluster.as_ref().is_none_or(|cluster| cluster.log().status().voters.len() < 2) {
-        of_server(http, state, now, &mut status);
+
+    // The loss of this server costs nothing if other servers have the log, the master key and the images.
+    let has_other_servers =
+        http.cluster.as_ref().is_some_and(|cluster| cluster.log().status().voters.len() >= 2);
+    if !has_other_servers {
+        add_server_losses(http, state, now, &mut status);
     }
-    of_volumes(state, &Rooms::of(&http.core.heartbeats().snapshot()), now, &mut status);
+
+    let rooms = Rooms::of(&http.core.heartbeats().snapshot());
+    add_volume_losses(state, &rooms, now, &mut status);
+
+    // A store on the server's own machine is lost together with it.
     let stores = state.volumes.stores.values().chain(&state.volumes.cluster_store);
     let urls: BTreeSet<String> = stores.map(|store| store.url.clone()).collect();
     for url in urls {
         if let Some(what) = store_check::on_own_machine(http, &url).await {
             status.losses.push(format!("all backups in {url}, if it is the server's machine"));
-            let command = if state.volumes.cluster_store.as_ref().is_some_and(|store| store.url == url) {
+            let is_cluster_store = state.volumes.cluster_store.as_ref().is_some_and(|store| store.url == url);
+            let command = if is_cluster_store {
                 "holdfast backups enable URL --replace"
             } else {
                 "holdfast volumes store set URL --replace"
@@ -56,17 +65,26 @@ pub(crate) async fn status(read: &Read) -> RecoveryStatus {
     status
 }
 
-fn of_server(http: &Http, state: &State, now: Timestamp, status: &mut RecoveryStatus) {
+/// Adds what would be lost with the only server: changes since the last backup, secrets, and pushed images.
+fn add_server_losses(http: &Http, state: &State, now: Timestamp, status: &mut RecoveryStatus) {
     let backups = http.cluster.as_ref().and_then(|cluster| cluster.backups());
     let report = backups.and_then(|backups| backups.report());
-    let made = state.backups.made.as_ref();
-    let made = made.filter(|made| report.as_ref().is_none_or(|report| report.place == made.place));
-    match report.as_ref().and_then(|report| report.archived).or(made.map(|made| (made.event, made.at))) {
+
+    // A backup counts only if it is in the place where backups go now.
+    let mut last_backup = state.backups.made.as_ref();
+    if let Some(report) = &report {
+        last_backup = last_backup.filter(|backup| backup.place == report.place);
+    }
+
+    // The log is saved up to the end of its archive, or else up to the last backup.
+    let archived = report.as_ref().and_then(|report| report.archived);
+    let backed_up = last_backup.map(|backup| (backup.event, backup.at));
+    let saved_until = archived.or(backed_up);
+    match saved_until {
         Some((event, _)) if event >= state.head => {}
-        Some((_, at)) => {
-            status
-                .losses
-                .push(format!("{} of changes to apps and settings", rounded_duration(now.since(at))));
+        Some((_, saved_at)) => {
+            let span = rounded_duration(now.since(saved_at));
+            status.losses.push(format!("{span} of changes to apps and settings"));
         }
         None => {
             status.losses.push("all apps and settings".to_owned());
@@ -75,6 +93,7 @@ fn of_server(http: &Http, state: &State, now: Timestamp, status: &mut RecoverySt
             status.problems.push(VolumeProblem::new(what, hint));
         }
     }
+
     if status.store.is_none() && state.secrets.keys().next().is_some() {
         status.losses.push("all secrets, unless you keep a copy of the master key".to_owned());
     }
@@ -86,7 +105,7 @@ fn of_server(http: &Http, state: &State, now: Timestamp, status: &mut RecoverySt
 }
 
 /// Names the volumes that would lose most.
-fn of_volumes(state: &State, rooms: &Rooms, now: Timestamp, status: &mut RecoveryStatus) {
+fn add_volume_losses(state: &State, rooms: &Rooms, now: Timestamp, status: &mut RecoveryStatus) {
     let mut all: Vec<(Option<Timestamp>, &Volume)> = Vec::new();
     for (id, volume) in &state.volumes.all {
         if volume.is_current() && !state.is_disposable(volume.env, &volume.name) {

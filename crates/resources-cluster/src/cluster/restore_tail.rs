@@ -1,6 +1,6 @@
 //! `POST /v1/cluster/restore-tail`: gives a database that went back the entries of a member's copy.
 
-use super::{Executor, cluster, forward_to_executor, name_of, named};
+use super::{Executor, RecordedIn, cluster, forward_to_executor, name_of, named};
 use axum::{extract::State, response::Response};
 use holdfast_api::{ActDone, ClusterActRequest, Code};
 use holdfast_log::cluster::postgres::{CopyError, DatabaseError};
@@ -12,7 +12,7 @@ use holdfast_server_http::{
 use holdfast_server_storage::audit::Ended;
 use serde_json::json;
 
-/// The named server does it.
+/// Appends the entries that the database has lost, from the copy of the log on the server that the request names.
 pub(crate) async fn restore_tail(
     State(http): State<Http>,
     caller: Caller,
@@ -21,31 +21,30 @@ pub(crate) async fn restore_tail(
     let body: ClusterActRequest = request.json()?;
     let cluster = cluster(&http)?;
     let node = named(cluster, &body)?;
-    if let Some(answer) = forward_to_executor(&http, cluster, &request, Executor::Member(node), false).await?
+    if let Some(answer) =
+        forward_to_executor(&http, cluster, &request, Executor::Member(node), RecordedIn::Journal).await?
     {
         return Ok(answer);
     }
+
     let name = name_of(cluster, node);
     let log = cluster.log().clone();
     let act = format!("cluster restore-tail {name}");
-    let shown = shown(cluster, &name);
-    guarded_action::run(&http, &caller, request, act, shown, move |_| async move {
+    let preview = preview(cluster, &name);
+    guarded_action::run(&http, &caller, request, act, preview, move |_| async move {
         match log.restore_tail().await {
             Ok(end) => {
-                let done = format!("the database has the entries of {name}, up to event {}", end.event);
-                let answer = ActDone { event: Some(end.event), ..ActDone::executed(done.clone()) };
-                Finished::executed(done, Versioned::new(end.event, answer))
+                let summary = format!("the database has the entries of {name}, up to event {}", end.event);
+                let answer = ActDone { event: Some(end.event), ..ActDone::executed(summary.clone()) };
+                Finished::executed(summary, Versioned::new(end.event, answer))
             }
             Err(error) => {
                 let (code, hint) = match error {
                     CopyError::Refused(_) => (Code::Conflict, DIVERGED),
                     _ => (Code::UnknownOutcome, "the same command: it continues where it stopped"),
                 };
-                Finished::failed(
-                    Ended::Failed,
-                    error.to_string(),
-                    refused(code, error.to_string()).with_hint(hint),
-                )
+                let why = error.to_string();
+                Finished::failed(Ended::Failed, why.clone(), refused(code, why).with_hint(hint))
             }
         }
     })
@@ -54,7 +53,8 @@ pub(crate) async fn restore_tail(
 
 const DIVERGED: &str = "another server has written since; accept that state: holdfast cluster recover --data-dir DIR --log URL --reason TEXT";
 
-fn shown(cluster: &Cluster, name: &str) -> Result<ActionPreview> {
+/// Describes the restore. Refuses it unless the database ends before this server's copy of the log.
+fn preview(cluster: &Cluster, name: &str) -> Result<ActionPreview> {
     let Some(status) = cluster.log().database() else {
         return Err(refused(Code::Conflict, "this cluster uses the embedded log"));
     };
@@ -64,6 +64,7 @@ fn shown(cluster: &Cluster, name: &str) -> Result<ActionPreview> {
             refused(Code::Conflict, detail).with_hint("holdfast cluster status shows which server does")
         );
     };
+
     Ok(ActionPreview {
         will: vec![
             format!(
@@ -88,7 +89,10 @@ fn shown(cluster: &Cluster, name: &str) -> Result<ActionPreview> {
             ),
             proof("acked_is_durable", "a server's copy has only entries that the database had acknowledged"),
         ],
-        facts: json!({ "last event in the database": database.event.get(), "last event in the copy": own.event.get() }),
+        facts: json!({
+            "last event in the database": database.event.get(),
+            "last event in the copy": own.event.get(),
+        }),
         state: json!({ "the database ends at": database.index.get(), "the copy ends at": own.index.get() }),
         reason: Reason::Required,
         ..ActionPreview::default()
