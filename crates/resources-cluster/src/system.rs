@@ -71,7 +71,10 @@ pub(crate) async fn rebuild(
 pub(crate) async fn verify_views(State(http): State<Http>) -> Json<Page<ViewVerified>> {
     let mut servers = match &http.cluster {
         Some(cluster) => cluster.verify_views(&http.core).await,
-        None => vec![("this server".to_owned(), http.core.verify_views(VIEW_VERIFY_TIMEOUT).await)],
+        None => {
+            let result = http.core.verify_views(VIEW_VERIFY_TIMEOUT).await;
+            vec![("this server".to_owned(), result.map_err(|error| error.to_string()))]
+        }
     };
     servers.sort_by(|(one, _), (other, _)| one.cmp(other));
     let mut rows = Vec::new();

@@ -23,5 +23,6 @@ pub use text::{LISTED_NAMES_MAX, truncated};
 pub use writer::{
     COMMAND_QUEUE, Core, Driver, NotVisible, STALE_AFTER, StartError,
     clock::{CLOCK_STABLE_PERIOD, Clocks, LEADER_WAIT},
-    views::RebuildResult,
+    snapshot::SaveSnapshotError,
+    views::{RebuildResult, VerifyViewsError},
 };

@@ -79,27 +79,33 @@ pub async fn reconcile_members(log: &ClusterLog, core: &Core, input: &Membership
 async fn record_founder(node: NodeId, core: &Core, input: &MembershipInput) {
     let state = core.state();
     for (node, member) in &state.members {
-        if member.is_present() && input.recovered_at.is_some_and(|event| member.admitted.get() <= event) {
-            write(
-                core,
-                Command::Cluster(ClusterCommand::RemoveMember { node: *node, confirmed: recovered(core) }),
-            )
-            .await;
+        if member.is_present() && predates_recovery(member, input.recovered_at) {
+            let confirmed = recovery_confirmation(core);
+            write(core, Command::Cluster(ClusterCommand::RemoveMember { node: *node, confirmed })).await;
         }
     }
+
     // Members may have been admitted meanwhile.
     let state = core.state();
     let recovered = input.recovered_at.is_some();
     let is_founded = !recovered && state.members.values().any(Declared::is_present);
-    if let Some(member) = input.founder.clone().filter(|_| !is_founded && !state.members.contains_key(&node))
-    {
+    if is_founded || state.members.contains_key(&node) {
+        return;
+    }
+
+    if let Some(member) = input.founder.clone() {
         write(core, Command::Cluster(ClusterCommand::FoundMember { node, member, recovered })).await;
     }
 }
 
+/// Whether a member belongs to the cluster from which this one was recovered.
+fn predates_recovery(member: &Declared, recovered_at: Option<u64>) -> bool {
+    recovered_at.is_some_and(|event| member.admitted.get() <= event)
+}
+
 /// The confirmation for removing the members of a lost cluster: the recovery was confirmed offline and is in the
 /// journal and the epoch.
-fn recovered(core: &Core) -> Confirmed {
+fn recovery_confirmation(core: &Core) -> Confirmed {
     Confirmed {
         actor: Actor::System,
         kind: Confirmation::Offline,
@@ -118,10 +124,12 @@ async fn write(core: &Core, command: Command) {
 
 /// Members of the log, present and removed, without those of the cluster from which this one was recovered.
 pub fn declared(core: &Core, recovered_at: Option<u64>) -> BTreeMap<NodeId, Declared> {
-    let state = core.state();
-    let is_current = |member: &Declared| recovered_at.is_none_or(|event| member.admitted.get() > event);
-    let members = state.members.iter().filter(|(_, member)| is_current(member));
-    members.map(|(node, member)| (*node, member.clone())).collect()
+    core.state()
+        .members
+        .iter()
+        .filter(|(_, member)| !predates_recovery(member, recovered_at))
+        .map(|(node, member)| (*node, member.clone()))
+        .collect()
 }
 
 /// The next change that brings consensus in step with the log.
@@ -130,39 +138,47 @@ fn next_change(
     status: &Status,
     input: &MembershipInput,
 ) -> Option<Change> {
-    let gone = |node: &NodeId| declared.get(node).is_some_and(|member| member.removed.is_some());
-    let at = |node: &NodeId| status.matched.get(node).copied().unwrap_or(Index::ZERO);
-    // The one furthest behind first: it may be dead, and removing a live one first could cost the majority. This
-    // member last.
-    let order = |node: &&NodeId| (**node == status.own, at(node));
-    if let Some(node) = status.members.keys().filter(|node| gone(node)).min_by_key(order) {
-        if *node != status.own {
-            return Some(Change::Remove(*node));
-        }
-        // The one that is furthest ahead takes over fastest.
-        let others = status.voters.iter().filter(|other| *other != node && !gone(other));
-        let next = others.max_by_key(|other| at(other));
-        return next.map(|next| Change::HandOver(*next));
+    // The member that is furthest behind is removed first: it may be dead, and removing a live one first could cost
+    // the majority.
+    let next_to_remove = status
+        .members
+        .keys()
+        .filter(|node| **node != status.own && is_removed(declared, node))
+        .min_by_key(|node| matched_index(status, node));
+    if let Some(node) = next_to_remove {
+        return Some(Change::Remove(*node));
     }
+
+    // This member goes last. The voter that is furthest ahead takes over fastest.
+    if status.members.contains_key(&status.own) && is_removed(declared, &status.own) {
+        let successor = status
+            .voters
+            .iter()
+            .filter(|voter| !is_removed(declared, voter))
+            .max_by_key(|voter| matched_index(status, voter))?;
+        return Some(Change::HandOver(*successor));
+    }
+
     for (node, member) in &input.moved {
-        if status.members.get(node).is_some_and(|known| known != member) {
+        if status.members.get(node).is_some_and(|current| current != member) {
             return Some(Change::Move(*node, member.clone()));
         }
     }
+
     let mut standbys = Vec::new();
-    for (node, member) in declared.iter().filter(|(_, member)| member.removed.is_none()) {
-        if !status.members.contains_key(node) {
-            let member =
-                Member { name: member.name.to_string(), peer: member.peer.clone(), api: member.api.clone() };
-            return Some(Change::Add(*node, member));
+    for (node, member) in declared {
+        if member.removed.is_some() {
+            continue;
         }
-        let has = |node: &NodeId| status.matched.get(node).map_or(0, |at| at.get());
-        // A leader that stepped down during a membership change has left it half done.
-        if member.votes
-            && !status.stable_voters.contains(node)
-            && has(node) + MAX_LAG >= has(&status.own)
-            && has(node) > 0
-        {
+        if !status.members.contains_key(node) {
+            let learner =
+                Member { name: member.name.to_string(), peer: member.peer.clone(), api: member.api.clone() };
+            return Some(Change::Add(*node, learner));
+        }
+
+        // Only stable voters count: a leader that stepped down during a membership change has left it half done.
+        let lacks_vote = member.votes && !status.stable_voters.contains(node);
+        if lacks_vote && has_caught_up(status, node) {
             match input.held.get(node) {
                 None => return Some(Change::Vote(vec![*node])),
                 Some(Hold::Standby) => standbys.push(*node),
@@ -170,29 +186,35 @@ fn next_change(
             }
         }
     }
-    standbys.get(..1 + status.voters.len() % 2).map(|nodes| Change::Vote(nodes.to_vec()))
+
+    // Standbys get their votes only if there are enough of them to make the number of voters odd.
+    let standbys_needed = if status.voters.len().is_multiple_of(2) { 1 } else { 2 };
+    if standbys.len() < standbys_needed {
+        return None;
+    }
+    standbys.truncate(standbys_needed);
+    Some(Change::Vote(standbys))
+}
+
+fn is_removed(declared: &BTreeMap<NodeId, Declared>, node: &NodeId) -> bool {
+    declared.get(node).is_some_and(|member| member.removed.is_some())
+}
+
+/// The last entry that a member is known to have.
+fn matched_index(status: &Status, node: &NodeId) -> Index {
+    status.matched.get(node).copied().unwrap_or(Index::ZERO)
+}
+
+/// Whether a learner has reported progress, and lacks at most [`MAX_LAG`] entries.
+fn has_caught_up(status: &Status, learner: &NodeId) -> bool {
+    let learner_index = matched_index(status, learner).get();
+    let leader_index = matched_index(status, &status.own).get();
+    learner_index + MAX_LAG >= leader_index && learner_index > 0
 }
 
 /// Makes one change; returns whether it worked.
 async fn apply(log: &ClusterLog, change: &Change, status: &Status) -> bool {
-    let timeout = Duration::from(MEMBERSHIP_CHANGE_TIMEOUT);
-    let made = async {
-        let changed = match change {
-            Change::Add(node, member) => log.add_learner(*node, member.clone(), timeout).await.map(drop),
-            Change::Vote(nodes) => {
-                let voters: BTreeSet<NodeId> = status.voters.iter().chain(nodes).copied().collect();
-                log.set_voters(voters, timeout).await.map(drop)
-            }
-            Change::Move(node, member) => log.readdress(*node, member.clone(), timeout).await,
-            Change::Remove(node) => log.remove(*node, timeout).await,
-            Change::HandOver(to) => {
-                let handed = log.hand_over(*to, REMOVED, timeout).await;
-                return handed.map(drop).map_err(|error| error.to_string());
-            }
-        };
-        changed.map_err(|error| error.to_string())
-    };
-    match made.await {
+    match try_apply(log, change, status).await {
         Ok(()) => {
             tracing::info!(?change, "the members of the cluster changed");
             true
@@ -202,6 +224,25 @@ async fn apply(log: &ClusterLog, change: &Change, status: &Status) -> bool {
             false
         }
     }
+}
+
+/// Makes one change; the error is the reason for the log line.
+async fn try_apply(log: &ClusterLog, change: &Change, status: &Status) -> Result<(), String> {
+    let timeout = Duration::from(MEMBERSHIP_CHANGE_TIMEOUT);
+    let result = match change {
+        Change::Add(node, member) => log.add_learner(*node, member.clone(), timeout).await.map(drop),
+        Change::Vote(nodes) => {
+            let voters: BTreeSet<NodeId> = status.voters.iter().chain(nodes).copied().collect();
+            log.set_voters(voters, timeout).await.map(drop)
+        }
+        Change::Move(node, member) => log.readdress(*node, member.clone(), timeout).await,
+        Change::Remove(node) => log.remove(*node, timeout).await,
+        Change::HandOver(successor) => {
+            let result = log.hand_over(*successor, REMOVED, timeout).await;
+            return result.map(drop).map_err(|error| error.to_string());
+        }
+    };
+    result.map_err(|error| error.to_string())
 }
 
 #[cfg(test)]

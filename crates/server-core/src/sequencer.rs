@@ -59,6 +59,12 @@ pub struct Sequencer {
     epoch: Epoch,
 }
 
+/// An event in its envelope, and its encoding for the log.
+struct SealedEvent {
+    envelope: Envelope,
+    bytes: Vec<u8>,
+}
+
 impl Sequencer {
     /// Continues from `durable` in this epoch.
     pub fn new(durable: State, epoch: Epoch) -> Self {
@@ -84,79 +90,101 @@ impl Sequencer {
         random: impl Fn() -> u128,
     ) -> Decided {
         let expected = self.overlay.head;
-        let before = self.overlay.clone();
-        let proposals = proposals.into_iter().take(BATCH_COMMANDS);
-        let count = proposals.size_hint().0;
-        let mut envelopes: Vec<Envelope> = Vec::with_capacity(count);
-        let mut encoded = Vec::with_capacity(count);
-        let mut answers = Vec::with_capacity(count);
-        let mut bytes = 0;
+        let state_before = self.overlay.clone();
         // The log's time never goes back, except by an explicit correction.
         let mut now = now.max(self.overlay.at);
+
+        let proposals = proposals.into_iter().take(BATCH_COMMANDS);
+        let (capacity, _) = proposals.size_hint();
+        let mut envelopes: Vec<Envelope> = Vec::with_capacity(capacity);
+        let mut encoded_events = Vec::with_capacity(capacity);
+        let mut answers = Vec::with_capacity(capacity);
+        let mut batch_bytes = 0;
+
         for proposal in proposals {
-            if bytes > limits::BATCH_BYTES / 2 {
+            // One command may write up to half a batch, so the next one might not fit.
+            if batch_bytes > limits::BATCH_BYTES / 2 {
                 break;
             }
-            let Proposal { command, actor, judged, request, cause } = proposal;
-            let actor = *actor;
-            let judged = *judged;
-            let request = *request;
-            let cause = *cause;
-            let context = Context { now, actor, judged, request, cause, random: random() };
-            let outcome = match handle(&self.overlay, command, &context) {
-                Handled::Repeated(decided) => repeated(decided.verdict, decided.event),
-                Handled::Rejected(rejection) => refused(&rejection, None),
-                Handled::Decided { events, outcome } => match self.write(events, &context) {
-                    Ok(sealed) => {
-                        now = if sealed.is_empty() { now } else { self.overlay.at };
-                        let written = (!sealed.is_empty()).then_some(self.overlay.head);
-                        let events_of_request =
-                            sealed.iter().map(|(envelope, _)| envelope).filter(|_| request.is_some());
-                        let caused = events_of_request.cloned().collect();
-                        for (envelope, stored) in sealed {
-                            bytes += stored.len();
-                            encoded.push(stored.into());
-                            envelopes.push(envelope);
-                        }
-                        match outcome {
-                            Ok(done) => {
-                                Answer::Executed { done, event: self.overlay.head, replayed: false, caused }
-                            }
-                            Err(rejection) => refused(&rejection, written),
-                        }
-                    }
-                    Err(rejection) => {
-                        // Rare enough that no command pays for a copy of the state.
-                        self.overlay = before.clone();
-                        envelopes.iter().for_each(|envelope| self.overlay.apply(envelope));
-                        refused(&rejection, None)
-                    }
-                },
+
+            let context = Context {
+                now,
+                actor: proposal.actor,
+                judged: proposal.judged,
+                request: proposal.request,
+                cause: proposal.cause,
+                random: random(),
             };
-            answers.push(outcome);
+            let (events, outcome) = match handle(&self.overlay, &proposal.command, &context) {
+                Handled::Decided { events, outcome } => (events, outcome),
+                Handled::Repeated(earlier) => {
+                    answers.push(repeated(earlier.verdict, earlier.event));
+                    continue;
+                }
+                Handled::Rejected(rejection) => {
+                    answers.push(refused(&rejection, None));
+                    continue;
+                }
+            };
+
+            let sealed_events = match self.write(events, &context) {
+                Ok(sealed_events) => sealed_events,
+                Err(rejection) => {
+                    // The command is undone by replaying the batch so far. That is rare enough that no command pays
+                    // for a copy of the state.
+                    self.overlay = state_before.clone();
+                    for envelope in &envelopes {
+                        self.overlay.apply(envelope);
+                    }
+                    answers.push(refused(&rejection, None));
+                    continue;
+                }
+            };
+
+            // The command may have corrected the log's time, and the next one continues from there.
+            let mut last_event = None;
+            if !sealed_events.is_empty() {
+                now = self.overlay.at;
+                last_event = Some(self.overlay.head);
+            }
+
+            let mut caused = Vec::new();
+            for SealedEvent { envelope, bytes } in sealed_events {
+                if proposal.request.is_some() {
+                    caused.push(envelope.clone());
+                }
+                batch_bytes += bytes.len();
+                encoded_events.push(bytes.into());
+                envelopes.push(envelope);
+            }
+
+            let answer = match outcome {
+                Ok(done) => Answer::Executed { done, event: self.overlay.head, replayed: false, caused },
+                Err(rejection) => refused(&rejection, last_event),
+            };
+            answers.push(answer);
         }
-        Decided { expected, batch: Batch::new(encoded), envelopes, answers, state: self.overlay.clone() }
+
+        let batch = Batch::new(encoded_events);
+        Decided { expected, batch, envelopes, answers, state: self.overlay.clone() }
     }
 
     /// Applies and encodes the events of one command. On an error the uncommitted state must be restored.
-    fn write(
-        &mut self,
-        events: Vec<Event>,
-        context: &Context,
-    ) -> Result<Vec<(Envelope, Vec<u8>)>, Rejection> {
-        let mut sealed = Vec::with_capacity(events.len());
-        let mut bytes = 0;
+    fn write(&mut self, events: Vec<Event>, context: &Context) -> Result<Vec<SealedEvent>, Rejection> {
+        let mut sealed_events = Vec::with_capacity(events.len());
+        let mut command_bytes = 0;
         let epoch = self.epoch;
+
         for envelope in self.overlay.record(events, |state, event| seal(state, epoch, event, context)) {
-            let stored = codec::encode(&envelope);
-            bytes += stored.len();
-            if stored.len() > EVENT_BYTES || bytes > limits::BATCH_BYTES / 2 {
+            let bytes = codec::encode(&envelope);
+            command_bytes += bytes.len();
+            if bytes.len() > EVENT_BYTES || command_bytes > limits::BATCH_BYTES / 2 {
                 let what = "bytes written by one command".to_owned();
                 return Err(Rejection::TooMany { what, limit: EVENT_BYTES as u64 });
             }
-            sealed.push((envelope, stored));
+            sealed_events.push(SealedEvent { envelope, bytes });
         }
-        Ok(sealed)
+        Ok(sealed_events)
     }
 }
 

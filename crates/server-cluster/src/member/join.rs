@@ -435,9 +435,9 @@ impl Cluster {
         let mut hash = Sha256::new().chain_update(&join[..join.len() - more.len()]);
         hash.update(offer.nonce.to_be_bytes());
         let master_keys = match core.keyring().ok().filter(|_| body.votes) {
-            Some(keyring) => keyring
-                .for_joiner(offer.master_keys.as_deref())
-                .map_err(|detail| AdmissionError::Refused(JoinRefusal::MasterKey { detail }))?,
+            Some(keyring) => keyring.for_joiner(offer.master_keys.as_deref()).map_err(|error| {
+                AdmissionError::Refused(JoinRefusal::MasterKey { detail: error.to_string() })
+            })?,
             None => None,
         };
         let node = admit_to_log(core, token, hash.finalize().into(), body).await?;

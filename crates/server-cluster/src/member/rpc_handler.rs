@@ -96,7 +96,8 @@ impl Cluster {
             }
             RpcRequest::VerifyViews => {
                 let core = &self.services()?.core;
-                core.verify_views(VIEW_VERIFY_TIMEOUT).await.map(RpcResponse::Views)
+                let result = core.verify_views(VIEW_VERIFY_TIMEOUT).await;
+                result.map(RpcResponse::Views).map_err(|error| error.to_string())
             }
         }
     }
@@ -107,7 +108,7 @@ impl Cluster {
         members.entry(self.node_id()).or_insert_with(|| self.settings().member());
         let requests = members.into_iter().map(|(node, member)| async move {
             let result = if node == self.node_id() {
-                core.verify_views(VIEW_VERIFY_TIMEOUT).await
+                core.verify_views(VIEW_VERIFY_TIMEOUT).await.map_err(|error| error.to_string())
             } else {
                 match self.call(node, &member, &RpcRequest::VerifyViews, VIEW_VERIFY_TIMEOUT.into()).await {
                     Ok(RpcResponse::Views(results)) => Ok(results),

@@ -115,9 +115,9 @@ impl MasterKey {
     }
 
     pub(crate) fn unwrap(&self, env: Option<EnvId>, wrapped: &Wrapped) -> Result<DataKey, KeyError> {
-        let bytes = self.cipher.open(&key_aad(env), wrapped.key.as_bytes());
-        let bytes = bytes.and_then(|bytes| <[u8; 32]>::try_from(bytes).ok());
-        bytes.map(DataKey::new).ok_or(KeyError::Changed)
+        let plain = self.cipher.open(&key_aad(env), wrapped.key.as_bytes()).ok_or(KeyError::Changed)?;
+        let bytes = <[u8; 32]>::try_from(plain).map_err(|_| KeyError::Changed)?;
+        Ok(DataKey::new(bytes))
     }
 }
 

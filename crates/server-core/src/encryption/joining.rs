@@ -4,13 +4,31 @@ use super::{KeyError, Keyring, Source};
 use holdfast_backup::key::text_of_file;
 use holdfast_domain::secrets::KeyName;
 
+/// Why a server must not join: it could not decrypt secrets.
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+pub enum JoinKeyError {
+    /// The server has no key, and the cluster has no file to send.
+    #[error("the cluster reads its master key from a command, and never sends it: pass --master-key-command")]
+    KeyFromCommand,
+    /// The server has keys, but not the cluster's.
+    #[error(
+        "this machine has a master key, but not the cluster's ({wanted}): move its file away, or correct \
+         --master-key-command"
+    )]
+    OtherKey {
+        /// The newest master key of the cluster.
+        wanted: KeyName,
+    },
+}
+
 impl Source {
     /// The names of the keys that a joining server has already; none if its file does not exist yet.
     pub async fn names(&self) -> Result<Option<Vec<KeyName>>, KeyError> {
         if matches!(self, Self::File(path) if !path.exists()) {
             return Ok(None);
         }
-        Ok(Some(self.read().await?.iter().map(|key| key.name()).collect()))
+        let keys = self.read().await?;
+        Ok(Some(keys.iter().map(|key| key.name()).collect()))
     }
 }
 
@@ -19,20 +37,21 @@ impl Keyring {
     ///
     /// # Errors
     /// Why it must not join: it could not decrypt secrets.
-    pub fn for_joiner(&self, has: Option<&[KeyName]>) -> Result<Option<Vec<u8>>, String> {
-        match (has, &self.source) {
-            (None, Source::File(path)) => Ok(text_of_file(path).ok()),
-            (None, Source::Command(_)) => Err(
-                "the cluster reads its master key from a command, and never sends it: pass --master-key-command".to_owned(),
-            ),
-            (Some(names), _) => match self.known().map(|keys| keys.newest().name()) {
-                Ok(wanted) if !names.contains(&wanted) => Err(format!(
-                    "this machine has a master key, but not the cluster's ({wanted}): move its file away, or correct \
-                     --master-key-command"
-                )),
-                Ok(_) | Err(_) => Ok(None),
-            },
+    pub fn for_joiner(&self, joiner_keys: Option<&[KeyName]>) -> Result<Option<Vec<u8>>, JoinKeyError> {
+        let Some(joiner_keys) = joiner_keys else {
+            return match &self.source {
+                Source::File(path) => Ok(text_of_file(path).ok()),
+                Source::Command(_) => Err(JoinKeyError::KeyFromCommand),
+            };
+        };
+
+        if let Ok(own_keys) = self.loaded_keys() {
+            let wanted = own_keys.newest().name();
+            if !joiner_keys.contains(&wanted) {
+                return Err(JoinKeyError::OtherKey { wanted });
+            }
         }
+        Ok(None)
     }
 }
 

@@ -20,7 +20,7 @@ const FILE: &str = "master.key";
 /// The source of master keys.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Source {
-    /// The output of a shell command.
+    /// A file that only its owner can read.
     File(PathBuf),
     /// What a command for the shell prints.
     Command(String),
@@ -42,17 +42,25 @@ impl Source {
         if path.exists() || state.secrets.keys().next().is_some() {
             return Ok(());
         }
+
         let key = [random.u128().to_le_bytes(), random.u128().to_le_bytes()].concat();
-        let new = path.with_extension("new");
-        match std::fs::remove_file(&new) {
-            Err(error) if error.kind() != io::ErrorKind::NotFound => return Err(error),
-            _ => {}
+
+        // The key is written under another name first, so that a crash cannot leave a partial key file.
+        let temp_path = path.with_extension("new");
+        if let Err(error) = std::fs::remove_file(&temp_path)
+            && error.kind() != io::ErrorKind::NotFound
+        {
+            return Err(error);
         }
-        let mut file = OpenOptions::new().write(true).create_new(true).mode(0o600).open(&new)?;
+        let mut file = OpenOptions::new().write(true).create_new(true).mode(0o600).open(&temp_path)?;
         writeln!(file, "{}", STANDARD.encode(key))?;
         file.sync_all()?;
-        std::fs::rename(&new, path)?;
-        let dir = path.parent().filter(|dir| !dir.as_os_str().is_empty()).unwrap_or(Path::new("."));
+        std::fs::rename(&temp_path, path)?;
+
+        let dir = match path.parent() {
+            Some(dir) if !dir.as_os_str().is_empty() => dir,
+            _ => Path::new("."),
+        };
         File::open(dir)?.sync_all()
     }
 
@@ -69,14 +77,25 @@ impl Source {
             Some(source) => KeyError::NoKey(format!("{error}: {source}")),
             None => KeyError::NoKey(error.to_string()),
         })?;
-        let lines = text.split(|byte| *byte == b'\n').filter(|line| !line.trim_ascii().is_empty());
-        let key = |line: &[u8]| bytes_of(line).map(|bytes| Arc::new(MasterKey::new(&bytes)));
-        let keys: Option<Vec<Arc<MasterKey>>> = lines.map(key).collect();
-        keys.filter(|keys| !keys.is_empty()).ok_or_else(|| {
+
+        parse_keys(&text).ok_or_else(|| {
             let wanted = "each line is 32 bytes as base64, as from `openssl rand -base64 32`";
             KeyError::NoKey(format!("invalid master key from {origin}; {wanted}"))
         })
     }
+}
+
+/// The keys of a text; none if it has no key, or a line that is neither blank nor a key.
+fn parse_keys(text: &[u8]) -> Option<Vec<Arc<MasterKey>>> {
+    let mut keys = Vec::new();
+    for line in text.split(|byte| *byte == b'\n') {
+        if line.trim_ascii().is_empty() {
+            continue;
+        }
+        let bytes = bytes_of(line)?;
+        keys.push(Arc::new(MasterKey::new(&bytes)));
+    }
+    if keys.is_empty() { None } else { Some(keys) }
 }
 
 #[cfg(test)]

@@ -17,6 +17,7 @@ mod route_passwords;
 
 pub use cipher::AssociatedData;
 pub use cipher::DataKey;
+pub use joining::JoinKeyError;
 pub use key_source::Source;
 
 use base64::{Engine as _, engine::general_purpose::STANDARD};
@@ -85,8 +86,13 @@ impl MasterKeys {
         self.0.iter().map(|key| key.name()).collect()
     }
 
-    pub(crate) fn of(&self, name: KeyName) -> Option<&MasterKey> {
+    fn get(&self, name: KeyName) -> Option<&MasterKey> {
         self.0.iter().map(Arc::as_ref).find(|key| key.name() == name)
+    }
+
+    /// The key with this name, or an error that lists the keys that there are.
+    pub(crate) fn require(&self, wanted: KeyName) -> Result<&MasterKey, KeyError> {
+        self.get(wanted).ok_or_else(|| KeyError::OtherKey { wanted, here: self.names() })
     }
 
     pub(crate) fn newest(&self) -> &MasterKey {
@@ -113,7 +119,7 @@ impl fmt::Debug for Keyring {
 impl Keyring {
     /// Reads the master keys. Without one nothing can be encrypted or decrypted.
     pub async fn new(source: Source) -> Self {
-        let keys = source.read().await.map(|read| Arc::new(MasterKeys(read)));
+        let keys = source.read().await.map(|keys| Arc::new(MasterKeys(keys)));
         Self { source, keys: Mutex::new(keys), write_lock: Default::default(), last_check: Mutex::default() }
     }
 
@@ -122,47 +128,55 @@ impl Keyring {
         self.write_lock.clone().lock_owned().await
     }
 
-    fn known(&self) -> Result<Arc<MasterKeys>, KeyError> {
+    fn loaded_keys(&self) -> Result<Arc<MasterKeys>, KeyError> {
         self.keys.lock().clone()
     }
 
     /// The master keys that this server has read, as the text of a key file.
     pub fn export(&self) -> Result<String, KeyError> {
-        Ok(self.known()?.0.iter().map(|key| STANDARD.encode(key.bytes) + "\n").collect())
+        let keys = self.loaded_keys()?;
+        Ok(keys.0.iter().map(|key| STANDARD.encode(key.bytes) + "\n").collect())
     }
 
     /// Reads the source again. Keys that were removed from it stay usable: an operator may have replaced the old key
     /// instead of adding the new one before it.
     pub(crate) async fn reload(&self) -> Result<Arc<MasterKeys>, KeyError> {
-        let read = self.source.read().await;
-        let mut keys = self.keys.lock();
-        if let (Err(error), true) = (&read, keys.is_err()) {
-            *keys = Err(error.clone());
+        let read_result = self.source.read().await;
+        let mut loaded = self.keys.lock();
+        let mut keys = match read_result {
+            Ok(keys) => keys,
+            Err(error) => {
+                // The error replaces an earlier error, but never keys that are loaded.
+                if loaded.is_err() {
+                    *loaded = Err(error.clone());
+                }
+                return Err(error);
+            }
+        };
+
+        if let Ok(old_keys) = &*loaded {
+            let mut removed_keys = old_keys.0.clone();
+            removed_keys.retain(|old_key| keys.iter().all(|key| key.name() != old_key.name()));
+            keys.extend(removed_keys);
         }
-        let mut read = read?;
-        if let Ok(known) = &*keys {
-            let is_gone = |key: &&Arc<MasterKey>| read.iter().all(|other| other.name() != key.name());
-            let gone: Vec<Arc<MasterKey>> = known.0.iter().filter(is_gone).cloned().collect();
-            read.extend(gone);
-        }
-        let read = Arc::new(MasterKeys(read));
-        *keys = Ok(Arc::clone(&read));
-        Ok(read)
+
+        let keys = Arc::new(MasterKeys(keys));
+        *loaded = Ok(Arc::clone(&keys));
+        Ok(keys)
     }
 
     /// The master keys, including this one. Reads the source again if it is missing: keys are rotated without a
     /// restart.
     async fn keys_with(&self, wanted: KeyName) -> Result<Arc<MasterKeys>, KeyError> {
-        if let Ok(keys) = self.known()
-            && keys.of(wanted).is_some()
+        if let Ok(keys) = self.loaded_keys()
+            && keys.get(wanted).is_some()
         {
             return Ok(keys);
         }
+
         let keys = self.reload().await?;
-        match keys.of(wanted) {
-            Some(_) => Ok(keys),
-            None => Err(KeyError::OtherKey { wanted, here: keys.names() }),
-        }
+        keys.require(wanted)?;
+        Ok(keys)
     }
 
     /// Decrypts a data key.
@@ -171,7 +185,8 @@ impl Keyring {
     /// The master key is missing, or the wrapped key was changed.
     pub async fn open(&self, env: Option<EnvId>, wrapped: &Wrapped) -> Result<DataKey, KeyError> {
         let keys = self.keys_with(wrapped.by).await?;
-        keys.of(wrapped.by).ok_or(KeyError::Changed)?.unwrap(env, wrapped)
+        let master_key = keys.get(wrapped.by).ok_or(KeyError::Changed)?;
+        master_key.unwrap(env, wrapped)
     }
 
     /// Creates a data key; returns it and its wrapped form.
@@ -192,13 +207,15 @@ impl Keyring {
 
     /// Why secrets of this log cannot be decrypted here; none if they can.
     pub fn error(&self, state: &State) -> Option<KeyError> {
-        let mut sealed = state.secrets.keys().map(|(_, key)| key.by).peekable();
-        sealed.peek()?;
-        let keys = match self.known() {
+        // A log without data keys needs no master key.
+        let mut required_names = state.secrets.keys().map(|(_, key)| key.by).peekable();
+        required_names.peek()?;
+
+        let keys = match self.loaded_keys() {
             Ok(keys) => keys,
             Err(error) => return Some(error),
         };
-        let wanted = sealed.find(|name| keys.of(*name).is_none())?;
+        let wanted = required_names.find(|name| keys.get(*name).is_none())?;
         Some(KeyError::OtherKey { wanted, here: keys.names() })
     }
 

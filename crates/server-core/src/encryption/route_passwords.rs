@@ -44,24 +44,25 @@ impl Keyring {
         basic_auth: &BasicAuth,
     ) -> Result<Option<PasswordHash>, KeyError> {
         let name = &basic_auth.secret;
-        let Some((org, bundle)) = state.org_of(env).zip(state.secrets.bundles.get(&env)) else {
-            return Ok(None);
-        };
+        let Some(org) = state.org_of(env) else { return Ok(None) };
+        let Some(bundle) = state.secrets.bundles.get(&env) else { return Ok(None) };
         let Some(value) = bundle.current().and_then(|current| current.values.get(name)) else {
             return Ok(None);
         };
-        let keys = self.known()?;
-        let wanted = bundle.key.by;
-        let master = keys.of(wanted).ok_or_else(|| KeyError::OtherKey { wanted, here: keys.names() })?;
-        let key = master.unwrap(Some(env), &bundle.key)?;
-        let text =
-            key.open(&AssociatedData::Secret { org, env, version: value.since, name }, &value.sealed)?;
+
+        let master_keys = self.loaded_keys()?;
+        let master_key = master_keys.require(bundle.key.by)?;
+        let data_key = master_key.unwrap(Some(env), &bundle.key)?;
+        let aad = AssociatedData::Secret { org, env, version: value.since, name };
+        let text = data_key.open(&aad, &value.sealed)?;
+
         // A value from a file often ends with a line break, which no browser can send.
         let password = text.trim_end_matches(['\r', '\n']);
         if password.is_empty() {
             return Ok(None);
         }
-        let salt = key.derive("route password", &format!("{route} {}", value.since));
+
+        let salt = data_key.derive("route password", &format!("{route} {}", value.since));
         let credentials = STANDARD_NO_PAD.encode(format!("{}:{password}", basic_auth.user));
         Ok(Some(holdfast_rt::hash_credentials(salt, credentials.as_bytes())))
     }

@@ -50,11 +50,12 @@ impl Reported {
 
     /// Drops clients that were silent for too long.
     fn forget(&mut self, now: Timestamp) {
-        let from = now.minus(CONFIG_HEARTBEAT_TTL);
+        let cutoff = now.minus(CONFIG_HEARTBEAT_TTL);
         self.fleet.reports.retain(|_, clients| {
-            clients.retain(|_, report| report.at >= from);
+            clients.retain(|_, report| report.at >= cutoff);
             !clients.is_empty()
         });
+
         self.count = self.fleet.reports.values().map(|clients| clients.len()).sum();
         self.by_reporter.clear();
         for report in self.fleet.reports.values().flat_map(|clients| clients.values()) {
@@ -70,16 +71,36 @@ impl Reported {
         }
     }
 
-    fn has_too_many_clients(&self, who: Actor) -> bool {
-        self.by_reporter.get(&who).is_some_and(|count| *count >= CONFIG_CLIENTS_PER_CALLER_MAX)
+    fn has_too_many_clients(&self, reporter: Actor) -> bool {
+        self.by_reporter.get(&reporter).is_some_and(|count| *count >= CONFIG_CLIENTS_PER_CALLER_MAX)
+    }
+
+    /// Makes room for a client that is new to its reporter, within the reporter's limit and the server's.
+    fn make_room(&mut self, namespace: NamespaceId, report: &ClientReport) -> Result<(), ReportError> {
+        if self.count >= CONFIG_CLIENTS || self.has_too_many_clients(report.by) {
+            self.forget(report.at);
+        }
+
+        if self.has_too_many_clients(report.by) {
+            return Err(ReportError::TooManyForReporter);
+        }
+        if self.count >= CONFIG_CLIENTS && !self.evict_for(namespace) {
+            return Err(ReportError::TooMany);
+        }
+        Ok(())
     }
 
     /// Removes a client of the largest namespace for one of a smaller namespace, so that one namespace cannot use up
     /// the limit.
     fn evict_for(&mut self, namespace: NamespaceId) -> bool {
-        let own = self.fleet.reports.get(&namespace).map_or(0, |clients| clients.len());
-        let largest = self.fleet.reports.values_mut().max_by_key(|clients| clients.len());
-        let Some(largest) = largest.filter(|largest| largest.len() > own + 1) else { return false };
+        let own_count = self.fleet.reports.get(&namespace).map_or(0, |clients| clients.len());
+        let Some(largest) = self.fleet.reports.values_mut().max_by_key(|clients| clients.len()) else {
+            return false;
+        };
+        if largest.len() <= own_count + 1 {
+            return false;
+        }
+
         if let Some((_, report)) = largest.pop_last() {
             self.subtract(&report);
         }
@@ -119,33 +140,33 @@ impl ConfigClients {
         report: ClientReport,
     ) -> Result<(), ReportError> {
         let mut reported = self.0.lock();
-        let before = reported.fleet.reports.get(&namespace).and_then(|clients| clients.get(&client));
-        let known = before.filter(|before| before.by == report.by).map(|before| before.since);
-        if known.is_none() {
-            let is_recent = |before: &ClientReport| before.at >= report.at.minus(CONFIG_HEARTBEAT_TTL);
-            if before.is_some_and(is_recent) && !matches!(report.by, Actor::Node(_)) {
+        let previous = reported.fleet.reports.get(&namespace).and_then(|clients| clients.get(&client));
+
+        let since = if let Some(previous) = previous
+            && previous.by == report.by
+        {
+            previous.since
+        } else {
+            // Only a node may take over a client whose owner still reports.
+            let has_owner =
+                previous.is_some_and(|previous| previous.at >= report.at.minus(CONFIG_HEARTBEAT_TTL));
+            if has_owner && !matches!(report.by, Actor::Node(_)) {
                 return Err(ReportError::OtherReporter);
             }
-            if reported.count >= CONFIG_CLIENTS || reported.has_too_many_clients(report.by) {
-                reported.forget(report.at);
-            }
-            if reported.has_too_many_clients(report.by) {
-                return Err(ReportError::TooManyForReporter);
-            }
-            if reported.count >= CONFIG_CLIENTS && !reported.evict_for(namespace) {
-                return Err(ReportError::TooMany);
-            }
-        }
-        let report = ClientReport { since: known.unwrap_or(report.at), ..report };
+            reported.make_room(namespace, &report)?;
+            report.at
+        };
+
         reported.count += 1;
         *reported.by_reporter.entry(report.by).or_default() += 1;
-        if let Some(before) = reported.fleet.reports.entry(namespace).or_default().insert(client, report) {
-            reported.subtract(&before);
+        let clients = reported.fleet.reports.entry(namespace).or_default();
+        if let Some(replaced) = clients.insert(client, ClientReport { since, ..report }) {
+            reported.subtract(&replaced);
         }
         Ok(())
     }
 
-    /// Calls `look` with all clients that are recent enough.
+    /// Calls `read` with all clients that are recent enough.
     pub fn with_recent<T>(&self, now: Timestamp, read: impl FnOnce(&ClientReports) -> T) -> T {
         let mut reported = self.0.lock();
         reported.forget(now);

@@ -56,14 +56,14 @@ const LEASE_STALL: DurationMs = DurationMs::from_secs(3);
 /// The newest lease of every node and role.
 #[derive(Debug)]
 pub struct Heartbeats {
-    known: Mutex<Known>,
+    reports: Mutex<Reports>,
     changed: tokio::sync::watch::Sender<u64>,
     clients: ConfigClients,
     instance_sources: Mutex<Arc<InstanceSources>>,
 }
 
 #[derive(Debug)]
-struct Known {
+struct Reports {
     observed: Observed,
     /// Roles that have reported their plan.
     reported: BTreeSet<(NodeId, NodeRole)>,
@@ -104,17 +104,23 @@ impl ClockJump {
     fn between(before: ClockReading, after: ClockReading) -> Option<Self> {
         let now = after.wall;
         let expected = before.wall.plus(after.steady.since(before.steady));
-        let jump =
-            if now > expected { Self::Ahead(now.since(expected)) } else { Self::Back(expected.since(now)) };
-        let (Self::Ahead(span) | Self::Back(span)) = jump;
-        (span >= Self::MIN).then_some(jump)
+        let ahead = now.since(expected);
+        let behind = expected.since(now);
+
+        if ahead >= Self::MIN {
+            Some(Self::Ahead(ahead))
+        } else if behind >= Self::MIN {
+            Some(Self::Back(behind))
+        } else {
+            None
+        }
     }
 
     /// Shifts a timestamp so that its age stays the same.
-    fn shift(self, at: &mut Timestamp) {
-        *at = match self {
-            Self::Ahead(span) => at.plus(span),
-            Self::Back(span) => at.minus(span),
+    fn shift(self, time: &mut Timestamp) {
+        *time = match self {
+            Self::Ahead(span) => time.plus(span),
+            Self::Back(span) => time.minus(span),
         };
     }
 }
@@ -154,52 +160,107 @@ impl fmt::Display for ForeignPlan {
 
 /// The instances of a lease that need nearly all of their cap.
 fn near_cap(lease: &Lease) -> BTreeSet<InstanceId> {
-    let near = lease.usage.iter().filter(|(_, it)| is_near(it.memory_needed_bytes, it.memory_limit_bytes));
-    near.take(LEASE_INSTANCES_MAX).map(|(id, _)| *id).collect()
+    lease
+        .usage
+        .iter()
+        .filter(|(_, usage)| is_near(usage.memory_needed_bytes, usage.memory_limit_bytes))
+        .take(LEASE_INSTANCES_MAX)
+        .map(|(id, _)| *id)
+        .collect()
 }
 
-impl Known {
+/// The roles of a node that have renewed a lease.
+fn roles_mut(status: &mut NodeStatus) -> impl Iterator<Item = &mut RoleStatus> {
+    status.agent.iter_mut().chain(&mut status.edge)
+}
+
+impl Reports {
     /// Records the plan that a role of a node holds.
     fn record_plan(&mut self, node: NodeId, role: NodeRole, held: &PlanVersion, log_ref: LogRef<'_>) {
         self.reported.insert((node, role));
-        let LogRef { state, identity } = log_ref;
-        let was = self.foreign.get(&(node, role)).cloned();
-        let origin = state.plan_origin(identity, held);
-        match origin {
-            PlanOrigin::Adopted => self.adopting.insert((node, role)),
-            _ => self.adopting.remove(&(node, role)),
-        };
-        let PlanOrigin::Foreign(why) = origin else {
-            // The log may have grown past the number, which then stands for another plan.
-            let remains = |was: &ForeignPlan| {
-                was.why != ForeignReason::OtherLog && !state.has_adopted(identity, &was.held)
-            };
-            if was.is_some_and(|was| !remains(&was)) {
-                tracing::info!(%node, ?role, "the node's plan matches this log or was adopted");
-                self.foreign.remove(&(node, role));
-            }
-            return;
-        };
-        if was.is_some_and(|was| was.held == *held) {
+
+        let origin = log_ref.state.plan_origin(log_ref.identity, held);
+        if origin == PlanOrigin::Adopted {
+            self.adopting.insert((node, role));
+        } else {
+            self.adopting.remove(&(node, role));
+        }
+
+        if let PlanOrigin::Foreign(why) = origin {
+            let foreign = ForeignPlan { held: held.clone(), why, head: log_ref.state.head };
+            self.set_apart(node, role, foreign);
+        } else {
+            self.forget_resolved_plan(node, role, log_ref);
+        }
+    }
+
+    /// Records a foreign plan of a role, unless it is recorded already.
+    fn set_apart(&mut self, node: NodeId, role: NodeRole, foreign: ForeignPlan) {
+        if self.foreign.get(&(node, role)).is_some_and(|recorded| recorded.held == foreign.held) {
             return;
         }
-        let foreign = ForeignPlan { held: held.clone(), why, head: state.head };
         tracing::error!(%node, ?role, "not pushing plans to a node: {foreign}");
         self.foreign.insert((node, role), foreign);
+
         // The node's earlier acknowledgements were for that other log too.
-        let observed = self.observed.nodes.get_mut(&node).into_iter();
-        for role in observed.flat_map(|observed| [&mut observed.agent, &mut observed.edge]).flatten() {
-            role.generation = Generation::ZERO;
+        if let Some(status) = self.observed.nodes.get_mut(&node) {
+            for role in roles_mut(status) {
+                role.generation = Generation::ZERO;
+            }
+        }
+    }
+
+    /// Forgets the foreign plan of a role that now reports a plan of this log, if that resolves it.
+    fn forget_resolved_plan(&mut self, node: NodeId, role: NodeRole, log_ref: LogRef<'_>) {
+        let Some(recorded) = self.foreign.get(&(node, role)) else { return };
+
+        // A plan with this log's id stays foreign until it is adopted: the log may have grown past the number, which
+        // then stands for another plan.
+        let is_from_other_log = recorded.why == ForeignReason::OtherLog;
+        if is_from_other_log || log_ref.state.has_adopted(log_ref.identity, &recorded.held) {
+            tracing::info!(%node, ?role, "the node's plan matches this log or was adopted");
+            self.foreign.remove(&(node, role));
         }
     }
 
     /// Ignores plans that were adopted since.
     fn foreign_plan(&self, node: NodeId, log_ref: LogRef<'_>) -> Option<&ForeignPlan> {
-        let known_plans = [NodeRole::Agent, NodeRole::Edge].map(|role| self.foreign.get(&(node, role)));
-        known_plans
-            .into_iter()
-            .flatten()
-            .find(|foreign| !log_ref.state.has_adopted(log_ref.identity, &foreign.held))
+        for role in [NodeRole::Agent, NodeRole::Edge] {
+            if let Some(foreign) = self.foreign.get(&(node, role))
+                && !log_ref.state.has_adopted(log_ref.identity, &foreign.held)
+            {
+                return Some(foreign);
+            }
+        }
+        None
+    }
+
+    /// Records what the images and the instances of a node use.
+    fn record_usage(&mut self, node: NodeId, lease: &Lease) {
+        if let Some(images) = &lease.images {
+            let mut images = images.clone();
+            images.images.truncate(limits::IMAGES_REPORTED_MAX);
+            self.images.insert(node, Arc::new(images));
+        }
+
+        if lease.role == NodeRole::Agent {
+            let usage =
+                lease.usage.iter().take(LEASE_INSTANCES_MAX).map(|(id, usage)| (*id, *usage)).collect();
+            self.usage.insert(node, usage);
+        }
+    }
+
+    /// The peers whose links a tunnel reports as down, except those that are outside the overlay.
+    fn unreachable_peers(&self, report: &holdfast_api::OverlayReport, state: &State) -> BTreeSet<NodeId> {
+        let mut peers = BTreeSet::new();
+        for link in report.links.iter().filter(|link| !link.is_up()) {
+            let Some(peer) = state.node_names.get(&link.peer) else { continue };
+            let is_outside = self.tunnels.get(peer).is_some_and(|peer_report| peer_report.is_outside);
+            if !is_outside {
+                peers.insert(*peer);
+            }
+        }
+        peers
     }
 }
 
@@ -207,7 +268,7 @@ impl Heartbeats {
     /// No heartbeats yet; observing since `now`.
     pub fn new(now: Timestamp) -> Self {
         let observed = Observed { since: now, ..Observed::default() };
-        let known = Mutex::new(Known {
+        let reports = Mutex::new(Reports {
             observed,
             reported: BTreeSet::new(),
             foreign: BTreeMap::new(),
@@ -218,8 +279,9 @@ impl Heartbeats {
             tunnels: BTreeMap::new(),
             last_clock: None,
         });
+
         Self {
-            known,
+            reports,
             changed: tokio::sync::watch::Sender::new(0),
             clients: ConfigClients::new(now),
             instance_sources: Mutex::default(),
@@ -229,17 +291,18 @@ impl Heartbeats {
     /// Forgets the leases, which were renewed at another leader meanwhile. Foreign plans stay known: the log may have
     /// grown past their numbers.
     pub fn reset(&self, now: Timestamp) {
-        let mut known = self.known.lock();
-        known.observed.since = now;
-        known.observed.nodes = BTreeMap::new();
-        known.last_clock = None;
-        known.observed.resumed = now;
-        known.observed.lost_servers.clear();
-        known.images.clear();
-        known.usage.clear();
-        known.machine_memory.clear();
-        known.tunnels.clear();
-        drop(known);
+        let mut reports = self.reports.lock();
+        reports.observed.since = now;
+        reports.observed.nodes = BTreeMap::new();
+        reports.last_clock = None;
+        reports.observed.resumed = now;
+        reports.observed.lost_servers.clear();
+        reports.images.clear();
+        reports.usage.clear();
+        reports.machine_memory.clear();
+        reports.tunnels.clear();
+        drop(reports);
+
         self.clients.reset(now);
         self.changed.send_modify(|count| *count += 1);
     }
@@ -247,81 +310,90 @@ impl Heartbeats {
     /// Forgets what revoked nodes have reported: their ports, errors and foreign plans hold up nothing from now on.
     pub fn forget_revoked(&self, state: &State) {
         for (id, _) in state.nodes.iter().filter(|(_, node)| node.is_revoked) {
-            let mut known = self.known.lock();
-            known.observed.nodes.remove(id);
-            known.images.remove(id);
-            known.usage.remove(id);
-            known.machine_memory.remove(id);
-            known.tunnels.remove(id);
-            known.foreign.retain(|(node, _), _| node != id);
+            let mut reports = self.reports.lock();
+            reports.observed.nodes.remove(id);
+            reports.images.remove(id);
+            reports.usage.remove(id);
+            reports.machine_memory.remove(id);
+            reports.tunnels.remove(id);
+            reports.foreign.retain(|(node, _), _| node != id);
         }
     }
 
     /// Keeps the ages of all heartbeats when the clock was set, and extends all leases when this server was paused.
     pub fn keep_ages(&self, now: Timestamp, steady: Timestamp) {
-        let mut known = self.known.lock();
+        let mut reports = self.reports.lock();
         let reading = ClockReading { wall: now, steady };
-        let was = known.last_clock.replace(reading);
-        let jump = was.and_then(|was| ClockJump::between(was, reading));
-        if was.is_some_and(|was| steady.since(was.steady) > LEASE_STALL) {
-            known.observed.resumed = now;
+        let Some(previous) = reports.last_clock.replace(reading) else { return };
+        let jump = ClockJump::between(previous, reading);
+
+        let was_paused = steady.since(previous.steady) > LEASE_STALL;
+        if was_paused {
+            reports.observed.resumed = now;
         } else if let Some(jump) = jump {
-            jump.shift(&mut known.observed.resumed);
+            jump.shift(&mut reports.observed.resumed);
         }
+
         let Some(jump) = jump else { return };
-        jump.shift(&mut known.observed.since);
-        let roles =
-            known.observed.nodes.values_mut().flat_map(|observed| [&mut observed.agent, &mut observed.edge]);
-        roles.flatten().for_each(|role| jump.shift(&mut role.last));
-        drop(known);
+        jump.shift(&mut reports.observed.since);
+        for role in reports.observed.nodes.values_mut().flat_map(roles_mut) {
+            jump.shift(&mut role.last);
+        }
+        drop(reports);
+
         self.clients.keep_ages(jump);
     }
 
     /// Sets the ports that this server listens on, and the port range for routes.
     pub fn set_ports(&self, listens: BTreeSet<u16>, route_ports: PortRange) {
-        let observed = &mut self.known.lock().observed;
+        let observed = &mut self.reports.lock().observed;
         observed.listens = listens;
         observed.route_ports = route_ports;
     }
 
     /// Adds a port that this server listens on.
     pub fn reserve_port(&self, port: u16) {
-        self.known.lock().observed.listens.insert(port);
+        self.reports.lock().observed.listens.insert(port);
     }
 
     /// Sets the host names of all servers.
     pub fn set_server_names(&self, names: BTreeSet<HostName>) {
-        self.known.lock().observed.server_names = names;
+        self.reports.lock().observed.server_names = names;
     }
 
     /// Notes which servers were lost around the change of the leader, by how long each has been silent. One that was
     /// lost long before, or never heard, may be booting after an outage of all.
     pub fn set_server_silences(&self, silences: &BTreeMap<NodeId, DurationMs>, now: Timestamp) {
-        let observed = &mut self.known.lock().observed;
-        let lease = observed.lease().as_ms();
-        let lost = lease / 2..=now.since(observed.since).as_ms() + lease / 2;
-        let servers = silences.iter().filter(|(_, silence)| lost.contains(&silence.as_ms()));
-        observed.lost_servers = servers.map(|(server, _)| *server).collect();
+        let observed = &mut self.reports.lock().observed;
+        let half_lease_ms = observed.lease().as_ms() / 2;
+        let leading_ms = now.since(observed.since).as_ms();
+        let lost_range = half_lease_ms..=leading_ms + half_lease_ms;
+
+        observed.lost_servers = silences
+            .iter()
+            .filter(|(_, silence)| lost_range.contains(&silence.as_ms()))
+            .map(|(server, _)| *server)
+            .collect();
     }
 
     /// Sets the length of leases.
     pub fn set_lease(&self, lease: DurationMs) {
-        self.known.lock().observed.node_lease = Some(lease);
+        self.reports.lock().observed.node_lease = Some(lease);
     }
 
     /// Gives every node a whole lease from now on.
     pub fn resume(&self, now: Timestamp) {
-        self.known.lock().observed.resumed = now;
+        self.reports.lock().observed.resumed = now;
     }
 
     /// Notes that this server orders no certificates.
     pub fn set_acme_off(&self, is_off: bool) {
-        self.known.lock().observed.is_acme_off = is_off;
+        self.reports.lock().observed.is_acme_off = is_off;
     }
 
     /// Ports that the edge of a node must not open; none while not all are known.
     pub fn reserved_on(&self, state: &State, node: NodeId) -> Option<BTreeSet<u16>> {
-        holdfast_domain::routes::ports::reserved_on(state, &self.known.lock().observed, node)
+        holdfast_domain::routes::ports::reserved_on(state, &self.reports.lock().observed, node)
     }
 
     /// The networks that instances connect from. They are computed again only after nodes or their addresses have changed.
@@ -355,133 +427,114 @@ impl Heartbeats {
 
     /// Records the plan that a role of a node holds.
     pub fn record_plan(&self, node: NodeId, role: NodeRole, held: &PlanVersion, log_ref: LogRef<'_>) {
-        self.known.lock().record_plan(node, role, held, log_ref);
+        self.reports.lock().record_plan(node, role, held, log_ref);
     }
 
     /// Records a lease. Reconcilers are only woken if it differs from the last one.
     pub fn record_lease(&self, node: NodeId, lease: &Lease, now: Timestamp, log_ref: LogRef<'_>) {
         let confirmed_sources = self.confirmed_sources(node, lease, log_ref.state);
-        let changed = {
-            let mut known = self.known.lock();
-            let unnamed = || PlanVersion::from(lease.generation);
-            if let Some(images) = &lease.images {
-                let mut images = images.clone();
-                images.images.truncate(limits::IMAGES_REPORTED_MAX);
-                known.images.insert(node, Arc::new(images));
-            }
-            if lease.role == NodeRole::Agent {
-                let usage = lease.usage.iter().take(LEASE_INSTANCES_MAX);
-                known.usage.insert(node, usage.map(|(id, usage)| (*id, *usage)).collect());
-            }
-            let was_recorded = known.foreign.contains_key(&(node, lease.role));
-            known.record_plan(node, lease.role, &lease.held.clone().unwrap_or_else(unnamed), log_ref);
-            let is_recorded = known.foreign.contains_key(&(node, lease.role));
-            let is_foreign = known.foreign_plan(node, log_ref).is_some();
-            // A plan of another log, or of before the takeover, acknowledges nothing.
-            let generation = if is_foreign || lease.generation < log_ref.state.adopted_since() {
-                Generation::ZERO
-            } else {
-                lease.generation
-            };
-            let fresh = RoleStatus {
-                last: now,
-                generation,
-                pressure: lease.pressure,
-                running: lease.running.iter().take(LEASE_INSTANCES_MAX).copied().collect(),
-                asleep: Arc::new(
-                    lease
-                        .asleep
-                        .iter()
-                        .take(LEASE_INSTANCES_MAX)
-                        .map(|(env, state)| (*env, *state))
-                        .collect(),
-                ),
-                notes: Arc::new(limit_notes(&lease.notes)),
-                unapplied_caps: lease.unapplied_caps.iter().take(LEASE_INSTANCES_MAX).copied().collect(),
-                near_cap: near_cap(lease),
-                draining: lease.draining.iter().take(LEASE_INSTANCES_MAX).copied().collect(),
-                draining_requests: lease
-                    .draining_requests
-                    .iter()
-                    .take(LEASE_INSTANCES_MAX)
-                    .copied()
-                    .collect(),
-                ports: Arc::new(limit_ports(&lease.ports)),
-                instance_sources: confirmed_sources,
-                volumes: lease.volumes.as_ref().map(|all| Arc::new(limit_volumes(all, node, log_ref.state))),
-                microvms: lease.microvms.as_ref().map(|support| Arc::new(limit_support(support))),
-                builds: lease.builds,
-                no_user_namespaces: lease.no_user_namespaces.as_ref().map(limit_no_user_namespaces),
-            };
-            let slot: &mut NodeStatus = known.observed.nodes.entry(node).or_default();
-            let slot = match lease.role {
-                NodeRole::Agent => &mut slot.agent,
-                NodeRole::Edge => &mut slot.edge,
-            };
-            // Planners do not use ports and notes, and one that lacks room for a volume tries again by itself.
-            let changed = slot.as_ref().is_none_or(|old| {
-                (old.generation, old.pressure, &old.running, &old.draining)
-                    != (fresh.generation, fresh.pressure, &fresh.running, &fresh.draining)
-                    || old.draining_requests != fresh.draining_requests
-                    || old.microvms != fresh.microvms
-                    || old.no_user_namespaces != fresh.no_user_namespaces
-                    || old.builds != fresh.builds
-            });
-            *slot = Some(fresh);
-            changed || was_recorded != is_recorded
+        let mut reports = self.reports.lock();
+        reports.record_usage(node, lease);
+
+        let held = match &lease.held {
+            Some(held) => held.clone(),
+            None => PlanVersion::from(lease.generation),
         };
-        if changed {
+        let was_apart = reports.foreign.contains_key(&(node, lease.role));
+        reports.record_plan(node, lease.role, &held, log_ref);
+        let is_apart = reports.foreign.contains_key(&(node, lease.role));
+
+        // A plan of another log, or of before the takeover, acknowledges nothing.
+        let is_foreign = reports.foreign_plan(node, log_ref).is_some();
+        let generation = if is_foreign || lease.generation < log_ref.state.adopted_since() {
+            Generation::ZERO
+        } else {
+            lease.generation
+        };
+
+        // Everything that a node reports is bounded before it is kept.
+        let asleep =
+            lease.asleep.iter().take(LEASE_INSTANCES_MAX).map(|(env, state)| (*env, *state)).collect();
+        let volumes = lease.volumes.as_ref().map(|volumes| limit_volumes(volumes, node, log_ref.state));
+        let status = RoleStatus {
+            last: now,
+            generation,
+            pressure: lease.pressure,
+            running: limit_instances(&lease.running),
+            asleep: Arc::new(asleep),
+            notes: Arc::new(limit_notes(&lease.notes)),
+            unapplied_caps: limit_instances(&lease.unapplied_caps),
+            near_cap: near_cap(lease),
+            draining: limit_instances(&lease.draining),
+            draining_requests: limit_instances(&lease.draining_requests),
+            ports: Arc::new(limit_ports(&lease.ports)),
+            instance_sources: confirmed_sources,
+            volumes: volumes.map(Arc::new),
+            microvms: lease.microvms.as_ref().map(limit_support).map(Arc::new),
+            builds: lease.builds,
+            no_user_namespaces: lease.no_user_namespaces.as_ref().map(limit_no_user_namespaces),
+        };
+
+        let node_status = reports.observed.nodes.entry(node).or_default();
+        let slot = match lease.role {
+            NodeRole::Agent => &mut node_status.agent,
+            NodeRole::Edge => &mut node_status.edge,
+        };
+        let has_changed = slot.as_ref().is_none_or(|previous| differs_for_planners(previous, &status));
+        *slot = Some(status);
+        drop(reports);
+
+        if has_changed || was_apart != is_apart {
             self.changed.send_modify(|count| *count += 1);
         }
     }
 
     /// What an instance uses, by the last lease of its node.
     pub fn usage(&self, node: NodeId, instance: InstanceId) -> Option<InstanceUsage> {
-        self.known.lock().usage.get(&node)?.get(&instance).copied()
+        self.reports.lock().usage.get(&node)?.get(&instance).copied()
     }
 
     /// Disk usage of images by node.
     pub fn images(&self) -> BTreeMap<NodeId, Arc<StoredImages>> {
-        self.known.lock().images.clone()
+        self.reports.lock().images.clone()
     }
 
     /// Records the whole memory of the machine of a node.
     pub fn record_machine_memory(&self, node: NodeId, size: ByteSize) {
-        self.known.lock().machine_memory.insert(node, size);
+        self.reports.lock().machine_memory.insert(node, size);
     }
 
     /// The whole memory of the machine of a node, if its agent has reported that to this server.
     pub fn machine_memory(&self, node: NodeId) -> Option<ByteSize> {
-        self.known.lock().machine_memory.get(&node).copied()
+        self.reports.lock().machine_memory.get(&node).copied()
     }
 
     /// Records the state of a node's tunnel.
     pub fn record_tunnel(&self, node: NodeId, report: holdfast_api::OverlayReport) {
-        self.known.lock().tunnels.insert(node, report);
+        self.reports.lock().tunnels.insert(node, report);
     }
 
     /// The state of a node's tunnel, as it was reported last.
     pub fn tunnel(&self, node: NodeId) -> Option<holdfast_api::OverlayReport> {
-        self.known.lock().tunnels.get(&node).cloned()
+        self.reports.lock().tunnels.get(&node).cloned()
     }
 
     /// The report of a node's tunnel, if the tunnel or one of its links has a fault.
     pub fn faulty_tunnel(&self, node: NodeId) -> Option<holdfast_api::OverlayReport> {
-        let is_faulty = |report: &&holdfast_api::OverlayReport| {
-            report.error.is_some() || !report.links.iter().all(holdfast_api::Link::is_up)
-        };
-        self.known.lock().tunnels.get(&node).filter(is_faulty).cloned()
+        let reports = self.reports.lock();
+        let report = reports.tunnels.get(&node)?;
+        let is_faulty = report.error.is_some() || report.links.iter().any(|link| !link.is_up());
+        if is_faulty { Some(report.clone()) } else { None }
     }
 
     /// The links that nodes report as down, except those to agents that are reached by routes of their operators.
     pub fn dead_links(&self, state: &State) -> DeadLinks {
-        let known = self.known.lock();
-        let is_inside = |id: &NodeId| known.tunnels.get(id).is_none_or(|report| !report.is_outside);
-        let dead = |report: &holdfast_api::OverlayReport| -> BTreeSet<NodeId> {
-            let down = report.links.iter().filter(|link| !link.is_up());
-            down.filter_map(|link| state.node_names.get(&link.peer).copied()).filter(is_inside).collect()
-        };
-        known.tunnels.iter().map(|(id, report)| (*id, dead(report))).collect()
+        let reports = self.reports.lock();
+        reports
+            .tunnels
+            .iter()
+            .map(|(node, report)| (*node, reports.unreachable_peers(report, state)))
+            .collect()
     }
 
     /// When a role renews its lease next; none if it keeps its own interval.
@@ -492,44 +545,44 @@ impl Heartbeats {
         role: NodeRole,
         now: Timestamp,
     ) -> Option<DurationMs> {
-        pacing::renew_in(state.nodes.len(), self.known.lock().observed.lease(), node, role, now)
+        pacing::renew_in(state.nodes.len(), self.reports.lock().observed.lease(), node, role, now)
     }
 
     /// Whether a role of a node has reported its plan since this process started.
     pub fn has_reported(&self, node: NodeId, role: NodeRole) -> bool {
-        self.known.lock().reported.contains(&(node, role))
+        self.reports.lock().reported.contains(&(node, role))
     }
 
     /// Whether an agent still runs a plan of another log that this one has adopted: its reports are about that log. A
     /// node that was apart counts until its next heartbeat.
     pub fn is_switching(&self, node: NodeId) -> bool {
-        let known = self.known.lock();
+        let reports = self.reports.lock();
         let agent = (node, NodeRole::Agent);
-        known.adopting.contains(&agent) || known.foreign.contains_key(&agent)
+        reports.adopting.contains(&agent) || reports.foreign.contains_key(&agent)
     }
 
     /// The plan of a node that this log neither made nor adopted.
     pub fn foreign_plan(&self, node: NodeId, log_ref: LogRef<'_>) -> Option<ForeignPlan> {
-        self.known.lock().foreign_plan(node, log_ref).cloned()
+        self.reports.lock().foreign_plan(node, log_ref).cloned()
     }
 
     /// All such plans by node and role.
     pub fn foreign_plans(&self, log_ref: LogRef<'_>) -> BTreeMap<(NodeId, NodeRole), ForeignPlan> {
-        let mut all = self.known.lock().foreign.clone();
-        all.retain(|_, foreign| !log_ref.state.has_adopted(log_ref.identity, &foreign.held));
-        all
+        let mut plans = self.reports.lock().foreign.clone();
+        plans.retain(|_, foreign| !log_ref.state.has_adopted(log_ref.identity, &foreign.held));
+        plans
     }
 
     /// Reads the leases under their lock, without the copy that [`Self::snapshot`] makes. Keep it short: renewals wait.
     pub fn with_leases<R>(&self, read: impl FnOnce(&Observed) -> R) -> R {
-        read(&self.known.lock().observed)
+        read(&self.reports.lock().observed)
     }
 
     /// A copy for planners.
     pub fn snapshot(&self) -> Observed {
-        let known = self.known.lock();
-        let mut observed = known.observed.clone();
-        for ((node, _), foreign) in &known.foreign {
+        let reports = self.reports.lock();
+        let mut observed = reports.observed.clone();
+        for ((node, _), foreign) in &reports.foreign {
             let apart = &mut observed.nodes.entry(*node).or_default().apart;
             apart.get_or_insert_with(|| format!("{foreign}; {HINT}"));
         }
@@ -542,24 +595,51 @@ impl Heartbeats {
     }
 }
 
+/// Whether a new lease may change what planners decide. They do not use ports and notes, and one that lacks room for a
+/// volume tries again by itself.
+fn differs_for_planners(old: &RoleStatus, new: &RoleStatus) -> bool {
+    old.generation != new.generation
+        || old.pressure != new.pressure
+        || old.running != new.running
+        || old.draining != new.draining
+        || old.draining_requests != new.draining_requests
+        || old.microvms != new.microvms
+        || old.no_user_namespaces != new.no_user_namespaces
+        || old.builds != new.builds
+}
+
+fn limit_instances(instances: &[InstanceId]) -> BTreeSet<InstanceId> {
+    instances.iter().take(LEASE_INSTANCES_MAX).copied().collect()
+}
+
+fn limit_text(text: &str) -> String {
+    text.chars().take(limits::DETAIL_CHARS).collect()
+}
+
 /// Limits the notes of an agent.
-fn limit_notes(all: &BTreeMap<InstanceId, Vec<InstanceNote>>) -> BTreeMap<InstanceId, Vec<InstanceNote>> {
-    let short = |text: &str| text.chars().take(limits::DETAIL_CHARS).collect::<String>();
-    let cut = |note: &InstanceNote| {
-        let kind = match &note.kind {
-            NoteKind::WrongProtocol { host } => NoteKind::WrongProtocol { host: short(host) },
-            other => other.clone(),
-        };
-        InstanceNote::new(kind, short(&note.text))
+fn limit_notes(
+    reported: &BTreeMap<InstanceId, Vec<InstanceNote>>,
+) -> BTreeMap<InstanceId, Vec<InstanceNote>> {
+    let mut limited = BTreeMap::new();
+    for (instance, notes) in reported.iter().take(INSTANCES_WITH_NOTES_MAX) {
+        let notes = notes.iter().take(limits::INSTANCE_NOTES).map(limit_note).collect();
+        limited.insert(*instance, notes);
+    }
+    limited
+}
+
+fn limit_note(note: &InstanceNote) -> InstanceNote {
+    let kind = match &note.kind {
+        NoteKind::WrongProtocol { host } => NoteKind::WrongProtocol { host: limit_text(host) },
+        other => other.clone(),
     };
-    let few = |notes: &Vec<InstanceNote>| notes.iter().take(limits::INSTANCE_NOTES).map(cut).collect();
-    all.iter().take(INSTANCES_WITH_NOTES_MAX).map(|(id, lines)| (*id, few(lines))).collect()
+    InstanceNote::new(kind, limit_text(&note.text))
 }
 
 /// Limits the text of a node that cannot run microVMs: it becomes part of the failures of deploys.
 fn limit_support(support: &Support) -> Support {
     match support {
-        Support::Unavailable(why) => Support::Unavailable(why.chars().take(limits::DETAIL_CHARS).collect()),
+        Support::Unavailable(why) => Support::Unavailable(limit_text(why)),
         other => other.clone(),
     }
 }
@@ -571,33 +651,41 @@ fn limit_no_user_namespaces(missing: &NoUserNamespaces) -> Arc<NoUserNamespaces>
 }
 
 /// Keeps the usage of the node's own volumes and of the first unknown ones, and limits the texts.
-fn limit_volumes(all: &NodeVolumes, node: NodeId, state: &State) -> NodeVolumes {
-    let cut = |text: &Option<String>| Some(text.as_ref()?.chars().take(limits::DETAIL_CHARS).collect());
-    let unknown = state.volumes.unknown(node, all).take(LISTED_NAMES_MAX);
-    let own = state.volumes.on_node(node).map(|(id, _)| id).chain(unknown).filter_map(|id| {
-        let usage = all.usage.get(&id)?;
-        Some((id, Usage { activity: cut(&usage.activity), memory_wait: cut(&usage.memory_wait), ..*usage }))
-    });
-    NodeVolumes { room: all.room, unsupported: cut(&all.unsupported), usage: own.collect() }
+fn limit_volumes(reported: &NodeVolumes, node: NodeId, state: &State) -> NodeVolumes {
+    let unknown_ids = state.volumes.unknown(node, reported).take(LISTED_NAMES_MAX);
+    let own_ids = state.volumes.on_node(node).map(|(id, _)| id);
+
+    let mut usage_by_volume = BTreeMap::new();
+    for id in own_ids.chain(unknown_ids) {
+        let Some(usage) = reported.usage.get(&id) else { continue };
+        let activity = usage.activity.as_deref().map(limit_text);
+        let memory_wait = usage.memory_wait.as_deref().map(limit_text);
+        usage_by_volume.insert(id, Usage { activity, memory_wait, ..*usage });
+    }
+
+    let unsupported = reported.unsupported.as_deref().map(limit_text);
+    NodeVolumes { room: reported.room, unsupported, usage: usage_by_volume }
 }
 
 fn limit_ports(ports: &Listening) -> Listening {
     let Listening { own, others, others_udp, certified, http, addresses } = ports;
-    let cut = |text: &Option<String>| Some(text.as_ref()?.chars().take(limits::DETAIL_CHARS).collect());
-    let limited = |http: &HttpListeners| HttpListeners {
-        plain_error: cut(&http.plain_error),
-        certificate_error: http.certificate_error.clone().map(|error| error.bounded()),
-        public: http.public.iter().copied().take(EDGE_ADDRESSES).collect(),
-        trusted_proxies: http.trusted_proxies.iter().copied().take(EDGE_PROXY_NETWORKS).collect(),
-        ..*http
-    };
     Listening {
         certified: certified.iter().take(limits::NODE_CERTIFICATE_NAMES).cloned().collect(),
-        http: http.as_ref().map(limited),
+        http: http.as_ref().map(limit_http_listeners),
         addresses: addresses.iter().copied().take(limits::HOST_ADDRESSES).collect(),
         own: own.iter().copied().take(OWN_PORTS).collect(),
         others: others.iter().copied().take(limits::LISTENING_PORTS).collect(),
         others_udp: others_udp.iter().copied().take(limits::LISTENING_PORTS).collect(),
+    }
+}
+
+fn limit_http_listeners(http: &HttpListeners) -> HttpListeners {
+    HttpListeners {
+        plain_error: http.plain_error.as_deref().map(limit_text),
+        certificate_error: http.certificate_error.clone().map(|error| error.bounded()),
+        public: http.public.iter().copied().take(EDGE_ADDRESSES).collect(),
+        trusted_proxies: http.trusted_proxies.iter().copied().take(EDGE_PROXY_NETWORKS).collect(),
+        ..*http
     }
 }
 

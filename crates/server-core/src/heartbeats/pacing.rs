@@ -16,14 +16,23 @@ pub(super) fn renew_in(
     role: NodeRole,
     now: Timestamp,
 ) -> Option<DurationMs> {
-    let slot = limits::LEASE_BATCH_INTERVAL.as_ms();
-    let longest = limits::LEASE_RENEW_MAX.as_ms().min(lease.as_ms() / 2);
-    let slots = (LEASE_RENEW_PER_NODE.as_ms() * nodes as u64).min(longest) / slot;
-    let interval = Some(slots * slot).filter(|interval| *interval > limits::LEASE_RENEW.as_ms())?;
+    let slot_ms = limits::LEASE_BATCH_INTERVAL.as_ms();
+    let longest_ms = limits::LEASE_RENEW_MAX.as_ms().min(lease.as_ms() / 2);
+    let wanted_ms = LEASE_RENEW_PER_NODE.as_ms() * nodes as u64;
+    let slots = wanted_ms.min(longest_ms) / slot_ms;
+    let interval_ms = slots * slot_ms;
+    if interval_ms <= limits::LEASE_RENEW.as_ms() {
+        return None;
+    }
+
     // The roles of a node take turns, so the node is heard twice as often as each of them.
-    let own =
-        (node.as_u128() % u128::from(slots)) as u64 + if role == NodeRole::Edge { slots / 2 } else { 0 };
-    Some(DurationMs::from_ms(interval - (now.as_ms() + own * slot) % interval))
+    let mut own_slot = (node.as_u128() % u128::from(slots)) as u64;
+    if role == NodeRole::Edge {
+        own_slot += slots / 2;
+    }
+
+    let elapsed_ms = (now.as_ms() + own_slot * slot_ms) % interval_ms;
+    Some(DurationMs::from_ms(interval_ms - elapsed_ms))
 }
 
 #[cfg(test)]

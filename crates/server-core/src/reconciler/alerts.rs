@@ -10,7 +10,9 @@ use parking_lot::Mutex;
 
 /// Since when a condition has lasted.
 #[derive(Debug, Default)]
-pub(super) struct Pending(Mutex<Option<Timestamp>>);
+pub(super) struct Pending {
+    first_seen: Mutex<Option<Timestamp>>,
+}
 
 impl Pending {
     /// Raises an alert when there have been findings for [`limits::LEASE_OFFLINE`], and clears it when there are none.
@@ -22,22 +24,39 @@ impl Pending {
         alert: Alert,
         findings: Vec<String>,
     ) -> Option<Step> {
-        let mut since = self.0.lock();
-        *since = (!findings.is_empty()).then(|| since.unwrap_or(now).max(observed.since).min(now));
-        // A new leader has no reports at first.
-        let is_settled = now >= since.unwrap_or(observed.since).plus(limits::LEASE_OFFLINE);
-        plan::alert(state, alert, findings).filter(|_| is_settled)
+        let mut first_seen = self.first_seen.lock();
+        if findings.is_empty() {
+            *first_seen = None;
+        } else {
+            // Findings from before this server became the leader do not count.
+            let start = first_seen.unwrap_or(now).max(observed.since);
+            *first_seen = Some(start.min(now));
+        }
+
+        // A new leader has no reports at first, so it also waits before it clears an alert.
+        let waiting_since = first_seen.unwrap_or(observed.since);
+        if now < waiting_since.plus(limits::LEASE_OFFLINE) {
+            return None;
+        }
+
+        plan::alert(state, alert, findings)
     }
 }
 
 /// Why drains are stuck.
 pub(super) fn stuck_drains(state: &State, observed: &Observed, now: Timestamp) -> Vec<String> {
-    let nodes = state.nodes.iter().filter(|(id, _)| !state.scheduler.is_lost(**id));
-    let stuck = nodes.filter_map(|(id, node)| {
-        let drain = plan::drain(state, *id, observed, now)?;
-        Some(format!("the drain of {} is stuck: {}", node.name, drain.stuck.first()?))
-    });
-    stuck.collect()
+    let mut findings = Vec::new();
+    for (id, node) in &state.nodes {
+        if state.scheduler.is_lost(*id) {
+            continue;
+        }
+        if let Some(drain) = plan::drain(state, *id, observed, now)
+            && let Some(reason) = drain.stuck.first()
+        {
+            findings.push(format!("the drain of {} is stuck: {reason}", node.name));
+        }
+    }
+    findings
 }
 
 /// Links that are down between nodes that both renew their leases.
@@ -47,24 +66,36 @@ pub(super) fn links_down(
     observed: &Observed,
     now: Timestamp,
 ) -> Vec<String> {
-    let is_live = |id: &NodeId| {
-        let mut roles =
-            observed.nodes.get(id).into_iter().flat_map(|seen| [&seen.agent, &seen.edge]).flatten();
-        roles.any(|role| now < role.last.plus(limits::LEASE_SUSPECT))
-    };
-    let mut texts = Vec::new();
+    let mut findings = Vec::new();
     for (id, node) in &state.nodes {
-        let Some(report) = heartbeats.faulty_tunnel(*id).filter(|_| is_live(id)) else { continue };
-        let error = report.error.filter(|_| !report.is_outside);
-        texts.extend(error.map(|error| format!("{} has no tunnel: {error}", node.name)));
+        let Some(report) = heartbeats.faulty_tunnel(*id) else { continue };
+        if !renews_lease(observed, id, now) {
+            continue;
+        }
+
+        if !report.is_outside
+            && let Some(error) = &report.error
+        {
+            findings.push(format!("{} has no tunnel: {error}", node.name));
+        }
+
         for link in report.links.iter().filter(|link| !link.is_up()) {
-            if state.node_names.get(&link.peer).is_some_and(is_live) {
+            if let Some(peer_id) = state.node_names.get(&link.peer)
+                && renews_lease(observed, peer_id, now)
+            {
                 let why = link.error.as_deref().unwrap_or("no answer");
-                texts.push(format!("link from {} to {}: {why}", node.name, link.peer));
+                findings.push(format!("link from {} to {}: {why}", node.name, link.peer));
             }
         }
     }
-    texts
+    findings
+}
+
+/// Whether the agent or the edge of a node has renewed its lease recently.
+fn renews_lease(observed: &Observed, node: &NodeId, now: Timestamp) -> bool {
+    let Some(status) = observed.nodes.get(node) else { return false };
+    let mut roles = status.agent.iter().chain(&status.edge);
+    roles.any(|role| now < role.last.plus(limits::LEASE_SUSPECT))
 }
 
 #[cfg(test)]

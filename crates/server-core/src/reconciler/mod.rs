@@ -18,7 +18,7 @@ use holdfast_domain::{
     state::RouteState,
 };
 use holdfast_rt::Failpoint;
-use holdfast_types::{ChangeId, EnvId, EventId, Timestamp};
+use holdfast_types::{ChangeId, EnvId, EventId, NodeId, Timestamp};
 use std::{collections::BTreeMap, sync::Arc, time::Duration};
 use tokio::{
     sync::watch,
@@ -42,13 +42,23 @@ const RETRY: Duration = Duration::from_secs(1);
 #[derive(Clone, Copy, Debug)]
 struct LastPass {
     /// The last change of the environment that the pass saw.
-    at: EventId,
+    env_changed: EventId,
     /// The last change of any node: draining or disabling one affects idle environments too.
-    nodes: EventId,
+    nodes_changed: EventId,
     /// When to look again without a new event.
     wake: Option<Timestamp>,
     /// Something in progress depends on heartbeats.
-    in_progress: bool,
+    is_in_progress: bool,
+}
+
+/// What the planner found for one environment.
+struct EnvPlan {
+    /// The missing steps.
+    steps: Vec<Step>,
+    /// When to look again without a new event.
+    wake: Option<Timestamp>,
+    /// Whether heartbeats matter until then.
+    is_in_progress: bool,
 }
 
 /// The cursor of the rollout reconciler. A planner that hangs or panics does not move it.
@@ -63,35 +73,53 @@ struct Cursor {
 pub fn spawn_all(parts: &mut JoinSet<()>, core: &Core, shutdown: &CancellationToken) {
     parts.spawn(rollout(core.clone(), shutdown.clone()).boxed());
     parts.spawn(liveness(core.clone(), shutdown.clone()).boxed());
-    let reports = core.clone();
-    let links = Pending::default();
-    let drains = Pending::default();
-    parts.spawn(run_periodically("alerts", core.clone(), shutdown.clone(), move |state, now| {
-        let observed = &reports.heartbeats().snapshot();
-        let down = alerts::links_down(reports.heartbeats(), state, observed, now);
-        let stuck = alerts::stuck_drains(state, observed, now);
-        let steps = [
-            links.alert(state, observed, now, Alert::Partition, down),
-            drains.alert(state, observed, now, Alert::DrainStuck, stuck),
-        ];
-        steps.into_iter().flatten().collect()
-    }));
+    parts.spawn(run_periodically("alerts", core.clone(), shutdown.clone(), alert_planner(core.clone())));
     parts.spawn(run_periodically("requests", core.clone(), shutdown.clone(), plan::garbage).boxed());
-    parts.spawn(run_periodically("certificates", core.clone(), shutdown.clone(), |state, now| {
-        let command = Command::Certificate(CertificateCommand::Tidy);
-        let why = "time has passed".to_owned();
-        needs_cleanup(state, now).then_some(Step { command, cause: state.head, why }).into_iter().collect()
-    }));
-    let clock = core.clone();
-    let countdown = parking_lot::Mutex::new(Countdown::default());
-    let expiry = move |state: &State, now| countdown.lock().steps(state, now, clock.steady());
-    parts.spawn(run_periodically("previews", core.clone(), shutdown.clone(), expiry).boxed());
-    let observed = core.clone();
-    let staging = move |state: &State, now| {
-        observed.heartbeats().clients().with_recent(now, |fleet| plan::staging(state, fleet, now))
-    };
+    parts.spawn(run_periodically("certificates", core.clone(), shutdown.clone(), plan_certificate_cleanup));
+
+    let previews = preview_planner(core.clone());
+    parts.spawn(run_periodically("previews", core.clone(), shutdown.clone(), previews).boxed());
+
+    let staging = staging_planner(core.clone());
     parts.spawn(run_periodically("staged releases", core.clone(), shutdown.clone(), staging).boxed());
+
     parts.spawn(publish_scheduled(core.clone(), shutdown.clone()).boxed());
+}
+
+/// The planner of alerts about links that are down and drains that are stuck.
+fn alert_planner(core: Core) -> impl Fn(&State, Timestamp) -> Vec<Step> {
+    let pending_links = Pending::default();
+    let pending_drains = Pending::default();
+
+    move |state, now| {
+        let observed = core.heartbeats().snapshot();
+        let links_down = alerts::links_down(core.heartbeats(), state, &observed, now);
+        let stuck_drains = alerts::stuck_drains(state, &observed, now);
+
+        let mut steps = Vec::new();
+        steps.extend(pending_links.alert(state, &observed, now, Alert::Partition, links_down));
+        steps.extend(pending_drains.alert(state, &observed, now, Alert::DrainStuck, stuck_drains));
+        steps
+    }
+}
+
+fn plan_certificate_cleanup(state: &State, now: Timestamp) -> Vec<Step> {
+    if !needs_cleanup(state, now) {
+        return Vec::new();
+    }
+    let command = Command::Certificate(CertificateCommand::Tidy);
+    vec![Step { command, cause: state.head, why: "time has passed".to_owned() }]
+}
+
+/// The planner for previews that expire.
+fn preview_planner(core: Core) -> impl Fn(&State, Timestamp) -> Vec<Step> {
+    let countdown = parking_lot::Mutex::new(Countdown::default());
+    move |state, now| countdown.lock().steps(state, now, core.steady())
+}
+
+/// The planner of staged releases, which follow the heartbeats of configuration clients.
+fn staging_planner(core: Core) -> impl Fn(&State, Timestamp) -> Vec<Step> {
+    move |state, now| core.heartbeats().clients().with_recent(now, |fleet| plan::staging(state, fleet, now))
 }
 
 /// Moves every environment towards its declared state.
@@ -101,69 +129,87 @@ async fn rollout(core: Core, shutdown: CancellationToken) {
     let mut cursor = Cursor::default();
     let mut tick = timer(TICK);
     let mut has_heartbeats = true;
-    let mut before = core.state();
+    let mut previous_state = core.state();
+
     while wait_for_leadership(&core, &shutdown).await {
         let state = core.state();
-        if state.is_set_back_from(&before) {
+        if state.is_set_back_from(&previous_state) {
             // The passes' wake times were computed from a clock that was ahead.
             cursor.passes.clear();
         }
+
         // Configuration writes do not concern this reconciler.
-        let is_moved = !state.envs.ptr_eq(&before.envs) || !state.nodes.ptr_eq(&before.nodes);
-        if has_heartbeats || is_moved {
+        let envs_changed = !state.envs.ptr_eq(&previous_state.envs);
+        let nodes_changed = !state.nodes.ptr_eq(&previous_state.nodes);
+        if has_heartbeats || envs_changed || nodes_changed {
             // An answer may only come after the writer has stopped; nothing is lost then.
             let pass = reconcile(&core, &state, &mut cursor, has_heartbeats);
             if shutdown.run_until_cancelled(pass).await.is_none() {
                 return;
             }
         }
-        before = state;
-        has_heartbeats = tokio::select! {
-            woken = next_wake(&mut changes, &mut heartbeats, &mut tick) => match woken {
-                Some(woken) => woken == Wake::Heartbeat,
-                None => return,
-            },
+        previous_state = state;
+
+        let wake = tokio::select! {
+            wake = next_wake(&mut changes, &mut heartbeats, &mut tick) => wake,
             () = shutdown.cancelled() => return,
         };
+        let Some(wake) = wake else { return };
+        has_heartbeats = wake == Wake::Heartbeat;
     }
 }
 
 /// Plans every due environment and submits the missing steps.
 async fn reconcile(core: &Core, state: &Arc<State>, cursor: &mut Cursor, has_heartbeats: bool) {
     let Cursor { passes, failing } = cursor;
-    // Heartbeats are copied for the first environment that is due; at rest none is.
-    let mut observed = None;
     let now = core.heartbeat_time();
-    failing.retain(|id, _| state.envs.contains_key(id));
-    let nodes = state.nodes.values().map(|node| node.changed).max().unwrap_or(EventId::ZERO);
-    // Drops deleted environments.
-    passes.retain(|id, _| state.envs.contains_key(id));
+    let nodes_changed = state.nodes.values().map(|node| node.changed).max().unwrap_or(EventId::ZERO);
+
+    // Deleted environments are forgotten.
+    failing.retain(|env_id, _| state.envs.contains_key(env_id));
+    passes.retain(|env_id, _| state.envs.contains_key(env_id));
+
+    // Heartbeats are copied for the first environment that is due; at rest none is.
+    let mut heartbeats = None;
     let mut round = plan::Round::default();
-    for (id, env) in &state.envs {
-        let due = passes.get(id).is_none_or(|last| {
-            last.at < env.changed
-                || last.nodes != nodes
-                || last.wake.is_some_and(|wake| wake <= now)
-                || (has_heartbeats && last.in_progress)
-        });
-        if !due && !failing.contains_key(id) {
+
+    for (&env_id, env) in &state.envs {
+        let is_due = match passes.get(&env_id) {
+            Some(last_pass) => {
+                last_pass.env_changed < env.changed
+                    || last_pass.nodes_changed != nodes_changed
+                    || last_pass.wake.is_some_and(|wake| wake <= now)
+                    || (has_heartbeats && last_pass.is_in_progress)
+            }
+            None => true,
+        };
+        if !is_due && !failing.contains_key(&env_id) {
             continue;
         }
-        let mut watchdog = failing.remove(id).unwrap_or_default();
-        let observed = observed.get_or_insert_with(|| Arc::new(core.heartbeats().snapshot()));
-        let id = *id;
-        let seen = Arc::clone(state);
-        let heard = Arc::clone(observed);
-        // A planner that fails takes the round with it, and the next environment begins a new one.
-        let mut moved_round = std::mem::take(&mut round);
-        let planner = move || (plan_environment(&mut moved_round, &seen, id, &heard, now), moved_round);
-        let planned = watchdog.run(core, || state.env_label(id), planner).await;
+
+        let mut watchdog = failing.remove(&env_id).unwrap_or_default();
+        let observed = heartbeats.get_or_insert_with(|| Arc::new(core.heartbeats().snapshot()));
+
+        // The planner runs on another thread, so it owns its inputs. One that fails takes the round with it, and the
+        // next environment begins a new one.
+        let planner = {
+            let state = Arc::clone(state);
+            let observed = Arc::clone(observed);
+            let mut round = std::mem::take(&mut round);
+            move || {
+                let env_plan = plan_environment(&mut round, &state, env_id, &observed, now);
+                (env_plan, round)
+            }
+        };
+        let result = watchdog.run(core, || state.env_label(env_id), planner).await;
         if !watchdog.is_idle() {
-            failing.insert(id, watchdog);
+            failing.insert(env_id, watchdog);
         }
-        if let Some(((steps, wake, in_progress), returned)) = planned {
-            round = returned;
-            passes.insert(id, LastPass { at: env.changed, nodes, wake, in_progress });
+
+        if let Some((env_plan, returned_round)) = result {
+            round = returned_round;
+            let EnvPlan { steps, wake, is_in_progress } = env_plan;
+            passes.insert(env_id, LastPass { env_changed: env.changed, nodes_changed, wake, is_in_progress });
             propose(core, steps).await;
         } else if core.now() >= now.plus(PLANNER_TIMEOUT) {
             // The heartbeats of this pass are too old for the other environments.
@@ -172,53 +218,57 @@ async fn reconcile(core: &Core, state: &Arc<State>, cursor: &mut Cursor, has_hea
     }
 }
 
-/// The missing steps of an environment, when to look again, and whether heartbeats matter until then.
 fn plan_environment(
     round: &mut plan::Round,
     state: &State,
-    id: EnvId,
+    env_id: EnvId,
     observed: &Observed,
     now: Timestamp,
-) -> (Vec<Step>, Option<Timestamp>, bool) {
-    let steps = round.rollout(state, id, observed, now);
-    if steps.iter().any(|step| {
-        matches!(
-            step.command,
-            Command::Instance(InstanceCommand::Allocate { .. } | InstanceCommand::AllocateReplica { .. })
-        )
-    }) {
+) -> EnvPlan {
+    let steps = round.rollout(state, env_id, observed, now);
+    if steps.iter().any(is_placement) {
         Failpoint::PlacementPlanned.reached();
     }
-    let in_progress = !steps.is_empty() || is_in_progress(state, id);
-    (steps, round.next_wake(state, id, observed, now), in_progress)
+
+    let is_in_progress = !steps.is_empty() || is_in_progress(state, env_id);
+    let wake = round.next_wake(state, env_id, observed, now);
+    EnvPlan { steps, wake, is_in_progress }
+}
+
+fn is_placement(step: &Step) -> bool {
+    matches!(
+        step.command,
+        Command::Instance(InstanceCommand::Allocate { .. } | InstanceCommand::AllocateReplica { .. })
+    )
 }
 
 /// Records which nodes are offline, as soon as their leases end. Alerts and memory caps follow the leases too.
 async fn liveness(core: Core, shutdown: CancellationToken) {
     let mut watchdog = Watchdog::default();
-    let mut term = None;
+    let mut last_authority = None;
+
     while wait_for_leadership(&core, &shutdown).await {
-        let authority = *core.authority().borrow();
         // The writer may not have forgotten the leases of an earlier term yet.
-        if std::mem::replace(&mut term, authority) != authority {
+        let authority = *core.authority().borrow();
+        if authority != last_authority {
+            last_authority = authority;
             core.heartbeats().resume(core.heartbeat_time());
         }
         core.heartbeats().forget_revoked(&core.state());
+
         let state = core.state();
         let (observed, now) = core.observed();
-        let planner = move || {
-            let steps = [
-                plan::alerts(&state, &observed, now),
-                plan::liveness(&state, &observed, now),
-                plan::memory_caps(&state, &observed, now),
-            ];
-            (steps.concat(), plan::next_expiry(&state, &observed, now))
-        };
         let pass = async {
-            let (steps, next) =
-                watchdog.run(&core, || "leases".to_owned(), planner).await.unwrap_or_default();
+            let planning =
+                watchdog.run(&core, || "leases".to_owned(), move || plan_leases(&state, &observed, now));
+            let (steps, next_expiry) = planning.await.unwrap_or_default();
             propose(&core, steps).await;
-            tokio::time::sleep(next.map_or(INTERVAL, |at| INTERVAL.min(at.since(core.now()).into()))).await;
+
+            let delay = match next_expiry {
+                Some(expiry) => INTERVAL.min(expiry.since(core.now()).into()),
+                None => INTERVAL,
+            };
+            tokio::time::sleep(delay).await;
         };
         if shutdown.run_until_cancelled(pass).await.is_none() {
             return;
@@ -226,12 +276,21 @@ async fn liveness(core: Core, shutdown: CancellationToken) {
     }
 }
 
+/// The steps that follow from the leases, and when the next lease ends.
+fn plan_leases(state: &State, observed: &Observed, now: Timestamp) -> (Vec<Step>, Option<Timestamp>) {
+    let mut steps = plan::alerts(state, observed, now);
+    steps.extend(plan::liveness(state, observed, now));
+    steps.extend(plan::memory_caps(state, observed, now));
+    (steps, plan::next_expiry(state, observed, now))
+}
+
 /// Waits until this node leads and knows the time. Returns false on shutdown. A follower has no heartbeats to plan
 /// with.
 async fn wait_for_leadership(core: &Core, shutdown: &CancellationToken) -> bool {
     let mut authority = core.authority();
-    let acquired = shutdown.run_until_cancelled(authority.wait_for(Option::is_some)).await;
-    match acquired.map(|acquired| acquired.map(drop)) {
+    // The borrowed value is dropped at once: it holds a lock of the channel.
+    let leadership = async { authority.wait_for(Option::is_some).await.map(drop) };
+    match shutdown.run_until_cancelled(leadership).await {
         Some(Ok(())) => shutdown.run_until_cancelled(core.wait_for_clocks()).await.is_some(),
         // The sender is gone, so the value is final.
         Some(Err(_)) => core.leads(),
@@ -271,18 +330,24 @@ fn timer(period: Duration) -> Interval {
 }
 
 /// Whether new heartbeats could change the plan of an environment.
-fn is_in_progress(state: &State, id: EnvId) -> bool {
-    state.envs.get(&id).is_some_and(|env| env.rolling.is_some())
-        || state.runs.of(id).any(|(_, run)| run.is_pending())
-        || state.routes_of(id).any(|(_, route)| route.state != RouteState::Active)
-        || state.instances_of(id).any(|(_, instance)| !instance.is_live())
-        || state.envs.get(&id).is_some_and(|env| {
-            let live = state.replicas_of(id).filter(|(_, instance)| instance.is_live()).count();
-            live as u64 != state.wanted(env).values().map(|count| u64::from(*count)).sum::<u64>()
-        })
-        || state
-            .instances_of(id)
-            .any(|(_, instance)| state.nodes.get(&instance.node).is_none_or(|node| !node.takes_instances()))
+fn is_in_progress(state: &State, env_id: EnvId) -> bool {
+    state.envs.get(&env_id).is_some_and(|env| env.rolling.is_some())
+        || state.runs.of(env_id).any(|(_, run)| run.is_pending())
+        || state.routes_of(env_id).any(|(_, route)| route.state != RouteState::Active)
+        || state.instances_of(env_id).any(|(_, instance)| !instance.is_live())
+        || has_wrong_replica_count(state, env_id)
+        || state.instances_of(env_id).any(|(_, instance)| !takes_instances(state, instance.node))
+}
+
+fn has_wrong_replica_count(state: &State, env_id: EnvId) -> bool {
+    let Some(env) = state.envs.get(&env_id) else { return false };
+    let live_count = state.replicas_of(env_id).filter(|(_, instance)| instance.is_live()).count();
+    let wanted_count: u64 = state.wanted(env).values().map(|count| u64::from(*count)).sum();
+    live_count as u64 != wanted_count
+}
+
+fn takes_instances(state: &State, node_id: NodeId) -> bool {
+    state.nodes.get(&node_id).is_some_and(|node| node.takes_instances())
 }
 
 /// Publishes scheduled changes when they are due. Sleeps until then, and wakes when an event may have changed the
@@ -290,25 +355,33 @@ fn is_in_progress(state: &State, id: EnvId) -> bool {
 async fn publish_scheduled(core: Core, shutdown: CancellationToken) {
     let mut changes = core.relevant_changes();
     let mut watchdog = Watchdog::default();
+
     while wait_for_leadership(&core, &shutdown).await {
         changes.mark_unchanged();
         let state = core.state();
         let now = core.now();
-        let seen = Arc::clone(&state);
-        let planning =
-            watchdog.run(&core, || "scheduled changes".to_owned(), move || plan::publishing(&seen, now));
+
+        let planner_state = Arc::clone(&state);
+        let planning = watchdog.run(
+            &core,
+            || "scheduled changes".to_owned(),
+            move || plan::publishing(&planner_state, now),
+        );
         let Some(steps) = shutdown.run_until_cancelled(planning).await else { return };
-        // A due change that waits for a staged release is woken by the event that ends the release.
-        let delay = match state.config.due.range((now, ChangeId::from_u128(u128::MAX))..).next() {
-            _ if steps.as_ref().is_none_or(|steps| !steps.is_empty()) => Some(RETRY),
-            Some((at, _)) => Some(MAX_SLEEP.min(at.since(now).into())),
-            None => None,
+
+        // The planner may have failed, and the log may not accept the steps; both are tried again soon.
+        let delay = match &steps {
+            Some(steps) if steps.is_empty() => delay_until_next_change(&state, now),
+            _ => Some(RETRY),
         };
-        // Dropped before a sleep that may last for days.
+        // The state is dropped before a sleep that may last for days.
         drop(state);
-        if shutdown.run_until_cancelled(propose(&core, steps.unwrap_or_default())).await.is_none() {
+
+        let proposing = propose(&core, steps.unwrap_or_default());
+        if shutdown.run_until_cancelled(proposing).await.is_none() {
             return;
         }
+
         let sleep = async {
             match delay {
                 Some(delay) => tokio::time::sleep(delay).await,
@@ -316,11 +389,23 @@ async fn publish_scheduled(core: Core, shutdown: CancellationToken) {
             }
         };
         tokio::select! {
-            changed = changes.changed() => if changed.is_err() { return },
+            changed = changes.changed() => {
+                if changed.is_err() {
+                    return;
+                }
+            }
             () = sleep => {}
             () = shutdown.cancelled() => return,
         }
     }
+}
+
+/// How long to sleep until the next scheduled change; none if no change is scheduled after `now`. A due change that
+/// waits for a staged release is woken by the event that ends the release.
+fn delay_until_next_change(state: &State, now: Timestamp) -> Option<Duration> {
+    let after_now = (now, ChangeId::from_u128(u128::MAX));
+    let (due_at, _) = state.config.due.range(after_now..).next()?;
+    Some(MAX_SLEEP.min(due_at.since(now).into()))
 }
 
 /// Plans and submits steps at intervals while this node leads.
@@ -333,12 +418,14 @@ async fn run_periodically(
     let mut tick = timer(INTERVAL);
     let mut watchdog = Watchdog::default();
     let planner = Arc::new(planner);
+
     while shutdown.run_until_cancelled(tick.tick()).await.is_some()
         && wait_for_leadership(&core, &shutdown).await
     {
         // The state first: with a time from before a clock correction, the corrected state would seem days old.
         let state = core.state();
         let now = core.heartbeat_time();
+
         let planner = Arc::clone(&planner);
         let pass = async {
             let steps = watchdog.run(&core, || name.to_owned(), move || planner(&state, now)).await;
@@ -352,24 +439,27 @@ async fn run_periodically(
 
 /// Submits steps in parallel and waits for all answers.
 async fn propose(core: &Core, steps: Vec<Step>) {
-    let submissions = steps.into_iter().map(|Step { command, cause, why }| async move {
-        let proposal = Proposal {
-            command: command.clone(),
-            actor: Actor::System,
-            judged: None,
-            request: None,
-            cause: Some(cause),
-        };
-        match core.propose(proposal).await {
-            Answer::Executed { .. } => tracing::debug!(?command, %why, "reconciled"),
-            // The state changed after planning; the next pass sees it.
-            Answer::Refused { text, .. } => tracing::debug!(?command, %why, %text, "skipped obsolete step"),
-            Answer::Unavailable { why: trouble, .. } | Answer::Unknown { why: trouble } => {
-                tracing::warn!(?command, %why, %trouble, "a step was not written");
-            }
+    join_all(steps.into_iter().map(|step| propose_step(core, step))).await;
+}
+
+async fn propose_step(core: &Core, step: Step) {
+    let Step { command, cause, why } = step;
+    let proposal = Proposal {
+        command: command.clone(),
+        actor: Actor::System,
+        judged: None,
+        request: None,
+        cause: Some(cause),
+    };
+
+    match core.propose(proposal).await {
+        Answer::Executed { .. } => tracing::debug!(?command, %why, "reconciled"),
+        // The state changed after planning; the next pass sees it.
+        Answer::Refused { text, .. } => tracing::debug!(?command, %why, %text, "skipped obsolete step"),
+        Answer::Unavailable { why: trouble, .. } | Answer::Unknown { why: trouble } => {
+            tracing::warn!(?command, %why, %trouble, "a step was not written");
         }
-    });
-    join_all(submissions).await;
+    }
 }
 
 #[cfg(test)]

@@ -20,6 +20,17 @@ const PLANNERS_HANGING: usize = 2;
 /// A planner is waited for in steps of this length, so that a pause of the whole process counts as one step.
 const STEP: Duration = Duration::from_secs(1);
 
+/// Why a run of a planner has no result. The text continues "the reconciler of …".
+#[derive(Debug, thiserror::Error)]
+enum PlannerError {
+    #[error("still hangs")]
+    StillHanging,
+    #[error("panicked")]
+    Panicked,
+    #[error("hung for {}", PLANNER_TIMEOUT)]
+    TimedOut,
+}
+
 /// Watches the runs of one planner.
 #[derive(Debug, Default)]
 pub(super) struct Watchdog {
@@ -44,9 +55,10 @@ impl Watchdog {
         name: impl Fn() -> String,
         planner: impl FnOnce() -> T + Send + 'static,
     ) -> Option<T> {
-        if self.retry.is_some_and(|at| Instant::now() < at) {
+        if self.retry.is_some_and(|backoff_end| Instant::now() < backoff_end) {
             return None;
         }
+
         let why = match self.attempt(planner).await {
             Ok(planned) => {
                 self.failures = 0;
@@ -55,9 +67,11 @@ impl Watchdog {
             }
             Err(why) => why,
         };
+
         self.failures = self.failures.saturating_add(1);
         self.retry = Some(Instant::now() + backoff(self.failures).into());
         core.metrics().reconciler_restarts.fetch_add(1, Ordering::Relaxed);
+
         let text = format!("the reconciler of {} {why}, and is restarted", name());
         tracing::error!(failures = self.failures, "{text}");
         let raise = Command::Scheduler(SchedulerCommand::Raise { alert: Alert::Restarted, text });
@@ -70,22 +84,24 @@ impl Watchdog {
     async fn attempt<T: Send + 'static>(
         &self,
         planner: impl FnOnce() -> T + Send + 'static,
-    ) -> Result<T, String> {
+    ) -> Result<T, PlannerError> {
         if Arc::strong_count(&self.runs) > PLANNERS_HANGING {
-            return Err("still hangs".to_owned());
+            return Err(PlannerError::StillHanging);
         }
+
         let run = Arc::clone(&self.runs);
         let mut planning = tokio::task::spawn_blocking(move || {
             let _run = run;
             planner()
         });
+
         for _ in 0..Duration::from(PLANNER_TIMEOUT).as_secs() {
             match timeout(STEP, &mut planning).await {
                 Ok(Ok(planned)) => return Ok(planned),
-                Ok(Err(_)) => return Err("panicked".to_owned()),
-                Err(_) => {}
+                Ok(Err(_)) => return Err(PlannerError::Panicked),
+                Err(_elapsed) => {}
             }
         }
-        Err(format!("hung for {}", PLANNER_TIMEOUT))
+        Err(PlannerError::TimedOut)
     }
 }

@@ -10,7 +10,7 @@
 
 use super::{Core, StartError, replay};
 use holdfast_domain::{Actor, ClusterCommand, Command, Event, SpentRequests};
-use holdfast_types::{DurationMs, EventId, RequestId, Timestamp, limits};
+use holdfast_types::{DurationMs, EventId, Timestamp, limits};
 use std::{collections::BTreeSet, time::Duration};
 use tokio::time::Instant;
 
@@ -41,7 +41,8 @@ impl Clocks {
     /// How far the log's time is ahead of the clocks, if by more than [`limits::CLOCK_SKEW_MAX`]. It is corrected when a
     /// majority agrees.
     pub fn log_ahead(&self) -> Option<DurationMs> {
-        Some(self.log.since(self.all.time?)).filter(|ahead| *ahead > limits::CLOCK_SKEW_MAX)
+        let lead = self.log.since(self.all.time?);
+        if lead > limits::CLOCK_SKEW_MAX { Some(lead) } else { None }
     }
 }
 
@@ -59,23 +60,30 @@ struct Anchor {
 }
 
 impl Anchor {
-    fn at(&self, now: Instant) -> Timestamp {
-        let passed = now.saturating_duration_since(self.since).as_millis() as u64;
-        self.from.plus(DurationMs::from_ms(if self.is_slow { passed / 2 } else { passed }))
+    fn time_at(&self, now: Instant) -> Timestamp {
+        let elapsed_ms = now.saturating_duration_since(self.since).as_millis() as u64;
+        let advance_ms = if self.is_slow { elapsed_ms / 2 } else { elapsed_ms };
+        self.from.plus(DurationMs::from_ms(advance_ms))
     }
 }
 
 impl LogClock {
     /// The current time for clocks that show `clock` and a newest event at `newest`.
     pub(crate) fn now(&mut self, clock: Timestamp, newest: Timestamp, now: Instant) -> Timestamp {
-        let anchor = self.0.filter(|anchor| (anchor.from..=anchor.at(now)).contains(&newest));
-        let waits = anchor.filter(|anchor| anchor.is_slow && anchor.at(now) > clock);
-        if clock >= newest && waits.is_none() {
+        // An anchor is valid only while the newest event lies in the time that has passed since it was set.
+        let anchor = self.0.filter(|anchor| (anchor.from..=anchor.time_at(now)).contains(&newest));
+
+        let is_waiting_for_clocks =
+            anchor.is_some_and(|anchor| anchor.is_slow && anchor.time_at(now) > clock);
+        if clock >= newest && !is_waiting_for_clocks {
             self.0 = None;
             return clock;
         }
+
         let is_slow = newest.since(clock) <= limits::CLOCK_SKEW_MAX;
-        anchor.unwrap_or_else(|| *self.0.insert(Anchor { from: newest, since: now, is_slow })).at(now)
+        let anchor = anchor.unwrap_or(Anchor { from: newest, since: now, is_slow });
+        self.0 = Some(anchor);
+        anchor.time_at(now)
     }
 }
 
@@ -107,12 +115,13 @@ impl Core {
         let authority = *self.authority().borrow();
         let has_waited = authority.is_some() && *self.0.without_clocks.lock() == authority;
         let wait = if has_waited { Duration::ZERO } else { LEADER_WAIT.into() };
-        let known = async {
+
+        let clocks_known = async {
             while self.read_clocks().time.is_none() {
                 tokio::time::sleep(Duration::from_millis(10)).await;
             }
         };
-        let are_known = tokio::time::timeout(wait, known).await.is_ok();
+        let are_known = tokio::time::timeout(wait, clocks_known).await.is_ok();
         if !are_known {
             *self.0.without_clocks.lock() = authority;
         }
@@ -122,17 +131,25 @@ impl Core {
 
 /// Since when the clocks run without a jump.
 #[derive(Debug, Default)]
-struct Stability(Option<(Timestamp, Timestamp)>);
+struct Stability(Option<StableSince>);
+
+/// The clocks and the monotonic time at the start of a period without a jump.
+#[derive(Clone, Copy, Debug)]
+struct StableSince {
+    clock: Timestamp,
+    steady: Timestamp,
+}
 
 impl Stability {
     /// For how long the clocks, which show `clock` now, have advanced like the monotonic time.
     fn update(&mut self, clock: Timestamp, steady: Timestamp) -> DurationMs {
-        let (was, since) = *self.0.get_or_insert((clock, steady));
-        let expected = was.plus(steady.since(since));
-        if expected.since(clock).max(clock.since(expected)) > limits::CLOCK_SKEW_MAX {
-            self.0 = Some((clock, steady));
+        let start = self.0.get_or_insert(StableSince { clock, steady });
+        let expected = start.clock.plus(steady.since(start.steady));
+        let drift = expected.since(clock).max(clock.since(expected));
+        if drift > limits::CLOCK_SKEW_MAX {
+            *start = StableSince { clock, steady };
         }
-        steady.since(self.0.map_or(steady, |(_, since)| since))
+        steady.since(start.steady)
     }
 }
 
@@ -145,59 +162,66 @@ struct Logged {
 
 /// Watches the clocks and corrects the log's time when it is ahead of them.
 pub(crate) async fn watch(core: Core) {
-    let mut steady = Stability::default();
+    let mut stability = Stability::default();
     let mut logged = Logged::default();
     loop {
         let clocks = core.clocks();
         log_changes(&clocks, &mut logged);
-        let is_unstable = steady.update(clocks.time(), core.steady()) < CLOCK_STABLE_PERIOD;
+
+        let is_stable = stability.update(clocks.time(), core.steady()) >= CLOCK_STABLE_PERIOD;
         let may_correct = clocks.all.agree && !clocks.all.is_off && core.0.clock.is_set();
-        if clocks.log_ahead().is_some() && may_correct && !is_unstable && core.leads() {
+        if clocks.log_ahead().is_some() && may_correct && is_stable && core.leads() {
             correct_log_time(&core).await;
             // Retried later if the log does not accept it now.
-            steady = Stability::default();
+            stability = Stability::default();
         }
+
         tokio::time::sleep(INTERVAL).await;
     }
 }
 
 fn log_changes(clocks: &Clocks, logged: &mut Logged) {
-    let now = Logged { is_off: clocks.all.is_off, is_ahead: clocks.log_ahead().is_some() };
+    let current = Logged { is_off: clocks.all.is_off, is_ahead: clocks.log_ahead().is_some() };
     let own = clocks.all.own;
     let cluster = clocks.time();
     let log = clocks.log;
-    match (logged.is_off, now.is_off) {
+
+    match (logged.is_off, current.is_off) {
         (false, true) => {
             tracing::error!(%own, %cluster, "this machine's clock differs from the other members'; this member cannot lead until it is corrected")
         }
         (true, false) => tracing::info!(%own, "this machine's clock is correct again"),
         _ => {}
     }
-    match (logged.is_ahead, now.is_ahead) {
+
+    match (logged.is_ahead, current.is_ahead) {
         (false, true) => {
             tracing::warn!(%log, clocks = %cluster, "the log's time is ahead of the clocks; it is corrected once the clocks agree")
         }
         (true, false) => tracing::info!(%log, "the log's time matches the clocks again"),
         _ => {}
     }
-    *logged = now;
+
+    *logged = current;
 }
 
 async fn correct_log_time(core: &Core) {
     let from = core.state().at;
     let to = core.clocks().time();
+
     let reader = core.clone();
     let spent = match holdfast_rt::blocking(move || forgotten_requests(&reader, to)).await {
         Ok(Ok(spent)) => spent,
-        Ok(Err(error)) => return tracing::error!(%error, "the log's time cannot be corrected"),
+        Ok(Err(error)) => {
+            tracing::error!(%error, "the log's time cannot be corrected");
+            return;
+        }
         // Shutdown.
         Err(_) => return,
     };
-    match core
-        .submit(Command::Cluster(ClusterCommand::CorrectClock { to, spent }), Actor::System, None)
-        .await
-        .failure()
-    {
+
+    let command = Command::Cluster(ClusterCommand::CorrectClock { to, spent });
+    match core.submit(command, Actor::System, None).await.failure() {
         None => tracing::warn!(%from, %to, "the log's time was ahead of the clocks, and is corrected"),
         Some(why) => tracing::warn!(why, "the log's time could not be corrected yet"),
     }
@@ -207,24 +231,29 @@ async fn correct_log_time(core: &Core) {
 /// than a day; only then the whole log is read.
 fn forgotten_requests(core: &Core, mut since: Timestamp) -> Result<SpentRequests, StartError> {
     let state = core.state();
-    let mut ids = BTreeSet::new();
     if state.requests.forgotten() < since {
         return Ok(SpentRequests::default());
     }
+
+    let mut ids = BTreeSet::new();
     replay(core.0.log.as_ref(), EventId::ZERO, state.head, |page| {
-        page.iter().for_each(|envelope| {
-            let Event::RequestDecided { request, .. } = &envelope.event else { return };
+        for envelope in page {
+            let Event::RequestDecided { request, .. } = &envelope.event else { continue };
             if request.time() < since || state.requests.get(*request).is_some() {
-                return;
+                continue;
             }
             ids.insert(*request);
-            if ids.len() > EVICTED_REQUEST_IDS_MAX {
-                let oldest: Option<RequestId> = ids.pop_first();
-                since = oldest.map_or(since, |oldest| oldest.time().plus(DurationMs::from_ms(1)));
+
+            // A list that is too long starts later, so that it still has every request after `since`.
+            if ids.len() > EVICTED_REQUEST_IDS_MAX
+                && let Some(oldest) = ids.pop_first()
+            {
+                since = oldest.time().plus(DurationMs::from_ms(1));
                 ids.retain(|id| id.time() >= since);
             }
-        })
+        }
     })?;
+
     Ok(SpentRequests { ids: ids.into_iter().collect(), since, horizon: state.requests.horizon() })
 }
 

@@ -55,15 +55,20 @@ impl Core {
             let (_, key) = keyring.new_data_key(self.random(), None).await?;
             self.write_key(SecretsCommand::MakeKey { key }).await?;
         }
+
         let state = self.state();
-        let own =
-            state.secrets.own.as_ref().ok_or_else(|| KeyError::NotNow("it is not in the log".into()))?;
-        Ok(keyring.open(None, own).await?.derive(purpose, id))
+        let Some(wrapped) = &state.secrets.own else {
+            return Err(KeyError::NotNow("it is not in the log".into()));
+        };
+        let cluster_key = keyring.open(None, wrapped).await?;
+        Ok(cluster_key.derive(purpose, id))
     }
 
     async fn write_key(&self, command: SecretsCommand) -> Result<(), KeyError> {
-        let failure = self.submit(Command::Secrets(command), Actor::System, None).await.failure();
-        failure.map_or(Ok(()), |why| Err(KeyError::NotNow(why)))
+        match self.submit(Command::Secrets(command), Actor::System, None).await.failure() {
+            Some(why) => Err(KeyError::NotNow(why)),
+            None => Ok(()),
+        }
     }
 
     /// Wraps all data keys with the newest master key. If it fails half way, the next call continues.
@@ -73,19 +78,23 @@ impl Core {
     pub async fn rewrap_keys(&self) -> Result<Rewrapped, KeyError> {
         let keyring = self.keyring()?;
         // New data keys must not be wrapped with the previous master key meanwhile.
-        let _turn = keyring.lock().await;
-        let keys = keyring.reload().await?;
-        let newest = keys.newest();
+        let _guard = keyring.lock().await;
+        let master_keys = keyring.reload().await?;
+        let newest = master_keys.newest();
+
         let state = self.state();
         let mut rewrapped = 0;
-        for (env, wrapped) in state.secrets.keys().filter(|(_, wrapped)| wrapped.by != newest.name()) {
-            let old = keys.of(wrapped.by);
-            let old = old.ok_or_else(|| KeyError::OtherKey { wanted: wrapped.by, here: keys.names() })?;
-            let key = newest.wrap(self.random(), env, &old.unwrap(env, wrapped)?);
+        for (env, wrapped) in state.secrets.keys() {
+            if wrapped.by == newest.name() {
+                continue;
+            }
+            let data_key = master_keys.require(wrapped.by)?.unwrap(env, wrapped)?;
+            let key = newest.wrap(self.random(), env, &data_key);
             self.write_key(SecretsCommand::Wrap { env, was: wrapped.by, key }).await?;
             rewrapped += 1;
             Failpoint::KeyWrapped.reached();
         }
+
         Ok(Rewrapped { by: newest.name(), keys: state.secrets.keys().count(), rewrapped })
     }
 
@@ -135,21 +144,19 @@ impl Core {
     /// There is one, and no key for it.
     pub async fn encrypt_values(&self, mut command: Command) -> Result<Command, KeyError> {
         let state = self.state();
-        let Command::Config(wanted) = &mut command else { return Ok(command) };
-        let Some((namespace, edits)) = edits(&state, wanted) else { return Ok(command) };
-        let is_plain = |value: &Value| value.kind == ValueKind::Secret && value.as_sealed().is_none();
-        let is_wanted = |edit: &&mut Edit| matches!(&edit.put, Put::Set(value) if is_plain(value));
-        let mut plain = edits.iter_mut().filter(is_wanted).peekable();
+        let Command::Config(config_command) = &mut command else { return Ok(command) };
+        let Some((namespace, edits)) = edits(&state, config_command) else { return Ok(command) };
         // Commands for a deleted namespace are refused later.
-        let Some(org) = state.config.owners.get(&namespace).copied().filter(|_| plain.peek().is_some())
-        else {
+        let Some(&org) = state.config.owners.get(&namespace) else { return Ok(command) };
+        if !edits.iter().any(sets_plaintext_secret) {
             return Ok(command);
-        };
-        let data = self.config_key(namespace).await?;
-        for Edit { key, put, .. } in plain {
+        }
+
+        let data_key = self.config_key(namespace).await?;
+        for Edit { key, put, .. } in edits.iter_mut().filter(|edit| sets_plaintext_secret(edit)) {
             let Put::Set(value) = put else { continue };
             let text = std::str::from_utf8(value.bytes.as_bytes()).map_err(|_| KeyError::Changed)?;
-            let sealed = data.seal(self.random(), &AssociatedData::Config { org, namespace, key }, text);
+            let sealed = data_key.seal(self.random(), &AssociatedData::Config { org, namespace, key }, text);
             *value = Arc::new(value.sealed(&sealed));
         }
         Ok(command)
@@ -169,6 +176,11 @@ impl Core {
         let sealed = value.as_sealed().ok_or(KeyError::Changed)?;
         self.config_key(namespace).await?.open(&AssociatedData::Config { org, namespace, key }, &sealed)
     }
+}
+
+fn sets_plaintext_secret(edit: &Edit) -> bool {
+    let Put::Set(value) = &edit.put else { return false };
+    value.kind == ValueKind::Secret && value.as_sealed().is_none()
 }
 
 /// The edits of a command, with their namespace.

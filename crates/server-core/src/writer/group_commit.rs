@@ -14,13 +14,13 @@ const MIN_COMMANDS: usize = 16;
 pub(super) struct GroupCommit {
     expected: usize,
     since: Instant,
-    moment: holdfast_rt::PreciseTimer,
+    timer: holdfast_rt::PreciseTimer,
 }
 
 impl GroupCommit {
     /// Starts without a delay.
     pub(super) fn new() -> Self {
-        Self { expected: 0, since: Instant::now(), moment: holdfast_rt::PreciseTimer::new() }
+        Self { expected: 0, since: Instant::now(), timer: holdfast_rt::PreciseTimer::new() }
     }
 
     /// Records how many commands were just answered.
@@ -30,13 +30,16 @@ impl GroupCommit {
     }
 
     /// Whether the batch is ready. On shutdown it does not wait.
-    pub(super) fn is_ready(&self, waiting: usize, stops: bool) -> bool {
-        let is_late = || self.since.elapsed() >= MAX_WAIT;
-        waiting > 0 && (stops || waiting >= self.expected.min(MIN_COMMANDS) || is_late())
+    pub(super) fn is_ready(&self, waiting: usize, is_shutting_down: bool) -> bool {
+        if waiting == 0 {
+            return false;
+        }
+        let has_enough_commands = waiting >= self.expected.min(MIN_COMMANDS);
+        is_shutting_down || has_enough_commands || self.since.elapsed() >= MAX_WAIT
     }
 
     /// Completes when the waiting time is over.
     pub(super) async fn timeout(&mut self) {
-        self.moment.wait(MAX_WAIT.saturating_sub(self.since.elapsed())).await;
+        self.timer.wait(MAX_WAIT.saturating_sub(self.since.elapsed())).await;
     }
 }

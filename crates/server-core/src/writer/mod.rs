@@ -14,7 +14,7 @@ pub(crate) mod clock;
 mod data_keys;
 mod group_commit;
 mod plan_changes;
-mod snapshot;
+pub(crate) mod snapshot;
 pub(crate) mod views;
 
 use crate::{
@@ -35,6 +35,7 @@ use holdfast_log::{AppendError, Authority, Log};
 use holdfast_rt::Failpoint;
 use holdfast_types::{DurationMs, EventId, NodeId, RequestId, Timestamp, limits, plan_lineage::PlanVersion};
 use parking_lot::{Mutex, RwLock};
+use snapshot::SaveSnapshotError;
 use std::sync::{
     Arc, OnceLock,
     atomic::{AtomicBool, AtomicU64, Ordering},
@@ -137,7 +138,7 @@ pub struct Driver {
     /// The event of the last snapshot.
     snapshot_at: EventId,
     /// The task that writes the last snapshot.
-    snapshot_task: Option<tokio::task::JoinHandle<Result<EventId, String>>>,
+    snapshot_task: Option<tokio::task::JoinHandle<Result<EventId, SaveSnapshotError>>>,
 }
 
 impl Core {
@@ -153,14 +154,22 @@ impl Core {
         // Read once: others may write meanwhile, and state and views must start at the same event.
         let head = log.head().event;
         let snapshot::Snapshot { mut state, views, bytes } = snapshot::load(log.as_ref(), head);
-        let state_at = state.head;
-        let snapshot_at = if views.is_some() { state_at } else { EventId::ZERO };
+
+        // A snapshot without views leaves them to be rebuilt from the first event, while the state skips the events
+        // that it already has.
+        let state_head = state.head;
+        let snapshot_at = if views.is_some() { state_head } else { EventId::ZERO };
         let mut views = views.unwrap_or_default();
         replay(log.as_ref(), snapshot_at, head, |page| {
-            page.iter().filter(|event| event.id > state_at).for_each(|event| state.apply(event));
+            for envelope in page {
+                if envelope.id > state_head {
+                    state.apply(envelope);
+                }
+            }
             views.apply_all(page);
         })?;
-        let (queue, waiting) = mpsc::channel(COMMAND_QUEUE);
+
+        let (queue_sender, queue_receiver) = mpsc::channel(COMMAND_QUEUE);
         let shared = CoreState {
             heartbeats: Heartbeats::new(clock.now().max(state.at)),
             cluster_id: OnceLock::new(),
@@ -168,7 +177,7 @@ impl Core {
             log,
             clock,
             random,
-            queue,
+            queue: queue_sender,
             state: RwLock::new(Arc::new(state)),
             applied: watch::Sender::new(head),
             relevant_changes: watch::Sender::new(head),
@@ -185,10 +194,11 @@ impl Core {
             rebuilding: Arc::default(),
             metrics: Arc::default(),
         };
+
         let core = Self(Arc::new(shared));
         let driver = Driver {
             core: core.clone(),
-            queue: waiting,
+            queue: queue_receiver,
             last_authority: None,
             snapshot_at,
             snapshot_task: None,
@@ -211,20 +221,22 @@ impl Core {
         self.propose_with(proposal, None).await
     }
 
-    /// Submits a proposal and keeps `kept` alive until the log has answered, even if the caller is gone.
+    /// Submits a proposal and keeps `guard` alive until the log has answered, even if the caller is gone.
     pub async fn propose_with(&self, proposal: Proposal, guard: Option<Guard>) -> Answer {
         if let Some(why) = self.disk_hangs(DISK_STALL_TIMEOUT) {
             let answer = Answer::Unavailable { storage_full: false, why };
             self.0.metrics.count_answer(&answer);
             return answer;
         }
-        let (responder, answered) = Responder::new(guard);
-        let sent = self.0.queue.try_send((proposal, responder)).map_err(|refused| match refused {
+
+        let (responder, response) = Responder::new(guard);
+        let sent = self.0.queue.try_send((proposal, responder)).map_err(|error| match error {
             mpsc::error::TrySendError::Full(_) => "the command queue is full",
             mpsc::error::TrySendError::Closed(_) => "the server is stopping",
         });
+
         let answer = match sent {
-            Ok(()) => match answered.await {
+            Ok(()) => match response.await {
                 // The writer has counted it already.
                 Ok(answer) => return answer,
                 Err(_) => Answer::Unknown { why: "the server stopped".to_owned() },
@@ -272,11 +284,12 @@ impl Core {
     pub async fn wait_for(&self, event: EventId) -> Result<(), NotVisible> {
         let mut applied = self.applied();
         let mut viewed = self.viewed();
-        let both = async {
-            applied.wait_for(|at| *at >= event).await.is_ok()
-                && viewed.wait_for(|at| *at >= event).await.is_ok()
+        let is_visible = async {
+            applied.wait_for(|head| *head >= event).await.is_ok()
+                && viewed.wait_for(|head| *head >= event).await.is_ok()
         };
-        match tokio::time::timeout(READ_WAIT.into(), both).await {
+
+        match tokio::time::timeout(READ_WAIT.into(), is_visible).await {
             Ok(true) => Ok(()),
             _ => Err(NotVisible { event, at: self.readable() }),
         }
@@ -341,9 +354,9 @@ impl Core {
 
     /// Whether a plan is newer than `state` only because `state` is behind the log.
     pub fn is_state_behind(&self, state: &State, held: &PlanVersion) -> bool {
-        let made = state.generation_of(self.head().event);
-        state.plan_origin(&self.cluster_id(), held) == PlanOrigin::Foreign(ForeignReason::Ahead)
-            && held.generation <= made
+        let log_generation = state.generation_of(self.head().event);
+        let origin = state.plan_origin(&self.cluster_id(), held);
+        origin == PlanOrigin::Foreign(ForeignReason::Ahead) && held.generation <= log_generation
     }
 
     /// Why nothing may be sent to a node: it holds a plan that this log never made, because the log was restored from
@@ -353,6 +366,7 @@ impl Core {
         if !self.leads() {
             return None;
         }
+
         let state = self.state();
         let identity = self.cluster_id();
         let log_ref = crate::heartbeats::LogRef { state: &state, identity: &identity };
@@ -387,8 +401,11 @@ impl Core {
 
     /// Why the log's disk counts as hanging: it has not answered for longer than `bound`.
     pub fn disk_hangs(&self, bound: holdfast_types::DurationMs) -> Option<String> {
-        let silent = self.0.log.disk_silent().filter(|silent| *silent > std::time::Duration::from(bound))?;
-        Some(format!("the disk of this server's log has not answered for {} s", silent.as_secs()))
+        let silence = self.0.log.disk_silent()?;
+        if silence <= std::time::Duration::from(bound) {
+            return None;
+        }
+        Some(format!("the disk of this server's log has not answered for {} s", silence.as_secs()))
     }
 
     /// Why the last snapshot failed.
@@ -413,15 +430,16 @@ impl Core {
             let Ok(current) = authority.wait_for(Option::is_some).await.map(|current| *current) else {
                 return;
             };
-            let lost = async {
-                if authority.wait_for(|now| *now != current).await.is_err() {
+
+            let leadership_lost = async {
+                if authority.wait_for(|latest| *latest != current).await.is_err() {
                     // The sender is gone, so the value is final.
                     std::future::pending::<()>().await;
                 }
             };
             tokio::select! {
                 () = work() => {}
-                () = lost => {}
+                () = leadership_lost => {}
             }
             after();
         }
@@ -434,6 +452,7 @@ impl Core {
             let mut current = self.0.state.write();
             std::mem::replace(&mut *current, state.clone())
         };
+
         self.0.applied.send_replace(head);
         self.0.plan_changes.publish(&before, &state);
         if state.is_reshaped_from(&before) {
@@ -446,14 +465,20 @@ fn replay(
     log: &dyn Log,
     mut after: EventId,
     until: EventId,
-    mut each: impl FnMut(&[Envelope]),
+    mut apply_page: impl FnMut(&[Envelope]),
 ) -> Result<(), StartError> {
     while after < until {
-        let wanted = (until.get() - after.get()).min(REPLAY_PAGE as u64) as usize;
-        let records = log.read(after, wanted)?;
-        let page = records.iter().map(|record| codec::decode(record.id, record.epoch, &record.bytes));
-        each(&page.collect::<Result<Vec<_>, _>>()?);
-        after = records.last().map_or(after, |last| last.id);
+        let remaining = until.get() - after.get();
+        let records = log.read(after, remaining.min(REPLAY_PAGE as u64) as usize)?;
+        let page = records
+            .iter()
+            .map(|record| codec::decode(record.id, record.epoch, &record.bytes))
+            .collect::<Result<Vec<_>, _>>()?;
+
+        apply_page(&page);
+        if let Some(last) = records.last() {
+            after = last.id;
+        }
     }
     Ok(())
 }
@@ -469,10 +494,11 @@ impl Driver {
     /// Decides, writes, publishes and answers commands until shutdown, then finishes what is in flight.
     pub fn run(mut self, shutdown: CancellationToken) -> BoxFuture<'static, ()> {
         Box::pin(async move {
-            let views = holdfast_rt::spawn(views::follow(self.core.clone(), shutdown.clone()));
-            let time = holdfast_rt::spawn(clock::watch(self.core.clone()));
+            let views_task = holdfast_rt::spawn(views::follow(self.core.clone(), shutdown.clone()));
+            let clock_task = holdfast_rt::spawn(clock::watch(self.core.clone()));
             let mut authority = self.core.0.log.authority();
             let mut waiting: Vec<Waiting> = Vec::new();
+
             loop {
                 let current = *authority.borrow_and_update();
                 if let Err(error) = self.catch_up() {
@@ -480,7 +506,8 @@ impl Driver {
                     break;
                 }
                 // A long replay is not repeated at the next start.
-                self.snapshot();
+                self.snapshot_if_due();
+
                 let keep_running = match current {
                     Some(current) => self.lead(current, &mut authority, &mut waiting, &shutdown).await,
                     None => self.follow(&mut authority, &mut waiting, &shutdown).await,
@@ -489,15 +516,17 @@ impl Driver {
                     break;
                 }
             }
+
             // Commands left over are certainly not executed.
             self.queue.close();
-            while let Ok(late) = self.queue.try_recv() {
-                waiting.push(late);
+            while let Ok(command) = self.queue.try_recv() {
+                waiting.push(command);
             }
             self.refuse_all(&mut waiting, false, NOT_LEADING);
             drop(self.queue);
-            // Awaited, so that nothing uses the log after this returns.
-            for task in [views, time] {
+
+            // The tasks are awaited, so that nothing uses the log after this returns.
+            for task in [views_task, clock_task] {
                 task.abort();
                 let _aborted = task.await;
             }
@@ -513,69 +542,102 @@ impl Driver {
         waiting: &mut Vec<Waiting>,
         shutdown: &CancellationToken,
     ) -> bool {
-        if self.last_authority.replace(current) != Some(current) {
-            if !self.core.wait_for_clocks().await {
-                tracing::warn!("too few clocks of other members are known; using only this member's clock");
-            }
-            tracing::info!(epoch = %current.epoch, "this member is the leader now");
-            self.core.0.metrics.leads_begun.fetch_add(1, Ordering::Relaxed);
-            // The log was read up to this authority, so results that were unknown are known now.
-            self.core.0.in_doubt.store(false, Ordering::SeqCst);
-            // Nodes sent their heartbeats to the previous leader.
-            self.core.heartbeats().reset(self.core.now());
+        if self.last_authority != Some(current) {
+            self.last_authority = Some(current);
+            self.begin_leadership(current).await;
         }
+
         let mut sequencer = Sequencer::new(self.core.state().as_ref().clone(), current.epoch);
         let mut in_flight = FuturesOrdered::new();
-        let mut stopping = false;
-        let mut failed = false;
-        let mut constant = false;
-        let mut drained = std::pin::pin!(drain_timeout(shutdown));
+        let mut drain_deadline = std::pin::pin!(drain_timeout(shutdown));
         let mut group_commit = GroupCommit::new();
+        // After a failed batch or a change of the authority, only the batches in flight are finished.
+        let mut is_stopping = false;
+        let mut has_failed = false;
+        let mut is_authority_final = false;
+
         loop {
-            if stopping && in_flight.is_empty() {
+            if is_stopping && in_flight.is_empty() {
                 return true;
             }
+
             // Without authority nothing new is started, and waiting commands are refused at once.
-            let lost = stopping && authority.borrow().is_none();
-            if lost {
+            let has_lost_authority = is_stopping && authority.borrow().is_none();
+            if has_lost_authority {
                 self.refuse_all(waiting, false, NOT_LEADING);
             }
-            // Checked before waiting: commands may be left over from the previous authority.
+
+            // Space is checked before waiting: commands may be left over from the previous authority.
             if !waiting.is_empty() && self.core.0.log.is_short_of_space() {
                 self.core.0.storage_full.store(true, Ordering::SeqCst);
                 self.refuse_all(waiting, true, &AppendError::NoSpace.to_string());
             }
-            let ends = shutdown.is_cancelled();
-            while !stopping && in_flight.len() < MAX_IN_FLIGHT && group_commit.is_ready(waiting.len(), ends) {
+
+            let is_shutting_down = shutdown.is_cancelled();
+            while !is_stopping
+                && in_flight.len() < MAX_IN_FLIGHT
+                && group_commit.is_ready(waiting.len(), is_shutting_down)
+            {
                 let (decided, responders) = self.decide(&mut sequencer, waiting);
                 in_flight.push_back(self.append(decided, responders));
             }
-            let open = !stopping && in_flight.len() < MAX_IN_FLIGHT && !ends;
+
+            let is_accepting = !is_stopping && in_flight.len() < MAX_IN_FLIGHT && !is_shutting_down;
             tokio::select! {
                 biased;
+
                 Some((result, batch)) = in_flight.next(), if !in_flight.is_empty() => {
                     group_commit.answered(batch.waiting.len());
-                    failed |= self.finish_batch(result, batch, failed);
-                    stopping |= failed;
-                    self.snapshot();
+                    if self.finish_batch(result, batch, has_failed).is_err() {
+                        has_failed = true;
+                        is_stopping = true;
+                    }
+                    self.snapshot_if_due();
                 }
-                changed = authority.changed(), if !stopping && !constant => match changed {
-                    Ok(()) => stopping = true,
-                    Err(_) if authority.borrow().is_some() => constant = true,
-                    Err(_) => stopping = true,
+
+                changed = authority.changed(), if !is_stopping && !is_authority_final => match changed {
+                    Ok(()) => is_stopping = true,
+                    // The sender is gone, so the value is final.
+                    Err(_) if authority.borrow().is_some() => is_authority_final = true,
+                    Err(_) => is_stopping = true,
                 },
-                count = self.queue.recv_many(waiting, BATCH_COMMANDS), if lost || open => {
-                    if count == 0 { return false; }
+
+                // Without authority, commands are received only to be refused.
+                count = self.queue.recv_many(waiting, BATCH_COMMANDS), if has_lost_authority || is_accepting => {
+                    if count == 0 {
+                        return false;
+                    }
                 }
-                () = group_commit.timeout(), if open && !waiting.is_empty() => {}
-                () = shutdown.cancelled(), if in_flight.is_empty() => if waiting.is_empty() { return false },
-                () = &mut drained, if !in_flight.is_empty() => {
+
+                () = group_commit.timeout(), if is_accepting && !waiting.is_empty() => {}
+
+                () = shutdown.cancelled(), if in_flight.is_empty() => {
+                    if waiting.is_empty() {
+                        return false;
+                    }
+                }
+
+                () = &mut drain_deadline, if !in_flight.is_empty() => {
                     // The callers get *unknown* when their answers are dropped.
                     tracing::warn!(batches = in_flight.len(), "the log does not respond; stopping without it");
                     return false;
                 }
             }
         }
+    }
+
+    /// Prepares for the first decision under a new authority.
+    async fn begin_leadership(&self, authority: Authority) {
+        if !self.core.wait_for_clocks().await {
+            tracing::warn!("too few clocks of other members are known; using only this member's clock");
+        }
+        tracing::info!(epoch = %authority.epoch, "this member is the leader now");
+        self.core.0.metrics.leads_begun.fetch_add(1, Ordering::Relaxed);
+
+        // The log was read up to this authority, so results that were unknown are known now.
+        self.core.0.in_doubt.store(false, Ordering::SeqCst);
+        // Nodes sent their heartbeats to the previous leader.
+        self.core.heartbeats().reset(self.core.now());
     }
 
     /// Follows the log of the leader and refuses commands until this node leads. Returns false on shutdown.
@@ -588,21 +650,26 @@ impl Driver {
         let mut durable = self.core.0.log.subscribe();
         // Something may have been written since the last update of the state.
         durable.mark_changed();
+
         loop {
             self.refuse_all(waiting, false, NOT_LEADING);
             tokio::select! {
                 biased;
                 changed = authority.changed() => return changed.is_ok(),
                 changed = durable.changed() => {
-                    if changed.is_err() { return false; }
+                    if changed.is_err() {
+                        return false;
+                    }
                     if let Err(error) = self.catch_up() {
                         tracing::error!(%error, "cannot apply the log to the state");
                         return false;
                     }
-                    self.snapshot();
+                    self.snapshot_if_due();
                 }
                 count = self.queue.recv_many(waiting, BATCH_COMMANDS) => {
-                    if count == 0 { return false; }
+                    if count == 0 {
+                        return false;
+                    }
                 }
                 () = shutdown.cancelled() => return false,
             }
@@ -615,6 +682,7 @@ impl Driver {
         if self.core.state().head >= head {
             return Ok(());
         }
+
         let mut state = self.core.state().as_ref().clone();
         replay(self.core.0.log.as_ref(), state.head, head, |page| {
             page.iter().for_each(|event| state.apply(event))
@@ -624,10 +692,11 @@ impl Driver {
     }
 
     fn decide(&self, sequencer: &mut Sequencer, waiting: &mut Vec<Waiting>) -> (Decided, Vec<Responder>) {
-        let core = &self.core.0;
         let proposals = waiting.iter().map(|(proposal, _)| proposal);
-        let decided =
-            sequencer.decide(proposals, self.core.now_after(sequencer.time()), || core.random.u128());
+        let now = self.core.now_after(sequencer.time());
+        let decided = sequencer.decide(proposals, now, || self.core.0.random.u128());
+
+        // Commands that did not fit into the batch keep waiting.
         let responders = waiting.drain(..decided.answers.len()).map(|(_, responder)| responder).collect();
         (decided, responders)
     }
@@ -642,21 +711,23 @@ impl Driver {
         if has_request {
             Failpoint::WriteDecided.reached();
         }
-        let appended = (!decided.batch.events.is_empty())
-            .then(|| self.core.0.log.append(decided.expected, decided.batch));
+
+        let pending_append = if decided.batch.events.is_empty() {
+            None
+        } else {
+            Some(self.core.0.log.append(decided.expected, decided.batch))
+        };
         let waiting = decided.answers.into_iter().zip(responders).collect();
         let batch = InFlight { state: decided.state, envelopes: decided.envelopes, waiting };
         let started = Instant::now();
         let metrics = self.core.0.metrics.clone();
+
         async move {
-            let result = match appended {
-                Some(appended) => {
-                    let result = appended.await.map(|_| ());
-                    metrics.count_append(started.elapsed(), &result);
-                    result
-                }
-                None => Ok(()),
-            };
+            let mut result = Ok(());
+            if let Some(pending_append) = pending_append {
+                result = pending_append.await.map(drop);
+                metrics.count_append(started.elapsed(), &result);
+            }
             if has_request && result.is_ok() {
                 Failpoint::WriteDurable.reached();
             }
@@ -664,53 +735,73 @@ impl Driver {
         }
     }
 
-    /// Publishes and answers one batch. Returns true if the uncommitted state must be discarded. `failed`: a batch
-    /// before it was not written.
-    fn finish_batch(&self, result: Result<(), AppendError>, batch: InFlight, failed: bool) -> bool {
+    /// Publishes and answers one batch. After an error the uncommitted state must be discarded.
+    fn finish_batch(
+        &self,
+        result: Result<(), AppendError>,
+        batch: InFlight,
+        follows_failed_batch: bool,
+    ) -> Result<(), AppendError> {
         // A batch that depends on a failed one must not be published, even if it wrote nothing: another node may have
         // written different events with the same ids.
-        let is_durable = !failed && batch.state.head <= self.core.head().event;
-        let failed = match result {
+        let is_durable = !follows_failed_batch && batch.state.head <= self.core.head().event;
+        let error = match result {
             Ok(()) if is_durable => {
-                if batch.state.head > self.core.state().head {
-                    self.core.0.storage_full.store(false, Ordering::SeqCst);
-                    self.core.0.recent_batches.keep(batch.envelopes);
-                    self.core.publish(batch.state);
-                }
-                for (answer, responder) in batch.waiting {
-                    self.core.respond(responder, answer);
-                }
-                return false;
+                self.commit_batch(batch);
+                return Ok(());
             }
             Ok(()) => AppendError::HeadMoved { head: self.core.head().event },
             Err(error) => error,
         };
-        tracing::error!(error = %failed, commands = batch.waiting.len(), "a batch was not confirmed by the log");
-        if failed == AppendError::Unknown {
+
+        self.fail_batch(batch, &error);
+        Err(error)
+    }
+
+    /// Makes a durable batch visible to readers, and then answers its callers.
+    fn commit_batch(&self, batch: InFlight) {
+        let has_events = batch.state.head > self.core.state().head;
+        if has_events {
+            self.core.0.storage_full.store(false, Ordering::SeqCst);
+            self.core.0.recent_batches.keep(batch.envelopes);
+            self.core.publish(batch.state);
+        }
+
+        for (answer, responder) in batch.waiting {
+            self.core.respond(responder, answer);
+        }
+    }
+
+    /// Answers the callers of a batch that the log did not confirm.
+    fn fail_batch(&self, batch: InFlight, error: &AppendError) {
+        tracing::error!(%error, commands = batch.waiting.len(), "a batch was not confirmed by the log");
+        if *error == AppendError::Unknown {
             self.core.0.in_doubt.store(true, Ordering::SeqCst);
         }
-        if failed == AppendError::NoSpace {
+        let storage_full = *error == AppendError::NoSpace;
+        if storage_full {
             self.core.0.storage_full.store(true, Ordering::SeqCst);
         }
-        let answer = match failed {
-            // Batches after an unknown one were decided on it and are unknown too.
-            _ if self.core.in_doubt() => Answer::Unknown { why: failed.to_string() },
-            AppendError::NoSpace => Answer::Unavailable { storage_full: true, why: failed.to_string() },
-            _ => Answer::Unavailable { storage_full: false, why: failed.to_string() },
+
+        // Batches after an unknown one were decided on it and are unknown too.
+        let answer = if self.core.in_doubt() {
+            Answer::Unknown { why: error.to_string() }
+        } else {
+            Answer::Unavailable { storage_full, why: error.to_string() }
         };
         for (_, responder) in batch.waiting {
             self.core.respond(responder, answer.clone());
         }
-        true
     }
 
     /// Starts a snapshot in the background when enough events were written since the last.
-    fn snapshot(&mut self) {
+    fn snapshot_if_due(&mut self) {
         let head = self.core.state().head;
         let is_writing = self.snapshot_task.as_ref().is_some_and(|task| !task.is_finished());
         if is_writing || head < self.snapshot_at.plus(self.core.snapshot_interval()) {
             return;
         }
+
         self.snapshot_at = head;
         let core = self.core.clone();
         self.snapshot_task = Some(tokio::task::spawn_blocking(move || core.save_snapshot()));

@@ -28,6 +28,7 @@ impl PlanChanges {
         if concerns_all || overlay::generation(state) != overlay::generation(before) {
             self.overlay.send_replace(());
         }
+
         if !concerns_all && state.nodes.ptr_eq(&before.nodes) && state.network == before.network {
             return;
         }

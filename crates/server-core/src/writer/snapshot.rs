@@ -7,7 +7,7 @@
 
 use super::{Core, StartError, replay};
 use holdfast_domain::{State, view::Views};
-use holdfast_log::Log;
+use holdfast_log::{Log, SnapshotError};
 use holdfast_types::EventId;
 use std::{io, sync::atomic::Ordering};
 
@@ -21,6 +21,17 @@ const INTERVAL_MIN: u64 = 5_000;
 const INTERVAL_MAX: u64 = 50_000;
 /// Between those bounds, snapshots write this many bytes for each event.
 const BYTES_PER_EVENT: u64 = 1024;
+
+/// Why a snapshot was not saved. The text includes the cause.
+#[derive(Debug, thiserror::Error)]
+pub enum SaveSnapshotError {
+    /// The state and the views could not be brought to the same event.
+    #[error("{}", with_cause(.0))]
+    Replay(StartError),
+    /// The log could not store the snapshot.
+    #[error("{}", with_cause(.0))]
+    Write(SnapshotError),
+}
 
 /// What a server starts from. The default is the start of the log.
 #[derive(Default)]
@@ -37,13 +48,14 @@ impl Core {
     ///
     /// # Errors
     /// The snapshot could not be written. The log continues without it.
-    pub fn save_snapshot(&self) -> Result<EventId, String> {
-        let saved = self.write_snapshot();
-        if let Err(why) = &saved {
+    pub fn save_snapshot(&self) -> Result<EventId, SaveSnapshotError> {
+        let result = self.write_snapshot();
+        let failure = result.as_ref().err().map(ToString::to_string);
+        if let Some(why) = &failure {
             tracing::error!(%why, "the snapshot failed; the log continues without it");
         }
-        *self.0.snapshot.lock() = saved.clone().err();
-        saved
+        *self.0.snapshot.lock() = failure;
+        result
     }
 
     /// The number of events between two snapshots. It grows with their size and with the number of remembered
@@ -53,9 +65,10 @@ impl Core {
         by_size.clamp(INTERVAL_MIN, INTERVAL_MAX).max(self.state().requests.len() as u64)
     }
 
-    fn write_snapshot(&self) -> Result<EventId, String> {
-        let (state, views) = self.state_and_views().map_err(|error| with_cause(&error))?;
+    fn write_snapshot(&self) -> Result<EventId, SaveSnapshotError> {
+        let (state, views) = self.state_and_views().map_err(SaveSnapshotError::Replay)?;
         let head = state.head;
+
         let core = self.clone();
         let write = Box::new(move |to: &mut dyn io::Write| -> io::Result<()> {
             let mut counted = CountingWriter { to, bytes: 0 };
@@ -63,7 +76,7 @@ impl Core {
             core.0.snapshot_bytes.store(counted.bytes, Ordering::Relaxed);
             Ok(())
         });
-        self.0.log.save_snapshot(head, write).map_err(|error| with_cause(&error))?;
+        self.0.log.save_snapshot(head, write).map_err(SaveSnapshotError::Write)?;
         Ok(head)
     }
 
@@ -71,6 +84,7 @@ impl Core {
     fn state_and_views(&self) -> Result<(State, Views), StartError> {
         let (mut views, viewed) = self.with_views(|views| (views.clone(), *self.0.viewed.borrow()));
         let mut state = self.state().as_ref().clone();
+
         let log = self.0.log.as_ref();
         let head = state.head.max(viewed).min(log.head().event);
         replay(log, state.head, head, |page| page.iter().for_each(|event| state.apply(event)))?;
@@ -81,18 +95,19 @@ impl Core {
 
 /// The newest usable snapshot that is not ahead of `head`, the committed end of the log.
 pub(super) fn load(log: &dyn Log, head: EventId) -> Snapshot {
-    let loaded = match log.load_snapshot() {
-        Ok(loaded) => loaded,
+    let (at, bytes) = match log.load_snapshot() {
+        Ok(Some(stored)) => stored,
+        Ok(None) => return Snapshot::default(),
         Err(error) => {
             tracing::warn!(%error, "no usable snapshot; replaying the whole log");
-            None
+            return Snapshot::default();
         }
     };
-    let Some((at, bytes)) = loaded else { return Snapshot::default() };
     if at > head {
         tracing::warn!(%at, %head, "the snapshot is newer than the committed log; replaying the whole log");
         return Snapshot::default();
     }
+
     let Some(snapshot) = decode(&bytes).filter(|snapshot| snapshot.state.head == at) else {
         tracing::warn!(%at, "the snapshot is of another version of Holdfast; replaying the whole log");
         return Snapshot::default();
@@ -122,8 +137,10 @@ fn decode(bytes: &[u8]) -> Option<Snapshot> {
 }
 
 fn with_cause(error: &dyn std::error::Error) -> String {
-    let cause = error.source().map(|cause| format!(": {cause}"));
-    format!("{error}{}", cause.unwrap_or_default())
+    match error.source() {
+        Some(cause) => format!("{error}: {cause}"),
+        None => error.to_string(),
+    }
 }
 
 struct CountingWriter<'a> {

@@ -37,17 +37,34 @@ impl RebuildResult {
         self.rebuilt_fault.is_none() && self.before.is_some() && self.before == self.after
     }
 
-    fn of(name: &str, live: &Views, rebuilt: &Views) -> Self {
-        let fault = |views: &Views| views.quarantined(name).map(|why| why.fault.to_string());
+    fn compare(name: &str, live: &Views, rebuilt: &Views) -> Self {
         Self {
             name: name.to_owned(),
             before: live.fingerprint(name),
             after: rebuilt.fingerprint(name),
             events: rebuilt.checkpoint(name).unwrap_or_default().get(),
-            live_fault: fault(live),
-            rebuilt_fault: fault(rebuilt),
+            live_fault: quarantine_fault(live, name),
+            rebuilt_fault: quarantine_fault(rebuilt, name),
         }
     }
+}
+
+fn quarantine_fault(views: &Views, name: &str) -> Option<String> {
+    views.quarantined(name).map(|quarantine| quarantine.fault.to_string())
+}
+
+/// Why the views could not be verified.
+#[derive(Debug, thiserror::Error)]
+pub enum VerifyViewsError {
+    /// The log cannot be read or decoded.
+    #[error("{0}")]
+    Replay(StartError),
+    /// Rebuilding the views took too long.
+    #[error("timed out after {timeout}")]
+    TimedOut {
+        /// The time that was allowed.
+        timeout: DurationMs,
+    },
 }
 
 impl Core {
@@ -57,58 +74,68 @@ impl Core {
     /// # Errors
     /// The log cannot be read.
     pub async fn rebuild(&self, name: String) -> Result<Option<RebuildResult>, StartError> {
-        let Some(name) = view::NAMES.into_iter().find(|known| *known == name) else { return Ok(None) };
-        Ok(self.rebuild_all(Some(name)).await?.into_iter().find(|result| result.name == name))
+        let Some(name) = view::NAMES.into_iter().find(|view_name| *view_name == name) else {
+            return Ok(None);
+        };
+        let results = self.rebuild_all(Some(name)).await?;
+        Ok(results.into_iter().find(|result| result.name == name))
     }
 
     /// Rebuilds all views and compares them with the live ones, which stay.
-    pub async fn verify_views(&self, timeout: DurationMs) -> Result<Vec<RebuildResult>, String> {
+    pub async fn verify_views(&self, timeout: DurationMs) -> Result<Vec<RebuildResult>, VerifyViewsError> {
         match tokio::time::timeout(timeout.into(), self.rebuild_all(None)).await {
-            Ok(results) => results.map_err(|error| error.to_string()),
-            Err(_) => Err(format!("timed out after {timeout}")),
+            Ok(results) => results.map_err(VerifyViewsError::Replay),
+            Err(_) => Err(VerifyViewsError::TimedOut { timeout }),
         }
     }
 
     /// Rebuilds and compares all views, and replaces the one named. One call at a time: each reads the whole log.
     async fn rebuild_all(&self, replace: Option<&'static str>) -> Result<Vec<RebuildResult>, StartError> {
         let core = self.clone();
-        let turn = self.0.rebuilding.clone().lock_owned().await;
-        let folding = tokio::task::spawn_blocking(move || {
-            let _turn = turn;
+        let guard = self.0.rebuilding.clone().lock_owned().await;
+        let task = tokio::task::spawn_blocking(move || {
+            let _guard = guard;
             core.rebuild_now(replace)
         });
-        folding.await.expect("views catch their panics")
+        task.await.expect("views catch their panics")
     }
 
     fn rebuild_now(&self, replace: Option<&str>) -> Result<Vec<RebuildResult>, StartError> {
         let log = self.0.log.as_ref();
         let mut rebuilt = Views::new();
-        let mut at = EventId::ZERO;
+        let mut replayed = EventId::ZERO;
+
         let mut live = loop {
             // Most events are replayed while the live views stay in use.
             let target = *self.0.viewed.borrow();
-            replay(log, at, target, |page| rebuilt.apply_all(page))?;
-            at = target;
+            replay(log, replayed, target, |page| rebuilt.apply_all(page))?;
+            replayed = target;
+
             // `viewed` is set under this lock, so the next event that the live views get is the one after it.
             let live = self.0.views.lock();
             let target = *self.0.viewed.borrow();
-            if target <= at.plus(REPLAY_PAGE as u64) {
-                replay(log, at, target, |page| rebuilt.apply_all(page))?;
+            if target <= replayed.plus(REPLAY_PAGE as u64) {
+                replay(log, replayed, target, |page| rebuilt.apply_all(page))?;
                 break live;
             }
         };
-        let before = live.clone();
+
+        let live_before = live.clone();
         let replace = replace.filter(|name| rebuilt.quarantined(name).is_none());
         if let Some(name) = replace {
             let viewed = *self.0.viewed.borrow();
             assert_eq!(rebuilt.checkpoint(name), Some(viewed), "gap in the events for the live view");
             live.replace(name, rebuilt.clone());
         }
+
         // Fingerprints read every row, and updates need not wait for that.
         drop(live);
         let results: Vec<_> =
-            view::NAMES.iter().map(|name| RebuildResult::of(name, &before, &rebuilt)).collect();
-        if results.iter().any(|result| Some(result.name.as_str()) == replace && !result.is_equal()) {
+            view::NAMES.iter().map(|name| RebuildResult::compare(name, &live_before, &rebuilt)).collect();
+
+        if let Some(name) = replace
+            && results.iter().any(|result| result.name == name && !result.is_equal())
+        {
             // Otherwise the next start would load the wrong view again.
             let _reported_by_health = self.save_snapshot();
         }
@@ -124,8 +151,10 @@ impl RecentBatches {
     /// Keeps a written batch. Views that are far behind read the log.
     pub(super) fn keep(&self, batch: Vec<Envelope>) {
         let mut batches = self.0.lock();
-        let end = batches.last().and_then(|last| last.last()).map(|last| last.id.next());
-        if end != batch.first().map(|first| first.id) || batches.len() == RECENT_BATCHES_MAX {
+        let last_kept = batches.last().and_then(|newest| newest.last());
+        let expected_id = last_kept.map(|envelope| envelope.id.next());
+        let first_id = batch.first().map(|envelope| envelope.id);
+        if first_id != expected_id || batches.len() == RECENT_BATCHES_MAX {
             batches.clear();
         }
         batches.push(batch);
@@ -134,35 +163,44 @@ impl RecentBatches {
     /// Takes everything after this event, if it is here.
     fn take_after(&self, event: EventId) -> Option<Vec<Envelope>> {
         let batches = std::mem::take(&mut *self.0.lock());
-        let first = batches.first()?.first()?.id;
-        (first == event.next()).then(|| batches.into_iter().flatten().collect())
+        let first_id = batches.first()?.first()?.id;
+        if first_id != event.next() {
+            return None;
+        }
+        Some(batches.into_iter().flatten().collect())
     }
 }
 
-fn next(core: &Core, after: EventId) -> Result<Vec<Envelope>, StartError> {
-    core.0.recent_batches.take_after(after).map_or_else(|| core.events(after, limits::PAGE_ROWS), Ok)
+fn next_events(core: &Core, after: EventId) -> Result<Vec<Envelope>, StartError> {
+    match core.0.recent_batches.take_after(after) {
+        Some(envelopes) => Ok(envelopes),
+        None => core.events(after, limits::PAGE_ROWS),
+    }
 }
 
 /// Updates the views from the state's events with a cursor of their own: a slow view does not slow writes.
 pub(super) async fn follow(core: Core, shutdown: CancellationToken) {
     let mut applied = core.applied();
-    let mut at = *core.0.viewed.borrow();
+    let mut cursor = *core.0.viewed.borrow();
     loop {
-        let behind = async { applied.wait_for(|head| *head > at).await.is_ok() };
-        if shutdown.run_until_cancelled(behind).await != Some(true) {
+        let has_new_events = async { applied.wait_for(|head| *head > cursor).await.is_ok() };
+        if shutdown.run_until_cancelled(has_new_events).await != Some(true) {
             return;
         }
-        match next(&core, at) {
+
+        match next_events(&core, cursor) {
             Ok(envelopes) => {
                 let mut views = core.0.views.lock();
                 views.apply_all(&envelopes);
-                at = envelopes.last().map_or(at, |last| last.id);
+                if let Some(last) = envelopes.last() {
+                    cursor = last.id;
+                }
                 // Set under the lock, so that readers of the views see the matching event.
-                core.0.viewed.send_replace(at);
+                core.0.viewed.send_replace(cursor);
                 drop(views);
             }
             Err(error) => {
-                tracing::error!(%error, after = %at, "cannot apply the log to the views");
+                tracing::error!(%error, after = %cursor, "cannot apply the log to the views");
                 tokio::time::sleep(Duration::from_secs(1)).await;
             }
         }

@@ -360,7 +360,8 @@ fn full_disk(cluster: &Arc<SimCluster>, node: NodeId, wait: u64) {
 
 async fn snapshot(cluster: Arc<SimCluster>, node: NodeId) {
     let Some((process, core)) = cluster.core(node) else { return };
-    let saved = client::in_process(process, async move { core.save_snapshot() }).await;
+    let saving = async move { core.save_snapshot().map_err(|error| error.to_string()) };
+    let saved = client::in_process(process, saving).await;
     cluster.log(|| format!("{} snapshots: {saved:?}", number(node)));
     cluster.count(|tally| tally.snapshots += u64::from(matches!(saved, Some(Ok(_)))));
 }
