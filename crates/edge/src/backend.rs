@@ -115,13 +115,19 @@ impl Backends {
         self.targets.retain(|_, target| Arc::strong_count(target) > 1);
         self.wakers.retain(|_, waker| Arc::strong_count(waker) > 1);
         self.hosts.retain(|_, host| host.strong_count() > 0);
+
+        // Instances that have just left the plan go to the end of the list.
         self.retired.retain(|instance| !used.contains(instance));
-        let known: BTreeSet<InstanceId> = self.retired.iter().copied().collect();
-        let retired = self.instances.keys().filter(|id| !used.contains(id) && !known.contains(id));
-        self.retired.extend(retired);
+        let already_retired: BTreeSet<InstanceId> = self.retired.iter().copied().collect();
         for (id, counters) in &self.instances {
-            counters.is_retired.store(!used.contains(id), SeqCst);
+            let is_retired = !used.contains(id);
+            if is_retired && !already_retired.contains(id) {
+                self.retired.push(*id);
+            }
+            counters.is_retired.store(is_retired, SeqCst);
         }
+
+        // If the list is too long, the oldest instances without an open connection are forgotten.
         let mut excess = self.retired.len().saturating_sub(METRICS_RETIRED_INSTANCES_MAX);
         let instances = &mut self.instances;
         self.retired.retain(|instance| {
@@ -148,10 +154,16 @@ impl Backends {
     }
 
     fn retired_with(&self, condition: impl Fn(&InstanceCounters) -> bool) -> Vec<InstanceId> {
-        let matches = |id: &&InstanceId| self.instances.get(id).is_some_and(|counters| condition(counters));
-        let mut found: Vec<_> = self.retired.iter().filter(matches).copied().collect();
-        found.sort_unstable();
-        found
+        let mut matching = Vec::new();
+        for id in &self.retired {
+            if let Some(counters) = self.instances.get(id)
+                && condition(counters)
+            {
+                matching.push(*id);
+            }
+        }
+        matching.sort_unstable();
+        matching
     }
 
     /// All instances with their counters, in the order of their ids.
@@ -160,11 +172,14 @@ impl Backends {
         for target in self.targets.values().filter(|target| target.is_ejected()) {
             *ejected.entry(target.counters.instance).or_default() += 1;
         }
-        let metrics = |(id, counters): (&InstanceId, &Arc<InstanceCounters>)| InstanceMetrics {
-            counters: Arc::clone(counters),
-            ejected: ejected.get(id).copied().unwrap_or_default(),
-        };
-        self.instances.iter().map(metrics).collect()
+
+        self.instances
+            .iter()
+            .map(|(id, counters)| InstanceMetrics {
+                counters: Arc::clone(counters),
+                ejected: ejected.get(id).copied().unwrap_or_default(),
+            })
+            .collect()
     }
 }
 
@@ -176,8 +191,8 @@ fn route_pool(limit: u32) -> SharedPool<ClientAddress> {
 /// The host that has this address, the same one as in earlier tables.
 fn host_of(hosts: &mut BTreeMap<u64, Weak<Host>>, address: IpAddr) -> Arc<Host> {
     let prefix = prefix_of(address);
-    let known = hosts.entry(prefix).or_default();
-    let host = known.upgrade().unwrap_or_else(|| Arc::new(Host::new(prefix)));
-    *known = Arc::downgrade(&host);
+    let entry = hosts.entry(prefix).or_default();
+    let host = entry.upgrade().unwrap_or_else(|| Arc::new(Host::new(prefix)));
+    *entry = Arc::downgrade(&host);
     host
 }

@@ -78,15 +78,19 @@ impl Room {
         self.usage.lock().total
     }
 
-    /// Takes room on a disk that has `spare` bytes free besides the reserve. That may miss writes in progress; they are
-    /// in the total, which stays below it.
+    /// Takes room on a disk that has `spare` bytes free besides the reserve. `spare` may not reflect writes in progress
+    /// yet. They are counted in the total, which therefore stays below `spare`.
     fn take(&self, holders: Holders, bytes: u64, spare: u64) -> io::Result<()> {
         let mut usage = self.usage.lock();
-        let mut free = self.limit.min(usage.total.midpoint(spare)).saturating_sub(usage.total);
+        let capacity = self.limit.min(usage.total.midpoint(spare));
+        let mut free = capacity.saturating_sub(usage.total);
+
+        // Each holder gets a share of what the holder before it may still take.
         let mut held = [0; 3];
-        for (holder, held) in holders.iter().zip(&mut held) {
-            *held = usage.holders.get(holder).copied().unwrap_or(0);
-            free = free.min(share(*held, free).saturating_sub(*held));
+        for (index, holder) in holders.iter().enumerate() {
+            held[index] = usage.holders.get(holder).copied().unwrap_or(0);
+            let allowance = share(held[index], free).saturating_sub(held[index]);
+            free = free.min(allowance);
         }
         if free < bytes {
             let [env, route, client] = held.map(|bytes| bytes >> 20);
@@ -95,6 +99,7 @@ impl Room {
                 spare >> 20
             )));
         }
+
         usage.total += bytes;
         for holder in holders {
             *usage.holders.entry(holder).or_default() += bytes;
@@ -107,7 +112,9 @@ impl Room {
         usage.total -= bytes;
         for holder in holders {
             let left = usage.holders.remove(&holder).unwrap_or(0) - bytes;
-            usage.holders.extend((left > 0).then_some((holder, left)));
+            if left > 0 {
+                usage.holders.insert(holder, left);
+            }
         }
     }
 }
@@ -146,6 +153,7 @@ impl Buffer {
         if self.memory.len() <= BUFFER_MEMORY_BYTES {
             return Ok(());
         }
+
         let turn = Arc::clone(&room.writes).acquire_owned().await.expect("it is never closed");
         let mut buffer = std::mem::take(self);
         let room = Arc::clone(room);
@@ -183,9 +191,8 @@ impl Buffer {
     /// Takes the first bytes. With the last ones its room is free again.
     pub fn poll_take(&mut self, context: &mut Context<'_>) -> Poll<io::Result<Bytes>> {
         let Self { spill, in_file, memory, reading } = self;
-        let bytes = match spill.as_ref().filter(|_| !in_file.is_empty()) {
-            None => std::mem::take(memory),
-            Some(spill) => {
+        let bytes = match spill {
+            Some(spill) if !in_file.is_empty() => {
                 let Range { start, end } = *in_file;
                 let task = reading.get_or_insert_with(|| {
                     let spill = Arc::clone(spill);
@@ -195,13 +202,16 @@ impl Buffer {
                         spill.file.read_exact_at(&mut bytes, start).map(|()| bytes)
                     })
                 });
-                let read = ready!(Pin::new(task).poll(context));
+                let result = ready!(Pin::new(task).poll(context));
                 *reading = None;
-                let bytes = read.map_err(io::Error::other)??;
+
+                let bytes = result.map_err(io::Error::other)??;
                 in_file.start += bytes.len() as u64;
                 bytes
             }
+            _ => std::mem::take(memory),
         };
+
         if self.size() == 0 {
             *self = Self::default();
         }

@@ -71,14 +71,16 @@ impl Reader {
         }
         self.raw.extend_from_slice(bytes);
         self.take_records()?;
-        let whole = self.message_is_whole()?;
-        if !whole && self.room() > 0 {
+
+        let is_whole = self.message_is_whole()?;
+        if !is_whole && self.room() > 0 {
             return Ok(Progress::Incomplete);
         }
         match find_name(&self.handshake) {
             Ok(name) => Ok(Progress::Name(name)),
             Err(Stop::Refused(error)) => Err(error),
-            Err(Stop::Short) => Err(if whole { Error::Malformed } else { Error::TooLong }),
+            Err(Stop::Short) if is_whole => Err(Error::Malformed),
+            Err(Stop::Short) => Err(Error::TooLong),
         }
     }
 
@@ -102,13 +104,14 @@ impl Reader {
                 self.record_left = usize::from(u16::from_be_bytes([header[3], header[4]]));
                 self.parsed += RECORD_HEADER;
             }
-            let here = self.record_left.min(self.raw.len() - self.parsed);
-            if here == 0 {
+
+            let available = self.record_left.min(self.raw.len() - self.parsed);
+            if available == 0 {
                 return Ok(());
             }
-            self.handshake.extend_from_slice(&self.raw[self.parsed..self.parsed + here]);
-            self.parsed += here;
-            self.record_left -= here;
+            self.handshake.extend_from_slice(&self.raw[self.parsed..self.parsed + available]);
+            self.parsed += available;
+            self.record_left -= available;
         }
     }
 
@@ -169,61 +172,89 @@ impl<'a> Cursor<'a> {
         let length = self.u16()?;
         self.take(length.into())
     }
+    /// The type and the body of an extension.
+    fn extension(&mut self) -> Result<(u16, &'a [u8]), Stop> {
+        let kind = self.u16()?;
+        let body = self.vector()?;
+        Ok((kind, body))
+    }
+    /// A cursor over the next `count` bytes, or over all that are left if those are fewer.
+    fn at_most(&self, count: usize) -> Self {
+        Self(&self.0[..count.min(self.0.len())])
+    }
+    fn len(&self) -> usize {
+        self.0.len()
+    }
+    fn is_empty(&self) -> bool {
+        self.0.is_empty()
+    }
 }
 
 /// Finds the name in a handshake message that may be incomplete (RFC 8446, 4.1.2).
 fn find_name(message: &[u8]) -> Result<HostName, Stop> {
-    let mut outer = Cursor(message);
-    outer.u8()?;
-    let length = outer.take(3)?;
-    let length = u32::from_be_bytes([0, length[0], length[1], length[2]]) as usize;
-    let whole = outer.0.len() >= length;
-    let mut hello = Cursor(&outer.0[..length.min(outer.0.len())]);
-    hello.take(2 + 32)?;
-    hello.short_vector()?;
-    hello.vector()?;
-    hello.short_vector()?;
-    if whole && hello.0.is_empty() {
+    let mut handshake = Cursor(message);
+    let _message_type = handshake.u8()?;
+    let length_bytes = handshake.take(3)?;
+    let length = u32::from_be_bytes([0, length_bytes[0], length_bytes[1], length_bytes[2]]) as usize;
+    let is_whole = handshake.len() >= length;
+
+    let mut hello = handshake.at_most(length);
+    let _version_and_random = hello.take(2 + 32)?;
+    let _session_id = hello.short_vector()?;
+    let _cipher_suites = hello.vector()?;
+    let _compression_methods = hello.short_vector()?;
+    if is_whole && hello.is_empty() {
         return Err(Stop::Refused(Error::NoName));
     }
-    let claimed = usize::from(hello.u16()?);
-    if whole && claimed != hello.0.len() {
+
+    let extensions_length = usize::from(hello.u16()?);
+    if is_whole && extensions_length != hello.len() {
         return Err(Stop::Refused(Error::Malformed));
     }
-    let mut extensions = Cursor(&hello.0[..claimed.min(hello.0.len())]);
-    let mut found = None;
-    // A complete message is read to its end, to reject a second `server_name`.
-    while !(whole && extensions.0.is_empty()) {
-        let next = extensions.u16().and_then(|kind| Ok((kind, extensions.vector()?)));
-        match next {
-            Ok((EXTENSION_SERVER_NAME, body)) if found.is_none() => found = Some(host_name(body)?),
+
+    // A complete message is read to its end, to reject a second `server_name`. An incomplete one is read until its
+    // bytes run out.
+    let mut extensions = hello.at_most(extensions_length);
+    let mut name = None;
+    loop {
+        if is_whole && extensions.is_empty() {
+            break;
+        }
+        match extensions.extension() {
+            Ok((EXTENSION_SERVER_NAME, body)) if name.is_none() => name = Some(host_name(body)?),
             Ok((EXTENSION_SERVER_NAME, _)) => return Err(Stop::Refused(Error::Malformed)),
             Ok(_) => {}
-            Err(Stop::Short) if !whole && found.is_some() => break,
+            Err(Stop::Short) if !is_whole && name.is_some() => break,
             Err(stop) => return Err(stop),
         }
     }
-    found.ok_or(Stop::Refused(Error::NoName))
+    name.ok_or(Stop::Refused(Error::NoName))
 }
 
 /// The host name in a `server_name` extension (RFC 6066, 3).
 fn host_name(body: &[u8]) -> Result<HostName, Stop> {
-    let malformed = |_| Stop::Refused(Error::Malformed);
+    const MALFORMED: Stop = Stop::Refused(Error::Malformed);
+
     let mut body = Cursor(body);
-    let mut list = Cursor(body.vector().map_err(malformed)?);
-    if !body.0.is_empty() || list.0.is_empty() {
-        return Err(Stop::Refused(Error::Malformed));
+    let mut list = Cursor(body.vector().map_err(|_| MALFORMED)?);
+    if !body.is_empty() || list.is_empty() {
+        return Err(MALFORMED);
     }
-    let mut found = None;
-    while !list.0.is_empty() {
-        let kind = list.u8().map_err(malformed)?;
-        let name = list.vector().map_err(malformed)?;
-        if kind == NAME_TYPE_HOST && found.replace(name).is_some() {
-            return Err(Stop::Refused(Error::Malformed));
+
+    let mut host = None;
+    while !list.is_empty() {
+        let kind = list.u8().map_err(|_| MALFORMED)?;
+        let name = list.vector().map_err(|_| MALFORMED)?;
+        if kind == NAME_TYPE_HOST {
+            if host.is_some() {
+                return Err(MALFORMED);
+            }
+            host = Some(name);
         }
     }
-    let name = found.ok_or(Stop::Refused(Error::NoName))?;
-    let text = std::str::from_utf8(name).map_err(|_| Stop::Refused(Error::BadName))?;
+
+    let host = host.ok_or(Stop::Refused(Error::NoName))?;
+    let text = std::str::from_utf8(host).map_err(|_| Stop::Refused(Error::BadName))?;
     HostName::from_wire(text).map_err(|_| Stop::Refused(Error::BadName))
 }
 

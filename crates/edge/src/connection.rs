@@ -66,12 +66,15 @@ struct Connected {
 }
 
 /// One end of a relayed connection. An eviction resets it, so that truncated data does not look complete.
-struct End<'a>(TcpStream, &'a ConnectionUsage);
+struct End<'a> {
+    stream: TcpStream,
+    usage: &'a ConnectionUsage,
+}
 
 impl Drop for End<'_> {
     fn drop(&mut self) {
-        if self.1.is_evicted() {
-            reset(&self.0);
+        if self.usage.is_evicted() {
+            reset(&self.stream);
         }
     }
 }
@@ -137,12 +140,14 @@ async fn dispatch(
         && !is_validation(shared, hello)
     {
         let Some(addresses) = peer.addresses(&client) else { return Outcome::ClientLeft };
-        let passed =
+        let relaying =
             console::pass_through(&shared.console, &shared.config, client, addresses, usage, &hello.bytes);
-        return Box::pin(passed).await;
+        return Box::pin(relaying).await;
     }
+
+    // Only `tls` and `tcp` routes are relayed. Without one, the edge ends TLS itself and serves HTTP.
     let table = shared.active.table();
-    let named = match (&hello, source) {
+    let relayed_route = match (&hello, source) {
         (Some(hello), _) if is_validation(shared, hello) => None,
         (Some(hello), _) => match table.by_name(&hello.name) {
             Some(Named::Passthrough(route)) => {
@@ -155,26 +160,30 @@ async fn dispatch(
                 }
                 None
             }
-            // A proxy may send its own name for the edges. Its requests have the host.
+            // A proxy may send its own name for the edges. Each of its requests names the real host.
             None if peer.is_proxy && !hello.is_postgres => None,
             _ => return Outcome::NoRoute,
         },
         (None, Source::Tcp(port)) => table.by_port(port),
         (None, _) => None,
     };
-    let Some(route) = named else {
+    let Some(route) = relayed_route else {
         drop(table);
         let Some(Hello { name, bytes, .. }) = hello else { return Outcome::NoRoute };
         return Box::pin(http::serve_tls(shared, client, peer, usage, Some(name), bytes)).await;
     };
+
     if !closed_routes::admits(shared, route, peer.from.ip(), peer.arrival()) {
         return Outcome::NotAllowed;
     }
-    let id = route.id;
+
+    // The table is released here, because waking the environment may take long.
+    let route_id = route.id;
     let counters = Arc::clone(&route.counters);
     drop(table);
+
     let mut hold = Hold::default();
-    let connected = connect_when_awake(shared, id, &mut hold, hello.as_ref()).await;
+    let connected = connect_when_awake(shared, route_id, &mut hold, hello.as_ref()).await;
     let counter = if connected.is_ok() { &counters.carried } else { &counters.closed };
     counter.fetch_add(1, Relaxed);
     match connected {
@@ -189,6 +198,7 @@ fn is_validation(shared: &EdgeState, hello: &Hello) -> bool {
         && hello.bytes.windows(ACME_PROTOCOL.len()).any(|bytes| bytes == ACME_PROTOCOL)
 }
 
+/// Sends the backend a PROXY header, if it takes one, and the ClientHello. Then relays until the connection ends.
 async fn pass_through(
     shared: &EdgeState,
     client: TcpStream,
@@ -206,25 +216,31 @@ async fn pass_through(
             None => return Outcome::ClientLeft,
         },
     };
+
     if let Some(hello) = hello {
         if hello.is_postgres {
             let handshake = postgres::connect(&mut backend.stream, &first_bytes);
             let Ok(Some(())) = Box::pin(timeout(shared.config.hello_wait, handshake)).await else {
                 return Outcome::BackendsFailed;
             };
+            // The PROXY header was sent with that handshake.
             first_bytes.clear();
         }
         first_bytes = if first_bytes.is_empty() { hello.bytes } else { [first_bytes, hello.bytes].concat() };
     }
+
     let wait = shared.config.half_closed_wait;
     let speakers = &backend.route.first_speakers;
-    let mut front = End(client, usage);
-    let mut back = End(backend.stream, usage);
+    let mut client_end = End { stream: client, usage };
+    let mut backend_end = End { stream: backend.stream, usage };
     let ended_by = tokio::select! {
         biased;
-        side = relay(&mut front.0, &mut back.0, first_bytes, wait, usage, |side| speakers.note(side)) => Some(side),
+        side = relay(
+            &mut client_end.stream, &mut backend_end.stream, first_bytes, wait, usage, |side| speakers.note(side)
+        ) => Some(side),
         () = &mut backend.lost => None,
     };
+
     match ended_by {
         Some(Side::Client) => Outcome::ClientClosed,
         Some(Side::Backend) => {
@@ -233,53 +249,69 @@ async fn pass_through(
         }
         None => {
             // A truncated response must not look complete, and unsent data must not arrive when the host returns.
-            reset(&front.0);
-            reset(&back.0);
+            reset(&client_end.stream);
+            reset(&backend_end.stream);
             Outcome::HostSilent
         }
     }
 }
 
+/// The result of one read from a client whose server name is not known yet.
+enum Received {
+    /// The first bytes of PostgreSQL's request for TLS, which comes before the ClientHello.
+    Postgres(Vec<u8>),
+    Tls(client_hello::Progress),
+}
+
 /// Reads until the server name is known.
 async fn read_hello(client: &mut TcpStream, reader: &mut client_hello::Reader) -> Result<Hello, Outcome> {
     let mut is_postgres = false;
-    // A client is accepted with its first data, of which the runtime does not know yet.
-    let mut is_first = true;
+    // The kernel hands over a connection together with its first data, but tokio does not know of that data yet. So
+    // the first read does not wait, and goes to the socket directly.
+    let mut is_first_read = true;
+
     loop {
-        if !is_first {
+        if !is_first_read {
             client.readable().await.map_err(|_| Outcome::ClientLeft)?;
         }
-        let mut of_postgres = None;
-        let fed = CHUNK.with_borrow_mut(|chunk| {
+
+        let received = CHUNK.with_borrow_mut(|chunk| {
             let room = &mut chunk[..reader.room()];
-            let read = if std::mem::take(&mut is_first) {
-                (&*SockRef::from(&*client)).read(room)
-            } else {
-                client.try_read(room)
-            };
-            let bytes = match read {
+            let result =
+                if is_first_read { (&*SockRef::from(&*client)).read(room) } else { client.try_read(room) };
+            let bytes = match result {
                 Ok(0) => return Err(Outcome::ClientLeft),
                 Ok(count) => &chunk[..count],
                 Err(error) if error.kind() == io::ErrorKind::WouldBlock => &[],
                 Err(_) => return Err(Outcome::ClientLeft),
             };
-            if !is_postgres && reader.room() == limits::CLIENT_HELLO_BYTES && postgres::begins(bytes) {
-                of_postgres = Some(bytes.to_vec());
-                return Ok(client_hello::Progress::Incomplete);
+
+            let is_start_of_connection = !is_postgres && reader.room() == limits::CLIENT_HELLO_BYTES;
+            if is_start_of_connection && postgres::begins(bytes) {
+                return Ok(Received::Postgres(bytes.to_vec()));
             }
-            reader.feed(bytes).map_err(|error| match error {
-                client_hello::Error::NotTls | client_hello::Error::Malformed => Outcome::NotTls,
-                client_hello::Error::NoName | client_hello::Error::BadName => Outcome::NoName,
-                client_hello::Error::TooLong => Outcome::HelloTooLong,
-            })
+            reader.feed(bytes).map(Received::Tls).map_err(outcome_of_bad_hello)
         })?;
-        if let Some(first) = of_postgres {
-            Box::pin(postgres::accept(client, &first)).await.ok_or(Outcome::NotTls)?;
-            is_postgres = true;
+        is_first_read = false;
+
+        match received {
+            Received::Postgres(first_bytes) => {
+                Box::pin(postgres::accept(client, &first_bytes)).await.ok_or(Outcome::NotTls)?;
+                is_postgres = true;
+            }
+            Received::Tls(client_hello::Progress::Incomplete) => {}
+            Received::Tls(client_hello::Progress::Name(name)) => {
+                return Ok(Hello { name, bytes: std::mem::take(reader).into_raw(), is_postgres });
+            }
         }
-        if let client_hello::Progress::Name(name) = fed {
-            return Ok(Hello { name, bytes: std::mem::take(reader).into_raw(), is_postgres });
-        }
+    }
+}
+
+fn outcome_of_bad_hello(error: client_hello::Error) -> Outcome {
+    match error {
+        client_hello::Error::NotTls | client_hello::Error::Malformed => Outcome::NotTls,
+        client_hello::Error::NoName | client_hello::Error::BadName => Outcome::NoName,
+        client_hello::Error::TooLong => Outcome::HelloTooLong,
     }
 }
 
@@ -299,12 +331,15 @@ async fn connect_when_awake(
             Box::pin(hold.wait()).await.map_err(|_| Outcome::NoBackend)?;
             continue;
         }
+
         let outcome = match connect_any(shared, route, hello.is_some()).await {
             Ok(connected) => return Ok(connected),
             Err(outcome) => outcome,
         };
         drop(table);
-        tokio::time::sleep(hold.retry_after().ok_or(outcome)?).await;
+
+        let Some(pause) = hold.retry_after() else { return Err(outcome) };
+        tokio::time::sleep(pause).await;
     }
 }
 
@@ -314,8 +349,11 @@ async fn connect_any(shared: &EdgeState, route: &Route, has_hello: bool) -> Resu
     for backend in Candidates::new(shared, route) {
         let proxy_protocol = backend.proxy_protocol;
         let counters = &route.counters;
-        let sends = has_hello || proxy_protocol != ProxyProtocol::Off || counters.first_speakers.is_client();
-        if let Some(stream) = load_balancer::to(shared, deadline, route, &backend.target, sends).await {
+        let sends_first =
+            has_hello || proxy_protocol != ProxyProtocol::Off || counters.first_speakers.is_client();
+        if let Some(stream) =
+            load_balancer::connect(shared, deadline, route, &backend.target, sends_first).await
+        {
             let open = OpenConnection::new(Arc::clone(&backend.target.counters), Awaited::Connection);
             let lost = backend.target.host.lost(Instant::now());
             return Ok(Connected { stream, open, lost, proxy_protocol, route: Arc::clone(counters) });

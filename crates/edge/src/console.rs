@@ -33,11 +33,9 @@ impl Console {
     /// Sets the name, and the URLs of the servers.
     pub fn set(&self, host: Option<HostName>, servers: &[String]) {
         // A node may have joined by the console's URL, which leads to an edge.
-        let is_edge = |(name, port): &(String, u16)| {
-            *port == 443 && host.as_ref().is_some_and(|host| host.as_str() == name.as_str())
-        };
+        let edge = host.as_ref().map(|host| (host.as_str(), 443));
         let servers = servers.iter().filter_map(|url| host_and_port(url));
-        *self.servers.write() = servers.filter(|server| !is_edge(server)).collect();
+        *self.servers.write() = servers.filter(|(name, port)| Some((name.as_str(), *port)) != edge).collect();
         *self.host.write() = host;
     }
 

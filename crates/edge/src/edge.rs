@@ -5,7 +5,7 @@ use crate::{
     active_table::ActiveTable,
     backend_connect::BACKEND_CONNECT,
     body_buffer::Room,
-    certificates::{Certificates, store::Store},
+    certificates::{Certificates, store::CertificateStore},
     config::Config,
     connection_labels::Source,
     console::Console,
@@ -30,6 +30,7 @@ use holdfast_rt::{
 use holdfast_types::{Generation, limits};
 use parking_lot::Mutex;
 use std::{
+    collections::BTreeSet,
     io,
     net::SocketAddr,
     sync::{Arc, OnceLock, atomic::AtomicUsize},
@@ -62,7 +63,7 @@ pub struct Edge {
     follower: Follower,
     tls: Option<TcpListener>,
     link: Option<Arc<dyn ControlLink>>,
-    certificates: Store,
+    certificates: CertificateStore,
     /// `None` for an edge that serves no metrics.
     metrics_token: Option<TokenFile>,
 }
@@ -82,10 +83,11 @@ impl Edge {
         disk: Arc<dyn Disk>,
         link: Option<Arc<dyn ControlLink>>,
     ) -> Result<Self, StartError> {
-        let store = plan_store::open(Arc::clone(&disk), &config.data_dir)?;
+        let plans = plan_store::open(Arc::clone(&disk), &config.data_dir)?;
         let metrics_token = config.metrics.map(|_| TokenFile::open(Arc::clone(&disk), &config.data_dir));
-        let served = Arc::<Certificates>::default();
-        let certificates = Store::open(disk, &config.data_dir, Arc::clone(&served));
+        let certificates = Arc::<Certificates>::default();
+        let certificate_store = CertificateStore::open(disk, &config.data_dir, Arc::clone(&certificates));
+
         raise_open_files(config.max_connections);
         let tls = match config.listen_tls {
             None => None,
@@ -94,8 +96,13 @@ impl Edge {
             }
         };
         let tls_address = tls.as_ref().and_then(|listener| listener.local_addr().ok());
-        let listens = tls_address.iter().chain(&config.metrics).map(SocketAddr::port);
-        let own = config.servers.iter().copied().chain(listens).chain(limits::HOLDFAST_PORTS).collect();
+
+        // No route may take a port that Holdfast itself uses.
+        let mut own_ports = BTreeSet::from(limits::HOLDFAST_PORTS);
+        own_ports.extend(&config.servers);
+        own_ports.extend(tls_address.map(|address| address.port()));
+        own_ports.extend(config.metrics.map(|address| address.port()));
+
         let shared = Arc::new(EdgeState {
             active: ActiveTable::new(),
             meter: Meter::default(),
@@ -107,22 +114,22 @@ impl Edge {
             turn: AtomicUsize::new(0),
             acceptors: TaskTracker::new(),
             abort: Signal::default(),
-            ports: Ports::new(own, store.extra().clone()),
+            ports: Ports::new(own_ports, plans.extra().clone()),
             console: Console::default(),
             tls_address,
             metrics_address: OnceLock::new(),
             stopping: Signal::default(),
             http_listener: Mutex::default(),
-            tls: served.tls_config(),
-            fallback_tls: served.fallback_tls_config(),
+            tls: certificates.tls_config(),
+            fallback_tls: certificates.fallback_tls_config(),
             local_instances: LocalInstances::default(),
-            certificates: served,
+            certificates,
             request_ids: SimRandom::new(OsRandom.u128() as u64),
             access_log: AccessLog::new(),
             config,
         });
-        let follower = Follower::new(Arc::clone(&shared), store);
-        Ok(Self { shared, follower, tls, link, certificates, metrics_token })
+        let follower = Follower::new(Arc::clone(&shared), plans);
+        Ok(Self { shared, follower, tls, link, certificates: certificate_store, metrics_token })
     }
 
     /// A view of this edge that outlives [`Edge::run`].
@@ -137,19 +144,24 @@ impl Edge {
         let Self { shared, mut follower, tls, link, certificates, metrics_token } = self;
         let stop = CancellationToken::new();
         let tasks = TaskTracker::new();
-        // Ends all tasks also if this future is dropped.
+        // These guards end all tasks, even if this future is dropped.
         let _guards = (RaiseOnDrop(&shared.stopping), stop.clone().drop_guard(), RaiseOnDrop(&shared.abort));
+
         if let Some(listener) = tls {
             let accept =
                 listener::accept(Arc::clone(&shared), listener, Source::Tls, shared.stopping.token.clone());
             shared.acceptors.spawn(accept);
         }
         follower.open_ports();
-        for runtime in shared.config.workers.iter().chain([&tokio::runtime::Handle::current()]) {
+
+        for runtime in &shared.config.workers {
             tasks.spawn_on(stop.clone().run_until_cancelled_owned(tick()), runtime);
         }
+        tasks.spawn(stop.clone().run_until_cancelled_owned(tick()));
         tasks.spawn(stop.clone().run_until_cancelled_owned(host_health::watch(Arc::clone(&shared))));
-        if let Some((address, token)) = shared.config.metrics.zip(metrics_token) {
+        if let Some(address) = shared.config.metrics
+            && let Some(token) = metrics_token
+        {
             tasks.spawn(metrics::serve(Arc::clone(&shared), address, token, stop.clone()));
         }
         if let Some(link) = link {
@@ -160,16 +172,20 @@ impl Edge {
             tasks.spawn(stop.clone().run_until_cancelled_owned(certificates.run(Arc::clone(&link))));
             tasks.spawn(stop.clone().run_until_cancelled_owned(follower.run(link, reopen)));
         }
+
         shutdown.cancelled().await;
         shared.stopping.raise();
         // The acceptors also accept the clients that wait in the backlog.
         shared.acceptors.close();
         shared.acceptors.wait().await;
+
+        // A successor renews the leases of this node, so this edge stops its background tasks before it drains.
         if shared.config.successor {
             stop.cancel();
         }
         drain(&shared).await;
         shared.access_log.flush().await;
+
         stop.cancel();
         tasks.close();
         tasks.wait().await;
@@ -219,7 +235,8 @@ impl Handle {
 
     /// The address for plain HTTP, while it is bound.
     pub fn http_address(&self) -> Option<SocketAddr> {
-        self.0.http_listener.lock().clone()?.ok()
+        let bind_result = self.0.http_listener.lock().clone()?;
+        bind_result.ok()
     }
 
     /// The address of the metrics, once it is bound.

@@ -51,16 +51,21 @@ pub async fn watch(shared: Arc<EdgeState>) {
         if !unknown.is_empty() {
             // Without the list nothing is probed, and backends are still ejected one by one.
             let routes = tokio::fs::read_to_string(ROUTES).await.unwrap_or_default();
-            unknown.retain(|host| {
-                let Some(locality) = locality_of(host.prefix, &routes) else { return true };
+            for host in std::mem::take(&mut unknown) {
+                let Some(locality) = locality_of(host.prefix, &routes) else {
+                    unknown.push(host);
+                    continue;
+                };
                 if *host.locality.get_or_init(|| locality) == Locality::Remote {
-                    probes.spawn(probe(Arc::clone(&shared), Arc::downgrade(host)));
+                    probes.spawn(probe(Arc::clone(&shared), Arc::downgrade(&host)));
                 }
-                false
-            });
+            }
         }
         while probes.try_join_next().is_some() {}
-        let is_waiting = !std::mem::take(&mut unknown).is_empty();
+
+        // The hosts are released before the wait, so that it keeps none of them alive.
+        let is_waiting = !unknown.is_empty();
+        drop(unknown);
         tokio::select! {
             () = shared.active.table_replaced.notified() => {}
             () = sleep(HOST_ROUTE_LOOKUP_INTERVAL.into()), if is_waiting => {}
@@ -88,63 +93,73 @@ fn locality_of(prefix: u64, routes: &str) -> Option<Locality> {
 
 /// Probes a host for as long as a plan or a connection refers to it.
 async fn probe(shared: Arc<EdgeState>, host: Weak<Host>) {
-    let mut open = FuturesUnordered::new();
+    let mut pending_probes = FuturesUnordered::new();
     let mut missed = 0_usize;
-    let mut next = Instant::now();
+    let mut next_probe = Instant::now();
+
     loop {
-        let answer = tokio::select! {
+        let result = tokio::select! {
             biased;
-            Some(answer) = open.next() => Some(answer),
-            () = sleep_until(next) => None,
+            Some(result) = pending_probes.next() => Some(result),
+            () = sleep_until(next_probe) => None,
         };
         let Some(host) = host.upgrade() else { return };
-        match answer {
-            Some(Answer::Alive) => {
+
+        match result {
+            Some(ProbeResult::Alive) => {
                 missed = 0;
                 if host.is_silent() {
                     host.readmit();
                     tracing::info!(host = %host.address(), "host answers again; its backends are re-admitted");
                 }
             }
-            Some(Answer::NotSent) => missed = 0,
-            Some(Answer::None) => {}
+            Some(ProbeResult::NotSent) => missed = 0,
+            Some(ProbeResult::NoAnswer) => {}
+            // The next probe is due.
             None => {
                 if missed >= HOST_PROBES_MISSED && !host.is_silent() {
                     host.eject();
                     shared.meter.host_ejections.fetch_add(1, Relaxed);
                     tracing::warn!(host = %host.address(), "host does not answer; its backends are ejected");
                 }
-                open.push(probe_address(host.address().into()));
-                // The host's own firewall may drop what is for the host itself, and still forward to instances.
-                let targets = if missed > 0 { host.targets() } else { Vec::new() };
-                if let Some(target) = targets.get(missed % targets.len().max(1)) {
-                    open.push(probe_address(target.address.ip()));
+
+                // The host's firewall may drop packets for the host itself, and still forward those for instances.
+                // So after a miss its instances are probed too, each in turn.
+                pending_probes.push(probe_address(host.address().into()));
+                if missed > 0 {
+                    let targets = host.targets();
+                    if !targets.is_empty() {
+                        let target = &targets[missed % targets.len()];
+                        pending_probes.push(probe_address(target.address.ip()));
+                    }
                 }
+
+                // A probe counts as missed until it is answered.
                 missed += 1;
-                next = Instant::now() + Duration::from(HOST_PROBE_INTERVAL);
+                next_probe = Instant::now() + Duration::from(HOST_PROBE_INTERVAL);
             }
         }
     }
 }
 
-enum Answer {
+enum ProbeResult {
     Alive,
-    None,
+    NoAnswer,
     /// This machine lacks something for a connection, which says nothing about the other.
     NotSent,
 }
 
-async fn probe_address(address: IpAddr) -> Answer {
+async fn probe_address(address: IpAddr) -> ProbeResult {
     match timeout(BACKEND_CONNECT.into(), dial(SocketAddr::new(address, HOST_PROBE_PORT), false)).await {
-        Ok(Ok(_)) => Answer::Alive,
-        Ok(Err(error)) if is_local(&error) => Answer::NotSent,
+        Ok(Ok(_)) => ProbeResult::Alive,
+        Ok(Err(error)) if is_local(&error) => ProbeResult::NotSent,
         // A firewall that rejects is alive too.
         Ok(Err(error))
             if matches!(error.kind(), ErrorKind::ConnectionRefused | ErrorKind::PermissionDenied) =>
         {
-            Answer::Alive
+            ProbeResult::Alive
         }
-        Ok(Err(_)) | Err(_) => Answer::None,
+        Ok(Err(_)) | Err(_) => ProbeResult::NoAnswer,
     }
 }
 

@@ -81,42 +81,53 @@ pub async fn with_retries<T>(
 
 /// Accepts connections until `stop`. Open ones continue after that.
 pub async fn accept(shared: Arc<EdgeState>, listener: TcpListener, source: Source, stop: CancellationToken) {
-    // SAFETY: the registered value owns the descriptor.
-    let register = |listener| Ok(unsafe { AsyncFd::register(Socket::from(listener)) }?);
-    let listener = match listener.into_std().and_then(register) {
+    let listener = match register(listener) {
         Ok(listener) => listener,
         Err(error) => return tracing::error!(%error, ?source, "cannot accept connections"),
     };
     if source == Source::Tls {
         defer_accept(listener.get_ref());
     }
-    let accept_one = || {
-        let (socket, from) = listener.get_ref().accept4(libc::SOCK_NONBLOCK | libc::SOCK_CLOEXEC)?;
-        serve(&shared, source, socket, from.as_socket().ok_or(io::ErrorKind::ConnectionAborted)?)
-    };
-    let until_stop = async {
+
+    let accept_loop = async {
         while let Ok(mut ready) = poll_fn(|context| listener.poll_read_ready(context)).await {
-            match accept_one() {
+            match accept_one(&shared, listener.get_ref(), source) {
                 Ok(()) if has_backlog(listener.get_ref()) => {}
+                Ok(()) => ready.clear_ready(),
                 Err(error) if is_about_one_connection(&error) => {}
-                Err(error) if error.kind() != io::ErrorKind::WouldBlock => {
+                Err(error) if error.kind() == io::ErrorKind::WouldBlock => ready.clear_ready(),
+                Err(error) => {
                     tracing::error!(%error, ?source, "cannot accept connections; retrying");
                     tokio::time::sleep(ACCEPT_PAUSE).await;
                 }
-                _ => ready.clear_ready(),
             }
         }
     };
-    stop.run_until_cancelled(until_stop).await;
-    // Closing the listener would reset the clients in its backlog. The limit ends this if new ones come all the time.
+    stop.run_until_cancelled(accept_loop).await;
+
+    // Closing the listener would reset the clients in its backlog, so they are accepted first. The loop is bounded
+    // because new clients may keep arriving.
     for _ in 0..EDGE_BACKLOG {
-        match accept_one() {
+        match accept_one(&shared, listener.get_ref(), source) {
             Ok(()) => {}
             Err(error) if is_about_one_connection(&error) => {}
             Err(error) if error.kind() == io::ErrorKind::WouldBlock => return,
             Err(error) => return tracing::error!(%error, ?source, "clients in the backlog are lost"),
         }
     }
+}
+
+/// Registers the bare socket of a listener with the runtime, so that connections are accepted without the runtime.
+fn register(listener: TcpListener) -> io::Result<AsyncFd<Socket>> {
+    let socket = Socket::from(listener.into_std()?);
+    // SAFETY: the registered value owns the descriptor.
+    Ok(unsafe { AsyncFd::register(socket) }?)
+}
+
+fn accept_one(shared: &Arc<EdgeState>, listener: &Socket, source: Source) -> io::Result<()> {
+    let (socket, address) = listener.accept4(libc::SOCK_NONBLOCK | libc::SOCK_CLOEXEC)?;
+    let from = address.as_socket().ok_or(io::ErrorKind::ConnectionAborted)?;
+    serve(shared, source, socket, from)
 }
 
 /// Lets the kernel keep a connection until its first data comes, but at most for about a second. So a client that
@@ -144,17 +155,18 @@ fn serve(shared: &Arc<EdgeState>, source: Source, socket: Socket, from: SocketAd
         Source::Tcp(port) => shared.active.table().by_port(port).map(|route| route.env),
         Source::Tls | Source::Http => None,
     };
+
     // Behind a load balancer, clients that speak have the same address as silent ones.
-    let has_sent = || socket.peek(&mut [MaybeUninit::uninit()]).is_ok_and(|count| count > 0);
-    let Some(permit) = shared.slots.admit(from.ip().into(), env, has_sent) else {
+    let Some(permit) = shared.slots.admit(from.ip().into(), env, || has_sent_data(&socket)) else {
         shared.meter.ended(Outcome::OverBound);
         return Ok(());
     };
+
     let _on_worker = shared.next_worker().map(tokio::runtime::Handle::enter);
     let stream = TcpStream::from_std(socket.into())?;
-    let owned = Arc::clone(shared);
+    let task_state = Arc::clone(shared);
     shared.connections.spawn(async move {
-        let shared = owned;
+        let shared = task_state;
         let outcome = tokio::select! {
             biased;
             outcome = connection::serve(&shared, source, stream, from, permit.usage()) => outcome,
@@ -165,6 +177,10 @@ fn serve(shared: &Arc<EdgeState>, source: Source, socket: Socket, from: SocketAd
         shared.meter.ended(outcome);
     });
     Ok(())
+}
+
+fn has_sent_data(socket: &Socket) -> bool {
+    socket.peek(&mut [MaybeUninit::uninit()]).is_ok_and(|count| count > 0)
 }
 
 /// Whether an accept failed because that client had already left; see accept(2).

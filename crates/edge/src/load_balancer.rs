@@ -22,7 +22,7 @@ use tokio::{
 pub struct Candidates<'a> {
     shared: &'a EdgeState,
     backends: &'a [RouteBackend],
-    /// Places in `backends`, counted on beyond their end.
+    /// Indexes into `backends`, modulo its length.
     turns: std::ops::Range<usize>,
     avoided: Option<&'a Arc<Target>>,
     postponed: VecDeque<&'a RouteBackend>,
@@ -72,26 +72,29 @@ impl<'a> Iterator for Candidates<'a> {
     }
 }
 
-/// Connects to a target, and ejects it if that fails. Gives up when its host falls silent. `sends`: see [`dial`].
-pub async fn to(
+/// Connects to a target, and ejects it if that fails. Gives up when its host falls silent. `sends_first`: see [`dial`].
+pub async fn connect(
     shared: &EdgeState,
     deadline: Instant,
     route: &Route,
     target: &Target,
-    sends: bool,
+    sends_first: bool,
 ) -> Option<TcpStream> {
     let now = Instant::now();
     if now >= deadline {
         return None;
     }
-    let dialled = tokio::select! {
+
+    let attempt_deadline = deadline.min(now + shared.config.connect_wait);
+    let result = tokio::select! {
         biased;
-        dialled = timeout_at(deadline.min(now + shared.config.connect_wait), dial(target.address, sends)) => dialled,
+        result = timeout_at(attempt_deadline, dial(target.address, sends_first)) => result,
         _ = target.host.falls_silent(now) => return None,
     };
-    let error = match dialled {
+    let error = match result {
         Ok(Ok(stream)) => {
-            if target.accepted() {
+            let is_readmitted = target.accepted();
+            if is_readmitted {
                 tracing::info!(instance = %target.counters.instance, address = %target.address, "backend re-admitted");
             }
             return Some(stream);
@@ -99,11 +102,15 @@ pub async fn to(
         Ok(Err(error)) => error,
         Err(_) => io::Error::from(io::ErrorKind::TimedOut),
     };
+
+    // An error of this machine says nothing about the backend.
     if is_local(&error) {
         tracing::error!(address = %target.address, %error, "cannot make connections");
         return None;
     }
-    if target.refused(shared.active.now_ms()) {
+
+    let is_newly_ejected = target.refused(shared.active.now_ms());
+    if is_newly_ejected {
         shared.active.ejections.fetch_add(1, Relaxed);
         tracing::warn!(
             route = %route.id, instance = %target.counters.instance, address = %target.address, %error,

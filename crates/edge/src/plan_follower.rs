@@ -98,11 +98,13 @@ impl Follower {
             });
             return;
         }
+
         if let Some(stop) = self.http.take() {
             stop.cancel();
         }
-        *shared.http_listener.lock() =
-            is_needed.then(|| Err(without_http(address, &"a tcp route has the port")));
+        let state =
+            if is_needed { Some(Err(without_http(address, &"a tcp route has the port"))) } else { None };
+        *shared.http_listener.lock() = state;
     }
 
     /// Receives plans until dropped.
@@ -241,18 +243,23 @@ async fn listen_on(shared: Arc<EdgeState>, port: u16, stop: CancellationToken) {
 }
 
 async fn listen_for_http(shared: Arc<EdgeState>, address: SocketAddr, stop: CancellationToken) {
-    let note = |state| {
-        let mut noted = shared.http_listener.lock();
-        if !stop.is_cancelled() {
-            *noted = Some(state);
-        }
-    };
-    let failed = |error: &std::io::Error| note(Err(without_http(address, error)));
-    let Some(listener) = listener::bind_with_retries(address, &stop, failed).await else { return };
+    let binding = listener::bind_with_retries(address, &stop, |error| {
+        record_http_listener(&shared, &stop, Err(without_http(address, error)));
+    });
+    let Some(listener) = binding.await else { return };
+
     let bound = listener.local_addr().unwrap_or(address);
     let _open = shared.ports.opened(Transport::Tcp, bound.port());
-    note(Ok(bound));
+    record_http_listener(&shared, &stop, Ok(bound));
     listener::accept(Arc::clone(&shared), listener, Source::Http, stop).await;
+}
+
+/// Records the address of the listener for plain HTTP, or why it has none. A stopped listener records nothing.
+fn record_http_listener(shared: &EdgeState, stop: &CancellationToken, state: Result<SocketAddr, String>) {
+    let mut recorded = shared.http_listener.lock();
+    if !stop.is_cancelled() {
+        *recorded = Some(state);
+    }
 }
 
 fn without_http(address: SocketAddr, why: &dyn std::fmt::Display) -> String {
@@ -262,61 +269,78 @@ fn without_http(address: SocketAddr, why: &dyn std::fmt::Display) -> String {
     )
 }
 
+/// The ports that other programs on this machine listen on.
+#[derive(Default)]
+struct ForeignPorts {
+    tcp: BTreeSet<u16>,
+    udp: BTreeSet<u16>,
+}
+
 /// Renews the lease: regularly, and when its content has changed.
 pub async fn renew_lease(shared: Arc<EdgeState>, link: Arc<dyn ControlLink>, reopen: Arc<Notify>) {
-    let mut confirmed: Option<Lease> = None;
-    let mut lagging = 0;
-    let mut others = [BTreeSet::new(), BTreeSet::new()];
+    let mut confirmed_lease: Option<Lease> = None;
+    let mut lagging_leases = 0;
+    let mut foreign_ports = ForeignPorts::default();
     let mut backoff = Backoff::link();
-    let mut regular = Instant::now();
-    let mut reported = Reported::default();
+    let mut next_regular_renewal = Instant::now();
+    let mut reported_traffic = Reported::default();
     let mut sources_digest = None;
+
     loop {
-        let due = tokio::select! {
+        let is_regular = tokio::select! {
             biased;
-            () = sleep_until(regular) => true,
+            () = sleep_until(next_regular_renewal) => true,
             () = shared.active.changed() => false,
         };
-        if due {
-            // Reading the kernel's tables takes milliseconds, in which this thread would serve no connection.
-            let reader = Arc::clone(&shared);
-            let read =
-                move || [Transport::Tcp, Transport::Udp].map(|transport| reader.ports.others(transport));
-            others = tokio::task::spawn_blocking(read).await.unwrap_or(others);
+        if is_regular && let Some(ports) = read_foreign_ports(Arc::clone(&shared)).await {
+            foreign_ports = ports;
         }
-        let lease = lease(&shared, &others);
-        if !due && confirmed.as_ref() == Some(&lease) {
+
+        let lease = current_lease(&shared, &foreign_ports);
+        if !is_regular && confirmed_lease.as_ref() == Some(&lease) {
             continue;
         }
-        let traffic = due.then(|| reported.advance(&shared.active.table(), shared.active.now_ms()));
+
+        let traffic = if is_regular {
+            Some(reported_traffic.advance(&shared.active.table(), shared.active.now_ms()))
+        } else {
+            None
+        };
         // A new digest is no reason to renew early, so it is not part of the comparison above.
         let renewal = Lease { instance_sources_digest: sources_digest.clone(), ..lease.clone() };
         let failure = match timeout(limits::LEASE_SUSPECT.into(), link.renew(renewal, traffic)).await {
             Ok(Ok(answer)) => {
-                // Renewals for changes must not keep putting off the look at other programs' ports.
+                // Only regular renewals read the ports of other programs, so an early one must not postpone them.
                 let next = Instant::now() + answer.pause();
-                regular = if due { next } else { regular.min(next) };
+                next_regular_renewal = if is_regular { next } else { next_regular_renewal.min(next) };
+
                 shared.meter.answered_ms.store(shared.active.now_ms(), Relaxed);
                 shared.ports.reserve(answer.reserved, answer.server_names);
                 shared.ports.set_instance_sources(answer.instance_sources);
                 sources_digest = answer.instance_sources_digest;
                 shared.console.set(answer.console_host, &link.servers());
-                lagging = if answer.generation > shared.active.generation() { lagging + 1 } else { 0 };
+
+                let is_lagging = answer.generation > shared.active.generation();
+                lagging_leases = if is_lagging { lagging_leases + 1 } else { 0 };
                 None
             }
             Ok(Err(error)) => Some(error.to_string()),
             Err(_) => Some("no answer in time".into()),
         };
         shared.meter.linked.store(u64::from(failure.is_none()), Relaxed);
-        // After a cut the stream waits for timeouts, while the plan may route to instances that were replaced.
-        let is_back = failure.is_none() && !backoff.is_new();
-        if lagging >= if is_back { 1 } else { LAGGING_LEASES } {
-            lagging = 0;
+
+        // After a network outage the stream of plans waits for its timeouts, while the old plan may route to instances
+        // that were replaced. So one lagging lease is then enough to open the stream again.
+        let has_just_recovered = failure.is_none() && !backoff.is_new();
+        let lagging_limit = if has_just_recovered { 1 } else { LAGGING_LEASES };
+        if lagging_leases >= lagging_limit {
+            lagging_leases = 0;
             reopen.notify_one();
         }
+
         let pause = match failure {
             None => {
-                confirmed = Some(lease);
+                confirmed_lease = Some(lease);
                 backoff.reset();
                 Duration::from(EDGE_RENEW_MIN_INTERVAL)
             }
@@ -324,8 +348,8 @@ pub async fn renew_lease(shared: Arc<EdgeState>, link: Arc<dyn ControlLink>, reo
                 if backoff.is_new() {
                     tracing::warn!(error, "the lease cannot be renewed; traffic is not affected");
                 }
-                confirmed = None;
-                regular = Instant::now();
+                confirmed_lease = None;
+                next_regular_renewal = Instant::now();
                 jittered(backoff.next_wait().min(limits::LEASE_RENEW.into()))
             }
         };
@@ -333,21 +357,39 @@ pub async fn renew_lease(shared: Arc<EdgeState>, link: Arc<dyn ControlLink>, reo
     }
 }
 
+/// Reads the kernel's tables on another thread. That takes milliseconds, in which this one would serve no connection.
+async fn read_foreign_ports(shared: Arc<EdgeState>) -> Option<ForeignPorts> {
+    let task = tokio::task::spawn_blocking(move || ForeignPorts {
+        tcp: shared.ports.others(Transport::Tcp),
+        udp: shared.ports.others(Transport::Udp),
+    });
+    task.await.ok()
+}
+
 /// The current state. The acknowledged generation is read before the open connections: so a connection that is just
 /// being opened either delays the acknowledgement or is counted.
-fn lease(shared: &EdgeState, [others, others_udp]: &[BTreeSet<u16>; 2]) -> Lease {
+fn current_lease(shared: &EdgeState, foreign_ports: &ForeignPorts) -> Lease {
     let generation = shared.active.acknowledged();
-    let plain = shared.http_listener.lock().clone();
-    let bound = plain.as_ref().and_then(|plain| plain.as_ref().ok()).copied();
+
+    let (plain_address, plain_error) = match shared.http_listener.lock().clone() {
+        Some(Ok(address)) => (Some(address), None),
+        Some(Err(error)) => (None, Some(error)),
+        None => (None, None),
+    };
     let http = HttpListeners {
         tls: shared.tls_address,
-        plain: bound.or(shared.config.listen_http),
-        plain_error: plain.and_then(Result::err),
+        plain: plain_address.or(shared.config.listen_http),
+        plain_error,
         certificate_error: shared.certificates.error(),
         public: crate::public_addresses::public(&shared.config),
         trusted_proxies: shared.config.trusted_proxies.clone(),
     };
-    let own = shared.ports.own.iter().copied().chain(bound.map(|address| address.port())).collect();
+
+    let mut own = shared.ports.own.clone();
+    if let Some(address) = plain_address {
+        own.insert(address.port());
+    }
+
     Lease {
         role: NodeRole::Edge,
         generation,
@@ -362,8 +404,8 @@ fn lease(shared: &EdgeState, [others, others_udp]: &[BTreeSet<u16>; 2]) -> Lease
         draining_requests: shared.active.draining_requests(),
         ports: Listening {
             own,
-            others: others.clone(),
-            others_udp: others_udp.clone(),
+            others: foreign_ports.tcp.clone(),
+            others_udp: foreign_ports.udp.clone(),
             http: Some(http),
             certified: BTreeSet::new(),
             addresses: holdfast_rt::host_addresses(),

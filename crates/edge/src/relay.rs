@@ -64,7 +64,6 @@ pub async fn relay(
     usage: &ConnectionUsage,
     on_first_data: impl FnOnce(Side),
 ) -> Side {
-    // A PROXY header or a ClientHello does not end the client's silence.
     let first_length = first_bytes.len() as u64;
     let mut relay = Relay {
         up: Direction::new(Side::Client, first_bytes),
@@ -73,29 +72,34 @@ pub async fn relay(
         half_closed: None,
         half_closed_wait,
     };
-    // Most connections end before TCP would check their peer, and so save the four system calls that ask for it.
-    let mut young = pin!(Some(sleep(KEEPALIVE_IDLE)));
+    // Most connections end before TCP would check their peer. Keepalive takes four system calls, so it is set late.
+    let mut keepalive_timer = pin!(Some(sleep(KEEPALIVE_IDLE)));
     let mut on_first_data = Some(on_first_data);
+
     poll_fn(|context| {
         let polled = relay.poll(context, client, backend);
+
+        // The client has spoken only once more than the PROXY header and the ClientHello was carried.
         if relay.up.carried > first_length && !usage.has_spoken() {
             usage.begin_request();
         }
-        // If both have sent, the backend's data was read before it got the client's.
-        if let Some(speaker) = [&relay.down, &relay.up].into_iter().find(|direction| direction.carried > 0)
+        if let Some(side) = relay.first_speaker()
             && let Some(callback) = on_first_data.take()
         {
-            callback(speaker.source);
+            callback(side);
         }
+
         if polled.is_pending()
-            && young.as_mut().as_pin_mut().is_some_and(|young| young.poll(context).is_ready())
+            && let Some(timer) = keepalive_timer.as_mut().as_pin_mut()
+            && timer.poll(context).is_ready()
         {
-            young.set(None);
+            keepalive_timer.set(None);
             set_keepalive(backend);
         }
         polled
     })
     .await;
+
     relay.first.unwrap_or(Side::Client)
 }
 
@@ -159,6 +163,18 @@ impl Relay {
             (Poll::Ready(Ok(())), Poll::Ready(Ok(()))) => Poll::Ready(()),
             (Poll::Ready(Ok(())), Poll::Pending) => self.poll_half_closed(context),
             _ => Poll::Pending,
+        }
+    }
+
+    /// The side whose data was carried first. If both have sent, it is the backend: its data was read before it got the
+    /// client's.
+    fn first_speaker(&self) -> Option<Side> {
+        if self.down.carried > 0 {
+            Some(Side::Backend)
+        } else if self.up.carried > 0 {
+            Some(Side::Client)
+        } else {
+            None
         }
     }
 
@@ -245,34 +261,32 @@ impl Direction {
         SCRATCH.with_borrow_mut(|scratch| {
             // Unlike `try_read`, this takes a short read as the end of the data, and does not ask the kernel again.
             let mut buffer = ReadBuf::new(scratch);
-            let read = match ready!(Pin::new(&mut *from).poll_read(context, &mut buffer))
-                .map(|()| buffer.filled().len())
-            {
-                Ok(0) if self.stage == Stage::Dropping => {
-                    self.stage = Stage::Done;
-                    return Poll::Ready(Ok(()));
-                }
-                Ok(0) => {
-                    self.stage = Stage::Ending;
-                    self.ended_by.get_or_insert(self.source);
-                    return Poll::Ready(Ok(()));
-                }
-                Ok(read) => read,
-                Err(_) => return Poll::Ready(self.broken()),
-            };
+            if ready!(Pin::new(&mut *from).poll_read(context, &mut buffer)).is_err() {
+                return Poll::Ready(self.broken());
+            }
+            let data = buffer.filled();
+
             if self.stage == Stage::Dropping {
+                if data.is_empty() {
+                    self.stage = Stage::Done;
+                }
                 return Poll::Ready(Ok(()));
             }
-            // If the end follows immediately, it goes into the same packet.
+            if data.is_empty() {
+                self.stage = Stage::Ending;
+                self.ended_by.get_or_insert(self.source);
+                return Poll::Ready(Ok(()));
+            }
+
+            // If the source has already closed, `MSG_MORE` puts the end into the same packet as the data.
             let flags = libc::MSG_NOSIGNAL | if has_closed(from) { libc::MSG_MORE } else { 0 };
-            let send = || socket2::SockRef::from(to).send_with_flags(&scratch[..read], flags);
-            match to.try_io(Interest::WRITABLE, send) {
+            match to.try_io(Interest::WRITABLE, || socket2::SockRef::from(to).send_with_flags(data, flags)) {
                 Ok(count) => {
                     self.carried += count as u64;
-                    self.pending.extend_from_slice(&scratch[count..read]);
+                    self.pending.extend_from_slice(&data[count..]);
                 }
                 Err(error) if error.kind() == io::ErrorKind::WouldBlock => {
-                    self.pending.extend_from_slice(&scratch[..read]);
+                    self.pending.extend_from_slice(data);
                 }
                 Err(_) => self.discard_remaining(),
             }

@@ -57,19 +57,28 @@ impl Ports {
     /// Updates what servers reserve. `None` changes nothing: it comes from servers that have just started
     /// and do not know all ports yet.
     pub fn reserve(&self, ports: Option<BTreeSet<u16>>, names: Option<BTreeSet<HostName>>) {
-        self.by_servers.send_if_modified(|known| {
-            let ports = ports.unwrap_or_else(|| known.ports.clone());
-            let names = names.unwrap_or_else(|| known.names.clone());
-            let instance_sources = known.instance_sources.clone();
-            std::mem::replace(known, Reserved { ports, names, instance_sources }) != *known
+        self.by_servers.send_if_modified(|reserved| {
+            let mut has_changed = false;
+            if let Some(ports) = ports {
+                has_changed |= ports != reserved.ports;
+                reserved.ports = ports;
+            }
+            if let Some(names) = names {
+                has_changed |= names != reserved.names;
+                reserved.names = names;
+            }
+            has_changed
         });
     }
 
     /// Updates the networks that instances connect from. `None` changes nothing.
     pub fn set_instance_sources(&self, sources: Option<BTreeSet<IpPrefix>>) {
-        self.by_servers.send_if_modified(|known| {
-            sources.is_some()
-                && std::mem::replace(&mut known.instance_sources, sources) != known.instance_sources
+        self.by_servers.send_if_modified(|reserved| {
+            if sources.is_none() || sources == reserved.instance_sources {
+                return false;
+            }
+            reserved.instance_sources = sources;
+            true
         });
     }
 
@@ -85,10 +94,11 @@ impl Ports {
         // Read before and after, because a listener may close in between.
         let open = &self.open[transport as usize];
         let before = open.lock().clone();
-        let listening = listening(transport);
+        let mut ports = listening(transport);
         let after = open.lock();
-        let is_ours = |port: &u16| [&before, &*after, &self.own].iter().any(|ours| ours.contains(port));
-        listening.into_iter().filter(|port| !is_ours(port)).take(limits::LISTENING_PORTS).collect()
+
+        ports.retain(|port| !before.contains(port) && !after.contains(port) && !self.own.contains(port));
+        ports.into_iter().take(limits::LISTENING_PORTS).collect()
     }
 }
 

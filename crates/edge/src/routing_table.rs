@@ -70,11 +70,7 @@ impl Paths {
 
     /// The route of a path, for an app that ignores case.
     pub fn by_path_in_any_case(&self, path: &str) -> Option<&Route> {
-        let matches = |prefix: &PathPrefix| {
-            let (start, rest) = path.split_at_checked(prefix.base().len()).unwrap_or(("", path));
-            start.eq_ignore_ascii_case(prefix.base()) && (rest.is_empty() || rest.starts_with('/'))
-        };
-        self.0.iter().find(|(prefix, _)| matches(prefix)).map(|(_, route)| &**route)
+        self.0.iter().find(|(prefix, _)| matches_in_any_case(prefix, path)).map(|(_, route)| &**route)
     }
 
     /// Whether some route serves only some clients.
@@ -91,6 +87,11 @@ impl Paths {
     pub fn has_prefixes(&self) -> bool {
         self.0.first().is_some_and(|(longest, _)| !longest.is_root())
     }
+}
+
+fn matches_in_any_case(prefix: &PathPrefix, path: &str) -> bool {
+    let Some((start, rest)) = path.split_at_checked(prefix.base().len()) else { return false };
+    start.eq_ignore_ascii_case(prefix.base()) && (rest.is_empty() || rest.starts_with('/'))
 }
 
 /// One route and its backends.
@@ -224,19 +225,10 @@ impl Table {
         table.generation = plan.generation;
         table.name = plan.name();
         table.reserved.clone_from(&reserved.names);
+
         let mut taken = BTreeSet::new();
         for (id, route) in &plan.routes {
-            let is_reserved = match &route.matches {
-                RouteMatch::Tcp { listen } => reserved.ports.contains(listen),
-                RouteMatch::Udp { listen } => {
-                    reserved.ports.contains(listen) || HOLDFAST_UDP_PORTS.contains(listen)
-                }
-                RouteMatch::Tls { host } => reserved.names.contains(host),
-                RouteMatch::Http { host, .. } => {
-                    host.exact().is_some_and(|host| reserved.names.contains(&host))
-                }
-            };
-            if is_reserved {
+            if is_reserved(&route.matches, reserved) {
                 table.left_out.push(LeftOut::Reserved { route: *id, matches: route.matches.clone() });
                 continue;
             }
@@ -244,37 +236,37 @@ impl Table {
                 table.left_out.push(LeftOut::Duplicate { route: *id, matches: route.matches.clone() });
                 continue;
             }
-            let (own, foreign): (Vec<_>, Vec<_>) =
-                route.backends.iter().partition(|backend| backend.env == route.env);
-            table.left_out.extend(foreign.into_iter().map(|backend| LeftOut::ForeignBackend {
-                route: *id,
-                owner: route.env,
-                backend: backend.clone(),
-            }));
-            let of_route = |backend: &Backend| RouteBackend {
-                target: backends.target(backend),
-                proxy_protocol: backend.proxy_protocol.unwrap_or(route.proxy_protocol),
-                version: backend.version,
-            };
-            let own = own.into_iter().map(of_route).collect();
-            let matches = route.matches.clone();
-            let counters = backends.route(*id);
-            let env = route.env;
-            let options = route.http;
-            let requests = backends.requests(*id, options.max_connections);
+
+            let mut own_backends = Vec::new();
+            for backend in &route.backends {
+                if backend.env == route.env {
+                    own_backends.push(RouteBackend {
+                        target: backends.target(backend),
+                        proxy_protocol: backend.proxy_protocol.unwrap_or(route.proxy_protocol),
+                        version: backend.version,
+                    });
+                } else {
+                    table.left_out.push(LeftOut::ForeignBackend {
+                        route: *id,
+                        owner: route.env,
+                        backend: backend.clone(),
+                    });
+                }
+            }
+
             table.insert(Arc::new(Route {
                 id: *id,
-                env,
-                matches,
-                options,
+                env: route.env,
+                matches: route.matches.clone(),
+                options: route.http,
                 rules: route.rules.clone(),
                 password: route.password.clone(),
                 is_stopped: route.is_stopped,
                 waker: backends.waker(route),
                 own_instances: OwnInstances::of(route),
-                backends: own,
-                counters,
-                requests,
+                backends: own_backends,
+                counters: backends.route(*id),
+                requests: backends.requests(*id, route.http.max_connections),
             }));
         }
         table
@@ -306,7 +298,10 @@ impl Table {
             (Some(route), _) => Some(Named::Passthrough(route)),
             (None, Some(paths)) => Some(Named::Http(paths)),
             (None, None) if self.reserved.contains(name) => None,
-            (None, None) => self.wildcards.get(name.as_str().split_once('.')?.1).map(Named::Http),
+            (None, None) => {
+                let (_, parent) = name.as_str().split_once('.')?;
+                self.wildcards.get(parent).map(Named::Http)
+            }
         }
     }
 
@@ -348,6 +343,16 @@ impl Table {
     pub fn instances(&self) -> impl Iterator<Item = InstanceId> + '_ {
         let backends = self.routes.values().flat_map(|route| &route.backends);
         backends.map(|backend| backend.target.counters.instance)
+    }
+}
+
+/// Whether Holdfast itself uses the port or the name of a route.
+fn is_reserved(matches: &RouteMatch, reserved: &Reserved) -> bool {
+    match matches {
+        RouteMatch::Tcp { listen } => reserved.ports.contains(listen),
+        RouteMatch::Udp { listen } => reserved.ports.contains(listen) || HOLDFAST_UDP_PORTS.contains(listen),
+        RouteMatch::Tls { host } => reserved.names.contains(host),
+        RouteMatch::Http { host, .. } => host.exact().is_some_and(|host| reserved.names.contains(&host)),
     }
 }
 

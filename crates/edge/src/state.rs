@@ -55,6 +55,10 @@ impl EdgeState {
     /// The runtime for a new connection, if the edge has workers.
     pub fn next_worker(&self) -> Option<&tokio::runtime::Handle> {
         let workers = &self.config.workers;
-        workers.get(self.turn.fetch_add(1, Relaxed).checked_rem(workers.len())?)
+        let turn = self.turn.fetch_add(1, Relaxed);
+        if workers.is_empty() {
+            return None;
+        }
+        Some(&workers[turn % workers.len()])
     }
 }

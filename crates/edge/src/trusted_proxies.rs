@@ -10,10 +10,7 @@ use crate::{
     connection_labels::{Outcome, Source},
     state::EdgeState,
 };
-use holdfast_types::{
-    network::IpPrefix,
-    proxy_header::{self, Header, NoHeader},
-};
+use holdfast_types::proxy_header::{self, Header, NoHeader};
 use std::{
     net::{IpAddr, SocketAddr},
     time::Duration,
@@ -57,6 +54,7 @@ impl Peer {
         let is_proxy = trusts(shared, from.ip());
         let trusted_sender = is_proxy.then_some(from.ip());
         let peer = Self { from, to: None, has_tls: source == Source::Tls, is_proxy, trusted_sender };
+
         // On a TCP route the app may speak first, and the client's own bytes may look like a header.
         let is_tcp = matches!(source, Source::Tcp(_));
         let is_required =
@@ -64,8 +62,11 @@ impl Peer {
         if !peer.is_proxy || (is_tcp && !is_required) {
             return Ok(peer);
         }
-        let read = Box::pin(timeout(shared.config.head_wait, read_header(stream))).await;
-        match read.map_err(|_| Outcome::HelloTooSlow)?? {
+
+        let Ok(header) = Box::pin(timeout(shared.config.head_wait, read_header(stream))).await else {
+            return Err(Outcome::HelloTooSlow);
+        };
+        match header? {
             None if is_required => Err(Outcome::NotTls),
             Some(Header { addresses: Some((named, to)), has_tls, .. }) => {
                 let named = canonical(named);
@@ -100,21 +101,29 @@ impl Peer {
 
     /// The addresses for a PROXY header to a backend; `None` if the client has left.
     pub fn addresses(&self, stream: &TcpStream) -> Option<(SocketAddr, SocketAddr)> {
-        Some((self.from, self.to.or_else(|| stream.local_addr().ok())?))
+        let to = match self.to {
+            Some(to) => to,
+            None => stream.local_addr().ok()?,
+        };
+        Some((self.from, to))
     }
 }
 
 /// Whether an address is that of a trusted proxy.
 pub fn trusts(shared: &EdgeState, address: IpAddr) -> bool {
-    let has_it = |network: &IpPrefix| network.contains(address);
-    if !shared.config.trusted_proxies.iter().any(has_it) {
+    if !shared.config.trusted_proxies.iter().any(|network| network.contains(address)) {
         return false;
     }
-    let is_known_as_no_instance = || {
-        let reserved = shared.ports.by_servers.borrow();
-        reserved.instance_sources.as_ref().is_some_and(|sources| !sources.iter().any(has_it))
+    address.is_loopback() || !may_be_instance(shared, address)
+}
+
+/// Whether an instance may connect from this address. Any address may, until a server has listed the sources.
+fn may_be_instance(shared: &EdgeState, address: IpAddr) -> bool {
+    let may_be_remote = match &shared.ports.by_servers.borrow().instance_sources {
+        Some(sources) => sources.iter().any(|network| network.contains(address)),
+        None => true,
     };
-    address.is_loopback() || (is_known_as_no_instance() && !shared.local_instances.may_have(address))
+    may_be_remote || shared.local_instances.may_have(address)
 }
 
 /// Whether a proxy can speak of this client. Its loopback is not the edge's, whose clients get `localhost` routes.

@@ -95,10 +95,12 @@ pub async fn listen_on(shared: Arc<EdgeState>, number: u16, stop: CancellationTo
     let socket = listener::with_retries(address, &stop, || bind(address)).await;
     shared.meter.ports_waiting.fetch_sub(1, Relaxed);
     let Some(socket) = socket else { return };
+
     let _open = shared.ports.opened(Transport::Udp, number);
     let port = Arc::new(Port { shared: Arc::clone(&shared), number, socket });
     let mut sessions = Sessions::default();
     let mut buffer = vec![0; DATAGRAM_BYTES];
+
     loop {
         tokio::select! {
             biased;
@@ -116,6 +118,7 @@ pub async fn listen_on(shared: Arc<EdgeState>, number: u16, stop: CancellationTo
             }
         }
     }
+
     // The next edge waits for the port, which the tasks hold too.
     sessions.tasks.shutdown().await;
 }
@@ -124,10 +127,11 @@ impl Sessions {
     /// Sends a client's datagram to the instance of its session.
     fn forward(&mut self, port: &Arc<Port>, flow: Flow, datagram: &[u8]) {
         let table = port.shared.active.table();
-        let Some(route) = table.by_udp_port(port.number).filter(|route| flow.may_use(&port.shared, route))
-        else {
+        let Some(route) = table.by_udp_port(port.number) else { return };
+        if !flow.may_use(&port.shared, route) {
             return;
-        };
+        }
+
         if let Some((session, task)) = self.open.get(&flow) {
             if !task.is_finished() && session.is_current(route) && session.send(&port.shared, datagram) {
                 return;
@@ -135,6 +139,7 @@ impl Sessions {
             task.abort();
             self.open.remove(&flow);
         }
+
         let Some(session) = Session::open(&port.shared, route, flow) else {
             route.counters.closed.fetch_add(1, Relaxed);
             return;
@@ -171,10 +176,15 @@ impl Session {
 
     /// Whether the route of its port still leads to its instance, and has no better one.
     fn is_current(&self, route: &Route) -> bool {
-        let targets = || route.backends.iter().map(|backend| &backend.target);
-        route.id == self.route
-            && targets().any(|target| Arc::ptr_eq(target, &self.target))
-            && (!self.target.host.is_silent() || targets().all(|target| target.host.is_silent()))
+        if route.id != self.route {
+            return false;
+        }
+        if !route.backends.iter().any(|backend| Arc::ptr_eq(&backend.target, &self.target)) {
+            return false;
+        }
+
+        // A session leaves a silent host, unless the hosts of all backends are silent.
+        !self.target.host.is_silent() || route.backends.iter().all(|backend| backend.target.host.is_silent())
     }
 
     /// Returns `false` if an earlier datagram found the port closed. The session must end then: an app that opens its port
@@ -184,12 +194,12 @@ impl Session {
         if self.is_answered.load(Relaxed) {
             self.permit.usage().set_spoken();
         }
-        // Not by tokio, which takes a new socket for full.
+        // This bypasses tokio, which assumes that the buffer of a new socket is full.
         let sent = SockRef::from(&self.socket).send(datagram);
         !sent.is_err_and(|error| error.kind() == io::ErrorKind::ConnectionRefused)
     }
 
-    /// Passes one datagram of the instance on. One that drains may still answer.
+    /// Passes one datagram of the instance on to the client. An instance that drains may still answer.
     fn answer(&self, port: &Port, buffer: &mut [u8]) -> io::Result<()> {
         let length = (&*SockRef::from(&self.socket)).read(buffer)?;
         let table = port.shared.active.table();
@@ -207,27 +217,31 @@ impl Session {
 
 /// Runs until the session is idle or evicted.
 async fn relay_answers(port: Arc<Port>, session: Arc<Session>) -> Flow {
-    let answers = async {
-        loop {
-            let answer = || BUFFER.with_borrow_mut(|buffer| session.answer(&port, buffer));
-            // An error is about an earlier datagram, which found the port of the instance closed.
-            let _may_be_refused = session.socket.async_io(Interest::READABLE, answer).await;
-        }
-    };
-    let idle = async {
-        let left_ms =
-            || (session.used_ms.load(Relaxed) + SESSION_IDLE_MS).checked_sub(port.shared.active.now_ms());
-        while let Some(left) = left_ms() {
-            tokio::time::sleep(Duration::from_millis(left + 1)).await;
-        }
-    };
     tokio::select! {
         biased;
         () = session.permit.evicted() => {}
-        () = idle => {}
-        () = answers => {}
+        () = wait_until_idle(&port, &session) => {}
+        () = pass_on_answers(&port, &session) => {}
     }
     session.flow
+}
+
+async fn wait_until_idle(port: &Port, session: &Session) {
+    loop {
+        let expiry_ms = session.used_ms.load(Relaxed) + SESSION_IDLE_MS;
+        let Some(left_ms) = expiry_ms.checked_sub(port.shared.active.now_ms()) else { return };
+        tokio::time::sleep(Duration::from_millis(left_ms + 1)).await;
+    }
+}
+
+async fn pass_on_answers(port: &Port, session: &Session) {
+    loop {
+        let answering = session
+            .socket
+            .async_io(Interest::READABLE, || BUFFER.with_borrow_mut(|buffer| session.answer(port, buffer)));
+        // An error is about an earlier datagram, which found the port of the instance closed.
+        let _may_be_refused = answering.await;
+    }
 }
 
 /// Listens on an address. IPv4 is mapped into IPv6, so that there is one kind of control message.
@@ -243,10 +257,10 @@ fn bind(address: SocketAddr) -> io::Result<UdpSocket> {
     let value = (&raw const on).cast();
     let size = size_of_val(&on) as libc::socklen_t;
     // SAFETY: `value` points to `size` bytes.
-    if unsafe {
+    let status = unsafe {
         libc::setsockopt(socket.as_raw_fd(), libc::IPPROTO_IPV6, libc::IPV6_RECVPKTINFO, value, size)
-    } != 0
-    {
+    };
+    if status != 0 {
         return Err(io::Error::last_os_error());
     }
     socket.bind(&SocketAddrV6::new(ip, address.port(), 0, 0).into())?;

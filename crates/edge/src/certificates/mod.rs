@@ -80,16 +80,23 @@ impl Certificates {
 
     /// Whether two names are served with one certificate.
     pub fn is_shared(&self, one: &HostName, other: &HostName) -> bool {
-        let [one, other] = [one, other].map(|name| self.find(name.as_str()).map(|found| found.fingerprint));
-        one.is_some() && one == other
+        let fingerprint = self.find(one.as_str()).map(|certificate| certificate.fingerprint);
+        let other_fingerprint = self.find(other.as_str()).map(|certificate| certificate.fingerprint);
+        fingerprint.is_some() && fingerprint == other_fingerprint
     }
 
     /// The answer to the HTTP-01 challenge with this token.
     pub fn key_authorization(&self, host: &HostName, token: &str) -> Option<String> {
         let challenges = self.challenges.read();
-        let has_token = |answer: &&String| answer.split_once('.').is_some_and(|(own, _)| own == token);
-        let of_host = challenges.iter().filter(|challenge| challenge.host == *host);
-        of_host.map(|challenge| &challenge.key_authorization).find(has_token).cloned()
+        for challenge in challenges.iter() {
+            if challenge.host == *host
+                && let Some((challenge_token, _)) = challenge.key_authorization.split_once('.')
+                && challenge_token == token
+            {
+                return Some(challenge.key_authorization.clone());
+            }
+        }
+        None
     }
 
     pub fn challenge(&self, name: &str) -> Option<Challenge> {
@@ -104,8 +111,12 @@ impl Certificates {
     /// The certificate of the name, else that of its wildcard. There is no default certificate.
     fn find(&self, name: &str) -> Option<Loaded> {
         let served = self.served.read();
-        let wildcard = || served.get(format!("*.{}", name.split_once('.')?.1).as_str());
-        served.get(name).or_else(wildcard).cloned()
+        if let Some(certificate) = served.get(name) {
+            return Some(certificate.clone());
+        }
+
+        let (_, parent) = name.split_once('.')?;
+        served.get(format!("*.{parent}").as_str()).cloned()
     }
 
     /// The TLS configuration that serves these certificates: TLS 1.2 and 1.3, resumption by tickets.
@@ -126,18 +137,21 @@ impl Certificates {
         let params = rcgen::CertificateParams::new(["edge.invalid".to_owned()]).ok();
         let fallback = params.and_then(|params| self_signed(&params)).map(Arc::new);
         let mut config = Arc::unwrap_or_clone(self.tls_config());
-        config.cert_resolver = Arc::new(WithFallback(Arc::clone(self), fallback));
+        config.cert_resolver = Arc::new(WithFallback { certificates: Arc::clone(self), fallback });
         Arc::new(config)
     }
 }
 
 /// The certificates in effect, and one for all other handshakes.
 #[derive(Debug)]
-struct WithFallback(Arc<Certificates>, Option<Arc<sign::CertifiedKey>>);
+struct WithFallback {
+    certificates: Arc<Certificates>,
+    fallback: Option<Arc<sign::CertifiedKey>>,
+}
 
 impl ResolvesServerCert for WithFallback {
     fn resolve(&self, hello: ClientHello<'_>) -> Option<Arc<sign::CertifiedKey>> {
-        self.0.resolve(hello).or_else(|| self.1.clone())
+        self.certificates.resolve(hello).or_else(|| self.fallback.clone())
     }
 }
 
@@ -145,9 +159,10 @@ impl ResolvesServerCert for Certificates {
     fn resolve(&self, hello: ClientHello<'_>) -> Option<Arc<sign::CertifiedKey>> {
         let name = HostName::from_wire(hello.server_name()?).ok()?;
         if hello.alpn().is_some_and(|offered| offered.eq([ACME_PROTOCOL])) {
-            challenge_certificate(&self.challenge(name.as_str())?).map(Arc::new)
+            let challenge = self.challenge(name.as_str())?;
+            challenge_certificate(&challenge).map(Arc::new)
         } else {
-            self.find(name.as_str()).map(|found| found.key)
+            self.find(name.as_str()).map(|certificate| certificate.key)
         }
     }
 }

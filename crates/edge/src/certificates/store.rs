@@ -43,21 +43,24 @@ impl Files {
     fn read(&self) -> Result<HashMap<HostPattern, Loaded>, DiskError> {
         let Some(names) = if_exists(self.disk.list(&self.dir))? else { return Ok(HashMap::new()) };
         let key = self.key()?;
-        let mut all = HashMap::new();
+
+        let mut certificates = HashMap::new();
         for name in names.iter().filter(|name| *name != KEY && !name.ends_with(".new")) {
-            let load = || {
-                let plain = key.unseal(CONTEXT, &self.disk.read(&self.dir.join(name)).ok()?)?;
-                let (host, certified): (HostPattern, CertifiedKey) = serde_json::from_slice(&plain).ok()?;
-                Some((host, Loaded::new(&certified).ok()?))
+            let Some((host, certificate)) = self.read_file(name, &key) else {
+                tracing::error!(file = name, "a stored certificate cannot be read and is fetched again");
+                continue;
             };
-            match load() {
-                Some((host, loaded)) => drop(all.insert(host, loaded)),
-                None => {
-                    tracing::error!(file = name, "a stored certificate cannot be read and is fetched again")
-                }
-            }
+            certificates.insert(host, certificate);
         }
-        Ok(all)
+        Ok(certificates)
+    }
+
+    fn read_file(&self, name: &str, key: &SealingKey) -> Option<(HostPattern, Loaded)> {
+        let sealed = self.disk.read(&self.dir.join(name)).ok()?;
+        let plain = key.unseal(CONTEXT, &sealed)?;
+        let (host, certified): (HostPattern, CertifiedKey) = serde_json::from_slice(&plain).ok()?;
+        let certificate = Loaded::new(&certified).ok()?;
+        Some((host, certificate))
     }
 
     fn write(&self, host: &HostPattern, certified: &CertifiedKey) -> Result<(), DiskError> {
@@ -68,11 +71,16 @@ impl Files {
 
     /// Removes the files of all other hosts.
     fn retain(&self, wanted: &BTreeMap<HostPattern, Digest>) -> Result<(), DiskError> {
-        let mut names: Vec<String> = wanted.keys().map(Self::name).chain([KEY.to_owned()]).collect();
-        names.sort_unstable();
-        let all = if_exists(self.disk.list(&self.dir))?.unwrap_or_default();
-        let mut others = all.iter().filter(|name| names.binary_search(name).is_err());
-        others.try_for_each(|name| self.disk.remove(&self.dir.join(name)))
+        let mut wanted_names: Vec<String> = wanted.keys().map(Self::name).collect();
+        wanted_names.push(KEY.to_owned());
+        wanted_names.sort_unstable();
+
+        for name in if_exists(self.disk.list(&self.dir))?.unwrap_or_default() {
+            if wanted_names.binary_search(&name).is_err() {
+                self.disk.remove(&self.dir.join(name))?;
+            }
+        }
+        Ok(())
     }
 
     /// Runs an operation on a thread that may wait for the disk.
@@ -81,22 +89,22 @@ impl Files {
         act: impl FnOnce(&Self) -> Result<(), DiskError> + Send + 'static,
     ) -> Result<(), CertificateError> {
         let files = self.clone();
-        let done = tokio::task::spawn_blocking(move || act(&files)).await;
-        let done =
-            done.map_err(|_| CertificateError::NotStored { detail: "the edge is stopping".to_owned() })?;
-        done.map_err(|error| CertificateError::NotStored { detail: error.to_string() })
+        let Ok(result) = tokio::task::spawn_blocking(move || act(&files)).await else {
+            return Err(CertificateError::NotStored { detail: "the edge is stopping".to_owned() });
+        };
+        result.map_err(|error| CertificateError::NotStored { detail: error.to_string() })
     }
 }
 
 /// Keeps the certificates in effect and on disk equal to those of the plan.
-pub struct Store {
+pub struct CertificateStore {
     files: Files,
     certificates: Arc<Certificates>,
     /// The certificates on disk.
     stored: HashMap<HostPattern, Digest>,
 }
 
-impl Store {
+impl CertificateStore {
     /// Puts the certificates of a data directory in effect. If they cannot be read, that is logged and they are fetched
     /// again: other routes do not depend on them.
     pub fn open(disk: Arc<dyn Disk>, data_dir: &Path, certificates: Arc<Certificates>) -> Self {
@@ -121,6 +129,7 @@ impl Store {
                 None => None,
             };
             self.certificates.error.lock().clone_from(&error);
+
             let Some(error) = error else {
                 backoff.reset();
                 plans.changed().await.expect("this store holds the sender");
@@ -140,27 +149,31 @@ impl Store {
         wanted: BTreeMap<HostPattern, Digest>,
     ) -> Result<(), CertificateError> {
         let mut missing: BTreeMap<Digest, Vec<HostPattern>> = BTreeMap::new();
-        for (host, fingerprint) in wanted.iter().filter(|(host, new)| self.stored.get(*host) != Some(new)) {
-            missing.entry(fingerprint.clone()).or_default().push(host.clone());
+        for (host, fingerprint) in &wanted {
+            if self.stored.get(host) != Some(fingerprint) {
+                missing.entry(fingerprint.clone()).or_default().push(host.clone());
+            }
         }
+
+        // The result keeps the first error, while the work goes on.
         let mut result = Ok(());
         let fingerprints: Vec<Digest> = missing.keys().cloned().collect();
         for batch in fingerprints.chunks(limits::CERTIFICATE_FETCH_BATCH_MAX) {
-            let fetched = timeout(limits::LEASE_SUSPECT.into(), link.certificates(batch.to_vec())).await;
-            let fetched =
-                fetched.map_err(|_| CertificateError::Fetch { detail: "no answer in time".to_owned() })?;
-            for certified in fetched.map_err(|error| CertificateError::Fetch { detail: error.to_string() })? {
+            for certified in fetch(link, batch).await? {
                 for host in missing.remove(&certified.fingerprint).unwrap_or_default() {
-                    result = result.and(self.put(host, certified.clone()).await);
+                    let put_result = self.put(host, certified.clone()).await;
+                    result = result.and(put_result);
                 }
             }
         }
-        self.certificates.served.write().retain(|host, _| wanted.contains_key(host));
-        self.stored.retain(|host, _| wanted.contains_key(host));
         if let Some(host) = missing.values().flatten().next() {
             result = result.and(Err(CertificateError::NotSent { host: host.clone() }));
         }
-        result.and(self.files.run(move |files| files.retain(&wanted)).await)
+
+        self.certificates.served.write().retain(|host, _| wanted.contains_key(host));
+        self.stored.retain(|host, _| wanted.contains_key(host));
+        let removal_result = self.files.run(move |files| files.retain(&wanted)).await;
+        result.and(removal_result)
     }
 
     /// Stores a certificate and serves it, also if the disk is full: the old one may be about to expire.
@@ -176,5 +189,16 @@ impl Store {
         tracing::info!(%host, %fingerprint, "certificate in effect");
         self.stored.insert(host, fingerprint);
         Ok(())
+    }
+}
+
+async fn fetch(
+    link: &dyn ControlLink,
+    fingerprints: &[Digest],
+) -> Result<Vec<CertifiedKey>, CertificateError> {
+    match timeout(limits::LEASE_SUSPECT.into(), link.certificates(fingerprints.to_vec())).await {
+        Ok(Ok(certificates)) => Ok(certificates),
+        Ok(Err(error)) => Err(CertificateError::Fetch { detail: error.to_string() }),
+        Err(_) => Err(CertificateError::Fetch { detail: "no answer in time".to_owned() }),
     }
 }

@@ -75,6 +75,12 @@ struct Kept {
     used: Instant,
 }
 
+impl Kept {
+    fn is_usable(&self, version: HttpVersion, now: Instant) -> bool {
+        is_fresh(self.used, now) && self.sender.is_ready_for(version)
+    }
+}
+
 #[derive(Debug)]
 enum Sender {
     Http1(http1::SendRequest<Upload>),
@@ -119,13 +125,16 @@ impl Borrowed {
     /// A connection from the pool of a target.
     pub fn pooled(target: &Arc<Target>, version: HttpVersion, now: Instant) -> Option<Self> {
         let all = &mut Pool::of(target).0.lock().all;
-        let is_usable = |kept: &Kept| is_fresh(kept.used, now) && kept.sender.is_ready_for(version);
-        let here = thread::current().id();
-        let own = all.iter().rposition(|kept| kept.thread == here && is_usable(kept));
-        let index = own.or_else(|| all.iter().rposition(is_usable))?;
+        let this_thread = thread::current().id();
+        let own = all.iter().rposition(|kept| kept.thread == this_thread && kept.is_usable(version, now));
+        let index = own.or_else(|| all.iter().rposition(|kept| kept.is_usable(version, now)))?;
+
         all[index].used = now;
         let thread = all[index].thread;
-        let sender = all[index].sender.share().unwrap_or_else(|| all.remove(index).sender);
+        let sender = match all[index].sender.share() {
+            Some(shared) => shared,
+            None => all.remove(index).sender,
+        };
         Some(Self { sender: Some(sender), thread, target: Arc::clone(target), is_reused: true, chosen: now })
     }
 
@@ -134,37 +143,12 @@ impl Borrowed {
     /// # Errors
     /// The connection is broken.
     pub async fn new(target: &Arc<Target>, version: HttpVersion, stream: TcpStream) -> hyper::Result<Self> {
-        let socket = Socket(stream);
-        // Errors of a connection reach its requests.
+        // The result of a connection's task is ignored, because its errors also reach its requests.
         let sender = match version {
-            HttpVersion::Http1 => {
-                let (sender, connection) =
-                    http1_builder().handshake(TokioIo::new(AppSocket::new(socket))).await?;
-                tokio::spawn(connection.with_upgrades());
-                Sender::Http1(sender)
-            }
-            HttpVersion::Http2 => {
-                // Requests would go on joining a connection to a machine that is gone.
-                let _broken =
-                    socket2::SockRef::from(&socket.0).set_tcp_user_timeout(Some(EDGE_CONNECT_TOTAL.into()));
-                let (sender, mut connection) = http2::Builder::new(TokioExecutor::new())
-                    .initial_stream_window_size(WINDOW)
-                    .initial_connection_window_size(WINDOW * STREAMS as u32)
-                    .max_header_list_size((HTTP_RESPONSE_HEAD_BYTES + HTTP2_FIELDS_OVERHEAD) as u32)
-                    .max_send_buf_size(2 * HTTP_HEAD_BYTES)
-                    .handshake(TokioIo::new(socket))
-                    .await?;
-                let streams = Arc::new(AtomicUsize::new(STREAMS));
-                let allowed = Arc::downgrade(&streams);
-                tokio::spawn(poll_fn(move |context| {
-                    if let Some(allowed) = allowed.upgrade() {
-                        allowed.store(connection.current_max_send_streams().min(STREAMS), Relaxed);
-                    }
-                    Pin::new(&mut connection).poll(context)
-                }));
-                Sender::Http2(sender, streams)
-            }
+            HttpVersion::Http1 => start_http1(Socket(stream)).await?,
+            HttpVersion::Http2 => start_http2(Socket(stream)).await?,
         };
+
         let thread = thread::current().id();
         if let Some(shared) = sender.share() {
             keep(target, shared, thread);
@@ -216,6 +200,36 @@ impl Borrowed {
     }
 }
 
+async fn start_http1(socket: Socket) -> hyper::Result<Sender> {
+    let (sender, connection) = http1_builder().handshake(TokioIo::new(AppSocket::new(socket))).await?;
+    tokio::spawn(connection.with_upgrades());
+    Ok(Sender::Http1(sender))
+}
+
+async fn start_http2(socket: Socket) -> hyper::Result<Sender> {
+    // Without this timeout, requests would go on joining a connection to a machine that is gone.
+    let _broken = socket2::SockRef::from(&socket.0).set_tcp_user_timeout(Some(EDGE_CONNECT_TOTAL.into()));
+    let (sender, mut connection) = http2::Builder::new(TokioExecutor::new())
+        .initial_stream_window_size(WINDOW)
+        .initial_connection_window_size(WINDOW * STREAMS as u32)
+        .max_header_list_size((HTTP_RESPONSE_HEAD_BYTES + HTTP2_FIELDS_OVERHEAD) as u32)
+        .max_send_buf_size(2 * HTTP_HEAD_BYTES)
+        .handshake(TokioIo::new(socket))
+        .await?;
+
+    // The instance may change its limit of streams at any time, so the connection's task publishes it on each poll.
+    // The task holds a weak reference, because strong ones count the users of the connection.
+    let stream_limit = Arc::new(AtomicUsize::new(STREAMS));
+    let weak_limit = Arc::downgrade(&stream_limit);
+    tokio::spawn(poll_fn(move |context| {
+        if let Some(limit) = weak_limit.upgrade() {
+            limit.store(connection.current_max_send_streams().min(STREAMS), Relaxed);
+        }
+        Pin::new(&mut connection).poll(context)
+    }));
+    Ok(Sender::Http2(sender, stream_limit))
+}
+
 /// Reads the heads that browsers read. Clients get them in regular form (RFC 9112, 5.1 and 5.2).
 fn http1_builder() -> http1::Builder {
     let mut builder = http1::Builder::new();
@@ -240,7 +254,8 @@ fn keep(target: &Arc<Target>, sender: Sender, thread: ThreadId) {
         pool.all.remove(0);
     }
     pool.all.push(Kept { sender, thread, used: Instant::now() });
-    if !std::mem::replace(&mut pool.is_swept, true) {
+    if !pool.is_swept {
+        pool.is_swept = true;
         tokio::spawn(sweep(Arc::clone(target)));
     }
 }

@@ -27,19 +27,22 @@ pub fn visitor(
     headers: &HeaderMap,
     trusts: impl Fn(IpAddr) -> bool,
 ) -> (IpAddr, Scheme) {
-    let from_right = |name: &'static str| elements(headers, HeaderName::from_static(name)).rev();
     let mut address = proxy;
     let mut hops = 0_usize;
-    for hop in from_right("x-forwarded-for").take(HOPS_MAX) {
-        let Some(next) = parse_hop(hop).filter(|next| may_name(address, *next)) else { break };
+    for hop in from_right(headers, "x-forwarded-for").take(HOPS_MAX) {
+        let Some(next) = parse_hop(hop) else { break };
+        if !may_name(address, next) {
+            break;
+        }
         address = next;
         hops += 1;
         if !trusts(address) {
             break;
         }
     }
+
     // Most proxies set or pass on a single value. Some append one for each hop.
-    let scheme = match from_right("x-forwarded-proto").take(hops.max(1)).last() {
+    let scheme = match from_right(headers, "x-forwarded-proto").take(hops.max(1)).last() {
         Some(name) if name.eq_ignore_ascii_case(b"https") || name.eq_ignore_ascii_case(b"wss") => {
             Scheme::Https
         }
@@ -50,12 +53,19 @@ pub fn visitor(
     (address, scheme)
 }
 
+/// The elements of a list header, the last one first.
+fn from_right<'a>(headers: &'a HeaderMap, name: &'static str) -> impl Iterator<Item = &'a [u8]> {
+    elements(headers, HeaderName::from_static(name)).rev()
+}
+
 /// An address. Azure's gateways add its port.
 fn parse_hop(hop: &[u8]) -> Option<IpAddr> {
     let text = std::str::from_utf8(hop).ok()?;
-    let address =
-        text.parse::<IpAddr>().or_else(|_| text.parse::<SocketAddr>().map(|with_port| with_port.ip()));
-    Some(address.ok()?.to_canonical())
+    let address = match text.parse::<IpAddr>() {
+        Ok(address) => address,
+        Err(_) => text.parse::<SocketAddr>().ok()?.ip(),
+    };
+    Some(address.to_canonical())
 }
 
 #[cfg(test)]

@@ -357,7 +357,8 @@ impl Downloading {
     pub fn poll(&mut self, context: &mut Context<'_>) -> Polled {
         let Poll::Ready(frame) = Pin::new(&mut self.body).poll_frame(context) else {
             let Borrowed { target, chosen, .. } = &self.connection;
-            if Pin::new(self.lost.get_or_insert_with(|| target.host.lost(*chosen))).poll(context).is_ready() {
+            let lost = self.lost.get_or_insert_with(|| target.host.lost(*chosen));
+            if Pin::new(lost).poll(context).is_ready() {
                 self.lost = None;
                 self.exchange.report(&"the host of the instance does not answer; the response is cut off");
                 return Poll::Ready(Some(Err(Refusal::BadGateway)));
@@ -367,23 +368,35 @@ impl Downloading {
             return Poll::Ready(Some(Err(Refusal::Timeout)));
         };
         self.waiting_since = None;
-        // An error page without a length ends with its connection, and the kernel resets one whose upload was not read.
-        let may_reset = || self.exchange.is_refused_upload() && self.body.size_hint().exact().is_none();
-        let frame =
-            frame.filter(|frame| !frame.as_ref().is_err_and(|error| proxy::is_reset(error) && may_reset()));
-        let frame = frame.transpose().map_err(|error| {
-            self.exchange.cut_off(&error);
-            Refusal::BadGateway
-        })?;
+
+        let frame = match frame {
+            Some(Ok(frame)) => Some(frame),
+            Some(Err(error)) if proxy::is_reset(&error) && self.may_end_with_reset() => None,
+            Some(Err(error)) => {
+                self.exchange.cut_off(&error);
+                return Poll::Ready(Some(Err(Refusal::BadGateway)));
+            }
+            None => None,
+        };
         if frame.is_none() && !is_complete(&self.body, self.version) {
             self.exchange.report(&"the instance has reset the stream before the end of the response");
             return Poll::Ready(Some(Err(Refusal::BadGateway)));
         }
-        self.exchange.bytes += frame.as_ref().and_then(Frame::data_ref).map_or(0, Bytes::len) as u64;
-        if frame.as_ref().is_none_or(Frame::is_trailers) || self.body.is_end_stream() {
+
+        if let Some(data) = frame.as_ref().and_then(Frame::data_ref) {
+            self.exchange.bytes += data.len() as u64;
+        }
+        let is_last = frame.as_ref().is_none_or(Frame::is_trailers) || self.body.is_end_stream();
+        if is_last {
             self.connection.give_back();
         }
         Poll::Ready(frame.map(Ok))
+    }
+
+    /// Whether a reset is a regular end of this response. An error page without a length ends with its connection, and
+    /// the kernel resets a connection whose upload was not read.
+    fn may_end_with_reset(&self) -> bool {
+        self.exchange.is_refused_upload() && self.body.size_hint().exact().is_none()
     }
 
     /// Ready when nothing has come in either direction for the idle timeout.

@@ -112,8 +112,9 @@ impl Client {
 
     /// The client that this one, a trusted proxy, names in a request.
     pub fn visitor(&self, headers: &HeaderMap) -> Arc<Self> {
-        let trusts = |address| trusted_proxies::trusts(&self.shared, address);
-        let (address, scheme) = behind_proxy::visitor(self.address, self.scheme, headers, trusts);
+        let (address, scheme) = behind_proxy::visitor(self.address, self.scheme, headers, |address| {
+            trusted_proxies::trusts(&self.shared, address)
+        });
         let arrival = if address == self.address { self.arrival } else { Arrival::Proxied };
         Arc::new(Self {
             address,
@@ -136,7 +137,7 @@ impl Client {
     }
 
     /// Whether the client has sent no request yet, or only a part of its next one's head.
-    pub fn is_due(&self) -> bool {
+    pub fn owes_head(&self) -> bool {
         !self.usage.has_spoken() || !self.head.lock().is_empty()
     }
 

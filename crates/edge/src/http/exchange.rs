@@ -16,7 +16,7 @@ use holdfast_types::{
 };
 use hyper::{
     Response, StatusCode,
-    header::{CONTENT_TYPE, HeaderValue, REFERER, USER_AGENT},
+    header::{CONTENT_TYPE, HeaderName, HeaderValue, REFERER, USER_AGENT},
     http::request::Parts,
 };
 use std::{
@@ -67,6 +67,20 @@ struct LogLine {
     sender: String,
 }
 
+impl LogLine {
+    fn new(instance: &Arc<Target>, head: &Parts, origin: &Origin) -> Box<Self> {
+        let method = escaped(head.method.as_str().as_bytes());
+        let target = escaped(head.uri.path_and_query().map_or("/", |target| target.as_str()).as_bytes());
+        let referer = escaped_header(head, REFERER);
+        let agent = escaped_header(head, USER_AGENT);
+        Box::new(Self {
+            target: Arc::clone(instance),
+            request: format!("{} \"{method} {target} {:?}\"", origin.authority, head.version),
+            sender: format!("\"{referer}\" \"{agent}\""),
+        })
+    }
+}
+
 impl Exchange {
     /// Counts a request of a route.
     pub fn new(
@@ -76,26 +90,29 @@ impl Exchange {
         head: &Parts,
         origin: &Origin,
     ) -> Box<Self> {
-        let others = route.counters.in_progress.fetch_add(1, Relaxed);
-        let log = route.backends.first().filter(|_| route.options.access_log).map(|backend| {
-            let target = head.uri.path_and_query().map_or("/", |target| target.as_str());
-            let [referer, agent] = [REFERER, USER_AGENT]
-                .map(|name| escaped(head.headers.get(name).map_or(&b"-"[..], HeaderValue::as_bytes)));
-            let method = escaped(head.method.as_str().as_bytes());
-            let target = escaped(target.as_bytes());
-            Box::new(LogLine {
-                target: Arc::clone(&backend.target),
-                request: format!("{} \"{method} {target} {:?}\"", origin.authority, head.version),
-                sender: format!("\"{referer}\" \"{agent}\""),
-            })
-        });
-        request.client.usage.set_env(route.env);
-        let streams = request.is_parallel.then_some(&request.client.shared.streams);
-        let shares = (others < route.options.max_connections)
-            .then(|| request_shares::take(streams, request.client.address.into(), route, others));
+        let other_requests = route.counters.in_progress.fetch_add(1, Relaxed);
+        let log = match route.backends.first() {
+            Some(backend) if route.options.access_log => Some(LogLine::new(&backend.target, head, origin)),
+            _ => None,
+        };
+
+        let client = &request.client;
+        client.usage.set_env(route.env);
+        let streams = if request.is_parallel { Some(&client.shared.streams) } else { None };
+        let shares = if other_requests < route.options.max_connections {
+            Some(request_shares::take(streams, client.address.into(), route, other_requests))
+        } else {
+            None
+        };
+
+        // Bodies are buffered only for apps that speak HTTP/1.
         let has_http1 = route.backends.iter().any(|backend| backend.version == HttpVersion::Http1);
-        let holders =
-            [Holder::Env(route.env), Holder::Route(route.id), Holder::Client(request.client.address.into())];
+        let buffer_holders = if route.options.buffer_requests && has_http1 {
+            Some([Holder::Env(route.env), Holder::Route(route.id), Holder::Client(client.address.into())])
+        } else {
+            None
+        };
+
         let mut exchange = Box::new(Self {
             rewrite: Rewrite::of(&request.client, route, head),
             request,
@@ -104,7 +121,7 @@ impl Exchange {
             has_password: route.rules.basic_auth.is_some(),
             started: Instant::now(),
             upload: None,
-            buffer_holders: (route.options.buffer_requests && has_http1).then_some(holders),
+            buffer_holders,
             bytes: 0,
             shares: None,
             hold: Hold::default(),
@@ -116,7 +133,7 @@ impl Exchange {
         });
         match shares {
             Some(Ok(shares)) => exchange.shares = Some(shares),
-            Some(Err(over)) => exchange.report(&over),
+            Some(Err(refusal)) => exchange.report(&refusal),
             None => {}
         }
         exchange
@@ -149,18 +166,20 @@ impl Exchange {
     /// If the response begins a WebSocket or an event stream, lets the instance be stopped while that is open. Only the
     /// app can end it in order, and it does so at its stop signal.
     pub fn note_stream<B>(&mut self, response: &Response<B>) {
-        let kind = response.headers().get(CONTENT_TYPE).map_or(&[][..], HeaderValue::as_bytes);
-        let is_kind =
-            |start: &[u8]| kind.get(..start.len()).is_some_and(|own| own.eq_ignore_ascii_case(start));
-        if response.status() == StatusCode::SWITCHING_PROTOCOLS || STREAM_TYPES.into_iter().any(is_kind) {
-            self.open.iter_mut().for_each(OpenConnection::stop_awaiting);
+        let content_type = response.headers().get(CONTENT_TYPE);
+        if response.status() == StatusCode::SWITCHING_PROTOCOLS || content_type.is_some_and(is_stream_type) {
+            if let Some(open) = &mut self.open {
+                open.stop_awaiting();
+            }
             self.buffer_holders = None;
         }
     }
 
     /// Counts and reports that the instance has ended its connection before the response was complete.
     pub fn cut_off(&self, error: &hyper::Error) {
-        self.open.iter().for_each(OpenConnection::backend_closed_first);
+        if let Some(open) = &self.open {
+            open.backend_closed_first();
+        }
         let cause = error.source().map(|cause| format!(": {cause}")).unwrap_or_default();
         self.report(&format_args!("{error}{cause}"));
     }
@@ -192,6 +211,20 @@ impl Drop for Exchange {
         let line =
             format!("{} {request} {status} {} {sender} {seconds:.3}s {id}", client.address, self.bytes);
         client.shared.access_log.write(target.counters.instance, target.address, &line);
+    }
+}
+
+fn is_stream_type(content_type: &HeaderValue) -> bool {
+    STREAM_TYPES.into_iter().any(|prefix| {
+        let start = content_type.as_bytes().get(..prefix.len());
+        start.is_some_and(|start| start.eq_ignore_ascii_case(prefix))
+    })
+}
+
+fn escaped_header(head: &Parts, name: HeaderName) -> String {
+    match head.headers.get(name) {
+        Some(value) => escaped(value.as_bytes()),
+        None => "-".to_owned(),
     }
 }
 

@@ -4,7 +4,7 @@ use super::{
     client_connection::Client,
     request_validation::{self, Ambiguous},
 };
-use holdfast_types::{HostName, cookie, manifest::HttpVersion};
+use holdfast_types::{DurationMs, HostName, cookie, manifest::HttpVersion};
 use hyper::{
     HeaderMap, Method, Request, Uri, Version,
     body::Body,
@@ -38,10 +38,15 @@ impl Origin {
     /// The authority is not valid.
     pub fn of(client: &Client, authority: &str) -> Result<Arc<Self>, Ambiguous> {
         let mut last = client.origin.lock();
-        match &*last {
-            Some(origin) if origin.authority.as_str() == authority => Ok(Arc::clone(origin)),
-            _ => Ok(Arc::clone(last.insert(Arc::new(Self::new(client, authority)?)))),
+        if let Some(origin) = &*last
+            && origin.authority.as_str() == authority
+        {
+            return Ok(Arc::clone(origin));
         }
+
+        let origin = Arc::new(Self::new(client, authority)?);
+        *last = Some(Arc::clone(&origin));
+        Ok(origin)
     }
 
     fn new(client: &Client, authority: &str) -> Result<Self, Ambiguous> {
@@ -51,18 +56,30 @@ impl Origin {
             IpAddr::V4(address) => address.to_string(),
             IpAddr::V6(address) => format!("\"[{address}]\""),
         };
-        let value = |text: &str| HeaderValue::from_str(text).expect("made of checked parts");
-        let header = |name, text: &str| (HeaderName::from_static(name), value(text));
+
         let forwarded = [
-            (FORWARDED, value(&format!("for={node};host=\"{authority}\";proto={scheme}"))),
-            header("x-forwarded-for", &client.address.to_string()),
-            header("x-forwarded-proto", scheme),
-            header("x-forwarded-host", authority),
-            header("x-forwarded-port", &port.unwrap_or(default_port).to_string()),
+            (FORWARDED, checked_value(&format!("for={node};host=\"{authority}\";proto={scheme}"))),
+            checked_header("x-forwarded-for", &client.address.to_string()),
+            checked_header("x-forwarded-proto", scheme),
+            checked_header("x-forwarded-host", authority),
+            checked_header("x-forwarded-port", &port.unwrap_or(default_port).to_string()),
         ];
         let parsed = authority.parse().map_err(|_| "The host is not valid.")?;
-        Ok(Self { authority: parsed, host, port, host_header: value(authority), forwarded })
+        Ok(Self { authority: parsed, host, port, host_header: checked_value(authority), forwarded })
     }
+}
+
+fn checked_header(name: &'static str, text: &str) -> (HeaderName, HeaderValue) {
+    (HeaderName::from_static(name), checked_value(text))
+}
+
+fn checked_value(text: &str) -> HeaderValue {
+    HeaderValue::from_str(text).expect("made of checked parts")
+}
+
+/// The value of `Strict-Transport-Security`.
+pub fn hsts(max_age: DurationMs) -> HeaderValue {
+    format!("max-age={}", max_age.as_ms() / 1000).try_into().expect("a valid value")
 }
 
 /// The bytes of these fields in HTTP/1.
@@ -84,10 +101,14 @@ fn is_hop_by_hop(name: &str) -> bool {
 /// Whether apps would take a header for a statement of the edge. CGI and WSGI read `_` as `-`, and `Proxy` as the
 /// variable `HTTP_PROXY`.
 fn is_reserved(name: &str) -> bool {
-    let is_listed = |name: &str| {
-        name.starts_with("x-forwarded-") || matches!(name, "forwarded" | "x-real-ip" | "proxy" | "expect")
-    };
-    is_listed(name) || (name.starts_with('x') && name.contains('_') && is_listed(&name.replace('_', "-")))
+    if is_reserved_as_spelled(name) {
+        return true;
+    }
+    name.starts_with('x') && name.contains('_') && is_reserved_as_spelled(&name.replace('_', "-"))
+}
+
+fn is_reserved_as_spelled(name: &str) -> bool {
+    name.starts_with("x-forwarded-") || matches!(name, "forwarded" | "x-real-ip" | "proxy" | "expect")
 }
 
 /// Removes hop-by-hop headers, those that `Connection` names, and those for which `also` is true.
@@ -108,12 +129,16 @@ fn remove(headers: &mut HeaderMap, also: impl Fn(&str) -> bool) {
 /// requests that follow.
 pub fn upgrade(headers: &HeaderMap) -> Option<HeaderValue> {
     let protocol = headers.get(UPGRADE)?;
-    let is_http = |name: &[u8]| {
-        let name = name.to_ascii_lowercase();
-        [&b"h2"[..], b"http", b"tls/"].iter().any(|prefix| name.starts_with(prefix))
-    };
     let is_requested = elements(headers, CONNECTION).any(|option| option.eq_ignore_ascii_case(b"upgrade"));
-    (is_requested && !elements(headers, UPGRADE).any(is_http)).then(|| protocol.clone())
+    if !is_requested || elements(headers, UPGRADE).any(is_http_protocol) {
+        return None;
+    }
+    Some(protocol.clone())
+}
+
+fn is_http_protocol(name: &[u8]) -> bool {
+    let name = name.to_ascii_lowercase();
+    name.starts_with(b"h2") || name.starts_with(b"http") || name.starts_with(b"tls/")
 }
 
 /// Adds the headers of a switch to another protocol.
@@ -134,15 +159,20 @@ pub fn clean_request(headers: &mut HeaderMap) {
 }
 
 fn remove_console_cookies(headers: &mut HeaderMap) {
-    let pairs = || headers.get_all(COOKIE).into_iter().flat_map(|value| cookie::pairs(value.as_bytes()));
-    if !pairs().any(cookie::is_reserved) {
+    if !cookie_pairs(headers).any(cookie::is_reserved) {
         return;
     }
-    let kept = pairs().filter(|pair| !cookie::is_reserved(pair)).collect::<Vec<_>>().join(&b"; "[..]);
+
+    let app_cookies: Vec<_> = cookie_pairs(headers).filter(|pair| !cookie::is_reserved(pair)).collect();
+    let joined = app_cookies.join(&b"; "[..]);
     headers.remove(COOKIE);
-    if !kept.is_empty() {
-        headers.insert(COOKIE, HeaderValue::from_bytes(&kept).expect("made of valid values"));
+    if !joined.is_empty() {
+        headers.insert(COOKIE, HeaderValue::from_bytes(&joined).expect("made of valid values"));
     }
+}
+
+fn cookie_pairs(headers: &HeaderMap) -> impl Iterator<Item = &[u8]> {
+    headers.get_all(COOKIE).into_iter().flat_map(|value| cookie::pairs(value.as_bytes()))
 }
 
 /// Adds what the edge knows of the client, and gives a request the form of the version that its backend speaks. May be
@@ -159,27 +189,42 @@ pub fn prepare_request(
         headers.insert(name, value.clone());
     }
     headers.insert(REQUEST_ID, id.clone());
+
+    // HTTP/2 names the host in the URI, and HTTP/1 in a header.
     let mut uri = std::mem::take(request.uri_mut()).into_parts();
-    let absolute = (version == HttpVersion::Http2).then(|| (Scheme::HTTP, origin.authority.clone()));
-    (uri.scheme, uri.authority) = absolute.unzip();
+    if version == HttpVersion::Http2 {
+        uri.scheme = Some(Scheme::HTTP);
+        uri.authority = Some(origin.authority.clone());
+    } else {
+        uri.scheme = None;
+        uri.authority = None;
+    }
     *request.uri_mut() = Uri::from_parts(uri).unwrap_or_default();
-    let has_body = !request.body().is_end_stream();
-    let method = request.method();
-    let needs_length = has_body || [Method::POST, Method::PUT, Method::PATCH].contains(method);
+
     if version == HttpVersion::Http2 {
         *request.version_mut() = Version::HTTP_2;
         request.headers_mut().remove(HOST);
-        return;
+    } else {
+        prepare_for_http1(request, origin);
     }
-    let was_http2 = std::mem::replace(request.version_mut(), Version::HTTP_11) == Version::HTTP_2;
+}
+
+fn prepare_for_http1(request: &mut Request<impl Body>, origin: &Origin) {
+    let has_body = !request.body().is_end_stream();
+    let needs_length = has_body || [Method::POST, Method::PUT, Method::PATCH].contains(request.method());
+    let was_http2 = request.version() == Version::HTTP_2;
+    *request.version_mut() = Version::HTTP_11;
+
     let headers = request.headers_mut();
     headers.insert(HOST, origin.host_header.clone());
     if was_http2 {
         join_cookies(headers);
     }
+
+    // The edge sets the framing itself, because hyper would send no body with a GET, and no length with an empty POST.
     if needs_length {
-        // Set by us, because hyper would send no body with a GET, and no length with an empty POST.
         match headers.get(CONTENT_LENGTH).cloned() {
+            // Inserting the first length again removes any repetitions of it.
             Some(length) => headers.insert(CONTENT_LENGTH, length),
             None if has_body => headers.insert(TRANSFER_ENCODING, HeaderValue::from_static("chunked")),
             None => headers.insert(CONTENT_LENGTH, HeaderValue::from_static("0")),
@@ -205,17 +250,19 @@ pub fn prepare_response(headers: &mut HeaderMap) -> Result<(), &'static str> {
         }
         headers.remove(CONTENT_LENGTH);
     }
-    // hyper has checked that they are equal. Many HTTP/2 clients accept only one (RFC 9110, 8.6).
+
+    // hyper has checked that repeated lengths are equal. Many HTTP/2 clients accept only one (RFC 9110, 8.6).
     if let Some(length) = headers.get_all(CONTENT_LENGTH).iter().nth(1).cloned() {
         headers.insert(CONTENT_LENGTH, length);
     }
     remove(headers, |_| false);
-    let is_console = |value: &HeaderValue| cookie::is_reserved(value.as_bytes());
-    if headers.get_all(SET_COOKIE).iter().any(is_console) {
-        let kept: Vec<_> =
-            headers.get_all(SET_COOKIE).iter().filter(|value| !is_console(value)).cloned().collect();
+
+    let cookies = headers.get_all(SET_COOKIE);
+    if cookies.iter().any(|value| cookie::is_reserved(value.as_bytes())) {
+        let app_cookies: Vec<_> =
+            cookies.iter().filter(|value| !cookie::is_reserved(value.as_bytes())).cloned().collect();
         headers.remove(SET_COOKIE);
-        headers.extend(kept.into_iter().map(|value| (SET_COOKIE, value)));
+        headers.extend(app_cookies.into_iter().map(|value| (SET_COOKIE, value)));
     }
     Ok(())
 }

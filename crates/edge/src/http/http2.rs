@@ -51,9 +51,10 @@ pub async fn serve<S: AsyncRead + AsyncWrite + Unpin>(client: &Arc<Client>, io: 
             .max_send_buffer_size(2 * HTTP_HEAD_BYTES)
             .handshake::<S, Bytes>(io),
     );
-    let boxed = |streams| Box::pin(Connection { streams, client: Arc::clone(client) });
-    let opened = timeout(client.shared.config.head_wait, handshake).await;
-    let Some(connection) = opened.ok().and_then(Result::ok).map(boxed) else { return };
+    let connection = match timeout(client.shared.config.head_wait, handshake).await {
+        Ok(Ok(streams)) => Box::pin(Connection { streams, client: Arc::clone(client) }),
+        _ => return,
+    };
     drive(client, connection, HttpVersion::Http2, Connection::<S>::shut_down).await;
 }
 
@@ -78,8 +79,11 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Future for Connection<S> {
             let interim = Interim::of(&mut request);
             let headers = request.headers();
             let left = headers.get(CONTENT_LENGTH).and_then(|length| length.to_str().ok()?.parse().ok());
-            let expects = |value: &&HeaderValue| value.as_bytes().eq_ignore_ascii_case(b"100-continue");
-            let waiting = headers.get(EXPECT).filter(expects).map(|_| interim.clone());
+            let expects_continue = headers
+                .get(EXPECT)
+                .is_some_and(|value| value.as_bytes().eq_ignore_ascii_case(b"100-continue"));
+            let waiting = if expects_continue { Some(interim.clone()) } else { None };
+
             let request = request.map(|stream| Source::Http2(RequestBody { stream, left, waiting }));
             let response = handle(client, request);
             tokio::spawn(respond(response, interim, reply, client.shared.config.send_wait));
@@ -147,13 +151,20 @@ fn send_head(
     response: Response<Download>,
 ) -> Option<(SendStream<Bytes>, Option<Download>)> {
     let (mut head, body) = response.into_parts();
-    let body = Some(body).filter(|body| !body.is_end_stream());
-    let now = || HeaderValue::from_str(&httpdate::fmt_http_date(SystemTime::now())).expect("a date is valid");
-    head.headers.entry(DATE).or_insert_with(now);
-    if let Some(length) = body.as_ref().and_then(|body| body.size_hint().exact()) {
+    let body = if body.is_end_stream() { None } else { Some(body) };
+    head.headers.entry(DATE).or_insert_with(current_date);
+    if let Some(body) = &body
+        && let Some(length) = body.size_hint().exact()
+    {
         head.headers.entry(CONTENT_LENGTH).or_insert_with(|| length.into());
     }
-    Some((reply.send_response(Response::from_parts(head, ()), body.is_none()).ok()?, body))
+
+    let stream = reply.send_response(Response::from_parts(head, ()), body.is_none()).ok()?;
+    Some((stream, body))
+}
+
+fn current_date() -> HeaderValue {
+    HeaderValue::from_str(&httpdate::fmt_http_date(SystemTime::now())).expect("a date is valid")
 }
 
 /// Gives up when the client accepts nothing for `send_wait`. It may still read its connection, so TCP does not notice.
@@ -163,20 +174,27 @@ async fn send_body(mut stream: SendStream<Bytes>, mut body: Download, send_wait:
             Poll::Ready(frame) => Poll::Ready(Some(frame)),
             Poll::Pending => stream.poll_reset(context).map(|_| None),
         });
-        let data = match next.await?.map(|frame| frame.map(Frame::into_data)) {
+        let data = match next.await? {
             None => return stream.send_data(Bytes::new(), true).ok(),
-            Some(Ok(Ok(data))) => data,
-            Some(Ok(Err(frame))) => return stream.send_trailers(frame.into_trailers().ok()?).ok(),
+            Some(Ok(frame)) => match frame.into_data() {
+                Ok(data) => data,
+                Err(frame) => return stream.send_trailers(frame.into_trailers().ok()?).ok(),
+            },
             Some(Err(_)) => {
                 stream.send_reset(Reason::INTERNAL_ERROR);
                 return None;
             }
         };
+
         // Credit is asked for only with data in hand: what one stream holds, the others of its connection lack.
         stream.reserve_capacity(data.len().min(1));
         while !data.is_empty() && stream.capacity() == 0 {
-            timeout(send_wait, poll_fn(|context| stream.poll_capacity(context))).await.ok()??.ok()?;
+            let credit = timeout(send_wait, poll_fn(|context| stream.poll_capacity(context))).await;
+            if !matches!(credit, Ok(Some(Ok(_)))) {
+                return None;
+            }
         }
+
         let is_last = body.is_end_stream();
         stream.send_data(data, is_last).ok()?;
         if is_last {

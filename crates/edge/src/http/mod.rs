@@ -72,12 +72,14 @@ pub async fn serve_tls(
     hello: Vec<u8>,
 ) -> Outcome {
     // A CDN that forces HTTPS brings the CA's request over TLS, also for the first certificate.
-    let is_validated = |name: &HostName| shared.certificates.challenge(name.as_str()).is_some();
-    let has_fallback = peer.is_proxy || name.as_ref().is_some_and(is_validated);
+    let has_fallback = peer.is_proxy
+        || name.as_ref().is_some_and(|name| shared.certificates.challenge(name.as_str()).is_some());
     let config = if has_fallback { &shared.fallback_tls } else { &shared.tls };
+
     // A proxy uses one connection for any host.
-    let name = name.filter(|_| !peer.is_proxy);
+    let name = if peer.is_proxy { None } else { name };
     let Some(client) = Client::new(shared, &stream, peer, usage, name) else { return Outcome::ClientLeft };
+
     // Boxed, so that the connection does not keep the memory of its handshake.
     let Some(stream) = Box::pin(handshake(config, stream, hello)).await else {
         return Outcome::HandshakeFailed;
@@ -114,9 +116,13 @@ async fn handshake(
             is_valid = tls.read_tls(&mut rest).is_ok() && tls.process_new_packets().is_ok();
         }
     });
+
     // After a refused ClientHello this only sends the alert.
     let wait = if is_valid { HTTP_HEAD_WAIT.into() } else { SHORT_IDLE };
-    timeout(wait, accept).await.ok()?.ok().filter(|_| is_valid).map(Box::new)
+    match timeout(wait, accept).await {
+        Ok(Ok(stream)) if is_valid => Some(Box::new(stream)),
+        _ => None,
+    }
 }
 
 /// Answers a request in either version of HTTP.
@@ -172,46 +178,63 @@ async fn drive<C: Future>(
     let is_http2 = version == HttpVersion::Http2;
     let address = client.usage.address();
     let mut stop = pin!(shared.stopping.raised());
-    let mut since = Instant::now();
-    let mut activity = 0;
-    let mut timer = pin!(sleep_until(since + shared.config.head_wait));
+    let mut idle_since = Instant::now();
+    let mut last_activity = 0;
+    let mut timer = pin!(sleep_until(idle_since + shared.config.head_wait));
     let mut is_stopping = false;
     let mut is_closing = false;
+
     poll_fn(|context| {
         loop {
-            // An error is the client's: it has left, or has not spoken HTTP and got hyper's answer to that.
+            // Errors are ignored: the client has left, or hyper has already told it that its request is not HTTP.
             if connection.as_mut().poll(context).is_ready() {
                 return Poll::Ready(());
             }
+
             is_stopping = is_stopping || stop.as_mut().poll(context).is_ready();
-            if is_closing || !(is_stopping && is_http2) {
-                if client.activity() != activity {
-                    since = Instant::now();
-                    activity = client.activity();
+            let must_send_goaway = is_stopping && is_http2 && !is_closing;
+
+            // Unless GOAWAY is to be sent at once, wait until the connection has been idle for too long.
+            if !must_send_goaway {
+                if client.activity() != last_activity {
+                    idle_since = Instant::now();
+                    last_activity = client.activity();
                 }
+
+                // A client that owes the head of a request, or is asked to close, gets less time than an idle one.
                 let is_busy = client.usage.is_busy();
-                let is_due = is_closing || client.is_due();
-                let wait = match (is_busy, is_due) {
-                    (false, true) => shared.config.head_wait,
-                    (false, false) if is_stopping || shared.slots.is_crowded_for(address) => SHORT_IDLE,
-                    _ => shared.config.keepalive,
+                let must_act = is_closing || client.owes_head();
+                let wait = if is_busy {
+                    shared.config.keepalive
+                } else if must_act {
+                    shared.config.head_wait
+                } else if is_stopping || shared.slots.is_crowded_for(address) {
+                    SHORT_IDLE
+                } else {
+                    shared.config.keepalive
                 };
-                // The timer is moved only to an earlier time, or when it fires: not with each request.
-                if since + wait < timer.deadline() {
-                    timer.as_mut().reset(since + wait);
+
+                // The timer is not moved with each request: only to an earlier time, or after it has fired too early.
+                if idle_since + wait < timer.deadline() {
+                    timer.as_mut().reset(idle_since + wait);
                 }
                 std::task::ready!(timer.as_mut().poll(context));
-                since = if is_busy { Instant::now() } else { since };
-                if Instant::now() < since + wait {
-                    timer.as_mut().reset(since + wait);
+                if is_busy {
+                    idle_since = Instant::now();
+                }
+                if Instant::now() < idle_since + wait {
+                    timer.as_mut().reset(idle_since + wait);
                     continue;
                 }
-                if is_closing || (is_due && !is_http2) {
+
+                // The time is up. A connection that is already closing, or an HTTP/1 one that owes a head, is dropped.
+                if is_closing || (must_act && !is_http2) {
                     return Poll::Ready(());
                 }
             }
+
             is_closing = true;
-            since = Instant::now();
+            idle_since = Instant::now();
             shut_down(connection.as_mut());
         }
     })

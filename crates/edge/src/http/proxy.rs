@@ -74,10 +74,8 @@ pub fn handle(request: InProgress, incoming: Request<Source>) -> BoxFuture<'stat
         Err(refusal) => {
             client.shared.meter.refused(refusal.status().as_u16());
             // What follows an ambiguous request is as ambiguous.
-            (
-                error_pages::refusal(refusal, &id, form),
-                matches!(refusal, Refusal::Malformed(_) | Refusal::Connect),
-            )
+            let is_ambiguous = matches!(refusal, Refusal::Malformed(_) | Refusal::Connect);
+            (error_pages::refusal(refusal, &id, form), is_ambiguous)
         }
     };
     Box::pin(std::future::ready(finish(response, &client, version, is_last)))
@@ -99,18 +97,23 @@ fn finish(
 
 /// The id that the client has given the request, if it is short and plain; else a new one.
 fn request_id(shared: &EdgeState, head: &Parts) -> HeaderValue {
-    let is_plain = |id: &&HeaderValue| {
-        (8..=128).contains(&id.len())
-            && id.as_bytes().iter().all(|byte| byte.is_ascii_alphanumeric() || b"-_.".contains(byte))
-    };
-    head.headers.get(REQUEST_ID).filter(is_plain).cloned().unwrap_or_else(|| {
-        let number = shared.request_ids.u64();
-        let mut digits = [0; 16];
-        for (index, digit) in digits.iter_mut().enumerate() {
-            *digit = b"0123456789abcdef"[(number >> (4 * index)) as usize & 15];
-        }
-        HeaderValue::from_bytes(&digits).expect("digits are valid")
-    })
+    if let Some(id) = head.headers.get(REQUEST_ID)
+        && is_plain_id(id)
+    {
+        return id.clone();
+    }
+
+    let number = shared.request_ids.u64();
+    let mut digits = [0; 16];
+    for (index, digit) in digits.iter_mut().enumerate() {
+        *digit = b"0123456789abcdef"[(number >> (4 * index)) as usize & 15];
+    }
+    HeaderValue::from_bytes(&digits).expect("digits are valid")
+}
+
+fn is_plain_id(id: &HeaderValue) -> bool {
+    (8..=128).contains(&id.len())
+        && id.as_bytes().iter().all(|byte| byte.is_ascii_alphanumeric() || b"-_.".contains(byte))
 }
 
 enum Admitted {
@@ -124,6 +127,7 @@ fn admit(mut request: InProgress, id: &HeaderValue, head: &Parts) -> Result<Admi
     if request.client.is_proxy {
         request.client = request.client.visitor(&head.headers);
     }
+
     if head.method == Method::CONNECT {
         return Err(Refusal::Connect);
     }
@@ -131,66 +135,91 @@ fn admit(mut request: InProgress, id: &HeaderValue, head: &Parts) -> Result<Admi
     if target_bytes + headers::size(&head.headers) > HTTP_HEAD_BYTES {
         return Err(Refusal::HeadTooLarge);
     }
+
     let client = &request.client;
     let path = head.uri.path();
     if path == HEALTH && !head.headers.contains_key(hyper::header::TRANSFER_ENCODING) {
         return health(&client.shared, head);
     }
+
     let authority = request_validation::check(head, &request.raw_head).map_err(Refusal::Malformed)?;
     let origin = Origin::of(client, authority).map_err(Refusal::Malformed)?;
     let host = origin.host.as_ref().ok_or_else(|| no_route(client, None))?;
-    let to_https = || https_redirect::to_https(&client.shared, &origin, host, head).map(Admitted::Answered);
+
     let certificates = &client.shared.certificates;
-    if let Some(answer) =
-        path.strip_prefix(CHALLENGES).and_then(|token| certificates.key_authorization(host, token))
+    if let Some(token) = path.strip_prefix(CHALLENGES)
+        && let Some(key_authorization) = certificates.key_authorization(host, token)
     {
-        return Ok(Admitted::Answered(error_pages::text(answer)));
+        return Ok(Admitted::Answered(error_pages::text(key_authorization)));
     }
-    // A browser uses one connection for all hosts of its certificate (RFC 9113, 9.1.1).
-    if client.server_name.as_ref().is_some_and(|name| name != host && !certificates.is_shared(name, host)) {
+
+    // A browser uses one connection for all hosts of its certificate (RFC 9113, 9.1.1), but for no others.
+    if let Some(server_name) = &client.server_name
+        && server_name != host
+        && !certificates.is_shared(server_name, host)
+    {
         return Err(Refusal::Misdirected);
     }
+
     let table = client.shared.active.table();
     let routes = match table.by_name(host) {
         Some(Named::Http(routes)) => routes,
         Some(Named::Passthrough(_)) if client.scheme != Scheme::Http => return Err(Refusal::Misdirected),
-        Some(Named::Passthrough(_)) => return to_https(),
+        Some(Named::Passthrough(_)) => return redirect_to_https(client, &origin, host, head),
         None if client.scheme == Scheme::Http && client.shared.console.has_name(host) => {
-            return to_https();
+            return redirect_to_https(client, &origin, host, head);
         }
         None => return Err(no_route(client, Some(host))),
     };
-    // Any client can send such a name, and its app was never meant to be public.
+    // Any client can send a `localhost` name, but the app behind it was never meant to be public.
     if host.is_local() && !client.address.is_loopback() {
         return Err(Refusal::NoRoute);
     }
+
     let route = routes.by_path(path);
     if let Some(route) = route
         && let Some(redirect) = route_rules::check(client, &origin, routes, route, head)?
     {
         return Ok(Admitted::Answered(redirect));
     }
-    if routes.has_prefixes()
-        && routes.by_path(&request_validation::normalized(path)).map(|r| r.id) != route.map(|r| r.id)
-    {
-        return Err(Refusal::Malformed(
-            "The path is ambiguous: without its escapes and dots it is another app's.",
-        ));
+
+    // An app may decode the path and resolve its dots. That must not lead to another route.
+    if routes.has_prefixes() {
+        let normalized_route = routes.by_path(&request_validation::normalized(path));
+        if normalized_route.map(|route| route.id) != route.map(|route| route.id) {
+            return Err(Refusal::Malformed(
+                "The path is ambiguous: without its escapes and dots it is another app's.",
+            ));
+        }
     }
-    if client.scheme == Scheme::Http && !host.is_local() && route.is_none_or(|route| route.options.redirect) {
-        return to_https();
+
+    let wants_https = route.is_none_or(|route| route.options.redirect);
+    if client.scheme == Scheme::Http && !host.is_local() && wants_https {
+        return redirect_to_https(client, &origin, host, head);
     }
     let route = route.ok_or(Refusal::NoRoute)?;
+
     // This comes after the redirect to HTTPS, so that no browser is asked to send a password in the clear.
     basic_auth::check(client, route, &head.headers)?;
     if route.is_stopped && route.backends.is_empty() {
         route.counters.count_response(Refusal::Stopped.status().as_u16());
         return Err(Refusal::Stopped);
     }
-    Ok(Admitted::Routed(Exchange::new(request, id.clone(), route, head, &origin), origin))
+
+    let exchange = Exchange::new(request, id.clone(), route, head, &origin);
+    Ok(Admitted::Routed(exchange, origin))
 }
 
-/// An edge without routes has no plan yet, or its node is disabled.
+fn redirect_to_https(
+    client: &Client,
+    origin: &Origin,
+    host: &HostName,
+    head: &Parts,
+) -> Result<Admitted, Refusal> {
+    https_redirect::to_https(&client.shared, origin, host, head).map(Admitted::Answered)
+}
+
+/// Answers a health check. An edge without routes is unavailable: it has no plan yet, or its node is disabled.
 fn health(shared: &EdgeState, head: &Parts) -> Result<Admitted, Refusal> {
     if shared.stopping.is_raised() || shared.active.table().route_count() == 0 {
         return Err(Refusal::Unavailable);
@@ -217,9 +246,12 @@ fn forward(
     let client = Arc::clone(&exchange.request.client);
     let version = head.version;
     let limit = exchange.options.max_body.bytes();
-    let upgrade =
-        head.extensions.remove::<OnUpgrade>().and_then(|on| Some((on, headers::upgrade(&head.headers)?)));
+    let upgrade = match head.extensions.remove::<OnUpgrade>() {
+        Some(on_upgrade) => headers::upgrade(&head.headers).map(|protocol| (on_upgrade, protocol)),
+        None => None,
+    };
     let body = Upload::new(body, &head, &client, limit);
+
     headers::clean_request(&mut head.headers);
     if exchange.has_password {
         head.headers.remove(AUTHORIZATION);
@@ -230,32 +262,37 @@ fn forward(
     if let Some((_, protocol)) = &upgrade {
         headers::set_upgrade(&mut head.headers, protocol.clone());
     }
+
     exchange.upload = body.handle();
     let mut request = Request::from_parts(head, body);
     Box::pin(async move {
-        let sent = match request.body().size_hint().lower() > limit {
-            true => Err(Refusal::TooLarge),
-            false if exchange.shares.is_none() => Err(Refusal::Overloaded),
-            false => match body::collect(&mut request, &exchange).await {
+        let result = if request.body().size_hint().lower() > limit {
+            Err(Refusal::TooLarge)
+        } else if exchange.shares.is_none() {
+            Err(Refusal::Overloaded)
+        } else {
+            match body::collect(&mut request, &exchange).await {
                 Ok(()) => send(&mut exchange, &origin, &mut request).await,
                 Err(refusal) => Err(refusal),
-            },
+            }
         };
-        finish(respond(exchange, sent, upgrade, form), &client, version, false)
+        let response = respond(exchange, result, upgrade, form);
+        finish(response, &client, version, false)
     })
 }
 
 /// The response for the client. `upgrade`: the protocol that it has asked to switch to.
 fn respond(
     mut exchange: Box<Exchange>,
-    sent: Result<(Response<Incoming>, Borrowed), Refusal>,
+    result: Result<(Response<Incoming>, Borrowed), Refusal>,
     upgrade: Option<(OnUpgrade, HeaderValue)>,
     form: Form,
 ) -> Response<Download> {
-    let hsts = exchange.options.hsts.filter(|_| exchange.request.client.is_https());
+    let hsts = if exchange.request.client.is_https() { exchange.options.hsts } else { None };
     let may_switch = upgrade.is_some();
-    let checked =
-        sent.and_then(|(response, mut connection)| match check(response, &mut connection, may_switch) {
+
+    let checked = match result {
+        Ok((response, mut connection)) => match check_response(response, &mut connection, may_switch) {
             Ok(mut response) => {
                 if let Some(rewrite) = &exchange.rewrite {
                     rewrite.response(&exchange.request.client, &connection.target, response.headers_mut());
@@ -267,31 +304,44 @@ fn respond(
                 exchange.report(&error);
                 Err(Refusal::BadGateway)
             }
-        });
-    exchange
-        .respond(checked.as_ref().map_or_else(|refusal| refusal.status(), |(response, _)| response.status()));
-    let mut response = match (checked, upgrade) {
-        (Err(refusal), _) => error_pages::refusal(refusal, &exchange.id, form),
-        (Ok((mut response, connection)), Some((client, _)))
-            if response.status() == StatusCode::SWITCHING_PROTOCOLS =>
-        {
-            let backend = hyper::upgrade::on(&mut response);
-            let owner = Arc::clone(&exchange.request.client);
-            let lost = connection.target.host.lost(connection.chosen);
-            owner.set_tunnel(Tunnel { client, backend, exchange, lost });
-            response.map(|_| Download::Page(None))
-        }
-        (Ok((response, connection)), _) => response.map(|body| Download::stream(body, connection, exchange)),
+        },
+        Err(refusal) => Err(refusal),
     };
-    if let Some(age) = hsts {
-        let value = || format!("max-age={}", age.as_ms() / 1000).try_into().expect("a valid value");
-        response.headers_mut().entry(STRICT_TRANSPORT_SECURITY).or_insert_with(value);
+
+    let status = match &checked {
+        Ok((response, _)) => response.status(),
+        Err(refusal) => refusal.status(),
+    };
+    exchange.respond(status);
+
+    let mut response = match checked {
+        Err(refusal) => error_pages::refusal(refusal, &exchange.id, form),
+        Ok((mut response, connection)) => match upgrade {
+            // After this response the client's connection becomes a tunnel to the instance.
+            Some((client_upgrade, _)) if status == StatusCode::SWITCHING_PROTOCOLS => {
+                let backend_upgrade = hyper::upgrade::on(&mut response);
+                let client = Arc::clone(&exchange.request.client);
+                let lost = connection.target.host.lost(connection.chosen);
+                client.set_tunnel(Tunnel {
+                    client: client_upgrade,
+                    backend: backend_upgrade,
+                    exchange,
+                    lost,
+                });
+                response.map(|_| Download::Page(None))
+            }
+            _ => response.map(|body| Download::stream(body, connection, exchange)),
+        },
+    };
+
+    if let Some(max_age) = hsts {
+        response.headers_mut().entry(STRICT_TRANSPORT_SECURITY).or_insert_with(|| headers::hsts(max_age));
     }
     response
 }
 
-/// Makes the response of an instance one of the edge.
-fn check(
+/// Checks the response of an instance, and prepares its head for the client.
+fn check_response(
     mut response: Response<Incoming>,
     connection: &mut Borrowed,
     may_switch: bool,
@@ -303,13 +353,15 @@ fn check(
             connection.retire();
         }
     }
-    let protocol = match response.status() {
-        StatusCode::SWITCHING_PROTOCOLS => {
-            let protocol = response.headers().get(UPGRADE).filter(|_| may_switch).cloned();
-            Some(protocol.ok_or("the response switches protocols without a request for it")?)
+
+    let mut protocol = None;
+    if response.status() == StatusCode::SWITCHING_PROTOCOLS {
+        match response.headers().get(UPGRADE) {
+            Some(name) if may_switch => protocol = Some(name.clone()),
+            _ => return Err("the response switches protocols without a request for it"),
         }
-        _ => None,
-    };
+    }
+
     *response.version_mut() = Version::HTTP_11;
     headers::prepare_response(response.headers_mut())?;
     if let Some(protocol) = protocol {
@@ -335,75 +387,78 @@ async fn send(
 ) -> Result<(Response<Incoming>, Borrowed), Refusal> {
     let upload = exchange.upload.as_ref().map(|upload| Arc::clone(&upload.0));
     // HTTP/2 cannot switch protocols. Most apps that speak it speak HTTP/1 too.
-    let version = request.headers().contains_key(UPGRADE).then_some(HttpVersion::Http1);
+    let version = if request.headers().contains_key(UPGRADE) { Some(HttpVersion::Http1) } else { None };
     let mut choice = Choice::Any;
+    // A request that an instance may have received is repeated at most once, and only if it is safe and has no body.
     let mut may_repeat = upload.is_none() && request.method().is_safe();
+
     for _ in 0..ATTEMPTS {
         let mut connection = borrow(exchange, &choice, version).await?;
         let is_http2 = connection.version() == HttpVersion::Http2;
         let options = if is_http2 { for_http2(exchange.options, request) } else { exchange.options };
-        // What stays here is sent if the request is repeated. It is copied before it grows.
+
+        // Sending consumes the request, so a copy takes its place for the next attempt. The copy is made before the
+        // edge adds its headers, while there is less to copy.
         let copy = if may_repeat { copy_of(request) } else { Request::default() };
         headers::prepare_request(request, origin, &exchange.id, connection.version());
+
         let target = Arc::clone(&connection.target);
-        let chosen = connection.chosen;
-        let sent = tokio::select! {
+        let chosen_at = connection.chosen;
+        let result = tokio::select! {
             biased;
-            sent = connection.send(std::mem::replace(request, copy)) => Some(sent),
-            _ = target.host.falls_silent(chosen) => None,
+            result = connection.send(std::mem::replace(request, copy)) => result,
+            _ = target.host.falls_silent(chosen_at) => {
+                if !may_repeat {
+                    exchange.report(&"the host of the instance does not answer");
+                    return Err(Refusal::BadGateway);
+                }
+                choice = Choice::Avoid(target);
+                may_repeat = false;
+                continue;
+            }
             refusal = expiry(&options, upload.as_deref()) => {
                 exchange.report(&refusal);
                 return Err(refusal);
             }
         };
-        let mut error = match sent {
-            Some(Ok(response)) => return Ok((response, connection)),
-            Some(Err(error)) => error,
-            None if may_repeat => {
-                choice = Choice::Avoid(target);
-                may_repeat = false;
-                continue;
-            }
-            None => {
-                exchange.report(&"the host of the instance does not answer");
-                return Err(Refusal::BadGateway);
-            }
+        let mut failure = match result {
+            Ok(response) => return Ok((response, connection)),
+            Err(failure) => failure,
         };
-        choice = match error.take_message() {
-            Some(unsent) => {
-                *request = unsent;
-                Choice::Avoid(target)
+
+        if let Some(unsent) = failure.take_message() {
+            // No byte was written, so any request can go to another instance.
+            *request = unsent;
+            choice = Choice::Avoid(target);
+        } else if may_repeat && !is_http2 && is_reset(failure.error()) {
+            // The instance has not read the request. This does not apply to HTTP/2, which reports any end of its
+            // connection as a broken pipe.
+            may_repeat = false;
+            choice = Choice::Avoid(target);
+        } else if may_repeat && connection.is_reused && !failure.error().is_parse() {
+            // The instance has closed a kept-alive connection. Only that instance gets the request again.
+            may_repeat = false;
+            target.counters.closed_first.fetch_add(1, Relaxed);
+            choice = Choice::Only(target);
+        } else {
+            let client_failure = upload.and_then(|upload| upload.lock().failure);
+            if let Some(refusal) = client_failure {
+                return Err(refusal);
             }
-            // HTTP/2 reports any end of its connection as a broken pipe.
-            None if may_repeat && !is_http2 && is_reset(error.error()) => {
-                may_repeat = false;
-                Choice::Avoid(target)
-            }
-            None if may_repeat && connection.is_reused && !error.error().is_parse() => {
-                may_repeat = false;
-                target.counters.closed_first.fetch_add(1, Relaxed);
-                Choice::Only(target)
-            }
-            None => {
-                let of_client = upload.and_then(|upload| upload.lock().failure);
-                return Err(of_client.unwrap_or_else(|| {
-                    exchange.cut_off(error.error());
-                    Refusal::BadGateway
-                }));
-            }
-        };
+            exchange.cut_off(failure.error());
+            return Err(Refusal::BadGateway);
+        }
     }
+
     exchange.report(&"instances closed their connections before the request was sent");
     Err(Refusal::Unavailable)
 }
 
 /// Either side of a gRPC call may be silent for long, also before the head of the response.
 fn for_http2(options: HttpOptions, request: &Request<Upload>) -> HttpOptions {
-    if request
-        .headers()
-        .get(CONTENT_TYPE)
-        .is_some_and(|kind| kind.as_bytes().starts_with(b"application/grpc"))
-    {
+    let content_type = request.headers().get(CONTENT_TYPE);
+    let is_grpc = content_type.is_some_and(|value| value.as_bytes().starts_with(b"application/grpc"));
+    if is_grpc {
         HttpOptions { timeout: options.idle_timeout, client_timeout: options.idle_timeout, ..options }
     } else {
         options
@@ -429,22 +484,30 @@ pub fn is_reset(error: &hyper::Error) -> bool {
 
 /// Waits until the app has not responded for too long, or the client has not sent more of its body.
 async fn expiry(options: &HttpOptions, upload: Option<&Mutex<Progress>>) -> Refusal {
-    let [of_app, of_client] = [options.timeout, options.client_timeout].map(Duration::from);
-    let sent = Instant::now();
+    let app_timeout = Duration::from(options.timeout);
+    let client_timeout = Duration::from(options.client_timeout);
+    let sent_at = Instant::now();
     let Some(upload) = upload else {
-        sleep_until(sent + of_app).await;
+        sleep_until(sent_at + app_timeout).await;
         return Refusal::Timeout;
     };
+
     loop {
         let Progress { since, waits_for_client, .. } = *upload.lock();
         let now = Instant::now();
-        let (wait, refusal) =
-            if waits_for_client { (of_client, Refusal::SlowClient) } else { (of_app, Refusal::Timeout) };
-        if since.max(sent) + wait <= now {
+        let (wait, refusal) = if waits_for_client {
+            (client_timeout, Refusal::SlowClient)
+        } else {
+            (app_timeout, Refusal::Timeout)
+        };
+        let deadline = since.max(sent_at) + wait;
+        if deadline <= now {
             return refusal;
         }
+
         // The side that is waited for may change meanwhile.
-        sleep_until((since.max(sent) + wait).min(now + of_app.min(of_client))).await;
+        let next_check = now + app_timeout.min(client_timeout);
+        sleep_until(deadline.min(next_check)).await;
     }
 }
 
@@ -464,17 +527,21 @@ async fn borrow(
         let route = table.by_id(exchange.route());
         if !exchange.hold.take(route.and_then(|route| route.waker.as_ref())) {
             drop(table);
-            let woken = Box::pin(exchange.hold.wait()).await;
-            woken.inspect_err(|error| exchange.report(error)).map_err(|_| Refusal::Unavailable)?;
+            if let Err(error) = Box::pin(exchange.hold.wait()).await {
+                exchange.report(&error);
+                return Err(Refusal::Unavailable);
+            }
             continue;
         }
+
         if let Some(route) = route
-            && let Some(connection) = connection_of(&client.shared, route, choice, affinity, version).await
+            && let Some(connection) = find_connection(&client.shared, route, choice, affinity, version).await
         {
             exchange.open(&connection.target);
             return Ok(connection);
         }
         drop(table);
+
         if matches!(choice, Choice::Only(_)) {
             exchange.report(&"the instance closed the connection without a response, and accepts no new one");
             return Err(Refusal::BadGateway);
@@ -487,7 +554,8 @@ async fn borrow(
     }
 }
 
-async fn connection_of(
+/// A pooled or new connection to the first backend of a route that `choice` allows and that accepts.
+async fn find_connection(
     shared: &EdgeState,
     route: &Route,
     choice: &Choice,
@@ -502,29 +570,39 @@ async fn connection_of(
     if let Choice::Avoid(target) = choice {
         candidates.avoid(target);
     }
+
     for backend in candidates {
         let target = &backend.target;
         let version = version.unwrap_or(backend.version);
-        let pooled = match choice {
-            Choice::Only(only) if !Arc::ptr_eq(only, target) => continue,
-            // An ejected target is admitted again by a new connection.
-            Choice::Any if !target.is_ejected() && !target.host.is_silent() => {
-                Borrowed::pooled(target, version, now)
-            }
-            _ => None,
-        };
-        if pooled.is_some() {
-            return pooled;
+        if let Choice::Only(only) = choice
+            && !Arc::ptr_eq(only, target)
+        {
+            continue;
         }
-        let new = Box::pin(async {
-            let deadline = now + Duration::from(EDGE_CONNECT_TOTAL);
-            let stream = load_balancer::to(shared, deadline, route, target, true).await?;
-            crate::backend_connect::set_keepalive(&stream);
-            Borrowed::new(target, version, stream).await.ok()
-        });
-        if let Some(connection) = new.await {
+
+        // Only a new connection re-admits an ejected target, so such a target gets no pooled one.
+        let may_use_pool = matches!(choice, Choice::Any) && !target.is_ejected() && !target.host.is_silent();
+        if may_use_pool && let Some(connection) = Borrowed::pooled(target, version, now) {
+            return Some(connection);
+        }
+
+        let deadline = now + Duration::from(EDGE_CONNECT_TOTAL);
+        if let Some(connection) = Box::pin(open_connection(shared, deadline, route, target, version)).await {
             return Some(connection);
         }
     }
     None
+}
+
+async fn open_connection(
+    shared: &EdgeState,
+    deadline: Instant,
+    route: &Route,
+    target: &Arc<Target>,
+    version: HttpVersion,
+) -> Option<Borrowed> {
+    let sends_first = true;
+    let stream = load_balancer::connect(shared, deadline, route, target, sends_first).await?;
+    crate::backend_connect::set_keepalive(&stream);
+    Borrowed::new(target, version, stream).await.ok()
 }

@@ -61,7 +61,7 @@ impl ReadAhead {
     }
 }
 
-/// `None`: the response is cut off, or the client has left.
+/// Passes the frames of a response to its client. Returns `None` if the response is cut off, or the client has left.
 async fn pass_on(
     mut app: Box<Downloading>,
     holders: Holders,
@@ -70,49 +70,58 @@ async fn pass_on(
     let room = Arc::clone(&app.exchange.request.client.shared.bodies);
     let mut buffer = Buffer::default();
     let mut has_room = true;
-    let begin = Instant::now() + READ_AHEAD_DELAY;
+    let read_ahead_from = Instant::now() + READ_AHEAD_DELAY;
     let mut end: End = None;
+
     while end.is_none() || buffer.size() > 0 {
-        // One without a length may have no end, and then needs the client's pace.
+        // A response without a length may never end, so beyond this limit it is read at the client's pace.
         let is_within_limit = app.exchange.bytes <= app.exchange.options.max_body.bytes();
         let may_read_ahead = has_room && is_within_limit && end.is_none();
         let is_buffered = buffer.size() > 0;
+
+        // Until the client can take a frame, the app's bytes go into the buffer.
         let permit = tokio::select! {
             biased;
             permit = client.reserve() => permit.ok()?,
-            part = next_from(begin, &mut app, &mut end), if may_read_ahead => {
+            part = next_part_after(read_ahead_from, &mut app, &mut end), if may_read_ahead => {
                 let part = part?;
-                has_room = timeout(HTTP_DISK_WAIT.into(), buffer.push(&part, &room, holders)).await.ok()?.is_ok();
+                let result = timeout(HTTP_DISK_WAIT.into(), buffer.push(&part, &room, holders)).await.ok()?;
+                has_room = result.is_ok();
                 continue;
             }
         };
+
+        // The client gets the buffered bytes first.
         let part = tokio::select! {
-            part = poll_fn(|context| buffer.poll_take(context)), if is_buffered => part.ok(),
-            part = next(&mut app, &mut end), if !is_buffered => part,
-            () = client.closed() => None,
+            part = poll_fn(|context| buffer.poll_take(context)), if is_buffered => part.ok()?,
+            part = next_part(&mut app, &mut end), if !is_buffered => part?,
+            () = client.closed() => return None,
         };
-        if let Some(part) = Some(part?).filter(|part| !part.is_empty()) {
+        if !part.is_empty() {
             permit.send(Some(Frame::data(part)));
         }
     }
+
     if let Some(trailers) = end.flatten() {
         client.send(Some(trailers)).await.ok()?;
     }
     client.send(None).await.ok()
 }
 
-async fn next_from(begin: Instant, app: &mut Downloading, end: &mut End) -> Option<Bytes> {
-    sleep_until(begin).await;
-    next(app, end).await
+async fn next_part_after(start: Instant, app: &mut Downloading, end: &mut End) -> Option<Bytes> {
+    sleep_until(start).await;
+    next_part(app, end).await
 }
 
 /// The next bytes from the app; at its end there are none. None are lost if this is dropped.
-async fn next(app: &mut Downloading, end: &mut End) -> Option<Bytes> {
-    let frame = poll_fn(|context| app.poll(context)).await.transpose().ok()?;
-    match frame.map(Frame::into_data).transpose() {
-        Ok(Some(part)) => return Some(part),
-        Ok(None) => *end = Some(None),
-        Err(trailers) => *end = Some(Some(trailers)),
+async fn next_part(app: &mut Downloading, end: &mut End) -> Option<Bytes> {
+    match poll_fn(|context| app.poll(context)).await {
+        Some(Ok(frame)) => match frame.into_data() {
+            Ok(part) => return Some(part),
+            Err(trailers) => *end = Some(Some(trailers)),
+        },
+        Some(Err(_)) => return None,
+        None => *end = Some(None),
     }
     Some(Bytes::new())
 }

@@ -61,7 +61,10 @@ pub fn split_authority(authority: &str) -> Result<(Option<HostName>, Option<u16>
                 && host.bytes().all(|byte| byte.is_ascii_alphanumeric() || b"-._".contains(&byte))
         }
     };
-    is_valid.then(|| (HostName::from_wire(host).ok(), port)).ok_or(INVALID_HOST)
+    if !is_valid {
+        return Err(INVALID_HOST);
+    }
+    Ok((HostName::from_wire(host).ok(), port))
 }
 
 /// RFC 9112, 6.1 and 6.3; RFC 9110, 8.6.
@@ -112,12 +115,25 @@ fn decode(path: &str) -> String {
     let mut decoded = Vec::with_capacity(path.len());
     let mut rest = path.as_bytes();
     while let Some((first, after)) = rest.split_first() {
-        let digit = |index: usize| char::from(*after.get(index)?).to_digit(16);
-        let escaped = digit(0).zip(digit(1)).filter(|_| *first == b'%');
-        decoded.push(escaped.map_or(*first, |(high, low)| (high * 16 + low) as u8));
-        rest = &after[if escaped.is_some() { 2 } else { 0 }..];
+        if *first == b'%'
+            && let Some(byte) = hex_byte(after)
+        {
+            decoded.push(byte);
+            rest = &after[2..];
+        } else {
+            decoded.push(*first);
+            rest = after;
+        }
     }
     String::from_utf8_lossy(&decoded).into_owned()
+}
+
+/// The byte that the first two characters of `text` spell in hexadecimal.
+fn hex_byte(text: &[u8]) -> Option<u8> {
+    let [high, low, ..] = *text else { return None };
+    let high = char::from(high).to_digit(16)?;
+    let low = char::from(low).to_digit(16)?;
+    Some((high * 16 + low) as u8)
 }
 
 /// The segments of a decoded path, without their parameters.

@@ -5,7 +5,7 @@ use super::{
     body::Download,
     client_connection::Client,
     error_pages::Refusal,
-    headers::Origin,
+    headers::{self, Origin},
     https_redirect::{self, https_port},
     request_validation::{has_parent_segment, normalized},
 };
@@ -41,39 +41,58 @@ pub fn check(
 ) -> Result<Option<Response<Download>>, Refusal> {
     let path = head.uri.path();
     if routes.is_restricted() {
-        // Some apps, such as those of Express, take `/Admin` for `/admin`.
-        let lenient = routes.by_path_in_any_case(&normalized(path));
-        let admits =
-            |route: &Route| closed_routes::admits(&client.shared, route, client.address, client.arrival);
-        if !lenient.into_iter().chain([route]).all(admits) {
-            return Err(Refusal::NotAllowed);
-        }
-        // Only the password of the route that serves the request is asked for.
-        if lenient.is_some_and(|other| other.id != route.id && other.rules.basic_auth.is_some()) {
-            return Err(Refusal::Malformed(
-                "The path is ambiguous: in another spelling it needs a password.",
-            ));
-        }
-        // An app that does not resolve dots stays in the closed path that they seem to leave.
-        if has_parent_segment(path) {
-            return Err(Refusal::Malformed("The path is ambiguous: it has dots for a segment."));
-        }
+        check_restrictions(client, routes, route, path)?;
     }
+
     let RouteMatch::Http { path: prefix, .. } = &route.matches else { return Ok(None) };
     if route.options.strip_path && !stays_below(prefix, path) {
         return Err(Refusal::Malformed(
             "The path is ambiguous: it has dots or slashes after the app's prefix.",
         ));
     }
+
     let Some(target) = &route.rules.redirect_to else { return Ok(None) };
     let location = with_rest(target.path.base(), prefix, &head.uri);
     let mut response = https_redirect::redirect(&format!("{}{location}", site(client, origin, target)))?;
-    if let Some(age) = route.options.hsts.filter(|_| client.is_https()) {
-        let value = HeaderValue::from_str(&format!("max-age={}", age.as_ms() / 1000)).expect("a valid value");
-        response.headers_mut().insert(STRICT_TRANSPORT_SECURITY, value);
+    if client.is_https()
+        && let Some(max_age) = route.options.hsts
+    {
+        response.headers_mut().insert(STRICT_TRANSPORT_SECURITY, headers::hsts(max_age));
     }
     route.counters.count_response(response.status().as_u16());
     Ok(Some(response))
+}
+
+/// Checks that the client may use the route of a path, and any other route that the app may take the path for.
+fn check_restrictions(client: &Client, routes: &Paths, route: &Route, path: &str) -> Result<(), Refusal> {
+    // Some apps, such as those of Express, take `/Admin` for `/admin`.
+    let lenient_route = routes.by_path_in_any_case(&normalized(path));
+    if let Some(other) = lenient_route
+        && !admits(other, client)
+    {
+        return Err(Refusal::NotAllowed);
+    }
+    if !admits(route, client) {
+        return Err(Refusal::NotAllowed);
+    }
+
+    // Only the password of the route that serves the request is asked for.
+    if let Some(other) = lenient_route
+        && other.id != route.id
+        && other.rules.basic_auth.is_some()
+    {
+        return Err(Refusal::Malformed("The path is ambiguous: in another spelling it needs a password."));
+    }
+
+    // An app that does not resolve dots stays in the closed path that they seem to leave.
+    if has_parent_segment(path) {
+        return Err(Refusal::Malformed("The path is ambiguous: it has dots for a segment."));
+    }
+    Ok(())
+}
+
+fn admits(route: &Route, client: &Client) -> bool {
+    closed_routes::admits(&client.shared, route, client.address, client.arrival)
 }
 
 /// Whether the rest of a path means the same without its prefix. URL parsers take a leading `//` for a host.
@@ -95,7 +114,10 @@ fn with_rest(base: &str, prefix: &PathPrefix, uri: &Uri) -> String {
 
 /// The scheme, host and port of a redirect.
 fn site(client: &Client, origin: &Origin, target: &RedirectTarget) -> String {
-    let is_plain = target.scheme.map_or(target.host.is_local(), |scheme| scheme == Scheme::Http);
+    let is_plain = match target.scheme {
+        Some(scheme) => scheme == Scheme::Http,
+        None => target.host.is_local(),
+    };
     let port = match (target.port, target.scheme) {
         (Some(port), _) => format!(":{port}"),
         (None, Some(_)) => String::new(),
@@ -119,11 +141,16 @@ impl Rewrite {
         let is_sticky = route.options.sticky;
         let is_stripped = route.options.strip_path;
         let RouteMatch::Http { path, .. } = &route.matches else { return None };
-        (is_sticky || is_stripped).then(|| Self {
-            prefix: path.clone(),
-            is_stripped,
-            affinity: is_sticky.then(|| Affinity::of_request(client.address, &head.headers, &route.backends)),
-        })
+        if !is_sticky && !is_stripped {
+            return None;
+        }
+
+        let affinity = if is_sticky {
+            Some(Affinity::of_request(client.address, &head.headers, &route.backends))
+        } else {
+            None
+        };
+        Some(Self { prefix: path.clone(), is_stripped, affinity })
     }
 
     /// Moves the prefix from the path into a header. The client's own such header must be removed before.
@@ -141,8 +168,8 @@ impl Rewrite {
     pub fn response(&self, client: &Client, target: &Target, headers: &mut HeaderMap) {
         // Pages of other sites may hold a session too, and the cookie gives no access.
         let attributes = if client.is_https() { "; Secure; SameSite=None" } else { "" };
-        if let Some(cookie) =
-            self.affinity.and_then(|affinity| affinity.cookie(target, &self.prefix, attributes))
+        if let Some(affinity) = self.affinity
+            && let Some(cookie) = affinity.cookie(target, &self.prefix, attributes)
         {
             headers.append(SET_COOKIE, cookie);
         }
