@@ -39,13 +39,19 @@ pub(crate) fn sweep(removed: &BTreeSet<IpAddr>) -> io::Result<BTreeSet<IpAddr>> 
     // The first four bytes name the address family, here any.
     let filter = [vec![0; 4], attribute(STATUS, &DNAT), attribute(STATUS_MASK, &DNAT)].concat();
     request(Some(NETFILTER), GET, libc::NLM_F_DUMP, &filter, |entry| {
-        let value = |path: [u16; 3]| find(entry.get(4..)?, &path);
-        let address = value(REPLY_SOURCE_IPV4).or(value(REPLY_SOURCE_IPV6)).and_then(parse_address);
-        let Some(address) = address.filter(|address| removed.contains(address)) else { return };
-        if value(PROTOCOL) == Some(&[libc::IPPROTO_UDP as u8]) {
-            // This fails if it has just expired.
+        let Some(attributes) = entry.get(4..) else { return };
+        let reply_source = find(attributes, &REPLY_SOURCE_IPV4).or(find(attributes, &REPLY_SOURCE_IPV6));
+        let Some(address) = reply_source.and_then(parse_address) else { return };
+        if !removed.contains(&address) {
+            return;
+        }
+
+        if find(attributes, &PROTOCOL) == Some(&[libc::IPPROTO_UDP as u8]) {
+            // This fails if the entry has just expired.
             let _ = request(Some(NETFILTER), DELETE, 0, entry, |_| {});
-        } else if matches!(value(TCP_STATE), Some([state]) if OPEN.contains(state)) {
+        } else if let Some([state]) = find(attributes, &TCP_STATE)
+            && OPEN.contains(state)
+        {
             open.insert(address);
         }
     })?;

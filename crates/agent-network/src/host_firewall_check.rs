@@ -6,7 +6,6 @@ use crate::{
     veth::{exists, host_end},
 };
 use holdfast_agent_host::{command, paths::AgentPaths};
-use holdfast_types::InstanceId;
 use rustix::thread::{LinkNameSpaceType, move_into_link_name_space};
 use std::{
     fs::File,
@@ -41,17 +40,22 @@ pub enum OutboundStatus {
 /// Takes at most a few seconds.
 pub fn check_outbound(data_dir: &Path) -> Option<OutboundStatus> {
     let paths = AgentPaths::new(&data_dir.canonicalize().ok()?);
-    let connected = |id: &InstanceId| exists(&host_end(*id));
-    let id = paths.on_disk().ok()?.into_iter().find(connected)?;
+    let id = paths.on_disk().ok()?.into_iter().find(|id| exists(&host_end(*id)))?;
     let pid = std::fs::read_to_string(paths.instance(id).bundle.join("pid")).ok()?;
     let namespace = File::open(format!("/proc/{}/ns/net", pid.trim())).ok()?;
-    let Some(at) = nearby().into_iter().find(|to| answers(*to)) else { return Some(OutboundStatus::Unknown) };
-    let connect_from_instance = || {
-        let moved = move_into_link_name_space(namespace.as_fd(), Some(LinkNameSpaceType::Network));
-        moved.is_err() || answers(at)
+
+    let Some(target) = nearby().into_iter().find(|to| answers(*to)) else {
+        return Some(OutboundStatus::Unknown);
     };
-    let is_open = std::thread::scope(|scope| scope.spawn(connect_from_instance).join()).unwrap_or(true);
-    Some(if is_open { OutboundStatus::Open } else { OutboundStatus::Blocked { at, next: remedy() } })
+    let is_open =
+        std::thread::scope(|scope| scope.spawn(|| answers_in(&namespace, target)).join()).unwrap_or(true);
+    Some(if is_open { OutboundStatus::Open } else { OutboundStatus::Blocked { at: target, next: remedy() } })
+}
+
+/// Moves this thread into a network namespace and connects from there. If it cannot move, the machine counts as answering.
+fn answers_in(namespace: &File, to: SocketAddr) -> bool {
+    let moved = move_into_link_name_space(namespace.as_fd(), Some(LinkNameSpaceType::Network));
+    moved.is_err() || answers(to)
 }
 
 /// Machines that probably answer: nameservers and routers.

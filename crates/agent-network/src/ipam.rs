@@ -138,6 +138,16 @@ impl Route {
         (self.is_forwarding() && network.prefix_len() > DEFAULT_ROUTE_BITS).then_some(network)
     }
 
+    fn overlaps(&self, range: Ipv4Net) -> bool {
+        self.network().is_some_and(|network| network.contains(&range) || range.contains(&network))
+    }
+
+    /// Whether it leads to a single network of this host, and not into the overlay or to a summary of networks.
+    fn is_to_lan(&self) -> bool {
+        !self.dev.starts_with(OVERLAY)
+            && self.network().is_some_and(|network| network.prefix_len() >= LAN_BITS)
+    }
+
     /// Whether it was created by an agent with this range.
     fn is_own(&self, range: Ipv4Net) -> bool {
         (self.dev.starts_with("hf") && !self.dev.starts_with(OVERLAY))
@@ -147,27 +157,31 @@ impl Route {
 
 /// A route of the host that overlaps with a range.
 fn conflict<'a>(range: Ipv4Net, routes: impl IntoIterator<Item = &'a Route>) -> Option<String> {
-    let overlaps = |network: Ipv4Net| network.contains(&range) || range.contains(&network);
-    let found = routes.into_iter().find(|route| route.network().is_some_and(overlaps))?;
-    Some(format!("{} on {}", found.dst, found.dev))
+    let route = routes.into_iter().find(|route| route.overlaps(range))?;
+    Some(format!("{} on {}", route.dst, route.dev))
 }
 
 /// The first free range. The search starts at a position that depends on the agent, so that agents that start at the same
 /// time choose different ranges.
 fn choose(seed: u32, routes: &[Route]) -> Option<Ipv4Net> {
-    NETWORKS.iter().find_map(|(first, bits)| {
-        let all = Ipv4Net::new(*first, *bits).expect("fewer than 32 bits").subnets(BITS);
-        let all: Vec<Ipv4Net> = all.expect("they are larger").collect();
-        let (before, after) = all.split_at(seed as usize % all.len());
-        // The cluster may take one of these later.
-        let is_reserved =
-            |range: &Ipv4Net| IPV4_RANGES.iter().any(|all| all.contains(range.network().into()));
-        after
-            .iter()
-            .chain(before)
-            .copied()
-            .find(|range| !is_reserved(range) && conflict(*range, routes).is_none())
-    })
+    for (first, bits) in NETWORKS {
+        let network = Ipv4Net::new(first, bits).expect("fewer than 32 bits");
+        let mut ranges: Vec<Ipv4Net> = network.subnets(BITS).expect("they are larger").collect();
+        let start = seed as usize % ranges.len();
+        ranges.rotate_left(start);
+
+        for range in ranges {
+            if !is_reserved_for_cluster(range) && conflict(range, routes).is_none() {
+                return Some(range);
+            }
+        }
+    }
+    None
+}
+
+/// Whether the cluster may take this range later.
+fn is_reserved_for_cluster(range: Ipv4Net) -> bool {
+    IPV4_RANGES.iter().any(|reserved| reserved.contains(range.network().into()))
 }
 
 fn gateway_of(range: Ipv4Net) -> Ipv4Addr {
@@ -191,13 +205,18 @@ struct RangeRequest<'a> {
 impl RangeRequest<'_> {
     /// A route of the host that overlaps with a range, except those of this agent.
     fn conflict(&self, range: Ipv4Net) -> Option<String> {
-        let is_own = |route: &&Route| self.stored == Some(range) && route.is_own(range);
-        conflict(range, self.routes.iter().filter(|route| !is_own(route)))
+        if self.stored == Some(range) {
+            conflict(range, self.routes.iter().filter(|route| !route.is_own(range)))
+        } else {
+            conflict(range, self.routes)
+        }
     }
 
     /// Chooses the range. The text says why it is not the configured one.
     fn choose(&self) -> Result<(Ipv4Net, Option<String>), RangeError> {
-        if let Some(stored) = self.stored.filter(|_| self.is_in_use) {
+        if self.is_in_use
+            && let Some(stored) = self.stored
+        {
             let other = self.configured.filter(|configured| configured.trunc() != stored);
             let refusal = other.map(|configured| {
                 format!(
@@ -224,8 +243,12 @@ impl RangeRequest<'_> {
 
     /// The stored range, or any free one.
     fn any(&self) -> Result<Ipv4Net, RangeError> {
-        let kept = self.stored.filter(|stored| self.conflict(*stored).is_none());
-        kept.or_else(|| choose(self.seed, self.routes)).ok_or(RangeError::NoneFree)
+        if let Some(stored) = self.stored
+            && self.conflict(stored).is_none()
+        {
+            return Ok(stored);
+        }
+        choose(self.seed, self.routes).ok_or(RangeError::NoneFree)
     }
 }
 
@@ -262,33 +285,46 @@ pub fn routes_now() -> Vec<Route> {
 /// The networks of both families that this host has addresses in or routes to, each with its interface. Routes of
 /// Holdfast are left out. Empty if `ip` fails. Blocks.
 pub fn host_networks() -> BTreeMap<IpPrefix, String> {
-    /// [`Route`] has an IPv4 gateway.
-    #[derive(Deserialize)]
-    struct Listed {
-        dst: String,
-        #[serde(default)]
-        dev: String,
-        #[serde(default, rename = "type")]
-        kind: String,
+    let mut networks = Vec::new();
+    for family in ["-4", "-6"] {
+        for ListedRoute { dst, dev, kind } in list_routes(family).unwrap_or_default() {
+            let route = Route { dst, dev, kind, gateway: None };
+            let Some(network) = parse_destination(&route.dst) else { continue };
+            let is_default = network.length() <= DEFAULT_ROUTE_BITS;
+            let is_of_holdfast = route.dev.starts_with("hf");
+            if route.is_forwarding() && !is_default && !is_of_holdfast {
+                networks.push((network, format!("on {}", route.dev)));
+            }
+        }
     }
-    let list = |family: &str| -> Option<Vec<Listed>> {
-        let ip = holdfast_agent_host::preflight::find("ip", "iproute2").ok()?;
-        let text = command::run_blocking(&ip, &["-json", family, "route", "show", "table", "all"]).ok()?;
-        serde_json::from_str(&text).ok()
-    };
-    let network = |Listed { dst, dev, kind }: Listed| {
-        let route = Route { dst, dev, kind, gateway: None };
-        let single = |length: u8| format!("{}/{length}", route.dst).parse::<IpPrefix>();
-        let network = route.dst.parse().or_else(|_| single(128)).or_else(|_| single(32)).ok()?;
-        let counts =
-            route.is_forwarding() && network.length() > DEFAULT_ROUTE_BITS && !route.dev.starts_with("hf");
-        counts.then(|| (network, format!("on {}", route.dev)))
-    };
-    let mut all: Vec<(IpPrefix, String)> =
-        ["-4", "-6"].into_iter().filter_map(list).flatten().filter_map(network).collect();
-    // The largest are kept, on a router with a full table.
-    all.sort_by_key(|(network, _)| network.length());
-    all.into_iter().take(holdfast_types::limits::HOST_NETWORKS).collect()
+
+    // A router with a full table has too many, so only the largest networks are kept.
+    networks.sort_by_key(|(network, _)| network.length());
+    networks.into_iter().take(holdfast_types::limits::HOST_NETWORKS).collect()
+}
+
+/// A route of either family in the output of `ip -json`. [`Route`] cannot parse an IPv6 gateway.
+#[derive(Deserialize)]
+struct ListedRoute {
+    dst: String,
+    #[serde(default)]
+    dev: String,
+    #[serde(default, rename = "type")]
+    kind: String,
+}
+
+fn list_routes(family: &str) -> Option<Vec<ListedRoute>> {
+    let ip = holdfast_agent_host::preflight::find("ip", "iproute2").ok()?;
+    let text = command::run_blocking(&ip, &["-json", family, "route", "show", "table", "all"]).ok()?;
+    serde_json::from_str(&text).ok()
+}
+
+/// Parses the destination of a route. `ip` prints a single address without its length.
+fn parse_destination(text: &str) -> Option<IpPrefix> {
+    if let Ok(network) = text.parse() {
+        return Some(network);
+    }
+    [128, 32].into_iter().find_map(|length| format!("{text}/{length}").parse().ok())
 }
 
 /// The IPv4 prefixes of nodes that a route into the overlay would take from a network of this host, each with a message.
@@ -300,23 +336,27 @@ pub async fn overlaps(prefixes: impl Iterator<Item = &String>) -> BTreeMap<Strin
 }
 
 fn shadowing(prefixes: &[Ipv4Net], routes: &[Route]) -> BTreeMap<String, String> {
-    let counts = |route: &&Route| {
-        !route.dev.starts_with(OVERLAY)
-            && route.network().is_some_and(|network| network.prefix_len() >= LAN_BITS)
-    };
-    let routes: Vec<&Route> = routes.iter().filter(counts).collect();
-    let message = |prefix: &Ipv4Net| {
-        let by = conflict(*prefix, routes.iter().copied())?;
+    let lan_routes: Vec<&Route> = routes.iter().filter(|route| route.is_to_lan()).collect();
+    let mut messages = BTreeMap::new();
+    for prefix in prefixes {
+        let Some(by) = conflict(*prefix, lan_routes.iter().copied()) else { continue };
         let text = format!(
             "the node prefix {prefix} overlaps with a network of this host ({by}) and is not routed; set another --ipv4-range and join its node again"
         );
-        Some((prefix.to_string(), text))
-    };
-    prefixes.iter().filter_map(message).collect()
+        messages.insert(prefix.to_string(), text);
+    }
+    messages
+}
+
+/// Reads the address and group that an earlier agent has stored for an instance.
+fn stored_endpoint(paths: &AgentPaths, id: InstanceId) -> Option<Endpoint> {
+    let bytes = std::fs::read(&paths.instance(id).endpoint).ok()?;
+    serde_json::from_slice(&bytes).ok()
 }
 
 impl AddressPool {
-    /// Chooses the range and assigns its first address to the host. `instances`: those that exist already.
+    /// Chooses the address range, and assigns its first address to the host. Gives each of the existing `instances` an
+    /// address, if possible the one that it had.
     pub async fn open(
         tools: &Tools,
         paths: &AgentPaths,
@@ -325,18 +365,20 @@ impl AddressPool {
     ) -> Result<Self, RangeError> {
         let file = &paths.instance_range;
         let stored = std::fs::read_to_string(file).ok().and_then(|text| text.trim().parse::<Ipv4Net>().ok());
-        let is_in = |endpoint: &Endpoint| stored.is_some_and(|stored| stored.contains(&endpoint.address));
-        let assigned: BTreeMap<_, _> = instances
-            .iter()
-            .filter_map(|(id, env)| {
-                let endpoint =
-                    serde_json::from_slice(&std::fs::read(&paths.instance(*id).endpoint).ok()?).ok()?;
-                Some((*id, (*env, endpoint))).filter(|_| is_in(&endpoint))
-            })
-            .collect();
+
+        let mut assigned = BTreeMap::new();
+        for (id, env) in instances {
+            if let Some(endpoint) = stored_endpoint(paths, *id)
+                && stored.is_some_and(|stored| stored.contains(&endpoint.address))
+            {
+                assigned.insert(*id, (*env, endpoint));
+            }
+        }
         let is_in_use = assigned.keys().any(|id| crate::veth::exists(&crate::veth::host_end(*id)));
         let has_instances = !instances.is_empty();
-        loop {
+
+        // Another agent may claim the chosen range first. Then the choice is repeated with the new routes.
+        let (range, refusal) = loop {
             let routes = routes(tools).await?;
             let request = RangeRequest {
                 configured,
@@ -351,37 +393,42 @@ impl AddressPool {
                 tracing::error!("{refusal}");
             }
             let is_new = stored != Some(range);
-            if !claim(tools, range, is_new).await? {
-                continue;
+            if claim(tools, range, is_new).await? {
+                break (range, refusal);
             }
-            if let Some(stored) = stored.filter(|_| is_new) {
-                release(tools, stored).await;
+        };
+
+        if stored != Some(range) {
+            assigned.clear();
+            if let Some(previous) = stored {
+                release(tools, previous).await;
             }
-            if is_new && let Err(error) = std::fs::write(file, format!("{range}\n")) {
+            if let Err(error) = std::fs::write(file, format!("{range}\n")) {
                 tracing::warn!(%error, "the address range of instances cannot be stored; the next agent may choose another");
             }
-            tracing::info!(%range, "IPv4 addresses of instances");
-            let assigned = if is_new { BTreeMap::new() } else { assigned };
-            let assigned = Mutex::new(assigned);
-            let pool = Self { range, refusal, overlap: Mutex::default(), assigned };
-            for (id, env) in instances {
-                if let Err(error) = pool.assign(*id, *env) {
-                    tracing::error!(instance = %id, %error, "it gets no IPv4 address");
-                }
-            }
-            return Ok(pool);
         }
+        tracing::info!(%range, "IPv4 addresses of instances");
+
+        let pool = Self { range, refusal, overlap: Mutex::default(), assigned: Mutex::new(assigned) };
+        for (id, env) in instances {
+            if let Err(error) = pool.assign(*id, *env) {
+                tracing::error!(instance = %id, %error, "it gets no IPv4 address");
+            }
+        }
+        Ok(pool)
     }
 
     /// Checks whether another network of the host, for example a VPN, overlaps with the range.
     pub async fn check_overlap(&self, tools: &Tools) -> Result<(), ToolError> {
         let routes = routes(tools).await?;
-        let found = overlap(self.range, &routes);
-        let mut known = self.overlap.lock();
-        if let Some(found) = found.as_ref().filter(|found| known.as_ref() != Some(*found)) {
-            tracing::warn!("{found}");
+        let current = overlap(self.range, &routes);
+        let mut previous = self.overlap.lock();
+        if current != *previous
+            && let Some(message) = &current
+        {
+            tracing::warn!("{message}");
         }
-        *known = found;
+        *previous = current;
         Ok(())
     }
 
@@ -413,23 +460,35 @@ impl AddressPool {
     /// Assigns an address and group to an instance, unless it has them already.
     pub fn assign(&self, id: InstanceId, env: EnvId) -> Result<Endpoint, Exhausted> {
         let mut assigned = self.assigned.lock();
-        if let Some((_, endpoint)) = assigned.get(&id).filter(|(of, _)| *of == env) {
+        if let Some((assigned_env, endpoint)) = assigned.get(&id)
+            && *assigned_env == env
+        {
             return Ok(*endpoint);
         }
+
+        // Addresses are reused as late as possible, because others may still have connections to the previous instance.
+        // So the search starts after the highest address in use, and wraps around.
         let first = self.gateway().to_bits() + 1;
         let last = self.range.broadcast().to_bits() - 1;
         let taken: BTreeSet<u32> =
             assigned.values().map(|(_, endpoint)| endpoint.address.to_bits()).collect();
-        // Addresses are reused as late as possible, because others may still have connections to the previous instance.
-        let next =
-            assigned.values().map(|(_, endpoint)| endpoint.address.to_bits() + 1).max().unwrap_or(first);
-        let mut free = (next..=last).chain(first..next.min(last + 1)).filter(|one| !taken.contains(one));
-        let address = Ipv4Addr::from_bits(free.next().ok_or(Exhausted(self.range))?);
-        let of_env = assigned.values().find(|(of, _)| *of == env).map(|(_, endpoint)| endpoint.group);
-        let group = of_env.unwrap_or_else(|| {
-            let taken: BTreeSet<u32> = assigned.values().map(|(_, endpoint)| endpoint.group).collect();
-            self.groups().find(|group| !taken.contains(group)).expect("there are as many groups as addresses")
-        });
+        let next = taken.last().map_or(first, |highest| highest + 1);
+        let mut candidates = (next..=last).chain(first..next.min(last + 1));
+        let free = candidates.find(|bits| !taken.contains(bits)).ok_or(Exhausted(self.range))?;
+        let address = Ipv4Addr::from_bits(free);
+
+        // All instances of an environment share one group.
+        let group = match assigned.values().find(|(other_env, _)| *other_env == env) {
+            Some((_, sibling)) => sibling.group,
+            None => {
+                let taken_groups: BTreeSet<u32> =
+                    assigned.values().map(|(_, endpoint)| endpoint.group).collect();
+                self.groups()
+                    .find(|group| !taken_groups.contains(group))
+                    .expect("there are as many groups as addresses")
+            }
+        };
+
         let endpoint = Endpoint { address, group };
         assigned.insert(id, (env, endpoint));
         Ok(endpoint)
@@ -444,9 +503,15 @@ impl AddressPool {
     pub fn pairs(&self, allowed: &BTreeMap<EnvId, BTreeSet<EnvId>>) -> BTreeSet<(u32, u32)> {
         let groups: BTreeMap<EnvId, u32> =
             self.assigned.lock().values().map(|(env, endpoint)| (*env, endpoint.group)).collect();
-        let allowed = allowed.iter().flat_map(|(to, from)| from.iter().map(move |from| (from, to)));
-        let allowed = allowed.filter_map(|(from, to)| Some((*groups.get(from)?, *groups.get(to)?)));
-        groups.values().map(|group| (*group, *group)).chain(allowed).collect()
+
+        let mut pairs: BTreeSet<(u32, u32)> = groups.values().map(|group| (*group, *group)).collect();
+        for (to, callers) in allowed {
+            let Some(to_group) = groups.get(to) else { continue };
+            for from_group in callers.iter().filter_map(|from| groups.get(from)) {
+                pairs.insert((*from_group, *to_group));
+            }
+        }
+        pairs
     }
 
     /// All instances with an address.
@@ -461,9 +526,12 @@ impl AddressPool {
 
     /// The interface groups of this agent.
     pub fn groups(&self) -> RangeInclusive<u32> {
-        let group = |address: Ipv4Addr| GROUPS | (address.to_bits() & (GROUPS - 1));
-        group(self.range.network())..=group(self.range.broadcast())
+        group_of(self.range.network())..=group_of(self.range.broadcast())
     }
+}
+
+fn group_of(address: Ipv4Addr) -> u32 {
+    GROUPS | (address.to_bits() & (GROUPS - 1))
 }
 
 async fn routes(tools: &Tools) -> Result<Vec<Route>, ToolError> {

@@ -46,11 +46,11 @@ impl Translation {
     pub(crate) fn attach(self, interface: &str) -> io::Result<()> {
         let index =
             name_to_index(rustix::net::socket(AddressFamily::INET6, SocketType::DGRAM, None)?, interface)?;
-        // A `tcmsg`: no family, the interface, a handle, its parent, and for a filter its priority and protocol.
-        let header = |handle, parent, info| [0, index, handle, parent, info].map(u32::to_ne_bytes).concat();
         let flags = libc::NLM_F_CREATE | libc::NLM_F_REPLACE;
-        let queue = [header(CLSACT, CLSACT | 0xfff1, 0), attribute(libc::TCA_KIND, b"clsact\0")];
+        let queue = [tc_header(index, CLSACT, CLSACT | 0xfff1, 0), attribute(libc::TCA_KIND, b"clsact\0")];
         request(None, libc::RTM_NEWQDISC, flags, &queue.concat(), |_| {})?;
+
+        let priority = u32::from(self.number) + 1;
         for (direction, protocol, program) in
             [(EGRESS, IPV6, self.to_ipv4()), (INGRESS, IPV4, self.to_ipv6())]
         {
@@ -60,11 +60,7 @@ impl Translation {
                 attribute(TCA_BPF_FLAGS, &DIRECT_ACTION.to_ne_bytes()),
             ];
             let filter = [
-                header(
-                    1,
-                    CLSACT | direction,
-                    (u32::from(self.number) + 1) << 16 | u32::from(protocol.to_be()),
-                ),
+                tc_header(index, 1, CLSACT | direction, priority << 16 | u32::from(protocol.to_be())),
                 attribute(libc::TCA_KIND, b"bpf\0"),
                 attribute(libc::TCA_OPTIONS, &options.concat()),
             ];
@@ -114,6 +110,11 @@ impl Translation {
         ];
         program(IPV6, &header, &fields.concat())
     }
+}
+
+/// A `tcmsg` without a family. For a filter, `info` has its priority and its protocol.
+fn tc_header(interface: u32, handle: u32, parent: u32, info: u32) -> Vec<u8> {
+    [0, interface, handle, parent, info].map(u32::to_ne_bytes).concat()
 }
 
 /// The sum of 16-bit words, without the carry of an Internet checksum.
@@ -168,6 +169,11 @@ const fn op(code: u8, to: u8, from: u8, offset: i16, value: i32) -> Op {
     [code, from << 4 | to, a, b, c, d, e, f]
 }
 
+/// Sets a register to a constant.
+const fn set(register: u8, value: i32) -> Op {
+    op(SET, register, 0, 0, value)
+}
+
 /// Reads a field of the packet's IP header.
 const fn read(size: u8, offset: i32) -> Op {
     op(size, 0, 0, 0, IN_PACKET + offset)
@@ -198,10 +204,13 @@ fn program(protocol: u16, header: &[u8], fields: &[Op]) -> Vec<Op> {
         ops.push(op(STORE_CONSTANT_16, 10, 0, offset, u16::from_ne_bytes([word[0], word[1]]).into()));
     }
     ops.extend(fields);
+
+    // The kernel changes the packet's protocol, which resizes its header. If that fails, the packet is left alone.
     let packet = op(COPY, 1, 6, 0, 0);
-    let set = |register, value| op(SET, register, 0, 0, value);
     ops.extend([packet, set(2, protocol.to_be().into()), set(3, 0), op(CALL, 0, 0, 0, SKB_CHANGE_PROTO)]);
     ops.extend([op(SKIP_IF_EQUAL, 0, 0, 2, 0), PASS[0], PASS[1]]);
+
+    // The new header is copied from the stack into the packet.
     ops.extend([
         packet,
         set(2, IN_PACKET - 2),

@@ -17,7 +17,7 @@ use holdfast_agent_host::{blocking::blocking, paths::AgentPaths, preflight::Tool
 use holdfast_types::{
     EnvId, InstanceId, InstanceNote,
     network::SERVICE_RANGES,
-    plan::{Change, Desired, InstancePlan, NodePlan, Reason},
+    plan::{Change, Desired, NodePlan, Reason},
 };
 use parking_lot::Mutex;
 use std::{
@@ -76,14 +76,27 @@ impl Network {
     ) -> Result<Self, RangeError> {
         let addresses = AddressPool::open(tools, paths, config.instance_range, instances).await?;
         let firewall = Firewall::new(tools.clone(), paths, config, &addresses);
-        let stored =
-            |id: InstanceId| serde_json::from_slice(&std::fs::read(paths.instance(id).ipv4_only).ok()?).ok();
-        let ipv4_only = instances.iter().filter_map(|(id, _)| Some((*id, stored(*id)?))).collect();
-        let policy = Mutex::new(Policy { plan, ipv4_only, ..Policy::default() });
-        let tools = tools.clone();
-        let paths = paths.clone();
-        let (used, draining, servers, routes) = Default::default();
-        let mut network = Self { addresses, firewall, tools, paths, policy, used, draining, servers, routes };
+
+        let mut ipv4_only = BTreeMap::new();
+        for (id, _) in instances {
+            if let Ok(bytes) = std::fs::read(paths.instance(*id).ipv4_only)
+                && let Ok(ports) = serde_json::from_slice(&bytes)
+            {
+                ipv4_only.insert(*id, ports);
+            }
+        }
+
+        let mut network = Self {
+            addresses,
+            firewall,
+            tools: tools.clone(),
+            paths: paths.clone(),
+            policy: Mutex::new(Policy { plan, ipv4_only, ..Policy::default() }),
+            used: tokio::sync::Mutex::default(),
+            draining: Mutex::default(),
+            servers: Mutex::default(),
+            routes: Mutex::default(),
+        };
         // The previous agent may have led connections to any of them.
         let used = network.table().instances.into_iter().flat_map(|entry| entry.addresses).collect();
         *network.used.get_mut() = used;
@@ -99,8 +112,11 @@ impl Network {
 
         let mut monitor = self.routes.lock().take().and_then(RouteMonitor::if_unchanged);
         if monitor.is_none() {
-            let new = RouteMonitor::listen().ok();
-            monitor = self.addresses.check_overlap(&self.tools).await.ok().and(new);
+            // The new monitor starts before the check, so that it misses no change. A failed check is repeated.
+            let new_monitor = RouteMonitor::listen().ok();
+            if self.addresses.check_overlap(&self.tools).await.is_ok() {
+                monitor = new_monitor;
+            }
         }
         *self.routes.lock() = monitor;
     }
@@ -158,23 +174,23 @@ impl Network {
         if let Err(error) = self.firewall.apply(|| self.access()).await {
             return tracing::error!(%error, "cannot update the firewall and the service addresses");
         }
+
         // A starting instance gets connections too while its process has no ready one.
-        let served: BTreeSet<_> = table.instances.iter().filter(|it| it.is_ready).map(Entry::path).collect();
-        let ready = table
-            .instances
-            .iter()
-            .filter(|it| it.is_ready || (it.is_starting && !served.contains(&it.path())));
-        let ready: BTreeSet<IpAddr> = ready.flat_map(|entry| &entry.addresses).copied().collect();
-        let mut open = &*used - &ready;
-        if !open.is_empty() {
-            let swept = tokio::task::spawn_blocking(move || conntrack::sweep(&open)).await;
-            open = swept.expect("reading connections does not panic").unwrap_or_else(|error| {
-                tracing::warn!(%error, "cannot list tracked connections; draining does not wait for them");
-                BTreeSet::new()
-            });
+        let ready_processes: BTreeSet<_> =
+            table.instances.iter().filter(|entry| entry.is_ready).map(Entry::path).collect();
+        let mut serving = BTreeSet::new();
+        for entry in &table.instances {
+            if entry.is_ready || (entry.is_starting && !ready_processes.contains(&entry.path())) {
+                serving.extend(entry.addresses.iter().copied());
+            }
         }
-        *self.draining.lock() = open.iter().filter_map(|address| Some(table.at(*address)?.id)).collect();
-        *used = &ready | &open;
+
+        let removed = &*used - &serving;
+        let still_connected =
+            if removed.is_empty() { BTreeSet::new() } else { sweep_connections(removed).await };
+        *self.draining.lock() =
+            still_connected.iter().filter_map(|address| table.at(*address)).map(|entry| entry.id).collect();
+        *used = &serving | &still_connected;
     }
 
     /// The instances that were no longer ready at the last update, and still had connections through a service address.
@@ -189,16 +205,16 @@ impl Network {
 
     fn table_of(&self, policy: &Policy) -> Table {
         let Some(plan) = &policy.plan else { return Table::default() };
-        let entry = |(id, planned): (&InstanceId, &InstancePlan)| {
+
+        let mut local = Vec::new();
+        for (id, planned) in &plan.instances {
             let is_wanted = planned.desired == Desired::Running && !plan.services.draining.contains(id);
-            let ipv4 = self.addresses.of(*id).map(|endpoint| endpoint.address);
+            let is_ready = is_wanted && policy.ready.contains(id);
             let is_starting = is_wanted && planned.spec.run.is_none() && policy.starting.contains(id);
-            Entry {
-                is_starting,
-                ..Entry::of(*id, &planned.spec, ipv4, is_wanted && policy.ready.contains(id))
-            }
-        };
-        Table::of(plan, plan.instances.iter().map(entry)).avoiding(&policy.silent)
+            let ipv4 = self.addresses.of(*id).map(|endpoint| endpoint.address);
+            local.push(Entry { is_starting, ..Entry::of(*id, &planned.spec, ipv4, is_ready) });
+        }
+        Table::of(plan, local.into_iter()).avoiding(&policy.silent)
     }
 
     fn access(&self) -> Access {
@@ -209,6 +225,7 @@ impl Network {
         let Some(plan) = &policy.plan else {
             return Access { pairs: self.addresses.pairs(&AllowedEnvs::new()), servers, ..Access::default() };
         };
+
         let mut services = Services::of(&self.table_of(&policy), plan, &local);
         for (id, planned) in &plan.instances {
             let Some([others, edges]) = self.translations(*id, planned.spec.address) else { continue };
@@ -218,13 +235,11 @@ impl Network {
             }
             for port in http_ports(&planned.spec) {
                 let is_translated = ipv4_only.is_some_and(|ports| ports.contains(&port));
-                services.set_edge_source(
-                    edges.ipv6,
-                    port,
-                    if is_translated { edges.source() } else { EDGE_IPV6 },
-                );
+                let source = if is_translated { edges.source() } else { EDGE_IPV6 };
+                services.set_edge_source(edges.ipv6, port, source);
             }
         }
+
         let remote = RemoteAccess::of(plan, &local);
         let pairs = self.addresses.pairs(&plan.allowed);
         let hosts = plan.remote.hosts.clone();
@@ -240,9 +255,14 @@ impl Network {
     }
 
     async fn attach_filters(&self, id: InstanceId, ipv6: Ipv6Addr) -> io::Result<()> {
-        let all = self.translations(id, ipv6).ok_or(io::ErrorKind::AddrNotAvailable)?;
-        let attach = move || all.into_iter().try_for_each(|one| one.attach(&veth::host_end(id)));
-        tokio::task::spawn_blocking(attach).await?
+        let translations = self.translations(id, ipv6).ok_or(io::ErrorKind::AddrNotAvailable)?;
+        let task = tokio::task::spawn_blocking(move || {
+            for translation in translations {
+                translation.attach(&veth::host_end(id))?;
+            }
+            Ok(())
+        });
+        task.await?
     }
 
     /// Translates IPv6 to IPv4 for exactly these ports of a running instance.
@@ -290,22 +310,11 @@ impl Network {
         denied: BTreeSet<SocketAddr>,
     ) -> Option<InstanceNote> {
         let plan = self.policy.lock().plan.clone()?;
-        let own = plan.instances.get(&id)?.spec.env_id;
-        let is_open = |env| env == own || plan.allowed.get(&env).is_some_and(|from| from.contains(&own));
-        let needs_grant = |to: &SocketAddr| {
-            let path = table.at(to.ip()).map(Entry::path);
-            let mut services = table.services.iter();
-            match services.find(|one| one.addresses.contains(&to.ip()) || Some(one.path()) == path) {
-                Some(service) => !is_open(service.env_id),
-                // No grant opens a process that is gone, or another host's own address.
-                None => {
-                    !SERVICE_RANGES.iter().any(|range| range.contains(to.ip()))
-                        && !matches!(to.ip(), IpAddr::V6(address) if address.to_bits() as u64 == 1)
-                }
-            }
-        };
-        let denied: Vec<SocketAddr> = denied.into_iter().filter(needs_grant).collect();
-        refusals::not_allowed(table, table.instances.iter().find(|entry| entry.id == id)?, &denied)
+        let client_env = plan.instances.get(&id)?.spec.env_id;
+        let denied: Vec<SocketAddr> =
+            denied.into_iter().filter(|to| needs_grant(&plan, table, client_env, to.ip())).collect();
+        let client = table.instances.iter().find(|entry| entry.id == id)?;
+        refusals::not_allowed(table, client, &denied)
     }
 
     /// Whether the firewall was in force at the last check.
@@ -337,4 +346,32 @@ impl Network {
         self.firewall.remove().await;
         self.addresses.remove(&self.tools).await;
     }
+}
+
+/// Forgets the UDP flows to these instances, and returns the addresses of those that still have TCP connections.
+async fn sweep_connections(removed: BTreeSet<IpAddr>) -> BTreeSet<IpAddr> {
+    let task = tokio::task::spawn_blocking(move || conntrack::sweep(&removed));
+    task.await.expect("reading connections does not panic").unwrap_or_else(|error| {
+        tracing::warn!(%error, "cannot list tracked connections; draining does not wait for them");
+        BTreeSet::new()
+    })
+}
+
+/// Whether a grant would let the instances of an environment connect to this address.
+fn needs_grant(plan: &NodePlan, table: &Table, client_env: EnvId, address: IpAddr) -> bool {
+    let process = table.at(address).map(Entry::path);
+    let service = table
+        .services
+        .iter()
+        .find(|service| service.addresses.contains(&address) || Some(service.path()) == process);
+
+    let Some(service) = service else {
+        // No grant opens a process that is gone, or another host's own address.
+        let is_service_address = SERVICE_RANGES.iter().any(|range| range.contains(address));
+        let is_host_address = matches!(address, IpAddr::V6(address) if address.to_bits() as u64 == 1);
+        return !is_service_address && !is_host_address;
+    };
+
+    let is_allowed = plan.allowed.get(&service.env_id).is_some_and(|callers| callers.contains(&client_env));
+    service.env_id != client_env && !is_allowed
 }

@@ -34,16 +34,13 @@ impl Link {
 
     /// Creates a veth pair, and returns the end that is here. The other end is `peer` in `namespace`.
     pub(crate) fn add_veth(name: &str, group: u32, peer: &str, namespace: &File) -> io::Result<Self> {
-        let named = |name: &str| {
-            [Self(0).header(0), attribute(libc::IFLA_IFNAME, format!("{name}\0").as_bytes())].concat()
-        };
-        let peer = [named(peer), attribute(libc::IFLA_NET_NS_FD, &namespace.as_raw_fd().to_ne_bytes())];
+        let peer = [new_link(peer), attribute(libc::IFLA_NET_NS_FD, &namespace.as_raw_fd().to_ne_bytes())];
         let info = [
             attribute(libc::IFLA_INFO_KIND, b"veth"),
             attribute(libc::IFLA_INFO_DATA, &attribute(VETH_INFO_PEER, &peer.concat())),
         ];
         let link = [
-            named(name),
+            new_link(name),
             attribute(libc::IFLA_GROUP, &group.to_ne_bytes()),
             attribute(libc::IFLA_LINKINFO, &info.concat()),
         ];
@@ -76,15 +73,25 @@ impl Link {
     fn header(self, flags: u32) -> Vec<u8> {
         [0, self.0, flags, flags].map(u32::to_ne_bytes).concat()
     }
+
+    /// The attribute of a route that leads out of this interface.
+    fn as_route_output(self) -> Vec<u8> {
+        attribute(libc::RTA_OIF, &self.0.to_ne_bytes())
+    }
+}
+
+/// The header and the name of an interface that has no index yet.
+fn new_link(name: &str) -> Vec<u8> {
+    [Link(0).header(0), attribute(libc::IFLA_IFNAME, format!("{name}\0").as_bytes())].concat()
 }
 
 /// Adds a route to the main table, or replaces it.
 pub(crate) fn replace_route(to: IpNet, next: NextHop) -> io::Result<()> {
-    let through = |link: Link| attribute(libc::RTA_OIF, &link.0.to_ne_bytes());
     let (scope, kind, attributes) = match next {
-        NextHop::Direct(link) => (libc::RT_SCOPE_LINK, libc::RTN_UNICAST, through(link)),
+        NextHop::Direct(link) => (libc::RT_SCOPE_LINK, libc::RTN_UNICAST, link.as_route_output()),
         NextHop::Gateway(link, gateway) => {
-            let attributes = [through(link), attribute(libc::RTA_GATEWAY, &encode(gateway).1)];
+            let (_, gateway_bytes) = encode(gateway);
+            let attributes = [link.as_route_output(), attribute(libc::RTA_GATEWAY, &gateway_bytes)];
             (libc::RT_SCOPE_UNIVERSE, libc::RTN_UNICAST, attributes.concat())
         }
         NextHop::Unreachable { metric } => (

@@ -72,19 +72,20 @@ impl InterfaceConfig {
     fn create(&self, name: &str, pid: i32) -> io::Result<()> {
         let namespace = File::open(format!("/proc/{pid}/ns/net"))?;
         let link = Link::add_veth(name, self.endpoint.group, INSIDE_END, &namespace)?;
+
         // The thread ends in the instance's namespace, so no other work can happen there by mistake.
-        let inside = || {
-            move_into_link_name_space(namespace.as_fd(), Some(LinkNameSpaceType::Network))?;
-            self.configure_inside()
-        };
         thread::scope(|scope| {
-            thread::Builder::new().spawn_scoped(scope, inside)?.join().expect("it does not panic")
+            let inside = thread::Builder::new().spawn_scoped(scope, || self.configure_inside(&namespace))?;
+            inside.join().expect("it does not panic")
         })?;
+
         // The host's routes come last: a connection before the inside is up would wait a second for neighbour discovery.
         self.configure_outside(link)
     }
 
-    fn configure_inside(&self) -> io::Result<()> {
+    /// Moves this thread into the instance's namespace, and configures the interfaces there.
+    fn configure_inside(&self, namespace: &File) -> io::Result<()> {
+        move_into_link_name_space(namespace.as_fd(), Some(LinkNameSpaceType::Network))?;
         Link::named("lo")?.set_up()?;
         let link = Link::named(INSIDE_END)?;
         link.generate_no_address()?;
@@ -142,15 +143,23 @@ pub fn exists(name: &str) -> bool {
 
 /// Moves the host's ends of all connected instances to their interface groups.
 pub async fn regroup(tools: &Tools, groups: &[(InstanceId, u32)]) -> Result<(), ToolError> {
-    let lines = || -> String {
-        let ends = groups.iter().map(|(id, group)| (host_end(*id), group)).filter(|(end, _)| exists(end));
-        ends.map(|(end, group)| format!("link set {end} group {group}\n")).collect()
-    };
     // If an instance ends at the same time, its interface is missing. The second attempt does not include it.
-    if command::run(&tools.ip, &["-force", "-batch", "-"], &lines()).await.is_err() {
-        tools.ip(&lines()).await?;
+    if command::run(&tools.ip, &["-force", "-batch", "-"], &regroup_commands(groups)).await.is_err() {
+        tools.ip(&regroup_commands(groups)).await?;
     }
     Ok(())
+}
+
+/// The commands of `ip` that set the group of each interface that exists now.
+fn regroup_commands(groups: &[(InstanceId, u32)]) -> String {
+    let mut lines = String::new();
+    for (id, group) in groups {
+        let end = host_end(*id);
+        if exists(&end) {
+            lines += &format!("link set {end} group {group}\n");
+        }
+    }
+    lines
 }
 
 /// Removes the *unreachable* route of an instance that is deleted.

@@ -34,8 +34,12 @@ pub(super) fn hosts(text: &str) -> Hosts {
     let mut hosts = Hosts::new();
     for line in text.lines() {
         let mut words = line.split('#').next().unwrap_or_default().split_whitespace();
-        if let Some(address) = words.next().and_then(|word| word.parse::<IpAddr>().ok()).filter(is_routable) {
-            words.for_each(|name| hosts.entry(name.to_ascii_lowercase()).or_default().push(address));
+        let Some(Ok(address)) = words.next().map(str::parse::<IpAddr>) else { continue };
+        if !is_routable(&address) {
+            continue;
+        }
+        for name in words {
+            hosts.entry(name.to_ascii_lowercase()).or_default().push(address);
         }
     }
     hosts
@@ -51,22 +55,31 @@ pub(super) struct ResolvConf {
 }
 
 impl ResolvConf {
-    /// Parses it. Without a search list, the domain of the host name is one, as in the C library.
+    /// Parses the file. Without a search list, the host's own domain is searched, as in the C library.
     pub(super) fn parse(text: &str, host_name: &str) -> Self {
-        let mut search: Vec<&str> = host_name.trim().split_once('.').map(|(_, it)| it).into_iter().collect();
+        let mut domains = match host_name.trim().split_once('.') {
+            Some((_, host_domain)) => vec![host_domain],
+            None => Vec::new(),
+        };
         let mut ndots = 1;
         for line in text.lines() {
             let mut words = line.split(['#', ';']).next().unwrap_or_default().split_whitespace();
             match words.next() {
-                Some("search" | "domain") => search = words.collect(),
+                Some("search" | "domain") => domains = words.collect(),
                 Some("options") => {
                     ndots = words.find_map(|word| word.strip_prefix("ndots:")?.parse().ok()).unwrap_or(ndots);
                 }
                 _ => {}
             }
         }
-        let search = search.iter().map(|domain| domain.trim_matches('.')).filter(|domain| !domain.is_empty());
-        let search = search.take(SEARCH_DOMAINS).map(str::to_owned).collect();
+
+        let search = domains
+            .iter()
+            .map(|domain| domain.trim_matches('.'))
+            .filter(|domain| !domain.is_empty())
+            .take(SEARCH_DOMAINS)
+            .map(str::to_owned)
+            .collect();
         Self { servers: nameservers::nameservers(text), search, ndots }
     }
 
@@ -75,25 +88,31 @@ impl ResolvConf {
         let dots = name.matches('.').count();
         let is_complete = dots > SEARCH_DOTS_MAX || matches!(name.rsplit('.').next(), Some("" | TOP));
         let is_short = dots < self.ndots;
-        let domains = self.search.iter().filter(|_| is_short || !is_complete);
-        let mut names: Vec<_> = domains.map(|domain| Some(format!("{name}.{domain}"))).collect();
-        let own = if is_short { names.len() } else { 0 };
-        names.insert(own, None);
+
+        let mut names = Vec::new();
+        if is_short || !is_complete {
+            names.extend(self.search.iter().map(|domain| Some(format!("{name}.{domain}"))));
+        }
+
+        // A short name is tried as it is last, and any other name first.
+        let position = if is_short { names.len() } else { 0 };
+        names.insert(position, None);
         names
     }
 
     /// The queries that tell whether a lookup of a name would find something on the host; `None` if one cannot be made.
     pub(super) fn presence_queries(&self, question: &Question<'_>) -> Option<Vec<PresenceQuery>> {
         let name = question.name();
-        let query = |candidate: Option<String>| {
+        let mut queries = Vec::new();
+        for candidate in self.candidates(&name) {
             let candidate = candidate.unwrap_or_else(|| name.clone());
-            let made_up = format!("{MADE_UP_NAME}{}", &candidate[name.len()..]);
-            Some(PresenceQuery {
+            let search_suffix = &candidate[name.len()..];
+            queries.push(PresenceQuery {
                 real: question.about_known(&candidate)?,
-                made_up: question.about_known(&made_up)?,
-            })
-        };
-        self.candidates(&name).into_iter().map(query).collect()
+                made_up: question.about_known(&format!("{MADE_UP_NAME}{search_suffix}"))?,
+            });
+        }
+        Some(queries)
     }
 }
 
@@ -119,24 +138,36 @@ impl Upstream<'_> {
         bytes: &[u8],
     ) -> Result<Vec<u8>, NoAnswer> {
         let Some(kind) = question.address_type() else { return self.ask(bytes).await };
-        let search = async {
-            let mut failed = None;
-            for name in conf.candidates(&question.name()) {
-                let Some(name) = name else {
+        let search = self.search(conf, question, bytes, kind);
+        tokio::time::timeout(SEARCH_TIMEOUT.into(), search).await.unwrap_or(Err(NoAnswer))
+    }
+
+    /// Tries the name of an address query as it is and below each search domain, until one of them exists.
+    async fn search(
+        &self,
+        conf: &ResolvConf,
+        question: &Question<'_>,
+        bytes: &[u8],
+        kind: TYPE,
+    ) -> Result<Vec<u8>, NoAnswer> {
+        let mut negative_answer = None;
+        for candidate in conf.candidates(&question.name()) {
+            match candidate {
+                Some(name) => {
+                    if let Some(answer) = self.below_domain(question, &name, kind).await? {
+                        return Ok(answer);
+                    }
+                }
+                None => {
                     let answer = self.ask(bytes).await?;
                     if !matches!(nameservers::code(&answer), RCODE::NameError | RCODE::Refused) {
                         return Ok(answer);
                     }
-                    failed = Some(answer);
-                    continue;
-                };
-                if let Some(answer) = self.below_domain(question, &name, kind).await? {
-                    return Ok(answer);
+                    negative_answer = Some(answer);
                 }
             }
-            failed.ok_or(NoAnswer)
-        };
-        tokio::time::timeout(SEARCH_TIMEOUT.into(), search).await.unwrap_or(Err(NoAnswer))
+        }
+        negative_answer.ok_or(NoAnswer)
     }
 
     /// Whether the nameservers have one of these names, with records of any type; `None` if they do not say.
@@ -162,21 +193,25 @@ impl Upstream<'_> {
         Some(if is_wildcard { Presence::Absent } else { Presence::Present })
     }
 
-    /// The answer by way of a longer name, if that has an address of any family: both families must lead to one host.
+    /// Answers a question with an alias for `name`, which is below a search domain. An address of either family is
+    /// enough for that, because the lookups of both families must lead to the same host.
     async fn below_domain(
         &self,
         question: &Question<'_>,
         name: &str,
         kind: TYPE,
     ) -> Result<Option<Vec<u8>>, NoAnswer> {
-        for family in [kind, if kind == TYPE::A { TYPE::AAAA } else { TYPE::A }] {
+        let other_kind = if kind == TYPE::A { TYPE::AAAA } else { TYPE::A };
+        for family in [kind, other_kind] {
             let Some(query) = question.about(name, family) else { break };
             let answer = self.ask(&query).await?;
-            let Some(found) = Packet::parse(&answer).ok().filter(|it| it.rcode() == RCODE::NoError) else {
+            let Ok(packet) = Packet::parse(&answer) else { break };
+            if packet.rcode() != RCODE::NoError {
                 break;
-            };
-            if found.answers.iter().any(|record| record.rdata.type_code() == family) {
-                let records = if family == kind { found.answers } else { Vec::new() };
+            }
+
+            if packet.answers.iter().any(|record| record.rdata.type_code() == family) {
+                let records = if family == kind { packet.answers } else { Vec::new() };
                 return Ok(Some(question.answer_alias(name, records)));
             }
         }

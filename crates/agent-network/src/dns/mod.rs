@@ -23,6 +23,7 @@ mod table;
 mod tests;
 
 pub use supervisor::{ResolverSupervisor, Status};
+pub(crate) use table::Service;
 pub use table::{Entry, Table};
 
 pub use server::run as resolve;

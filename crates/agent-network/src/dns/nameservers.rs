@@ -21,13 +21,13 @@ const RESOLVER_UPSTREAMS: usize = 3;
 /// Parses the nameservers of a `resolv.conf`. The default is the host itself, as in the C library.
 pub(super) fn nameservers(text: &str) -> Vec<SocketAddr> {
     let lines = text.lines().filter_map(|line| line.trim().strip_prefix("nameserver"));
-    let mut found: Vec<SocketAddr> =
+    let mut servers: Vec<SocketAddr> =
         lines.filter_map(|rest| address(rest.split_whitespace().next()?)).collect();
-    if found.is_empty() {
-        found.push((Ipv4Addr::LOCALHOST, 53).into());
+    if servers.is_empty() {
+        servers.push((Ipv4Addr::LOCALHOST, 53).into());
     }
-    found.truncate(RESOLVER_UPSTREAMS);
-    found
+    servers.truncate(RESOLVER_UPSTREAMS);
+    servers
 }
 
 /// Parses an address. A link-local one may have an interface: `fe80::1%eth0`.
@@ -56,23 +56,37 @@ struct Fallback {
     since: Instant,
 }
 
-impl Preferred {
-    fn set(&self, servers: &[SocketAddr], index: usize) {
-        let mut fallback = self.0.lock();
-        let is_known =
-            |old: &&Fallback| old.servers == servers && old.index == index && old.since.elapsed() < PREFERRED;
-        let since = fallback.as_ref().filter(is_known).map_or_else(Instant::now, |old| old.since);
-        *fallback = (index > 0).then(|| Fallback { servers: servers.to_vec(), index, since });
-    }
-
-    fn get(&self, servers: &[SocketAddr]) -> usize {
-        let fallback = self.0.lock();
-        let is_valid = |old: &&Fallback| old.servers == servers && old.since.elapsed() < PREFERRED;
-        fallback.as_ref().filter(is_valid).map_or(0, |old| old.index)
+impl Fallback {
+    fn is_valid_for(&self, servers: &[SocketAddr]) -> bool {
+        self.servers == servers && self.since.elapsed() < PREFERRED
     }
 }
 
-/// Queries one nameserver after the other until one answers.
+impl Preferred {
+    fn set(&self, servers: &[SocketAddr], index: usize) {
+        let mut fallback = self.0.lock();
+        if index == 0 {
+            *fallback = None;
+            return;
+        }
+
+        // Further answers of the same server do not extend its preference.
+        let since = match &*fallback {
+            Some(old) if old.index == index && old.is_valid_for(servers) => old.since,
+            _ => Instant::now(),
+        };
+        *fallback = Some(Fallback { servers: servers.to_vec(), index, since });
+    }
+
+    fn get(&self, servers: &[SocketAddr]) -> usize {
+        match &*self.0.lock() {
+            Some(fallback) if fallback.is_valid_for(servers) => fallback.index,
+            _ => 0,
+        }
+    }
+}
+
+/// Sends a query to one nameserver after the other, until one answers. If all refuse it, returns the first refusal.
 pub(super) async fn forward(
     servers: &[SocketAddr],
     preferred: &Preferred,
@@ -82,36 +96,50 @@ pub(super) async fn forward(
     let limit = Duration::from(RESOLVER_UPSTREAM_TIMEOUT);
     let first = preferred.get(servers);
     let mut refusals = Vec::new();
+
     // A single nameserver is queried several times, because packets can be lost.
     for attempt in first..first + servers.len().max(RESOLVER_UPSTREAMS) {
         if refusals.len() >= servers.len() {
             break;
         }
-        let server = servers[attempt % servers.len()];
-        let answer = match protocol {
-            Protocol::Udp => timeout(limit, by_udp(server, question)).await,
-            Protocol::Tcp => match timeout(limit / 2, by_tcp(server, question)).await {
-                Ok(Ok(answer)) => Ok(Ok(answer)),
-                // Some home routers support only UDP.
-                _ => timeout(limit / 2, by_udp(server, question)).await,
-            },
-        };
-        let Ok(Ok(mut answer)) = answer else { continue };
-        // Another nameserver may know it.
+
+        let index = attempt % servers.len();
+        let server = servers[index];
+        let Some(mut answer) = ask(server, question, protocol).await else { continue };
+
+        // Another nameserver may know the name.
         if matches!(code(&answer), RCODE::ServerFailure | RCODE::Refused) {
             refusals.push(answer);
             continue;
         }
-        if protocol == Protocol::Udp && answer[2] & TRUNCATED != 0 {
-            // Some clients do not repeat the query over TCP.
-            if let Ok(Ok(complete)) = timeout(limit, by_tcp(server, question)).await {
-                answer = complete;
-            }
+
+        // Some clients do not repeat a truncated query over TCP, so the resolver does it for them.
+        let is_truncated = protocol == Protocol::Udp && answer[2] & TRUNCATED != 0;
+        if is_truncated && let Ok(Ok(complete)) = timeout(limit, by_tcp(server, question)).await {
+            answer = complete;
         }
-        preferred.set(servers, attempt % servers.len());
+
+        preferred.set(servers, index);
         return Ok(answer);
     }
+
     refusals.into_iter().next().ok_or(NoAnswer)
+}
+
+/// Sends a query to one nameserver. Returns `None` after an error or a timeout.
+async fn ask(server: SocketAddr, question: &[u8], protocol: Protocol) -> Option<Vec<u8>> {
+    let limit = Duration::from(RESOLVER_UPSTREAM_TIMEOUT);
+    let result = match protocol {
+        Protocol::Udp => timeout(limit, by_udp(server, question)).await,
+        Protocol::Tcp => {
+            if let Ok(Ok(answer)) = timeout(limit / 2, by_tcp(server, question)).await {
+                return Some(answer);
+            }
+            // Some home routers support only UDP.
+            timeout(limit / 2, by_udp(server, question)).await
+        }
+    };
+    result.ok()?.ok()
 }
 
 /// The transport protocol of a query, also used to forward it.

@@ -29,12 +29,15 @@ impl<'a> Question<'a> {
     /// Parses a query. The error is the answer to an unsupported one, or `None` if the message is not a query.
     pub(super) fn parse(bytes: &'a [u8]) -> Result<Self, Option<Vec<u8>>> {
         let packet = Packet::parse(bytes).map_err(|_| None)?;
-        let own = Self { packet };
-        match (own.packet.opcode(), own.packet.questions.len()) {
-            _ if own.packet.has_flags(PacketFlag::RESPONSE) => Err(None),
-            (OPCODE::StandardQuery, 1) => Ok(own),
-            (OPCODE::StandardQuery, _) => Err(Some(own.refuse(RCODE::FormatError))),
-            _ => Err(Some(own.refuse(RCODE::NotImplemented))),
+        if packet.has_flags(PacketFlag::RESPONSE) {
+            return Err(None);
+        }
+
+        let query = Self { packet };
+        match (query.packet.opcode(), query.packet.questions.len()) {
+            (OPCODE::StandardQuery, 1) => Ok(query),
+            (OPCODE::StandardQuery, _) => Err(Some(query.refuse(RCODE::FormatError))),
+            _ => Err(Some(query.refuse(RCODE::NotImplemented))),
         }
     }
 
@@ -50,7 +53,10 @@ impl<'a> Question<'a> {
 
     /// The address of a reverse lookup.
     pub(super) fn address(&self) -> Option<IpAddr> {
-        (self.packet.questions[0].qtype == QTYPE::TYPE(TYPE::PTR)).then(|| address(&self.name()))?
+        if self.packet.questions[0].qtype != QTYPE::TYPE(TYPE::PTR) {
+            return None;
+        }
+        address(&self.name())
     }
 
     /// The type of a query for addresses.
@@ -90,15 +96,21 @@ impl<'a> Question<'a> {
     }
 
     /// The answer about an internal name. `rotation` selects the address that comes first.
-    pub(super) fn answer(&self, found: Lookup, rotation: usize) -> Vec<u8> {
-        let Lookup::Addresses(all) = found else { return self.refuse(RCODE::NameError) };
-        let wanted = self.packet.questions[0].qtype;
-        let is_wanted = |kind| wanted == QTYPE::ANY || wanted == QTYPE::TYPE(kind);
-        let record = |address: IpAddr| match address {
-            IpAddr::V4(address) => is_wanted(TYPE::A).then(|| RData::A(A::from(address))),
-            IpAddr::V6(address) => is_wanted(TYPE::AAAA).then(|| RData::AAAA(AAAA::from(address))),
-        };
-        let mut data: Vec<RData<'_>> = all.into_iter().filter_map(record).collect();
+    pub(super) fn answer(&self, lookup: Lookup, rotation: usize) -> Vec<u8> {
+        let Lookup::Addresses(addresses) = lookup else { return self.refuse(RCODE::NameError) };
+        let query_type = self.packet.questions[0].qtype;
+        let wants_ipv4 = matches!(query_type, QTYPE::ANY | QTYPE::TYPE(TYPE::A));
+        let wants_ipv6 = matches!(query_type, QTYPE::ANY | QTYPE::TYPE(TYPE::AAAA));
+
+        let mut data = Vec::new();
+        for address in addresses {
+            match address {
+                IpAddr::V4(address) if wants_ipv4 => data.push(RData::A(A::from(address))),
+                IpAddr::V6(address) if wants_ipv6 => data.push(RData::AAAA(AAAA::from(address))),
+                _ => {}
+            }
+        }
+
         if !data.is_empty() {
             let first = rotation % data.len();
             data.rotate_left(first);
@@ -135,24 +147,27 @@ impl<'a> Question<'a> {
         if self.packet.has_flags(PacketFlag::RECURSION_DESIRED) {
             packet.set_flags(PacketFlag::RECURSION_DESIRED);
         }
+
         packet.questions.clone_from(&self.packet.questions);
-        if let Some(question) = packet.questions.first().cloned() {
-            let record = |data| ResourceRecord::new(question.qname.clone(), CLASS::IN, TTL, data);
-            packet.answers = data.into_iter().map(record).collect();
+        if let Some(question) = self.packet.questions.first() {
+            for record in data {
+                packet.answers.push(ResourceRecord::new(question.qname.clone(), CLASS::IN, TTL, record));
+            }
         }
-        let opt = OPT { opt_codes: vec![], udp_packet_size: UDP_SIZE, version: 0 };
-        *packet.opt_mut() = self.packet.opt().map(|_| opt);
+        if self.packet.opt().is_some() {
+            *packet.opt_mut() = Some(OPT { opt_codes: vec![], udp_packet_size: UDP_SIZE, version: 0 });
+        }
         packet.build_bytes_vec_compressed().unwrap_or_default()
     }
 
     /// Truncates an answer of another server to the maximum UDP size of this client.
     pub(super) fn fit(&self, answer: Vec<u8>) -> Vec<u8> {
-        let limit = usize::from(
-            self.packet.opt().map_or(DEFAULT_UDP_SIZE, |opt| opt.udp_packet_size.max(DEFAULT_UDP_SIZE)),
-        );
+        let client_size = self.packet.opt().map_or(DEFAULT_UDP_SIZE, |opt| opt.udp_packet_size);
+        let limit = usize::from(client_size.max(DEFAULT_UDP_SIZE));
         if answer.len() <= limit {
             return answer;
         }
+
         let Ok(mut packet) = Packet::parse(&answer) else { return self.refuse(RCODE::ServerFailure) };
         packet.name_servers.clear();
         packet.additional_records.clear();
@@ -178,7 +193,11 @@ fn address(name: &str) -> Option<IpAddr> {
     }
     let digits: String = name.strip_suffix(".ip6.arpa")?.split('.').rev().collect();
     let is_full = digits.len() == 32 && name.len() == 32 * 2 - 1 + ".ip6.arpa".len();
-    is_full.then(|| u128::from_str_radix(&digits, 16).ok().map(Ipv6Addr::from_bits))?.map(IpAddr::V6)
+    if !is_full {
+        return None;
+    }
+    let bits = u128::from_str_radix(&digits, 16).ok()?;
+    Some(IpAddr::V6(Ipv6Addr::from_bits(bits)))
 }
 
 #[cfg(test)]

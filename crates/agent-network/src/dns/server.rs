@@ -99,13 +99,7 @@ impl<T> WatchedFile<T> {
     }
 
     fn read(&mut self) -> Arc<T> {
-        let version = |stat: Stat| FileVersion {
-            inode: stat.st_ino,
-            modified_secs: stat.st_mtime,
-            modified_nanos: stat.st_mtime_nsec,
-            bytes: stat.st_size,
-        };
-        let version = rustix::fs::stat(&self.path).ok().map(version);
+        let version = rustix::fs::stat(&self.path).ok().map(FileVersion::of);
         if version != self.version
             && let Ok(bytes) = std::fs::read(&self.path)
             && let Some(new) = (self.parse)(&String::from_utf8_lossy(&bytes))
@@ -234,46 +228,56 @@ impl Server {
         None
     }
 
+    /// Answers one query: from the client's environment, from another app, or by asking the host's nameservers.
+    /// Returns `None` if the message is not a query.
     async fn answer(self: &Arc<Self>, from: IpAddr, bytes: &[u8], protocol: Protocol) -> Option<Vec<u8>> {
         let question = match Question::parse(bytes) {
             Ok(question) => question,
             Err(answer) => return answer,
         };
-        let (table, conf) = {
+
+        let table;
+        let conf;
+        {
             let mut files = self.files.lock();
-            (files.table.read(), files.resolv_conf.read())
-        };
+            table = files.table.read();
+            conf = files.resolv_conf.read();
+        }
+
+        // Only instances may query names, and only the agent may query the status.
         let Some(client) = table.at(from) else {
-            // Only instances may query names, and only the agent the status.
-            return Some(if from == self.own && question.is_status() {
-                question.answer_text(&self.report(&conf.servers))
-            } else {
-                question.refuse(RCODE::Refused)
-            });
+            if from == self.own && question.is_status() {
+                return Some(question.answer_text(&self.report(&conf.servers)));
+            }
+            return Some(question.refuse(RCODE::Refused));
         };
         self.queries.fetch_add(1, Ordering::Relaxed);
+
         if let Some(answer) = self.own_answer(&table, client, &question) {
             return Some(answer);
         }
-        if let Some(found) = table.find_in_other_app(client, &question.name())
+
+        // Other tenants choose the names of other apps, so such a name must not hide one that the host has.
+        if let Some(lookup) = table.find_in_other_app(client, &question.name())
             && self.presence_on_host(client, &question, &conf).await == Some(Presence::Absent)
         {
-            return Some(question.answer(found, self.rotation.fetch_add(1, Ordering::Relaxed)));
+            return Some(question.answer(lookup, self.rotation.fetch_add(1, Ordering::Relaxed)));
         }
+
         let Some(_slot) = self.admit(&client.tenant()) else {
             return Some(question.refuse(RCODE::ServerFailure));
         };
         let servers = self.nameservers(&conf);
         let upstream = Upstream { servers: &servers, preferred: &self.preferred, protocol };
-        let answer = upstream.lookup(&conf, &question, bytes).await;
-        Some(match answer {
+        let answer = match upstream.lookup(&conf, &question, bytes).await {
             Ok(answer) if protocol == Protocol::Udp => question.fit(answer),
             Ok(answer) => answer,
             Err(NoAnswer) => {
                 self.silent.fetch_add(1, Ordering::Relaxed);
                 question.refuse(RCODE::ServerFailure)
             }
-        })
+        };
+        Some(answer)
     }
 
     /// The nameservers to ask. The host may use this resolver too, which must not query itself.
@@ -295,46 +299,58 @@ impl Server {
         if remembered.is_some_and(|remembered| !remembered.is_due) {
             return previous;
         }
+
         let queries = conf.presence_queries(question)?;
         let Some(slot) = self.admit(&client.tenant()) else { return previous };
         let servers = self.nameservers(conf);
-        let own = Arc::clone(self);
+        let resolver = Arc::clone(self);
         let check = tokio::spawn(async move {
-            let upstream = Upstream { servers: &servers, preferred: &own.preferred, protocol: Protocol::Udp };
+            let upstream =
+                Upstream { servers: &servers, preferred: &resolver.preferred, protocol: Protocol::Udp };
             let answer = upstream.presence(&queries).await;
             drop(slot);
-            own.host_names.record(name, answer)
+            resolver.host_names.record(name, answer)
         });
+
         if previous.is_none() {
             return check.await.ok();
         }
-        timeout(RECHECK_WAIT, check).await.ok().and_then(Result::ok).or(previous)
+        match timeout(RECHECK_WAIT, check).await {
+            Ok(Ok(presence)) => Some(presence),
+            _ => previous,
+        }
     }
 
     /// The answer from the client's own environment or the `hosts` file; `None` if neither has the name.
     fn own_answer(&self, table: &Table, client: &Entry, question: &Question<'_>) -> Option<Vec<u8>> {
         if let Some(address) = question.address() {
             let name = table.name_of(client, address);
-            return (name.is_some() || is_local(address, self.own))
-                .then(|| question.answer_name(name.as_deref()));
+            if name.is_none() && !is_local(address, self.own) {
+                return None;
+            }
+            return Some(question.answer_name(name.as_deref()));
         }
+
         let name = question.name();
         match table.find(client, &name) {
             Lookup::Foreign => {
                 let hosts = self.files.lock().hosts.read();
-                let addresses = hosts.get(&name).filter(|_| question.address_type().is_some())?;
-                Some(question.answer(Lookup::Addresses(addresses.clone()), 0))
+                match hosts.get(&name) {
+                    Some(addresses) if question.address_type().is_some() => {
+                        Some(question.answer(Lookup::Addresses(addresses.clone()), 0))
+                    }
+                    _ => None,
+                }
             }
-            found => Some(question.answer(found, self.rotation.fetch_add(1, Ordering::Relaxed))),
+            lookup => Some(question.answer(lookup, self.rotation.fetch_add(1, Ordering::Relaxed))),
         }
     }
 
     pub(super) fn report(&self, servers: &[SocketAddr]) -> String {
-        let count = |counter: &AtomicU64| counter.load(Ordering::Relaxed);
         let report = Report {
-            queries: count(&self.queries),
-            silent: count(&self.silent),
-            refused: count(&self.refused),
+            queries: self.queries.load(Ordering::Relaxed),
+            silent: self.silent.load(Ordering::Relaxed),
+            refused: self.refused.load(Ordering::Relaxed),
             over_share: self.over_share.lock().take(),
             servers: servers.to_vec(),
         };
@@ -361,4 +377,15 @@ struct FileVersion {
     modified_secs: i64,
     modified_nanos: u64,
     bytes: i64,
+}
+
+impl FileVersion {
+    fn of(stat: Stat) -> Self {
+        Self {
+            inode: stat.st_ino,
+            modified_secs: stat.st_mtime,
+            modified_nanos: stat.st_mtime_nsec,
+            bytes: stat.st_size,
+        }
+    }
 }

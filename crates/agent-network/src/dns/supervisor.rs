@@ -109,9 +109,9 @@ impl ResolverSupervisor {
         {
             let mut current = self.table.lock();
             let mut table = current.clone().unwrap_or_default();
-            let same = |known: &&mut Entry| known.addresses.first() == entry.addresses.first();
-            match table.instances.iter_mut().find(same) {
-                Some(known) => known.addresses = entry.addresses,
+            let own_address = entry.addresses.first();
+            match table.instances.iter_mut().find(|listed| listed.addresses.first() == own_address) {
+                Some(listed) => listed.addresses = entry.addresses,
                 None => table.instances.push(entry),
             }
             self.write(&mut current, table)?;
@@ -136,31 +136,37 @@ impl ResolverSupervisor {
         Ok(())
     }
 
-    /// Runs the resolver, as soon as there is a table.
+    /// Keeps a resolver process running, as soon as there is a table. Adopts the resolver of the previous agent, and
+    /// replaces it if it runs another version of the program.
     pub async fn run(&self) {
         let Some(helper) = &self.helper else { return std::future::pending().await };
         while !helper.directory.join(TABLE).exists() {
             tokio::time::sleep(RESOLVER_STARTUP_INTERVAL).await;
         }
+
         let mut backoff = Backoff::restart();
         let mut running = helper.find();
-        let mut sockets = running.as_ref().and_then(|found| Sockets::of(found.pid()).ok());
+        let mut sockets = running.as_ref().and_then(|process| Sockets::of(process.pid()).ok());
         loop {
-            let old = match running.take() {
-                Some(found) if is_same_program(&found) => {
+            let outdated = match running.take() {
+                Some(process) if is_same_program(&process) => {
                     self.is_started.send_replace(true);
-                    self.watch(&found).await;
+                    self.watch(&process).await;
                     self.restarts.fetch_add(1, Ordering::Relaxed);
                     tracing::warn!("the DNS resolver exited; restarting it");
                     None
                 }
                 other => other,
             };
-            if let (Some(old), None) = (&old, &sockets) {
-                // The old resolver's sockets could not be copied, so it must end before they can be bound again.
-                old.signal(StopSignal::TERM);
-                old.ended().await;
+
+            // If the sockets of an outdated resolver could not be copied, it must end before they can be bound again.
+            if let Some(outdated) = &outdated
+                && sockets.is_none()
+            {
+                outdated.signal(StopSignal::TERM);
+                outdated.ended().await;
             }
+
             match self.start(helper, &mut sockets) {
                 Ok(process) => {
                     running = Some(process);
@@ -174,52 +180,53 @@ impl ResolverSupervisor {
                     tokio::time::sleep(backoff.next_wait()).await;
                 }
             }
-            if let Some(old) = old {
-                old.signal(StopSignal::TERM);
+
+            // Otherwise the outdated resolver has answered queries until now.
+            if let Some(outdated) = outdated {
+                outdated.signal(StopSignal::TERM);
             }
         }
     }
 
     fn start(&self, helper: &Helper, sockets: &mut Option<Sockets>) -> Result<Process, String> {
-        let failed = |error: io::Error| format!("cannot start the DNS resolver: {error}");
-        if sockets.is_none() {
-            *sockets = Some(Sockets::bind(self.gateway)?);
-        }
-        let own = sockets.as_ref().expect("they were bound");
-        let udp = own.udp.try_clone().map_err(failed)?;
-        let tcp = own.tcp.try_clone().map_err(failed)?;
-        helper.start(udp.into(), tcp.into()).map_err(failed)
+        let sockets = match sockets {
+            Some(sockets) => sockets,
+            None => sockets.insert(Sockets::bind(self.gateway)?),
+        };
+        sockets.start_resolver(helper).map_err(|error| format!("cannot start the DNS resolver: {error}"))
     }
 
-    /// Checks its status until it ends.
+    /// Fetches the status of the resolver at intervals, until its process ends.
     async fn watch(&self, process: &Process) {
-        let mut silent = None;
+        let mut previous_unanswered = None;
         loop {
-            let report = timeout(Duration::from(RESOLVER_UPSTREAM_TIMEOUT), self.fetch_report()).await;
-            let report = report.ok().and_then(Result::ok);
-            let error = match (&report, silent) {
-                (Some(report), Some(before)) if report.silent > before => {
-                    let servers = report.servers.iter().map(|server| server.ip().to_string());
-                    let servers = servers.collect::<Vec<_>>().join(", ");
-                    Some(format!(
-                        "instances cannot resolve external names: no nameserver of this host answers \
-                         ({servers}); see /etc/resolv.conf, which is read again when it changes"
-                    ))
-                }
-                (None, _) => Some("the DNS resolver is not responding".to_owned()),
+            let report = match timeout(Duration::from(RESOLVER_UPSTREAM_TIMEOUT), self.fetch_report()).await {
+                Ok(Ok(report)) => Some(report),
                 _ => None,
             };
-            silent = report.as_ref().map(|report| report.silent).or(silent);
-            if let Some(holder) = report.as_ref().and_then(|report| report.over_share.as_ref()) {
-                tracing::warn!("too many DNS queries: {holder} has reached its share");
+
+            let mut error = None;
+            if let Some(report) = &report {
+                if previous_unanswered.is_some_and(|previous| report.silent > previous) {
+                    error = Some(no_nameserver_answers(report));
+                }
+                previous_unanswered = Some(report.silent);
+                if let Some(holder) = &report.over_share {
+                    tracing::warn!("too many DNS queries: {holder} has reached its share");
+                }
+            } else {
+                error = Some("the DNS resolver is not responding".to_owned());
             }
+
             let has_changed = self.status.lock().error != error;
-            match &error {
-                Some(error) if has_changed => tracing::error!("{error}"),
-                None if has_changed => tracing::info!("the DNS resolver is healthy"),
-                _ => {}
+            if has_changed {
+                match &error {
+                    Some(error) => tracing::error!("{error}"),
+                    None => tracing::info!("the DNS resolver is healthy"),
+                }
             }
             *self.status.lock() = Status { report, error };
+
             if timeout(Duration::from(AGENT_RECONCILE), process.ended()).await.is_ok() {
                 return;
             }
@@ -233,6 +240,7 @@ impl ResolverSupervisor {
         let name = Name::new(STATUS).expect("a name");
         question.questions.push(Question::new(name, TYPE::TXT.into(), CLASS::CH.into(), false));
         socket.send(&question.build_bytes_vec().map_err(io::Error::other)?).await?;
+
         let mut answer = vec![0; 4096];
         let length = socket.recv(&mut answer).await?;
         let answer = Packet::parse(&answer[..length]).map_err(io::Error::other)?;
@@ -249,31 +257,34 @@ impl ResolverSupervisor {
     }
 }
 
+fn no_nameserver_answers(report: &Report) -> String {
+    let addresses: Vec<String> = report.servers.iter().map(|server| server.ip().to_string()).collect();
+    let servers = addresses.join(", ");
+    format!(
+        "instances cannot resolve external names: no nameserver of this host answers \
+         ({servers}); see /etc/resolv.conf, which is read again when it changes"
+    )
+}
+
 impl Sockets {
-    /// Copies those of a running resolver.
+    /// Copies the sockets of a running resolver, which has them as its standard input and output.
     fn of(pid: i32) -> io::Result<Self> {
         let pid = rustix::process::Pid::from_raw(pid).ok_or(io::ErrorKind::NotFound)?;
         let process = pidfd_open(pid, PidfdFlags::empty())?;
-        let copy = |number| pidfd_getfd(&process, number, PidfdGetfdFlags::empty());
-        Ok(Self { udp: copy(0)?, tcp: copy(1)? })
+        let udp = pidfd_getfd(&process, libc::STDIN_FILENO, PidfdGetfdFlags::empty())?;
+        let tcp = pidfd_getfd(&process, libc::STDOUT_FILENO, PidfdGetfdFlags::empty())?;
+        Ok(Self { udp, tcp })
+    }
+
+    fn start_resolver(&self, helper: &Helper) -> io::Result<Process> {
+        let udp = self.udp.try_clone()?;
+        let tcp = self.tcp.try_clone()?;
+        helper.start(udp.into(), tcp.into())
     }
 
     fn bind(gateway: Ipv4Addr) -> Result<Self, String> {
         let address = SocketAddr::from((gateway, PORT));
-        let bind = |kind: Type, protocol: Protocol| -> io::Result<Socket> {
-            let socket = Socket::new(Domain::IPV4, kind, Some(protocol))?;
-            // The host may have a resolver that listens on all addresses and allows others, as dnsmasq does.
-            socket.set_reuse_address(true)?;
-            socket.bind(&address.into())?;
-            Ok(socket)
-        };
-        let listen = || -> io::Result<Self> {
-            let udp = bind(Type::DGRAM, Protocol::UDP)?;
-            let tcp = bind(Type::STREAM, Protocol::TCP)?;
-            tcp.listen(RESOLVER_BACKLOG)?;
-            Ok(Self { udp: udp.into(), tcp: tcp.into() })
-        };
-        listen().map_err(|error| {
+        Self::listen(address).map_err(|error| {
             let advice = match error.kind() {
                 io::ErrorKind::AddrInUse => {
                     "; a nameserver on this host listens on all addresses: bind it to specific addresses \
@@ -284,4 +295,19 @@ impl Sockets {
             format!("instances cannot resolve names: cannot listen on {address}: {error}{advice}")
         })
     }
+
+    fn listen(address: SocketAddr) -> io::Result<Self> {
+        let udp = bind_socket(address, Type::DGRAM, Protocol::UDP)?;
+        let tcp = bind_socket(address, Type::STREAM, Protocol::TCP)?;
+        tcp.listen(RESOLVER_BACKLOG)?;
+        Ok(Self { udp: udp.into(), tcp: tcp.into() })
+    }
+}
+
+fn bind_socket(address: SocketAddr, kind: Type, protocol: Protocol) -> io::Result<Socket> {
+    let socket = Socket::new(Domain::IPV4, kind, Some(protocol))?;
+    // The host may have a resolver that listens on all addresses and allows others, as dnsmasq does.
+    socket.set_reuse_address(true)?;
+    socket.bind(&address.into())?;
+    Ok(socket)
 }

@@ -83,6 +83,8 @@ pub struct Entry {
 impl Entry {
     /// The entry of an instance with these addresses.
     pub fn of(id: InstanceId, spec: &InstanceSpec, ipv4: Option<Ipv4Addr>, is_ready: bool) -> Self {
+        let mut addresses = vec![IpAddr::V6(spec.address)];
+        addresses.extend(ipv4.map(IpAddr::V4));
         Self {
             id,
             org: spec.org.clone(),
@@ -90,10 +92,10 @@ impl Entry {
             // A build is in no environment, so the names of that environment's processes mean nothing to it.
             env: if spec.builds_for().is_some() { spec.process.clone() } else { spec.env.clone() },
             process: spec.process.clone(),
-            addresses: [IpAddr::V6(spec.address)].into_iter().chain(ipv4.map(IpAddr::V4)).collect(),
+            addresses,
             is_ready,
             is_starting: false,
-            host_name: spec.hostname.clone().filter(|_| spec.run.is_none()),
+            host_name: if spec.run.is_none() { spec.hostname.clone() } else { None },
         }
     }
 
@@ -108,6 +110,13 @@ impl Entry {
 
     pub(super) fn tenant(&self) -> Tenant {
         Tenant::new(&self.org, &self.app, &self.env)
+    }
+
+    /// Whether it runs on one of these hosts. A host is given by its own address, the first of its /64.
+    fn is_on_any(&self, hosts: &BTreeSet<Ipv6Addr>) -> bool {
+        let Some(IpAddr::V6(address)) = self.addresses.first() else { return false };
+        let prefix = address.to_bits() >> 64 << 64;
+        hosts.contains(&Ipv6Addr::from_bits(prefix | 1))
     }
 
     /// The entries of an environment's instances on other hosts.
@@ -155,15 +164,18 @@ impl Table {
         if silent.is_empty() {
             return self;
         }
-        let is_silent = |entry: &Entry| match entry.addresses.first() {
-            Some(IpAddr::V6(own)) => silent.contains(&Ipv6Addr::from_bits(own.to_bits() >> 64 << 64 | 1)),
-            _ => false,
-        };
-        let process = |entry: &Entry| entry.path().map(Name::clone);
-        let answering = self.instances.iter().filter(|entry| entry.is_ready && !is_silent(entry));
-        let answering: BTreeSet<_> = answering.map(process).collect();
+
+        let mut served_elsewhere = BTreeSet::new();
+        for entry in &self.instances {
+            if entry.is_ready && !entry.is_on_any(silent) {
+                served_elsewhere.insert(entry.path().map(Name::clone));
+            }
+        }
+
         for entry in &mut self.instances {
-            entry.is_ready &= !(is_silent(entry) && answering.contains(&process(entry)));
+            if entry.is_on_any(silent) && served_elsewhere.contains(&entry.path().map(Name::clone)) {
+                entry.is_ready = false;
+            }
         }
         self
     }
@@ -177,21 +189,39 @@ impl Table {
     /// the client's own app. No other environment has any effect on the result.
     pub fn find(&self, client: &Entry, name: &str) -> Lookup {
         let name = name.trim_end_matches('.');
-        let own = client.app.as_str();
-        if let Some(addresses) = self.named(client, own, name).or((name == TOP).then(Vec::new)) {
+        let own_app = client.app.as_str();
+        if let Some(addresses) = self.named(client, own_app, name) {
             return Lookup::Addresses(addresses);
         }
+        if name == TOP {
+            return Lookup::Addresses(Vec::new());
+        }
+
+        // Nothing exists below a name of the environment, such as `_grpclb._tcp.db` below `db`.
         let owner = owner_of(name);
         if owner != name && owner != TOP && self.find(client, owner) != Lookup::Foreign {
             return Lookup::Nothing;
         }
-        let Some((name, TOP)) = name.rsplit_once('.') else { return Lookup::Foreign };
-        let in_app = name.rsplit_once('.').filter(|(_, app)| *app == own).map(|(name, _)| name);
-        match in_app.into_iter().chain([name]).find_map(|name| self.internal(client, own, name)) {
-            Some(addresses) => Lookup::Addresses(addresses),
-            None if in_app.is_some_and(|name| !name.contains('.')) => Lookup::Nothing,
-            // Offices and cloud providers use this domain too, as in `metadata.google.internal`.
-            None => Lookup::Foreign,
+
+        let Some((below_top, TOP)) = name.rsplit_once('.') else { return Lookup::Foreign };
+        let below_own_app = match below_top.rsplit_once('.') {
+            Some((rest, app)) if app == own_app => Some(rest),
+            _ => None,
+        };
+        if let Some(rest) = below_own_app
+            && let Some(addresses) = self.internal(client, own_app, rest)
+        {
+            return Lookup::Addresses(addresses);
+        }
+        if let Some(addresses) = self.internal(client, own_app, below_top) {
+            return Lookup::Addresses(addresses);
+        }
+
+        // Offices and cloud providers use this domain too, as in `metadata.google.internal`. So only a name directly
+        // below the client's own app is known not to exist.
+        match below_own_app {
+            Some(rest) if !rest.contains('.') => Lookup::Nothing,
+            _ => Lookup::Foreign,
         }
     }
 
@@ -199,52 +229,75 @@ impl Table {
     /// of the client's; or `NAME.ENV.APP.internal` in another environment of its own app. Other tenants choose these names,
     /// so the result counts only if neither [`Table::find`] nor the host has the name.
     pub(super) fn find_in_other_app(&self, client: &Entry, name: &str) -> Option<Lookup> {
-        let addresses = |name: &str| {
-            let (name, app) = name.strip_suffix(TOP)?.strip_suffix('.')?.rsplit_once('.')?;
-            if app != client.app.as_str() {
-                return self.internal(client, app, name);
-            }
-            let (name, env) = name.rsplit_once('.')?;
-            // A service address works only between environments of the same name.
-            let service = self.service(&Entry { env: env.parse().ok()?, ..client.clone() }, app, name)?;
-            Some(self.ready(service).collect())
-        };
-        addresses(name).map(Lookup::Addresses).or_else(|| addresses(owner_of(name)).map(|_| Lookup::Nothing))
+        if let Some(addresses) = self.addresses_in_other_app(client, name) {
+            return Some(Lookup::Addresses(addresses));
+        }
+        let has_owner = self.addresses_in_other_app(client, owner_of(name)).is_some();
+        has_owner.then_some(Lookup::Nothing)
+    }
+
+    fn addresses_in_other_app(&self, client: &Entry, name: &str) -> Option<Vec<IpAddr>> {
+        let below_top = name.strip_suffix(TOP)?.strip_suffix('.')?;
+        let (below_app, app) = below_top.rsplit_once('.')?;
+        if app != client.app.as_str() {
+            return self.internal(client, app, below_app);
+        }
+
+        // A service address works only between environments of the same name, so these names lead to instances.
+        let (process, env) = below_app.rsplit_once('.')?;
+        let client_in_env = Entry { env: env.parse().ok()?, ..client.clone() };
+        let service = self.service(&client_in_env, app, process)?;
+        Some(self.ready(service).collect())
     }
 
     /// The addresses of a process, of a single instance, or of all ready instances of a process.
     fn internal(&self, client: &Entry, app: &str, name: &str) -> Option<Vec<IpAddr>> {
-        let all = || -> Option<Vec<IpAddr>> {
-            let service = self.service(client, app, name.strip_prefix(ALL)?)?;
-            if app != client.app.as_str() || self.ready(service).next().is_some() {
-                return Some(self.ready(service).collect());
-            }
-            let starting = self.instances.iter().filter(|it| it.is_starting && it.path() == service.path());
-            Some(starting.flat_map(|entry| entry.addresses.iter().copied()).collect())
-        };
-        self.named(client, app, name).or_else(all)
+        if let Some(addresses) = self.named(client, app, name) {
+            return Some(addresses);
+        }
+
+        let service = self.service(client, app, name.strip_prefix(ALL)?)?;
+        let ready: Vec<IpAddr> = self.ready(service).collect();
+        if app != client.app.as_str() || !ready.is_empty() {
+            return Some(ready);
+        }
+
+        // While none is ready, the client's own environment gets the starting instances.
+        let starting =
+            self.instances.iter().filter(|entry| entry.is_starting && entry.path() == service.path());
+        Some(starting.flat_map(|entry| entry.addresses.iter().copied()).collect())
     }
 
     /// The addresses of a process or of a single instance.
     fn named(&self, client: &Entry, app: &str, name: &str) -> Option<Vec<IpAddr>> {
         if let Some(service) = self.service(client, app, name) {
             // Hosts without an IPv4 prefix reach each other by IPv6 only.
-            let has_ipv4 = self.ready(service).next().is_none() || self.ready(service).any(|to| to.is_ipv4());
-            return Some(service.addresses.iter().copied().filter(|own| own.is_ipv6() || has_ipv4).collect());
+            let has_ipv4 =
+                self.ready(service).next().is_none() || self.ready(service).any(|address| address.is_ipv4());
+            return Some(
+                service.addresses.iter().copied().filter(|address| address.is_ipv6() || has_ipv4).collect(),
+            );
         }
-        let near =
-            self.instances.iter().filter(|entry| !name.contains('.') && is_in(client, app, entry.path()));
-        let named = near.filter(|entry| entry.name() == name || entry.host_name.as_deref() == Some(name));
-        // During a hand-over two instances have the same host name.
-        let current = named.max_by_key(|entry| (entry.is_ready, entry.is_starting, entry.id));
-        current.map(|entry| entry.addresses.clone())
+        if name.contains('.') {
+            return None;
+        }
+
+        // During a hand-over two instances have the same host name. A ready one wins, then a starting one.
+        let instance = self
+            .instances
+            .iter()
+            .filter(|entry| is_in(client, app, entry.path()))
+            .filter(|entry| entry.name() == name || entry.host_name.as_deref() == Some(name))
+            .max_by_key(|entry| (entry.is_ready, entry.is_starting, entry.id))?;
+        Some(instance.addresses.clone())
     }
 
-    /// From the end, because instances of a deleted environment may run beside a new one of its name.
+    /// Finds the service with a name. The newest one wins, because instances of a deleted environment may run beside a
+    /// new environment of the same name.
     fn service(&self, client: &Entry, app: &str, name: &str) -> Option<&Service> {
-        self.services
-            .iter()
-            .rfind(|one| is_in(client, app, one.path()) && one.names.iter().any(|own| own == name))
+        self.services.iter().rfind(|service| {
+            is_in(client, app, service.path()) && service.names.iter().any(|alias| alias == name)
+        })
     }
 
     /// The addresses of the ready instances of a process.
@@ -255,17 +308,22 @@ impl Table {
 
     /// The name of an instance's or a service's address, if this instance can look it up.
     pub fn name_of(&self, client: &Entry, address: IpAddr) -> Option<String> {
-        let is_near = |[org, _, env, _]: [&Name; 4]| *org == client.org && *env == client.env;
-        let instance = self.at(address).filter(|entry| is_near(entry.path()));
-        let instance = instance.map(|entry| (entry.name(), &entry.app));
-        let service =
-            self.services.iter().find(|one| one.addresses.contains(&address) && is_near(one.path()));
-        let (name, app) = instance.or(service.map(|one| (one.process.to_string(), &one.app)))?;
+        let (name, app) = match self.at(address) {
+            Some(entry) if is_visible_to(client, entry.path()) => (entry.name(), &entry.app),
+            _ => {
+                let service = self.services.iter().find(|service| {
+                    service.addresses.contains(&address) && is_visible_to(client, service.path())
+                })?;
+                (service.process.to_string(), &service.app)
+            }
+        };
         if *app == client.app {
             return Some(format!("{name}.{TOP}"));
         }
+
         // Another app's address must not appear under a name of the client's own environment.
-        Some(format!("{name}.{app}.{TOP}")).filter(|name| self.find(client, name) == Lookup::Foreign)
+        let full_name = format!("{name}.{app}.{TOP}");
+        if self.find(client, &full_name) == Lookup::Foreign { Some(full_name) } else { None }
     }
 }
 
@@ -275,6 +333,11 @@ fn owner_of(mut name: &str) -> &str {
         name = name.split_once('.').map_or("", |(_, rest)| rest);
     }
     name
+}
+
+/// Whether a process is in the client's org, in an environment with the name of the client's.
+fn is_visible_to(client: &Entry, [org, _, env, _]: [&Name; 4]) -> bool {
+    *org == client.org && *env == client.env
 }
 
 /// Whether something is in an app of the client's org, in the environment with the name of the client's.

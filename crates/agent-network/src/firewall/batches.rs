@@ -32,6 +32,16 @@ struct Done {
     paid_at: Option<Instant>,
 }
 
+impl Done {
+    /// How long no update would have to run, for the updates so far to have taken no more than their part of the time.
+    fn debt(&self) -> Duration {
+        match self.paid_at {
+            Some(paid_at) => paid_at.saturating_duration_since(Instant::now()),
+            None => Duration::ZERO,
+        }
+    }
+}
+
 impl Batches {
     /// Returns when an update that began after this call has ended. That may be the `update` of another caller.
     pub(super) async fn run(&self, update: impl Future<Output = ()>) {
@@ -40,14 +50,15 @@ impl Batches {
         if done.calls > earlier_calls {
             return;
         }
-        let debt = || done.paid_at.map_or(Duration::ZERO, |at| at.saturating_duration_since(Instant::now()));
-        if let Some(delay) = debt().checked_sub(BURST_WINDOW) {
+
+        if let Some(delay) = done.debt().checked_sub(BURST_WINDOW) {
             tokio::time::sleep(delay).await;
         }
+
         let calls = self.calls.load(SeqCst);
         let began = Instant::now();
         update.await;
-        let debt = (debt() + began.elapsed() * TIME_PARTS).min(BURST_WINDOW + DELAY_MAX);
+        let debt = (done.debt() + began.elapsed() * TIME_PARTS).min(BURST_WINDOW + DELAY_MAX);
         *done = Done { calls, paid_at: Some(Instant::now() + debt) };
     }
 }

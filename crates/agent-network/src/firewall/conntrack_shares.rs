@@ -31,12 +31,29 @@ pub(super) fn table_size() -> Option<u32> {
 /// The rules for a conntrack table of this size. They fill the chains `share_iif`, for connections that instances open,
 /// and `share_oif`, for those that they get from instances on other hosts.
 pub fn rules(size: u32) -> String {
+    let sent = share_rules("iif", size);
+    let received = share_rules("oif", size);
+    format!(
+        "ct timeout closed_early {{
+    protocol tcp; l3proto inet; policy = {{ time_wait: {CLOSED_SECONDS}, close: {CLOSED_SECONDS} }};
+  }}
+  set total {{ type mark; flags dynamic; size 65535; }}
+  set queries {{ type devgroup; flags dynamic; timeout 1m; size 65535; }}
+  chain share_iif {{
+    udp dport 53 update @queries {{ iifgroup limit rate over {QUERY_RATE}/second burst {QUERY_BURST} packets }} drop
+  }}
+  {sent}
+  {received}"
+    )
+}
+
+/// The sets and chains that limit the connections of each environment at one `end`, which is `iif` or `oif`.
+fn share_rules(end: &str, size: u32) -> String {
     let short = (size / SHORT_PART / TOTAL_LISTS).max(1);
     let share = (size / SHARE_PART / SHARE_LISTS).max(1);
     let rate = (size / RATE_PART).max(1);
-    let direction = |end: &str| {
-        format!(
-            "set rates_{end} {{ type devgroup; flags dynamic; timeout 1m; size 65535; }}
+    format!(
+        "set rates_{end} {{ type devgroup; flags dynamic; timeout 1m; size 65535; }}
   set shares_{end} {{ typeof {end}group . numgen random mod {SHARE_LISTS}; flags dynamic; size 65535; }}
   chain over_{end} {{
     update @limited {{ {end}name }}
@@ -50,20 +67,5 @@ pub fn rules(size: u32) -> String {
     add @total {{ numgen random mod {TOTAL_LISTS} ct count over {short} }} \
     add @shares_{end} {{ {end}group . numgen random mod {SHARE_LISTS} ct count over {share} }} goto over_{end}
   }}"
-        )
-    };
-    let sent = direction("iif");
-    let received = direction("oif");
-    format!(
-        "ct timeout closed_early {{
-    protocol tcp; l3proto inet; policy = {{ time_wait: {CLOSED_SECONDS}, close: {CLOSED_SECONDS} }};
-  }}
-  set total {{ type mark; flags dynamic; size 65535; }}
-  set queries {{ type devgroup; flags dynamic; timeout 1m; size 65535; }}
-  chain share_iif {{
-    udp dport 53 update @queries {{ iifgroup limit rate over {QUERY_RATE}/second burst {QUERY_BURST} packets }} drop
-  }}
-  {sent}
-  {received}"
     )
 }

@@ -45,28 +45,34 @@ impl RemoteAccess {
     /// The access that a plan gives to the `local` instances.
     pub fn of(plan: &NodePlan, local: &BTreeMap<InstanceId, (EnvId, Endpoint)>) -> Self {
         let remote = &plan.remote;
-        let allowed = &plan.allowed;
         let groups: BTreeMap<EnvId, u32> =
             local.values().map(|(env, endpoint)| (*env, endpoint.group)).collect();
-        let pairs = |local: EnvId, other: EnvId| {
-            let instances = remote.envs.get(&other).into_iter().flat_map(|env| &env.instances);
-            let group = groups.get(&local).copied();
-            instances.flat_map(RemoteInstance::addresses).filter_map(move |address| Some((group?, address)))
-        };
-        let granted = allowed.iter().flat_map(|(to, from)| from.iter().map(move |from| (*from, *to)));
         let mut access = Self {
             edges: remote.edges.clone(),
             routed: routed(plan),
             routed_udp: routed_udp(plan),
             ..Self::default()
         };
-        for (from, to) in groups.keys().map(|env| (*env, *env)).chain(granted) {
-            access.reachable.extend(pairs(from, to));
-            access.admitted.extend(pairs(to, from));
+
+        // Instances may connect within their own environment, and to environments that allow theirs.
+        let mut connections: Vec<(EnvId, EnvId)> = groups.keys().map(|env| (*env, *env)).collect();
+        for (to, callers) in &plan.allowed {
+            connections.extend(callers.iter().map(|from| (*from, *to)));
         }
-        let translated =
-            remote.ipv4.iter().filter_map(|(id, outer)| Some((local.get(id)?.1.address, *outer)));
-        access.translated = translated.collect();
+        for (from, to) in connections {
+            if let Some(group) = groups.get(&from) {
+                access.reachable.extend(remote_addresses(plan, to).map(|address| (*group, address)));
+            }
+            if let Some(group) = groups.get(&to) {
+                access.admitted.extend(remote_addresses(plan, from).map(|address| (*group, address)));
+            }
+        }
+
+        for (id, overlay_address) in &remote.ipv4 {
+            if let Some((_, endpoint)) = local.get(id) {
+                access.translated.insert(endpoint.address, *overlay_address);
+            }
+        }
         access
     }
 
@@ -111,14 +117,16 @@ impl RemoteAccess {
     }
 
     fn sets(&self, direct: &[Ipv6Addr], elements: &mut Elements) -> String {
-        let edges = self.edges.iter().filter(|edge| !direct.contains(edge)).map(|edge| IpAddr::V6(*edge));
-        let all: BTreeSet<IpAddr> =
-            self.reachable.iter().chain(&self.admitted).map(|(_, address)| *address).chain(edges).collect();
+        let overlay_edges = self.edges.iter().filter(|edge| !direct.contains(edge));
+        let mut all: BTreeSet<IpAddr> = overlay_edges.map(|edge| IpAddr::V6(*edge)).collect();
+        all.extend(self.reachable.iter().chain(&self.admitted).map(|(_, address)| *address));
+
         let mut text = elements.declare("edges", "ipv6_addr", self.edges.iter().map(Ipv6Addr::to_string));
         for (name, ports) in [("routed", &self.routed), ("routed_udp", &self.routed_udp)] {
             let ports = ports.iter().map(|(address, port)| format!("{address} . {port}"));
             text += &elements.declare(name, "ipv6_addr . inet_service", ports);
         }
+
         for (version, is_ipv4) in [(4, true), (6, false)] {
             let kind = format!("ipv{version}_addr");
             for (name, pairs) in [("reachable", &self.reachable), ("admitted", &self.admitted)] {
@@ -129,18 +137,30 @@ impl RemoteAccess {
             let all = all.iter().filter(|address| address.is_ipv4() == is_ipv4).map(IpAddr::to_string);
             text += &elements.declare(&format!("remote{version}"), &kind, all);
         }
+
         let kind = "ipv4_addr : ipv4_addr";
-        let pairs = || self.translated.iter();
-        text +=
-            &elements.declare("to_overlay", kind, pairs().map(|(local, outer)| format!("{local} : {outer}")));
-        text + &elements.declare("to_local", kind, pairs().map(|(local, outer)| format!("{outer} : {local}")))
+        let to_overlay = self.translated.iter().map(|(local, outer)| format!("{local} : {outer}"));
+        text += &elements.declare("to_overlay", kind, to_overlay);
+        let to_local = self.translated.iter().map(|(local, outer)| format!("{outer} : {local}"));
+        text += &elements.declare("to_local", kind, to_local);
+        text
     }
+}
+
+/// The addresses of an environment's instances on other hosts.
+fn remote_addresses(plan: &NodePlan, env: EnvId) -> impl Iterator<Item = IpAddr> {
+    let instances = plan.remote.envs.get(&env).into_iter().flat_map(|env| &env.instances);
+    instances.flat_map(RemoteInstance::addresses)
 }
 
 /// The addresses and ports of a plan's instances that edges on other hosts may connect to.
 fn routed(plan: &NodePlan) -> BTreeSet<(Ipv6Addr, u16)> {
     let mut all = BTreeSet::new();
-    for (id, planned) in plan.instances.iter().filter(|_| !plan.remote.edges.is_empty()) {
+    if plan.remote.edges.is_empty() {
+        return all;
+    }
+
+    for (id, planned) in &plan.instances {
         let ports: Vec<u16> = match &plan.remote.routed {
             Some(routed) => routed.get(id).into_iter().flatten().copied().collect(),
             None => planned.spec.ports.values().copied().collect(),
@@ -152,9 +172,13 @@ fn routed(plan: &NodePlan) -> BTreeSet<(Ipv6Addr, u16)> {
 
 /// The addresses and ports that the UDP routes of a plan lead to.
 fn routed_udp(plan: &NodePlan) -> BTreeSet<(Ipv6Addr, u16)> {
-    let all = plan.remote.routed_udp.iter();
-    let all = all.filter_map(|(id, ports)| Some((plan.instances.get(id)?.spec.address, ports)));
-    all.flat_map(|(address, ports)| ports.iter().map(move |port| (address, *port))).collect()
+    let mut all = BTreeSet::new();
+    for (id, ports) in &plan.remote.routed_udp {
+        if let Some(planned) = plan.instances.get(id) {
+            all.extend(ports.iter().map(|port| (planned.spec.address, *port)));
+        }
+    }
+    all
 }
 
 /// The chain for what other hosts send to this host itself: answers, and the probes of agents and edges. Edges get a

@@ -59,8 +59,7 @@ impl Family {
 fn keep_router_advertisements() -> io::Result<()> {
     for interface in fs::read_dir(SIX)? {
         let dir = interface?.path();
-        let is = |name: &str, value: &str| read(&dir.join(name)) == value;
-        if is("accept_ra", "1") && is("forwarding", "0") {
+        if read(&dir.join("accept_ra")) == "1" && read(&dir.join("forwarding")) == "0" {
             fs::write(dir.join("accept_ra"), "2")?;
         }
     }

@@ -186,16 +186,17 @@ impl Firewall {
             if let Ok(before) = self.last()
                 && before.rules != rules
             {
-                self.note(self.replace(&before, &rules).await);
+                self.record(self.replace(&before, &rules).await);
             }
         };
         self.batches.run(update).await;
         self.in_force()
     }
 
-    /// Checks that the rules are in force, loads them if necessary, and turns on forwarding. `instances`: with their
-    /// groups, which change with the address range. `is_untouched`: a [`RulesetMonitor`] has
-    /// seen no change since the last call.
+    /// Checks that the rules are in force, loads them if necessary, and turns on forwarding.
+    ///
+    /// `instances` has the interface group of each instance, which is set again after a load. `is_untouched` says that
+    /// a [`RulesetMonitor`] has seen no change since the last call.
     pub async fn enforce(
         &self,
         instances: &[(InstanceId, u32)],
@@ -203,19 +204,25 @@ impl Firewall {
         access: impl FnOnce() -> Access,
     ) {
         let _update = self.update.lock().await;
-        let before = self.last();
+        let previous = self.last();
         let rules = self.rules(access());
-        let intact = match &before {
-            Ok(loaded) if is_untouched && self.has_refused_nothing().await => Some(loaded),
-            Ok(loaded) => (self.list().await.as_ref() == Ok(&loaded.listed)).then_some(loaded),
-            Err(_) => None,
-        };
-        let now = match intact {
+
+        // Listing the table is slow. It is skipped if no program has touched the rules and there are no refusals to read.
+        let mut intact = None;
+        if let Ok(loaded) = &previous {
+            let may_skip_listing = is_untouched && self.has_refused_nothing().await;
+            if may_skip_listing || self.list().await.is_ok_and(|listed| listed == loaded.listed) {
+                intact = Some(loaded);
+            }
+        }
+        let result = match intact {
             Some(loaded) => self.replace(loaded, &rules).await,
             None => self.load(&rules, instances).await,
         };
+
+        // Only changes are logged.
         let table = &self.table;
-        match (&before, &now) {
+        match (&previous, &result) {
             (Ok(_), Ok(_)) if intact.is_some() => {}
             (Ok(_), Ok(_)) => {
                 tracing::warn!(
@@ -224,19 +231,22 @@ impl Firewall {
                 )
             }
             (Err(_), Ok(_)) => tracing::info!(table, "firewall rules are loaded"),
-            (Err(before), Err(now)) if before == now => {}
+            (Err(previous_error), Err(error)) if previous_error == error => {}
             (_, Err(error)) => tracing::error!(
                 table, %error, "cannot load the firewall rules; running instances may be unprotected, and no others are started"
             ),
         }
-        self.note(now);
-        // Never without the firewall.
+        self.record(result);
+
+        // Forwarding is never turned on without the firewall.
         if self.in_force().is_ok() {
-            Family::ALL.into_iter().for_each(|family| self.forward(family));
+            for family in Family::ALL {
+                self.turn_on_forwarding(family);
+            }
         }
     }
 
-    fn forward(&self, family: Family) {
+    fn turn_on_forwarding(&self, family: Family) {
         match family.turn_on() {
             Ok(true) => tracing::info!(?family, "turned on forwarding on this host for its instances"),
             Ok(false) => {}
@@ -247,8 +257,8 @@ impl Firewall {
         }
     }
 
-    fn note(&self, now: Result<Loaded, ToolError>) {
-        *self.loaded.lock() = now.map(Arc::new);
+    fn record(&self, result: Result<Loaded, ToolError>) {
+        *self.loaded.lock() = result.map(Arc::new);
     }
 
     /// Makes a new table, with as many parts of the rules as this host supports.
@@ -256,6 +266,8 @@ impl Firewall {
         let clear = format!("table inet {0}\ndelete table inet {0}\n", self.table);
         let elements = rules.elements.commands(&self.table, &Elements::default());
         let mut loaded = self.run(&clear, rules, rules.parts.len(), &elements).await;
+
+        // If that fails, the optional parts are left out one by one.
         for (parts, lacks) in
             [(2, "limit tracked connections"), (1, "limit tracked or record refused connections")]
         {
@@ -265,6 +277,7 @@ impl Firewall {
                 tracing::warn!(%error, "nftables lacks a feature; the firewall does not {lacks}");
             }
         }
+
         if loaded.is_ok() && !instances.is_empty() {
             veth::regroup(&self.tools, instances).await?;
         }
@@ -310,7 +323,8 @@ impl Firewall {
         Ok(Loaded { rules: rules.clone(), parts, listed: self.list().await? })
     }
 
-    /// Whether [`Self::list`] would find no refusals, which takes that 170 ms with 500 instances.
+    /// Whether the table has recorded no refusals. This is faster than [`Self::list`], which takes 170 ms with 500
+    /// instances.
     async fn has_refused_nothing(&self) -> bool {
         let table = self.table.clone();
         if !blocking(move || refusals::are_none_recorded(&table)).await {
@@ -363,10 +377,11 @@ impl Firewall {
         Rules { parts, elements }
     }
 
-    /// The chains that do not change with plans. The empty ones are for the other parts of the rules.
+    /// Returns the chains that do not change with plans. Other parts of the rules fill the empty ones. `ours` is the set
+    /// of this agent's interface groups.
     fn chains(&self, ours: &str) -> String {
         let gateway = self.gateway;
-        let (edges, direct) = self.rules_for_edges();
+        let EdgeRules { from_edges, unmasked } = self.rules_for_edges();
         let others: String =
             Family::ALL.into_iter().filter(|family| family.is_only_for_holdfast()).map(drop_others).collect();
         format!(
@@ -418,14 +433,14 @@ impl Firewall {
     iifgroup >= {GROUPS} jump from_remote
     iifname \"{OVERLAY}*\" jump from_remote
     iifname \"{OVERLAY}*\" counter drop
-    {edges}
+    {from_edges}
     {REFUSE}
   }}
   chain masked {{
     type nat hook postrouting priority srcnat; policy accept;
     meta iif 0 jump set_edge_source
     ip6 saddr @edges jump set_edge_source
-    {direct}
+    {unmasked}
     jump set_source
     oifname \"{OVERLAY}*\" snat ip to ip saddr map @to_overlay
     oifname \"{OVERLAY}*\" accept
@@ -434,17 +449,25 @@ impl Firewall {
         )
     }
 
-    /// The rules for connections from edges on other machines, and for the answers, whose address must not be masked.
-    fn rules_for_edges(&self) -> (String, String) {
+    fn rules_for_edges(&self) -> EdgeRules {
         if self.edges.is_empty() {
-            return <_>::default();
+            return EdgeRules::default();
         }
         let edges = self.edges.iter().map(Ipv6Addr::to_string).collect::<Vec<_>>().join(", ");
-        (
-            format!("ip6 saddr {{ {edges} }} meta l4proto {{ tcp, udp }} accept"),
-            format!("ip6 saddr {{ {edges} }} jump set_edge_source\nip6 daddr {{ {edges} }} accept"),
-        )
+        EdgeRules {
+            from_edges: format!("ip6 saddr {{ {edges} }} meta l4proto {{ tcp, udp }} accept"),
+            unmasked: format!("ip6 saddr {{ {edges} }} jump set_edge_source\nip6 daddr {{ {edges} }} accept"),
+        }
     }
+}
+
+/// The rules for edges on other machines.
+#[derive(Default)]
+struct EdgeRules {
+    /// Accepts their connections.
+    from_edges: String,
+    /// Keeps the address of answers to them from being masked.
+    unmasked: String,
 }
 
 /// Drops packets between other networks of the host, which it would not forward without Holdfast.
@@ -552,7 +575,8 @@ impl RouteMonitor {
 
     /// Returns the monitor if nothing has changed.
     pub(crate) fn if_unchanged(self) -> Option<Self> {
-        (recv(&self.0, &mut [0u8; 1], RecvFlags::empty()) == Err(rustix::io::Errno::AGAIN)).then_some(self)
+        let is_unchanged = recv(&self.0, &mut [0u8; 1], RecvFlags::empty()) == Err(rustix::io::Errno::AGAIN);
+        is_unchanged.then_some(self)
     }
 }
 
@@ -569,12 +593,16 @@ fn subscribe(protocol: Option<Protocol>, groups: &[u32]) -> io::Result<AsyncFd<O
 async fn wait_for(socket: &AsyncFd<OwnedFd>, is_wanted: fn(&[u8]) -> bool) {
     let mut buffer = vec![0; MESSAGE];
     loop {
-        let read = |socket: &OwnedFd| Ok(recv(socket, &mut *buffer, RecvFlags::empty())?.0);
-        match socket.async_io(Interest::READABLE, read).await {
+        match socket.async_io(Interest::READABLE, |socket| receive(socket, &mut buffer)).await {
             Ok(length) if !is_wanted(&buffer[..length]) => {}
             _ => return,
         }
     }
+}
+
+fn receive(socket: &OwnedFd, buffer: &mut [u8]) -> io::Result<usize> {
+    let (length, _) = recv(socket, buffer, RecvFlags::empty())?;
+    Ok(length)
 }
 
 /// Whether one of the messages in a datagram is about rules. Each starts with its length (4 bytes) and type (2 bytes),

@@ -13,6 +13,9 @@ use std::{
 const NAMED_MAX: usize = 4;
 /// The sets with the interfaces that had a refusal in the last hour. If they are empty, so are the others.
 const BY_INTERFACE: [&str; 2] = ["limited", "recorded"];
+
+/// The options of every set of refusals.
+const KEPT: &str = "flags dynamic; timeout 1h; size 4096;";
 /// From the kernel's `nf_tables.h`: the request for the elements of a set, its attributes, and the path to an element.
 const GET_ELEMENTS: u16 = 10 << 8 | 13;
 const TABLE: u16 = 1;
@@ -21,15 +24,22 @@ const FIRST_ELEMENT: [u16; 2] = [3, 1];
 
 /// Whether the kernel confirms that this table has recorded no refusal. This starts no program. Blocks.
 pub(crate) fn are_none_recorded(table: &str) -> bool {
-    let name = |kind, text: &str| attribute(kind, format!("{text}\0").as_bytes());
-    BY_INTERFACE.into_iter().all(|set| {
-        let query = [vec![libc::NFPROTO_INET as u8, 0, 0, 0], name(TABLE, table), name(SET, set)].concat();
-        let mut is_empty = true;
-        let listed = request(Some(NETFILTER), GET_ELEMENTS, libc::NLM_F_DUMP, &query, |answer| {
-            is_empty &= answer.get(4..).is_some_and(|attributes| find(attributes, &FIRST_ELEMENT).is_none());
-        });
-        listed.is_ok() && is_empty
-    })
+    BY_INTERFACE.into_iter().all(|set| is_set_empty(table, set))
+}
+
+fn is_set_empty(table: &str, set: &str) -> bool {
+    let query =
+        [vec![libc::NFPROTO_INET as u8, 0, 0, 0], text_attribute(TABLE, table), text_attribute(SET, set)]
+            .concat();
+    let mut is_empty = true;
+    let listed = request(Some(NETFILTER), GET_ELEMENTS, libc::NLM_F_DUMP, &query, |answer| {
+        is_empty &= answer.get(4..).is_some_and(|attributes| find(attributes, &FIRST_ELEMENT).is_none());
+    });
+    listed.is_ok() && is_empty
+}
+
+fn text_attribute(kind: u16, text: &str) -> Vec<u8> {
+    attribute(kind, format!("{text}\0").as_bytes())
 }
 
 /// The sets, and the rules of the chains `record_closed` and `record_denied`. An instance adds only a few destinations a
@@ -37,13 +47,17 @@ pub(crate) fn are_none_recorded(table: &str) -> bool {
 ///
 /// Multicast is not recorded. The host's own, such as that of systemd-resolved, comes back on the interface of each instance.
 pub(crate) fn rules() -> String {
-    const KEPT: &str = "flags dynamic; timeout 1h; size 4096;";
+    let by_interface = BY_INTERFACE.map(|name| format!("set {name} {{ type ifname; {KEPT} }}\n"));
+    by_interface.concat() + &recording_rules("closed") + &recording_rules("denied")
+}
+
+/// The sets and the chain that record one kind of refusals.
+fn recording_rules(kind: &str) -> String {
     const PORTS: &str = "meta l4proto { tcp, udp }";
     let [to4, to6] =
         ["ip", "ip6"].map(|ip| format!("iifname . ct original {ip} daddr . ct original proto-dst"));
-    let record = |kind: &str| {
-        format!(
-            "set {kind}4 {{ type ifname . ipv4_addr . inet_service; {KEPT} }}
+    format!(
+        "set {kind}4 {{ type ifname . ipv4_addr . inet_service; {KEPT} }}
   set {kind}6 {{ type ifname . ipv6_addr . inet_service; {KEPT} }}
   chain record_{kind} {{
     meta l4proto != {{ tcp, udp }} return
@@ -55,10 +69,7 @@ pub(crate) fn rules() -> String {
     {PORTS} meta nfproto ipv4 add @{kind}4 {{ {to4} }}
     {PORTS} meta nfproto ipv6 add @{kind}6 {{ {to6} }}
   }}\n"
-        )
-    };
-    let by_interface = BY_INTERFACE.map(|name| format!("set {name} {{ type ifname; {KEPT} }}\n"));
-    by_interface.concat() + &record("closed") + &record("denied")
+    )
 }
 
 /// The refusals of the last hour, by the host's interface of each instance.
@@ -82,64 +93,81 @@ impl Refusals {
         let mut fixed = String::new();
         let mut refusals = Self::default();
         for block in listing.split("\n\n") {
-            if !block.contains("flags dynamic") {
-                if !block.lines().any(|line| line.starts_with("\tset ") || line.starts_with("\tmap ")) {
-                    fixed += block;
-                }
-                continue;
-            }
-            let elements = block.split_once("elements = {").map_or("", |(_, elements)| elements);
-            for element in elements.split([',', '}']) {
-                match element.trim().split(" . ").map(|part| part.trim_matches('"')).collect::<Vec<_>>()[..] {
-                    [interface] if block.contains("set limited ") => {
-                        refusals.limited.insert(interface.to_owned());
-                    }
-                    [interface, address, port] => {
-                        let to = address.parse().ok().zip(port.parse().ok());
-                        let to = to.map(|(address, port)| SocketAddr::new(address, port));
-                        let all = if block.contains("set denied") {
-                            &mut refusals.denied
-                        } else {
-                            &mut refusals.closed
-                        };
-                        all.entry(interface.to_owned()).or_default().extend(to);
-                    }
-                    _ => {}
-                }
+            // Traffic fills the dynamic sets, and plans fill the other sets and the maps.
+            if block.contains("flags dynamic") {
+                refusals.add_elements_of(block);
+            } else if !is_set_or_map(block) {
+                fixed += block;
             }
         }
         (fixed, refusals)
     }
 
+    /// Adds the refusals in the listing of one dynamic set.
+    fn add_elements_of(&mut self, set: &str) {
+        let elements = set.split_once("elements = {").map_or("", |(_, elements)| elements);
+        for element in elements.split([',', '}']) {
+            self.add_element(set, element);
+        }
+    }
+
+    fn add_element(&mut self, set: &str, element: &str) {
+        let fields: Vec<&str> = element.trim().split(" . ").map(|field| field.trim_matches('"')).collect();
+        match fields[..] {
+            [interface] if set.contains("set limited ") => {
+                self.limited.insert(interface.to_owned());
+            }
+            [interface, address, port] => {
+                let by_interface =
+                    if set.contains("set denied") { &mut self.denied } else { &mut self.closed };
+                let destinations = by_interface.entry(interface.to_owned()).or_default();
+                if let (Ok(address), Ok(port)) = (address.parse(), port.parse()) {
+                    destinations.insert(SocketAddr::new(address, port));
+                }
+            }
+            _ => {}
+        }
+    }
+
     /// The notes for the instance with this interface.
     pub(crate) fn notes(&self, interface: &str) -> Vec<InstanceNote> {
-        let closed = self.closed.get(interface).and_then(|all| {
+        let mut notes = Vec::new();
+        if let Some(all) = self.closed.get(interface)
+            && let Some(first) = all.first()
+        {
             let named = all.iter().take(NAMED_MAX).map(SocketAddr::to_string).collect::<Vec<_>>().join(", ");
             let more = if all.len() > NAMED_MAX { " and more" } else { "" };
-            let first = all.first()?;
             let text = format!(
                 "the firewall has refused its connections to {named}{more}: hosts and cloud metadata are closed; an \
                  operator opens one with --allow-service {first}"
             );
-            Some(InstanceNote::new(NoteKind::ConnectionsRefused, text))
-        });
-        let limited = self.limited.contains(interface).then(|| {
+            notes.push(InstanceNote::new(NoteKind::ConnectionsRefused, text));
+        }
+        if self.limited.contains(interface) {
             let text = "its environment has exceeded its share of tracked connections, and new ones were refused; \
                         reuse connections, or have an operator raise net.netfilter.nf_conntrack_max";
-            InstanceNote::new(NoteKind::ConnectionsLimited, text)
-        });
-        closed.into_iter().chain(limited).collect()
+            notes.push(InstanceNote::new(NoteKind::ConnectionsLimited, text));
+        }
+        notes
     }
+}
+
+fn is_set_or_map(block: &str) -> bool {
+    block.lines().any(|line| line.starts_with("\tset ") || line.starts_with("\tmap "))
 }
 
 /// The note for an instance whose connections to these addresses of other environments were refused. It has only the
 /// names that the instance can look up itself.
 pub(crate) fn not_allowed(table: &Table, client: &Entry, denied: &[SocketAddr]) -> Option<InstanceNote> {
-    let name = |to: &SocketAddr| match table.name_of(client, to.ip()) {
-        Some(name) => format!("{name}:{}", to.port()),
-        None => to.to_string(),
-    };
-    let names: BTreeSet<String> = denied.iter().map(name).collect();
+    let mut names = BTreeSet::new();
+    for destination in denied {
+        let name = match table.name_of(client, destination.ip()) {
+            Some(name) => format!("{name}:{}", destination.port()),
+            None => destination.to_string(),
+        };
+        names.insert(name);
+    }
+
     let first = names.first()?;
     let Entry { app, env, .. } = client;
     let more = if names.len() > 1 { " and more" } else { "" };

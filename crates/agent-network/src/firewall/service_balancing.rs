@@ -8,12 +8,12 @@
 //! The reasons are in docs/decisions/0095-service-addresses.md.
 
 use crate::{
-    dns::{Entry, Table},
+    dns::{Entry, Service, Table},
     firewall::{ANTI_SPOOFING, elements::Elements},
     ipam::GROUPS,
     veth::Endpoint,
 };
-use holdfast_types::{EnvId, InstanceId, network::SERVICE_RANGES, plan::NodePlan};
+use holdfast_types::{EnvId, InstanceId, Name, network::SERVICE_RANGES, plan::NodePlan};
 use std::{
     collections::{BTreeMap, BTreeSet},
     net::{IpAddr, Ipv6Addr},
@@ -35,59 +35,75 @@ pub struct Services {
     counts: BTreeSet<usize>,
 }
 
+/// An environment with instances on this host, which may call services.
+struct Caller<'a> {
+    env_id: EnvId,
+    env_name: &'a Name,
+    /// The interface group of its instances.
+    group: u32,
+}
+
 impl Services {
-    /// The services of a table that the `local` instances may use.
+    /// Builds the map elements for the services of a table that the `local` instances may use.
     pub(crate) fn of(
         table: &Table,
         plan: &NodePlan,
         local: &BTreeMap<InstanceId, (EnvId, Endpoint)>,
     ) -> Self {
-        let mut instances = BTreeMap::<_, Vec<&Entry>>::new();
-        table.instances.iter().for_each(|entry| instances.entry(entry.path()).or_default().push(entry));
-        // A run may have the name of a process. It only calls that, as in `holdfast run db -- psql -h db`.
-        let serves = |id: InstanceId| plan.instances.get(&id).is_some_and(|it| it.spec.run.is_none());
-        let serves_here = |entry: &&Entry| local.contains_key(&entry.id) && serves(entry.id);
-        let caller = |entry: &Entry| {
-            let (env, endpoint) = local.get(&entry.id)?;
-            Some((*env, (entry.env.clone(), endpoint.group)))
-        };
-        let callers: BTreeMap<_, _> = table.instances.iter().filter_map(caller).collect();
+        let mut instances_by_process = BTreeMap::<_, Vec<&Entry>>::new();
+        let mut local_callers = BTreeMap::new();
+        for entry in &table.instances {
+            instances_by_process.entry(entry.path()).or_default().push(entry);
+            if let Some((env_id, endpoint)) = local.get(&entry.id) {
+                local_callers
+                    .insert(*env_id, Caller { env_id: *env_id, env_name: &entry.env, group: endpoint.group });
+            }
+        }
+
         let mut services = Self::default();
         for service in &table.services {
-            let instances = instances.get(&service.path()).map_or(&[][..], Vec::as_slice);
-            let admitted = plan.allowed.get(&service.env_id).into_iter().flatten().chain([&service.env_id]);
-            // Names lead only to environments of the same name, so only those get the addresses.
-            let callers = admitted.filter_map(|id| Some((*id, callers.get(id)?)));
-            let callers = callers.filter(|(_, (env, _))| *env == service.env);
-            let has_ready = instances.iter().any(|entry| entry.is_ready);
-            for address in service.addresses.iter().copied() {
-                let of_family = |entry: &Entry| {
-                    entry.addresses.iter().copied().find(|own| own.is_ipv4() == address.is_ipv4())
-                };
-                let ready: Vec<IpAddr> = instances
-                    .iter()
-                    .filter(|entry| entry.is_ready)
-                    .filter_map(|entry| of_family(entry))
-                    .collect();
-                let starting: Vec<IpAddr> = instances
-                    .iter()
-                    .filter(|entry| entry.is_starting)
-                    .filter_map(|entry| of_family(entry))
-                    .collect();
-                for (caller, (_, group)) in callers.clone() {
-                    let targets = if caller == service.env_id && !has_ready { &starting } else { &ready };
-                    services.balance(*group, address, targets);
-                }
-                for entry in instances.iter().copied().filter(serves_here) {
-                    let Some(own) = of_family(entry) else { continue };
-                    services.add("hairpin", own, format!("{own} . {own}"));
-                    if !entry.is_ready {
-                        services.add("own", own, format!("{own} . {address} : {own}"));
-                    }
+            let instances = instances_by_process.get(&service.path()).map_or(&[][..], Vec::as_slice);
+            for caller in callers_of(service, plan, &local_callers) {
+                services.add_caller(service, caller, instances);
+            }
+
+            // A one-off run may have the name of a process without serving it, as in `holdfast run db -- psql -h db`.
+            for entry in instances {
+                let is_server =
+                    plan.instances.get(&entry.id).is_some_and(|planned| planned.spec.run.is_none());
+                if is_server && local.contains_key(&entry.id) {
+                    services.add_local_server(service, entry);
                 }
             }
         }
         services
+    }
+
+    /// Leads the connections of a caller to the ready instances of a service. While none is ready, the service's own
+    /// environment reaches the starting ones.
+    fn add_caller(&mut self, service: &Service, caller: &Caller<'_>, instances: &[&Entry]) {
+        let has_ready = instances.iter().any(|entry| entry.is_ready);
+        let uses_starting = caller.env_id == service.env_id && !has_ready;
+
+        for service_address in service.addresses.iter().copied() {
+            let targets: Vec<IpAddr> = instances
+                .iter()
+                .filter(|entry| if uses_starting { entry.is_starting } else { entry.is_ready })
+                .filter_map(|entry| address_in_family(entry, service_address))
+                .collect();
+            self.balance(caller.group, service_address, &targets);
+        }
+    }
+
+    /// Lets an instance on this host reach itself through its service address. Until it is ready, it reaches only itself.
+    fn add_local_server(&mut self, service: &Service, entry: &Entry) {
+        for address in service.addresses.iter().copied() {
+            let Some(own) = address_in_family(entry, address) else { continue };
+            self.add("hairpin", own, format!("{own} . {own}"));
+            if !entry.is_ready {
+                self.add("own", own, format!("{own} . {address} : {own}"));
+            }
+        }
     }
 
     fn balance(&mut self, group: u32, address: IpAddr, ready: &[IpAddr]) {
@@ -127,10 +143,13 @@ impl Services {
   set {SETS}hairpin{version} {{ type {address} . {address}; }}\n"
             );
         }
-        let most = self.counts.last().copied().unwrap_or_default();
-        let ahead = (most + 1).next_power_of_two().clamp(CHAINS_MIN, CHAINS_MAX);
-        for count in (1..=ahead).chain(self.counts.range(ahead + 1..).copied()) {
-            // A packet that meets an update may find no instance, and is sent again.
+
+        // Each number of ready instances needs a chain of its own. Chains for small numbers are made in advance.
+        let largest_count = self.counts.last().copied().unwrap_or_default();
+        let in_advance = (largest_count + 1).next_power_of_two().clamp(CHAINS_MIN, CHAINS_MAX);
+        let larger_counts = self.counts.range(in_advance + 1..).copied();
+        for count in (1..=in_advance).chain(larger_counts) {
+            // A packet that arrives during an update may find no instance. It is dropped, and its sender repeats it.
             text += &format!(
                 "chain pick_{count} {{
     dnat ip to iifgroup . ip daddr . numgen random mod {count} map @{SETS}ready4
@@ -139,6 +158,7 @@ impl Services {
   }}\n"
             );
         }
+
         let [range4, range6] = SERVICE_RANGES;
         format!(
             "{text}
@@ -173,6 +193,27 @@ impl Services {
   }}"
         )
     }
+}
+
+/// The environments on this host that get the addresses of a service: its own, and those that it allows. Names lead only
+/// to environments of the same name, so the others are left out.
+fn callers_of<'a>(
+    service: &Service,
+    plan: &NodePlan,
+    local_callers: &'a BTreeMap<EnvId, Caller<'a>>,
+) -> Vec<&'a Caller<'a>> {
+    let mut admitted = plan.allowed.get(&service.env_id).cloned().unwrap_or_default();
+    admitted.insert(service.env_id);
+    admitted
+        .iter()
+        .filter_map(|env_id| local_callers.get(env_id))
+        .filter(|caller| *caller.env_name == service.env)
+        .collect()
+}
+
+/// The address of an instance that has the same family as `other`.
+fn address_in_family(entry: &Entry, other: IpAddr) -> Option<IpAddr> {
+    entry.addresses.iter().copied().find(|address| address.is_ipv4() == other.is_ipv4())
 }
 
 #[cfg(test)]

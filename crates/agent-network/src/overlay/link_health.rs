@@ -88,7 +88,11 @@ impl LinkState {
     pub(super) fn next_endpoint(&mut self, announced: SocketAddr, others: &[SocketAddr]) -> SocketAddr {
         let usual = self.working.unwrap_or(announced);
         let is_searching = self.working.is_none() || self.lost_in_a_row() >= OVERLAY_SEARCH_AFTER;
-        self.attempts += usize::from(std::mem::take(&mut self.has_failed) && is_searching);
+        if self.has_failed && is_searching {
+            self.attempts += 1;
+        }
+        self.has_failed = false;
+
         let others = std::iter::once(&announced).chain(others).filter(|other| **other != usual);
         let others: Vec<SocketAddr> = others.copied().collect();
         if others.is_empty() || self.attempts.is_multiple_of(2) {
@@ -135,9 +139,9 @@ impl LinkState {
 
     /// The link for a report; none while it is not known whether it works.
     pub(super) fn link(&self, peer: &Peer) -> Option<Link> {
-        let round_trip = self.median().filter(|_| !self.is_down());
+        let round_trip = if self.is_down() { None } else { Some(self.median()?) };
         let lost = self.probes.iter().filter(|probe| probe.is_none()).count();
-        (round_trip.is_some() || self.is_down()).then(|| Link {
+        Some(Link {
             peer: peer.name.clone(),
             round_trip_us: round_trip.map(|time| time.as_micros() as u64),
             loss_percent: (lost * 100 / self.probes.len()) as u8,

@@ -21,7 +21,7 @@ mod wireguard;
 
 use holdfast_api::{ClientError, NodeClient, OverlayReport};
 use holdfast_rt::RealDisk;
-use holdfast_types::{DurationMs, NodeId, limits, overlay::OverlayPlan, plan::NodeRole};
+use holdfast_types::{DurationMs, Name, NodeId, limits, overlay::OverlayPlan, plan::NodeRole};
 use std::{
     collections::BTreeSet,
     io,
@@ -115,11 +115,11 @@ fn load(directory: &Path) -> Option<OverlayPlan> {
 
 /// Replaces a file that only its owner can read. A crash leaves the old or the new content.
 async fn store(path: PathBuf, bytes: Vec<u8>) -> io::Result<()> {
-    let write = move || {
+    let task = tokio::task::spawn_blocking(move || {
         std::fs::create_dir_all(path.parent().expect("it is in the overlay's directory"))?;
         holdfast_rt::replace_file(&RealDisk, &path, &bytes).map_err(|error| error.source)
-    };
-    tokio::task::spawn_blocking(write).await?
+    });
+    task.await?
 }
 
 /// The delay after a failed request. A server that refuses is asked less often than one that is restarting.
@@ -138,28 +138,31 @@ async fn follow(
 ) {
     loop {
         let current = plans.borrow().clone();
-        let is_newer = |plan: &OverlayPlan| current.as_ref().is_none_or(|current| plan.follows(current));
-        let delay = match client.overlay_poll(current.as_deref()).await {
+        let plan = match client.overlay_poll(current.as_deref()).await {
+            Ok(Some(plan)) => plan,
             Ok(None) => continue,
-            Ok(Some(plan)) if plan.role != config.role => return,
-            Ok(Some(plan)) if plan.node == config.node && is_newer(&plan) => {
-                let bytes = serde_json::to_vec(&plan).expect("a plan is plain data");
-                match store(config.directory.join(PLAN), bytes).await {
-                    Ok(()) => {
-                        plans.send_replace(Some(Arc::new(plan)));
-                        continue;
-                    }
-                    Err(error) => {
-                        tracing::warn!(%error, "cannot store the overlay plan; keeping the old one")
-                    }
-                }
-                limits::OVERLAY_CHECK_INTERVAL.into()
+            Err(error) => {
+                tokio::time::sleep(retry_delay(&error)).await;
+                continue;
             }
-            // From a server that is behind, or of another log.
-            Ok(Some(_)) => limits::OVERLAY_CHECK_INTERVAL.into(),
-            Err(error) => retry_delay(&error),
         };
-        tokio::time::sleep(delay).await;
+        if plan.role != config.role {
+            return;
+        }
+
+        // A plan that is not newer comes from a server that is behind, or from another log.
+        let is_newer = current.as_ref().is_none_or(|current| plan.follows(current));
+        if plan.node == config.node && is_newer {
+            let bytes = serde_json::to_vec(&plan).expect("a plan is plain data");
+            match store(config.directory.join(PLAN), bytes).await {
+                Ok(()) => {
+                    plans.send_replace(Some(Arc::new(plan)));
+                    continue;
+                }
+                Err(error) => tracing::warn!(%error, "cannot store the overlay plan; keeping the old one"),
+            }
+        }
+        tokio::time::sleep(limits::OVERLAY_CHECK_INTERVAL.into()).await;
     }
 }
 
@@ -177,10 +180,13 @@ async fn maintain(
             plans.changed().await.expect("the sender outlives this");
             continue;
         };
+
         tunnel.reconcile(&plan, &client.servers()).await;
         // If the only server has moved, nothing but the tunnel knows its new address.
         let moved = tunnel.moved_hosts(&plan);
         client.search_servers(&moved).await;
+
+        // The links are probed until the next check, a new plan, or a result that calls for a repair.
         let next_check = Instant::now() + limits::OVERLAY_CHECK_INTERVAL.into();
         loop {
             reports.send_replace(tunnel.report(&plan));
@@ -201,19 +207,12 @@ async fn maintain(
 
 /// Sends a report at once if it has news, and at intervals otherwise. A single host sends none.
 async fn report(client: &NodeClient, plans: Plans, mut reports: watch::Receiver<OverlayReport>) {
-    // Everything except the measurements that always vary.
-    let news = |report: &OverlayReport| {
-        let mut links: Vec<_> = report.links.iter().map(|link| (link.peer.clone(), link.mtu)).collect();
-        // With more links than are reported, the selection changes all the time.
-        links.retain(|_| report.links.len() < limits::OVERLAY_LINKS);
-        links.sort();
-        (report.announcement.clone(), report.error.clone(), report.links_down, links)
-    };
     let mut sent = OverlayReport::default();
     loop {
-        let interval = OverlayReport::interval(plans.borrow().as_ref().map_or(0, |plan| plan.peers.len()));
-        let has_news = async { drop(reports.wait_for(|report| news(report) != news(&sent)).await) };
-        let _news_or_due = tokio::time::timeout(interval, has_news).await;
+        let peer_count = plans.borrow().as_ref().map_or(0, |plan| plan.peers.len());
+        let news = async { drop(reports.wait_for(|report| has_news(report, &sent)).await) };
+        let _news_or_due = tokio::time::timeout(OverlayReport::interval(peer_count), news).await;
+
         let report = reports.borrow().clone();
         if report == OverlayReport::default() && sent == report {
             continue;
@@ -226,4 +225,23 @@ async fn report(client: &NodeClient, plans: Plans, mut reports: watch::Receiver<
             }
         }
     }
+}
+
+/// Whether a report differs from the last one in more than the measurements that always vary.
+fn has_news(report: &OverlayReport, sent: &OverlayReport) -> bool {
+    report.announcement != sent.announcement
+        || report.error != sent.error
+        || report.links_down != sent.links_down
+        || link_mtus(report) != link_mtus(sent)
+}
+
+/// The MTU of each link, sorted by peer. Empty if the report is full, because its selection of links then changes all
+/// the time.
+fn link_mtus(report: &OverlayReport) -> Vec<(&Name, Option<u16>)> {
+    if report.links.len() >= limits::OVERLAY_LINKS {
+        return Vec::new();
+    }
+    let mut mtus: Vec<_> = report.links.iter().map(|link| (&link.peer, link.mtu)).collect();
+    mtus.sort();
+    mtus
 }

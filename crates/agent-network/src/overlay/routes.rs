@@ -51,10 +51,13 @@ impl Routes {
     pub(super) fn guard<'a>(&self, prefixes: impl Iterator<Item = &'a String>) -> String {
         let guards = self.0.iter().filter(|route| route.metric == UNREACHABLE_METRIC);
         let guarded: BTreeSet<&String> = guards.map(|route| &route.dst).collect();
-        let line = |prefix| {
-            format!("route replace unreachable {prefix} proto {PROTOCOL} metric {UNREACHABLE_METRIC}\n")
-        };
-        prefixes.filter(|prefix| !guarded.contains(prefix)).map(line).collect()
+
+        let mut lines = String::new();
+        for prefix in prefixes.filter(|prefix| !guarded.contains(prefix)) {
+            lines +=
+                &format!("route replace unreachable {prefix} proto {PROTOCOL} metric {UNREACHABLE_METRIC}\n");
+        }
+        lines
     }
 
     /// The commands that route exactly these prefixes into an interface, each with its MTU. A route keeps its MTU
@@ -71,6 +74,7 @@ impl Routes {
         let own = self.0.iter().filter(|route| route.dev == name);
         let present: BTreeMap<&String, Option<u16>> =
             own.map(|route| (&route.dst, route.metrics.iter().find_map(|metrics| metrics.mtu))).collect();
+
         let mut lines = String::new();
         for prefix in present.keys().filter(|prefix| !wanted.contains_key(**prefix)) {
             let _ = writeln!(lines, "route del {prefix} dev {name}");

@@ -116,65 +116,95 @@ impl Tunnel {
         };
         let has_moved = self.endpoint.is_some() && detected.is_some() && detected != self.endpoint;
         self.endpoint = detected.or(self.endpoint);
+
         self.server_addresses = match servers.first() {
             Some(server) if self.links.values().any(LinkState::is_unreached) => {
                 underlay_address::resolve(server).await
             }
             _ => Vec::new(),
         };
-        let error = self.repair(plan, has_moved).await.err().filter(|_| !plan.peers.is_empty());
-        let error = error.map(|error| error.to_string());
-        match &error {
-            Some(error) if self.error.as_ref() != Some(error) => {
-                tracing::error!(error, "the overlay is not set up")
-            }
-            _ => {}
+
+        // A host without peers needs no tunnel, so its errors do not count.
+        let error = match self.repair(plan, has_moved).await {
+            Err(error) if !plan.peers.is_empty() => Some(error.to_string()),
+            _ => None,
+        };
+        if error != self.error
+            && let Some(error) = &error
+        {
+            tracing::error!(error, "the overlay is not set up");
         }
         self.error = error;
     }
 
+    /// Creates, updates or removes the tunnel, so that it reaches the peers of a plan. `has_moved` says that the
+    /// address of this host has changed.
     async fn repair(&mut self, plan: &OverlayPlan, has_moved: bool) -> Result<(), ToolError> {
-        // Nodes in this network namespace need no tunnel.
-        let is_here = |peer: &Peer| {
-            let is_here = |at: &Announcement| {
-                at.machine == self.machine && underlay_address::is_local(at.endpoint.ip())
-            };
-            peer.announced.as_ref().is_some_and(is_here)
-        };
-        let mut peers: Vec<_> = plan.peers.iter().filter(|(_, peer)| !is_here(peer)).collect();
+        // No tunnel is needed for nodes in this network namespace, nor before any other peer has announced its key.
+        let mut peers: Vec<_> =
+            plan.peers.iter().filter(|(_, peer)| !self.is_on_this_machine(peer)).collect();
         if peers.iter().all(|(_, peer)| peer.announced.is_none()) {
             peers.clear();
         }
-        let mut old = std::mem::take(&mut self.links);
-        self.links = peers.iter().map(|(id, _)| (**id, old.remove(id).unwrap_or_default())).collect();
+
+        let mut old_links = std::mem::take(&mut self.links);
+        for (id, _) in &peers {
+            self.links.insert(**id, old_links.remove(id).unwrap_or_default());
+        }
         if peers.is_empty() {
             self.remove().await;
             return if self.endpoint.is_some() { self.rotate(plan).await } else { Ok(()) };
         }
-        // A node outside the overlay may be reached by routes of the operator, which a guard would hide.
-        let all = peers.iter().map(|(_, peer)| *peer).filter(|peer| peer.announced.is_some());
-        let all = all.chain([&plan.own]);
-        let prefixes = all.flat_map(|peer| &peer.prefixes);
-        if let Some(prefix) = prefixes.clone().find(|prefix| prefix.parse::<IpNet>().is_err()) {
-            return Err(ToolError::new("overlay plan", &format!("{prefix:?} is not a network")));
+
+        // The guards come first, so that nothing leaves unencrypted if a later step fails. A peer without a key gets
+        // none: the operator's own routes may reach it, and a guard would hide them.
+        let mut prefixes = Vec::new();
+        for (_, peer) in peers {
+            if peer.announced.is_some() {
+                prefixes.extend(&peer.prefixes);
+            }
         }
-        // First, so that nothing leaves unencrypted if a later step fails.
-        self.overlaps = ipam::overlaps(prefixes.clone()).await;
-        let prefixes = prefixes.filter(|prefix| !self.overlaps.contains_key(*prefix));
-        routes::run(&Routes::read().await?.guard(prefixes)).await?;
-        // Neither missing rules nor a key that cannot be replaced, as on a full disk, stop the tunnel.
-        let closed = self.close_host().await;
-        let rotated = self.rotate(plan).await;
+        prefixes.extend(&plan.own.prefixes);
+        self.guard_prefixes(&prefixes).await?;
+
+        // Missing rules, or a key that cannot be replaced on a full disk, do not stop the tunnel. Their errors are
+        // returned only afterwards.
+        let close_result = self.close_host().await;
+        let rotate_result = self.rotate(plan).await;
         if self.keys.is_some() {
             self.connect(plan, has_moved).await?;
         }
-        rotated.and(closed)?;
+        rotate_result?;
+        close_result?;
+
         if let Some(overlap) = self.overlaps.values().next() {
             return Err(ToolError::new("overlay", overlap));
         }
-        let undetected =
-            || ToolError::new("overlay", &"cannot detect the address of this host; pass --advertise");
-        self.endpoint.map(drop).ok_or_else(undetected)
+        if self.endpoint.is_none() {
+            return Err(ToolError::new(
+                "overlay",
+                &"cannot detect the address of this host; pass --advertise",
+            ));
+        }
+        Ok(())
+    }
+
+    fn is_on_this_machine(&self, peer: &Peer) -> bool {
+        let Some(announcement) = &peer.announced else { return false };
+        announcement.machine == self.machine && underlay_address::is_local(announcement.endpoint.ip())
+    }
+
+    /// Adds an *unreachable* route for each prefix, except those that overlap with a network of this host.
+    async fn guard_prefixes(&mut self, prefixes: &[&String]) -> Result<(), ToolError> {
+        if let Some(prefix) = prefixes.iter().find(|prefix| prefix.parse::<IpNet>().is_err()) {
+            return Err(ToolError::new("overlay plan", &format!("{prefix:?} is not a network")));
+        }
+
+        self.overlaps = ipam::overlaps(prefixes.iter().copied()).await;
+        let current_routes = Routes::read().await?;
+        let routed = prefixes.iter().copied().filter(|prefix| !self.overlaps.contains_key(*prefix));
+        let commands = current_routes.guard(routed);
+        routes::run(&commands).await
     }
 
     async fn rotate(&mut self, plan: &OverlayPlan) -> Result<(), ToolError> {
@@ -185,7 +215,7 @@ impl Tunnel {
         keys.rotate(plan).await
     }
 
-    /// Sets up interface, peers and routes.
+    /// Sets up the WireGuard interface, its peers and the routes into it.
     async fn connect(&mut self, plan: &OverlayPlan, has_moved: bool) -> Result<(), ToolError> {
         let name = &self.name;
         let address = plan.own.address;
@@ -198,46 +228,70 @@ impl Tunnel {
             "link set {name} mtu {mtu} up\naddress replace {address}/128 dev {name} nodad\n"
         ))
         .await?;
+
+        // After a move, `wireguard-go` goes on sending from the old address. Setting the port gives it a new socket.
         let mut device = Device::read(name).await?;
-        // `wireguard-go` goes on sending from the old address until it has a new socket.
-        device.port = device.port.filter(|_| !has_moved);
-        let mut wanted = BTreeMap::new();
-        let mut reset = BTreeSet::new();
-        let mut mtus = BTreeMap::new();
-        let mut applied = BTreeMap::new();
+        if has_moved {
+            device.port = None;
+        }
+
+        let mut wanted_peers = BTreeMap::new();
+        let mut keys_to_reset = BTreeSet::new();
+        let mut route_mtus = BTreeMap::new();
+        let mut announced_endpoints = BTreeMap::new();
         for (id, link) in &mut self.links {
             let peer = &plan.peers[id];
-            let Some(Announcement { key, endpoint, .. }) = &peer.announced else { continue };
-            let key = key.to_string();
-            link.record_received(device.peers.get(&key).map_or(0, |known| known.received));
-            link.record_endpoint(device.peers.get(&key).and_then(|known| known.endpoint));
-            if self.applied.get(id) != Some(endpoint) {
+            let Some(announcement) = &peer.announced else { continue };
+            let key = announcement.key.to_string();
+            let announced = announcement.endpoint;
+            announced_endpoints.insert(*id, announced);
+
+            let on_device = device.peers.get(&key);
+            link.record_received(on_device.map_or(0, |peer| peer.received));
+            link.record_endpoint(on_device.and_then(|peer| peer.endpoint));
+            let previously_announced = self.applied.get(id).copied();
+            if previously_announced != Some(announced) {
                 link.forget_endpoint();
             }
-            // A peer behind NAT corrects this with its next packet.
-            if link.is_silent() || self.applied.get(id).is_some_and(|old| old != endpoint) {
-                reset.insert(key.clone());
+
+            // A reset replaces the endpoint that WireGuard has learnt. A peer behind NAT corrects that with its next
+            // packet.
+            let has_peer_moved = previously_announced.is_some_and(|previous| previous != announced);
+            if link.is_silent() || has_peer_moved {
+                keys_to_reset.insert(key.clone());
             }
-            applied.insert(*id, *endpoint);
-            let endpoint = if link.is_starting() || link.is_silent() {
+
+            // While a peer does not answer, its other addresses are tried in turn.
+            let mut endpoint = announced;
+            if link.is_starting() || link.is_silent() {
                 device.restart_handshake(name, &key).await?;
-                let guesses = self.server_addresses.iter().filter(|_| link.is_unreached());
-                let others = peer.other_addresses.iter().chain(guesses).filter(|to| is_outside(plan, **to));
-                let others: Vec<SocketAddr> =
-                    others.map(|to| SocketAddr::new(*to, endpoint.port())).collect();
-                link.next_endpoint(*endpoint, &others)
-            } else {
-                *endpoint
-            };
-            let routed = peer.prefixes.iter().filter(|prefix| !self.overlaps.contains_key(*prefix));
-            mtus.extend(routed.map(|prefix| (prefix, link.route_mtu())));
+                let guesses = if link.is_unreached() { &self.server_addresses[..] } else { &[] };
+                let alternatives: Vec<SocketAddr> = peer
+                    .other_addresses
+                    .iter()
+                    .chain(guesses)
+                    .filter(|address| is_outside(plan, **address))
+                    .map(|address| SocketAddr::new(*address, announced.port()))
+                    .collect();
+                endpoint = link.next_endpoint(announced, &alternatives);
+            }
+
+            for prefix in &peer.prefixes {
+                if !self.overlaps.contains_key(prefix) {
+                    route_mtus.insert(prefix, link.route_mtu());
+                }
+            }
             let prefixes = peer.prefixes.iter().cloned().collect();
-            wanted.insert(key, wireguard::Peer { endpoint: Some(endpoint), prefixes, ..Default::default() });
+            wanted_peers
+                .insert(key, wireguard::Peer { endpoint: Some(endpoint), prefixes, ..Default::default() });
         }
-        let key = &self.keys.as_ref().expect("the caller has opened them").current;
-        device.configure(name, key, port, &wanted, &reset).await?;
-        self.applied = applied;
-        routes::run(&Routes::read().await?.sync_commands(name, self.config.role, address, &mtus)).await
+
+        let own_key = &self.keys.as_ref().expect("the caller has opened them").current;
+        device.configure(name, own_key, port, &wanted_peers, &keys_to_reset).await?;
+        self.applied = announced_endpoints;
+
+        let commands = Routes::read().await?.sync_commands(name, self.config.role, address, &route_mtus);
+        routes::run(&commands).await
     }
 
     /// Runs one round of probes. Returns whether the tunnel should be reconciled now.
@@ -246,45 +300,69 @@ impl Tunnel {
             tokio::time::sleep(limits::OVERLAY_CHECK_INTERVAL.into()).await;
             return true;
         }
+
+        // With more peers than one round probes, they take turns.
         let round = Duration::from(OVERLAY_PROBE_INTERVAL);
-        let end = Instant::now() + round;
+        let round_end = Instant::now() + round;
         let count = self.links.len().min(OVERLAY_PROBED_PEERS);
         let ids: Vec<NodeId> = self.links.keys().cycle().skip(self.turn).take(count).copied().collect();
         self.turn = (self.turn + count) % self.links.len();
+
         let probes: Vec<_> = ids.iter().map(|id| (plan.peers[id].address, SMALL)).collect();
-        let pinger = Pinger::open(&self.name, plan.own.address);
-        // Without the interface, the next repair makes it or says why not.
-        let error = pinger.as_ref().err().filter(|_| veth::exists(&self.name));
-        self.probe_error = error.map(|error| format!("cannot probe the links: {error}"));
-        let pinger = pinger.ok();
-        let times = match &pinger {
+        let pinger = self.open_pinger(plan);
+        let round_trips = match &pinger {
             Some(pinger) => pinger.ping(&probes, round).await,
             None => vec![None; count],
         };
-        let mut due = Vec::new();
-        for (id, time) in ids.iter().zip(times) {
+
+        let mut due_for_mtu = Vec::new();
+        for (id, round_trip) in ids.iter().zip(round_trips) {
             let link = self.links.get_mut(id).expect("it was just listed");
             let peer = &plan.peers[id];
             let was_down = link.is_down();
-            link.record(time);
-            match (was_down, link.is_down()) {
-                (false, true) => tracing::warn!(peer = %peer.name, "the overlay link is down"),
-                (true, false) => tracing::info!(peer = %peer.name, "the overlay link is up"),
-                _ => {}
+            link.record(round_trip);
+            if link.is_down() && !was_down {
+                tracing::warn!(peer = %peer.name, "the overlay link is down");
+            } else if was_down && !link.is_down() {
+                tracing::info!(peer = %peer.name, "the overlay link is up");
             }
-            due.extend(time.filter(|_| link.is_mtu_due()).map(|time| (id, time)));
+            if let Some(round_trip) = round_trip
+                && link.is_mtu_due()
+            {
+                due_for_mtu.push((id, round_trip));
+            }
         }
-        for (id, time) in due.into_iter().take(MTU_LINKS) {
+
+        // A changed MTU goes into the routes at once.
+        for (id, round_trip) in due_for_mtu.into_iter().take(MTU_LINKS) {
             let peer = &plan.peers[id];
-            let (Some(pinger), Some(at)) = (&pinger, &peer.announced) else { continue };
-            let timeout = (time * 4 + round / 5).min(round);
-            let mtu = pinger.path_mtu(peer.address, underlay_address::mtu_limit(at.endpoint), timeout).await;
-            if mtu.is_some_and(|mtu| self.links.get_mut(id).expect("it was just listed").record_mtu(mtu)) {
+            let (Some(pinger), Some(announcement)) = (&pinger, &peer.announced) else { continue };
+            let timeout = (round_trip * 4 + round / 5).min(round);
+            let limit = underlay_address::mtu_limit(announcement.endpoint);
+            let Some(mtu) = pinger.path_mtu(peer.address, limit, timeout).await else { continue };
+            let has_changed = self.links.get_mut(id).expect("it was just listed").record_mtu(mtu);
+            if has_changed {
                 return true;
             }
         }
-        tokio::time::sleep_until(end).await;
-        ids.iter().any(|id| self.links[id].is_starting()) || self.error.is_none() && !veth::exists(&self.name)
+        tokio::time::sleep_until(round_end).await;
+
+        if ids.iter().any(|id| self.links[id].is_starting()) {
+            return true;
+        }
+        // After a successful repair, a missing interface means that another program has deleted it.
+        self.error.is_none() && !veth::exists(&self.name)
+    }
+
+    /// Opens the socket for probes, and records why that has failed.
+    fn open_pinger(&mut self, plan: &OverlayPlan) -> Option<Pinger> {
+        let result = Pinger::open(&self.name, plan.own.address);
+        // A missing interface is no error of the probes: the next repair makes it, or says why not.
+        self.probe_error = match &result {
+            Err(error) if veth::exists(&self.name) => Some(format!("cannot probe the links: {error}")),
+            _ => None,
+        };
+        result.ok()
     }
 
     /// The addresses of the peers that have stopped answering. A node outside the overlay never answers probes.
@@ -305,26 +383,43 @@ impl Tunnel {
 
     /// The state for the server. It has the key and endpoint only until they are in the plan.
     pub(super) fn report(&self, plan: &OverlayPlan) -> OverlayReport {
-        let announcement = self.keys.as_ref().zip(self.endpoint).map(|(keys, endpoint)| Announcement {
-            key: keys.announced().clone(),
-            endpoint,
-            machine: self.machine,
-        });
+        let mut announcement = None;
+        if let Some(keys) = &self.keys
+            && let Some(endpoint) = self.endpoint
+        {
+            let own = Announcement { key: keys.announced().clone(), endpoint, machine: self.machine };
+            if plan.own.announced.as_ref() != Some(&own) {
+                announcement = Some(own);
+            }
+        }
+
+        // The worst links are reported first: those that are down, then those with the most loss.
         let mut links: Vec<_> =
             self.links.iter().filter_map(|(id, link)| link.link(&plan.peers[id])).collect();
         let links_down = links.iter().filter(|link| !link.is_up()).count() as u32;
         links.sort_by_key(|link| (link.is_up(), Reverse(link.loss_percent), link.peer.clone()));
         links.truncate(limits::OVERLAY_LINKS);
-        let announcement = announcement.filter(|own| Some(own) != plan.own.announced.as_ref());
-        let error =
-            self.error.clone().or_else(|| self.probe_error.clone().filter(|_| !self.links.is_empty()));
+
+        let mut error = self.error.clone();
+        if error.is_none() && !self.links.is_empty() {
+            error.clone_from(&self.probe_error);
+        }
         OverlayReport { announcement, error, is_outside: false, links, links_down }
     }
 }
 
 /// Whether packets to an address leave this host, and not through the tunnel, where they would be encrypted without end.
 fn is_outside(plan: &OverlayPlan, address: IpAddr) -> bool {
-    let mut prefixes = plan.peers.values().chain([&plan.own]).flat_map(|peer| &peer.prefixes);
-    let has_it = |prefix: &String| prefix.parse::<IpNet>().is_ok_and(|prefix| prefix.contains(&address));
-    !(address.is_loopback() || underlay_address::is_local(address) || prefixes.any(has_it))
+    if address.is_loopback() || underlay_address::is_local(address) {
+        return false;
+    }
+
+    let is_in_overlay = plan
+        .peers
+        .values()
+        .chain([&plan.own])
+        .flat_map(|peer| &peer.prefixes)
+        .filter_map(|prefix| prefix.parse::<IpNet>().ok())
+        .any(|network| network.contains(&address));
+    !is_in_overlay
 }

@@ -54,13 +54,14 @@ pub(super) async fn create(name: &str, port: u16, log: &Path) -> Result<(), Tool
         tracing::info!(interface = name, "created the tunnel with the kernel's WireGuard");
         return Ok(());
     };
+
     let mut child = start(name, log, None).await?;
-    let no_gro = |error: &std::io::Error| tracing::warn!(%error, "the tunnel has no GRO, and is slower");
-    if tun::has_packet_header(name).inspect_err(no_gro).unwrap_or(false) {
+    if tun::has_packet_header(name).inspect_err(warn_about_gro).unwrap_or(false) {
         let _ended_already = child.kill().await;
         // `wg` deletes a stale socket, and could hit the new one instead.
         let _missing = std::fs::remove_file(format!("/var/run/wireguard/{name}.sock"));
-        child = start(name, log, tun::create(name).inspect_err(no_gro).ok()).await?;
+        let device = tun::create(name).inspect_err(warn_about_gro).ok();
+        child = start(name, log, device).await?;
     }
     tracing::info!(interface = name, kernel = refusal.output, "created the tunnel with wireguard-go");
     // Reaps it if it ends while this process runs.
@@ -68,30 +69,38 @@ pub(super) async fn create(name: &str, port: u16, log: &Path) -> Result<(), Tool
     Ok(())
 }
 
+fn warn_about_gro(error: &std::io::Error) {
+    tracing::warn!(%error, "the tunnel has no GRO, and is slower");
+}
+
 /// Starts `wireguard-go`, and waits until it answers. Without a `device` it creates one.
 async fn start(name: &str, log: &Path, device: Option<File>) -> Result<Child, ToolError> {
-    let failed = |error: &dyn std::fmt::Display| ToolError::new("wireguard-go", error);
     let mut command = detached::command(find("wireguard-go", "wireguard-go")?);
     // The process also starts on a full or read-only disk.
     let output = File::create(log).map_or_else(|_| Stdio::null(), Stdio::from);
     command.args(["--foreground", name]).env("WG_PROCESS_FOREGROUND", "1").current_dir("/");
-    let mut child = command
-        .envs(device.as_ref().map(|_| ("WG_TUN_FD", "0")))
-        .stdin(device.map_or_else(Stdio::null, Stdio::from))
-        .stdout(output)
-        .stderr(Stdio::null())
-        .spawn()
-        .map_err(|error| failed(&error))?;
+    match device {
+        Some(device) => command.env("WG_TUN_FD", "0").stdin(device),
+        None => command.stdin(Stdio::null()),
+    };
+    command.stdout(output).stderr(Stdio::null());
+    let mut child = command.spawn().map_err(|error| ToolError::new("wireguard-go", &error))?;
+
     let deadline = Instant::now() + OVERLAY_START_TIMEOUT.into();
-    while !(veth::exists(name) && wg(&["show", name, "listen-port"], "").await.is_ok()) {
-        if !matches!(child.try_wait(), Ok(None)) || Instant::now() > deadline {
+    loop {
+        if veth::exists(name) && wg(&["show", name, "listen-port"], "").await.is_ok() {
+            return Ok(child);
+        }
+
+        let is_running = matches!(child.try_wait(), Ok(None));
+        if !is_running || Instant::now() > deadline {
             let _ended_already = child.kill().await;
             let output = std::fs::read_to_string(log).unwrap_or_default();
-            return Err(failed(&format!("did not start (it needs root and /dev/net/tun): {output}")));
+            let message = format!("did not start (it needs root and /dev/net/tun): {output}");
+            return Err(ToolError::new("wireguard-go", &message));
         }
         tokio::time::sleep(Duration::from_millis(10)).await;
     }
-    Ok(child)
 }
 
 /// A peer as the interface has it, or should have it.
@@ -182,13 +191,17 @@ impl Device {
     fn peer_changes(&self, wanted: &BTreeMap<String, Peer>, reset: &BTreeSet<String>) -> String {
         let mut text = String::new();
         for (key, peer) in wanted {
-            let known = self.peers.get(key);
+            let current = self.peers.get(key);
             let is_reset = reset.contains(key);
-            if !is_reset && known.is_some_and(|known| known.prefixes == peer.prefixes) {
+            if !is_reset && current.is_some_and(|current| current.prefixes == peer.prefixes) {
                 continue;
             }
-            let known = known.or_else(|| self.peers.values().find(|old| old.prefixes == peer.prefixes));
-            let learnt = known.filter(|_| !is_reset).and_then(|known| known.endpoint);
+
+            // A peer with a new key is recognised by its prefixes.
+            let predecessor =
+                current.or_else(|| self.peers.values().find(|old| old.prefixes == peer.prefixes));
+            let learnt = if is_reset { None } else { predecessor.and_then(|old| old.endpoint) };
+
             let prefixes = peer.prefixes.iter().map(String::as_str).collect::<Vec<_>>().join(",");
             let keepalive = OVERLAY_KEEPALIVE.as_ms() / 1000;
             let _ = writeln!(text, "[Peer]\nPublicKey={key}\nAllowedIPs={prefixes}");
