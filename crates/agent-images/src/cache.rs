@@ -207,10 +207,12 @@ impl Cache {
 
     /// Free and used space, for the error message that the disk is full.
     pub fn disk_usage(&self) -> String {
-        let rounded = |size: ByteSize| ByteSize::from_mib(size.bytes() >> 20);
         let dir = self.dir.display();
-        let used = rounded(self.state.lock().stored().disk);
-        let free = self.free().map_or_else(|_| "little".to_owned(), |free| rounded(free).to_string());
+        let used = whole_mib(self.state.lock().stored().disk);
+        let free = match self.free() {
+            Ok(free) => whole_mib(free).to_string(),
+            Err(_) => "little".to_owned(),
+        };
         format!(", and {dir} has {free} left; images use {used} there (see: holdfast images)")
     }
 
@@ -220,27 +222,36 @@ impl Cache {
     }
 }
 
+fn whole_mib(size: ByteSize) -> ByteSize {
+    ByteSize::from_mib(size.bytes() >> 20)
+}
+
 impl Cache {
     /// Reads the content of the cache, and deletes incomplete parts.
     pub fn read(&self) -> io::Result<()> {
         let mut state = State::default();
-        self.each("layers", |path| {
-            let found = Layer::find(path.to_owned()).map(Arc::new);
-            found.is_some_and(|layer| state.layers.insert(layer.marker.chain.clone(), layer).is_none())
+        self.retain_complete("layers", |path| {
+            let Some(layer) = Layer::find(path.to_owned()) else { return false };
+            let duplicate = state.layers.insert(layer.marker.chain.clone(), Arc::new(layer));
+            duplicate.is_none()
         })?;
-        self.each("records", |path| {
-            let Some((record, used)) = Record::read(path) else { return false };
+
+        // An image is complete only if all of its layers are.
+        self.retain_complete("records", |path| {
+            let Some((record, last_used)) = Record::read(path) else { return false };
             let layers = record.layers.iter().map(|chain| state.layers.get(chain).cloned()).collect();
             let Some(layers) = layers else { return false };
-            state.add(&self.dir, record, layers, used);
+            state.add(&self.dir, record, layers, last_used);
             true
         })?;
-        self.each("disks", |path| state.images.values().any(|cached| cached.image.disk == path))?;
+        self.retain_complete("disks", |path| state.images.values().any(|cached| cached.image.disk == path))?;
+
         *self.state.lock() = state;
         Ok(())
     }
 
-    pub fn each(&self, what: &str, mut is_complete: impl FnMut(&Path) -> bool) -> io::Result<()> {
+    /// Deletes the entries of a subdirectory for which `is_complete` returns false.
+    fn retain_complete(&self, what: &str, mut is_complete: impl FnMut(&Path) -> bool) -> io::Result<()> {
         for entry in fs::read_dir(self.dir.join(what))? {
             let path = entry?.path();
             if !is_complete(&path) {
@@ -281,31 +292,34 @@ impl State {
         Some(cached.image.clone())
     }
 
+    /// The sizes of the cache and of its images, for a report.
     pub fn stored(&self) -> StoredImages {
-        let mut images_with = BTreeMap::<&Path, usize>::new();
+        let mut users_by_layer = BTreeMap::<&Path, usize>::new();
         for layer in self.images.values().flat_map(|cached| &cached.image.pinned_layers) {
-            *images_with.entry(&layer.dir).or_default() += 1;
+            *users_by_layer.entry(&layer.dir).or_default() += 1;
         }
-        let size = |layers: &mut dyn Iterator<Item = &Arc<Layer>>, disks: u64| {
-            ByteSize::from_bytes(disks + layers.map(|layer| layer.marker.disk.bytes()).sum::<u64>())
-        };
-        let image = |(digest, cached): (&Digest, &CachedImage)| {
+
+        let mut images = Vec::new();
+        for (digest, cached) in &self.images {
             let layers = &cached.image.pinned_layers;
-            let disk = cached.image.disk_bytes();
-            let since = cached.last_used.duration_since(SystemTime::UNIX_EPOCH).unwrap_or_default();
-            StoredImage {
+            let unshared_layers = layers.iter().filter(|layer| users_by_layer[layer.dir.as_path()] == 1);
+            let root_disk_bytes = cached.image.disk_bytes();
+            let last_used = cached.last_used.duration_since(SystemTime::UNIX_EPOCH).unwrap_or_default();
+            images.push(StoredImage {
                 reference: cached.image.reference.clone(),
                 digest: digest.clone(),
-                size: size(&mut layers.iter(), disk),
-                own: size(&mut layers.iter().filter(|layer| images_with[layer.dir.as_path()] == 1), disk),
-                used: Timestamp::from_ms(u64::try_from(since.as_millis()).unwrap_or(u64::MAX)),
-            }
-        };
-        let mut images: Vec<StoredImage> = self.images.iter().map(image).collect();
-        images.sort_by(|one, other| other.own.cmp(&one.own).then_with(|| one.digest.cmp(&other.digest)));
+                size: ByteSize::from_bytes(root_disk_bytes + bytes_of(layers.iter())),
+                own: ByteSize::from_bytes(root_disk_bytes + bytes_of(unshared_layers)),
+                used: Timestamp::from_ms(u64::try_from(last_used.as_millis()).unwrap_or(u64::MAX)),
+            });
+        }
+
+        // The report keeps the images whose eviction would free the most space.
+        images.sort_by(|left, right| right.own.cmp(&left.own).then_with(|| left.digest.cmp(&right.digest)));
         images.truncate(limits::IMAGES_REPORTED_MAX);
-        let disks = self.images.values().map(|cached| cached.image.disk_bytes()).sum();
-        StoredImages { disk: size(&mut self.layers.values(), disks), images }
+
+        let root_disk_bytes: u64 = self.images.values().map(|cached| cached.image.disk_bytes()).sum();
+        StoredImages { disk: ByteSize::from_bytes(root_disk_bytes + bytes_of(self.layers.values())), images }
     }
 
     /// Removes the least recently used image from the cache.
@@ -314,18 +328,23 @@ impl State {
         keep: &BTreeSet<Digest>,
         unused_since: SystemTime,
     ) -> Option<Arc<UnpackedImage>> {
-        let is_unused = |(digest, cached): &(&Digest, &CachedImage)| {
-            !keep.contains(*digest)
-                && Arc::strong_count(&cached.image) == 1
-                && cached.last_used < unused_since
-        };
-        let unused = self.images.iter().filter(is_unused);
-        let oldest = unused.min_by_key(|(_, cached)| cached.last_used)?.0.clone();
+        let (oldest, _) = self
+            .images
+            .iter()
+            .filter(|(digest, cached)| !keep.contains(*digest) && cached.is_unused_since(unused_since))
+            .min_by_key(|(_, cached)| cached.last_used)?;
+        let oldest = oldest.clone();
         self.images.remove(&oldest).map(|cached| cached.image)
     }
 }
 
+/// The disk space that these layers take.
+fn bytes_of<'a>(layers: impl Iterator<Item = &'a Arc<Layer>>) -> u64 {
+    layers.map(|layer| layer.marker.disk.bytes()).sum()
+}
+
 impl State {
+    /// Adds an image whose layers are all unpacked. If the cache has it already, only adds the record's origins.
     pub fn add(
         &mut self,
         dir: &Path,
@@ -333,15 +352,19 @@ impl State {
         pinned_layers: Vec<Arc<Layer>>,
         last_used: SystemTime,
     ) -> Arc<UnpackedImage> {
-        let proven = record.origins();
-        pinned_layers.iter().for_each(|layer| layer.origins.add(proven.iter().cloned()));
-        let Record { reference, digest, config, .. } = record;
-        if let Some(found) = self.find(&digest) {
-            found.origins.add(proven);
-            return found;
+        let new_origins = record.origins();
+        for layer in &pinned_layers {
+            layer.origins.add(new_origins.iter().cloned());
         }
+
+        let Record { reference, digest, config, .. } = record;
+        if let Some(image) = self.find(&digest) {
+            image.origins.add(new_origins);
+            return image;
+        }
+
         let origins = Origins::default();
-        origins.add(proven);
+        origins.add(new_origins);
         let mut layers = layer::visible(&pinned_layers);
         if layers.is_empty() {
             layers.push(dir.join("empty"));
@@ -366,6 +389,12 @@ impl State {
 pub struct CachedImage {
     pub image: Arc<UnpackedImage>,
     pub last_used: SystemTime,
+}
+
+impl CachedImage {
+    fn is_unused_since(&self, time: SystemTime) -> bool {
+        Arc::strong_count(&self.image) == 1 && self.last_used < time
+    }
 }
 
 pub fn open(dir: &Path, registries: Registries) -> io::Result<Cache> {
@@ -417,10 +446,10 @@ impl DiskUsage for Cache {
     fn usage_of(&self, app: &str) -> (u64, Vec<Arc<Room>>) {
         let state = self.state.lock();
         let layers = state.layers.values().filter(|layer| layer.marker.app.as_deref() == Some(app));
-        let layers = layers.map(|layer| layer.marker.disk.bytes());
         let images = state.images.values().filter(|cached| cached.image.disk_app() == Some(app));
+        let root_disk_bytes: u64 = images.map(|cached| cached.image.disk_bytes()).sum();
         let rooms = state.rooms.iter().filter_map(Weak::upgrade).filter(|room| room.app == app);
-        (layers.chain(images.map(|cached| cached.image.disk_bytes())).sum(), rooms.collect())
+        (bytes_of(layers) + root_disk_bytes, rooms.collect())
     }
 
     fn space(&self) -> Option<Space> {

@@ -82,13 +82,15 @@ impl Budget {
     }
 
     fn write(&mut self, size: u64) -> Result<(), PullError> {
-        let before = self.written / ROOM_CHECK_BYTES;
+        let previous_checks = self.written / ROOM_CHECK_BYTES;
         self.written += size;
-        let Some(room) = self.room.as_ref().filter(|_| self.written / ROOM_CHECK_BYTES > before) else {
-            return Ok(());
-        };
-        room.unpack(self.written);
-        room.check()
+
+        let is_check_due = self.written / ROOM_CHECK_BYTES > previous_checks;
+        if is_check_due && let Some(room) = &self.room {
+            room.unpack(self.written);
+            room.check()?;
+        }
+        Ok(())
     }
 
     /// Refuses a file that would exceed the limit, before it is written.
@@ -130,13 +132,12 @@ impl<'a> Stream<'a> {
         let (to_files, pieces) = sync_channel(QUEUE);
         let (to_hash, hashed) = sync_channel(QUEUE);
         let hash = thread::Builder::new().name("layer hash".into()).spawn(move || digest_of(&hashed))?;
-        let unpacks = move || {
+        thread::Builder::new().name("layer unpack".into()).spawn(move || {
             if let Err(error) = decompress(packed, &to_files, &to_hash) {
                 // This fails if the layer was refused already.
                 let _ignored = to_files.send(Err(error));
             }
-        };
-        thread::Builder::new().name("layer unpack".into()).spawn(unpacks)?;
+        })?;
         Ok(Self { pieces, piece: Bytes::new(), hash, budget })
     }
 
@@ -193,6 +194,7 @@ fn decompress(
     } else {
         Box::new(packed)
     };
+
     loop {
         let mut piece = vec![0; BUFFER];
         let mut filled = 0;
@@ -206,6 +208,7 @@ fn decompress(
                 Err(error) => return Err(PullError::Image(format!("it cannot be decompressed: {error}"))),
             }
         }
+
         piece.truncate(filled);
         let piece = Bytes::from(piece);
         if filled == 0 || to_hash.send(piece.clone()).is_err() || to_files.send(Ok(piece)).is_err() {

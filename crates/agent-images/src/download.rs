@@ -42,8 +42,12 @@ pub struct PullProgress {
 impl PullProgress {
     /// The downloads with their sizes.
     pub fn of<'a>(downloads: impl Iterator<Item = (&'a Download, u64)>) -> Self {
-        let (layers, sizes): (_, Vec<u64>) = downloads.map(|(one, size)| (one.content.clone(), size)).unzip();
-        Self { layers, total: sizes.iter().sum() }
+        let mut progress = Self { layers: Vec::new(), total: 0 };
+        for (download, size) in downloads {
+            progress.layers.push(download.content.clone());
+            progress.total += size;
+        }
+        progress
     }
 
     /// How much has arrived so far.
@@ -173,10 +177,12 @@ async fn open_locked(path: &Path) -> io::Result<File> {
 }
 
 fn is_at(file: &File, path: &Path) -> bool {
-    let id = |metadata: fs::Metadata| (metadata.dev(), metadata.ino());
-    file.metadata().is_ok_and(|file| fs::metadata(path).is_ok_and(|found| id(found) == id(file)))
+    let Ok(open) = file.metadata() else { return false };
+    let Ok(named) = fs::metadata(path) else { return false };
+    open.dev() == named.dev() && open.ino() == named.ino()
 }
 
+/// Downloads a blob into the file at `path`, after the bytes that an earlier attempt has left there.
 async fn fetch(
     source: &Source,
     blob: &Descriptor,
@@ -184,34 +190,38 @@ async fn fetch(
     content: &Arc<Content>,
 ) -> Result<(), PullError> {
     let file = open_locked(path).await?;
-    let mut before = file.metadata()?.len();
-    if before > blob.size {
+    let mut resumed_bytes = file.metadata()?.len();
+    if resumed_bytes > blob.size {
         file.set_len(0)?;
-        before = 0;
+        resumed_bytes = 0;
     }
-    let mut end = file.try_clone()?;
-    end.seek(SeekFrom::End(0))?;
+
+    // Readers get the file at once, so that they can unpack what it already has.
+    let mut appender = file.try_clone()?;
+    appender.seek(SeekFrom::End(0))?;
     {
         let mut state = content.state.lock();
         state.file = Some(Arc::new(file));
-        state.bytes = before;
+        state.bytes = resumed_bytes;
     }
-    let into = ContentWriter { file: tokio::fs::File::from_std(end), content: content.clone(), written: 0 };
-    let mut into = BufWriter::with_capacity(BUFFER, into);
-    let fetched = match before {
-        0 => source.blob(blob, &mut into).await,
-        _ => source.blob_after(blob, File::open(path)?, &mut into).await,
+
+    let content_writer =
+        ContentWriter { file: tokio::fs::File::from_std(appender), content: content.clone(), written: 0 };
+    let mut writer = BufWriter::with_capacity(BUFFER, content_writer);
+    let result = if resumed_bytes == 0 {
+        source.blob(blob, &mut writer).await
+    } else {
+        source.blob_after(blob, File::open(path)?, &mut writer).await
     };
-    match fetched {
+
+    match result {
+        Ok(_) => Ok(writer.flush().await?),
         // The resumed part may be damaged. The next attempt starts from zero.
-        Err(FetchError::Mismatch { .. } | FetchError::Invalid { .. }) if before > 0 => {
+        Err(FetchError::Mismatch { .. } | FetchError::Invalid { .. }) if resumed_bytes > 0 => {
             fs::remove_file(path)?;
             Err(PullError::Interrupted("partial layer download is corrupt; restarting it".into()))
         }
-        fetched => {
-            fetched?;
-            Ok(into.flush().await?)
-        }
+        Err(error) => Err(error.into()),
     }
 }
 

@@ -45,17 +45,14 @@ pub fn attach(layers: &[PathBuf], upper: Upper<'_>, target: &Path) -> io::Result
 /// Combines layers, lowest first, to a read-only tree that exists as long as the returned descriptor. Older kernels
 /// need `mount_point` for a moment.
 pub fn view(layers: &[PathBuf], mount_point: &Path) -> io::Result<OwnedFd> {
-    let open = |path: &Path| {
-        rustix::fs::open(path, OFlags::PATH | OFlags::DIRECTORY | OFlags::CLOEXEC, Mode::empty())
-    };
     if let [only] = layers {
         // An overlay without a writable layer needs at least two layers.
-        return Ok(open(only)?);
+        return Ok(open_handle(only)?);
     }
     match detached(layers, None) {
         Err(Errno::INVAL | Errno::NOSYS) => {
             attach_by_handles(layers, None, mount_point)?;
-            let made = open(mount_point);
+            let made = open_handle(mount_point);
             unmount(mount_point, UnmountFlags::DETACH)?;
             Ok(made?)
         }
@@ -66,30 +63,34 @@ pub fn view(layers: &[PathBuf], mount_point: &Path) -> io::Result<OwnedFd> {
 fn detached(layers: &[PathBuf], upper: Option<Upper<'_>>) -> Result<OwnedFd, Errno> {
     let context = fsopen(c"overlay", FsOpenFlags::FSOPEN_CLOEXEC)?;
     fsconfig_set_string(&context, c"source", c"overlay")?;
-    // A value has at most 255 bytes. The path of a file descriptor is always short.
+
     let mut handles = Vec::new();
-    let mut set = |key: &str, path: &Path| {
-        if path.as_os_str().len() < 256 {
-            return fsconfig_set_string(&context, key, path);
-        }
-        let (handle, short) = by_handle(path)?;
-        handles.push(handle);
-        fsconfig_set_string(&context, key, short.as_str())
-    };
     for layer in layers.iter().rev() {
-        set("lowerdir+", layer)?;
+        set_path(&context, "lowerdir+", layer, &mut handles)?;
     }
     if let Some(upper) = upper {
-        set("upperdir", upper.dir)?;
-        set("workdir", upper.work)?;
+        set_path(&context, "upperdir", upper.dir, &mut handles)?;
+        set_path(&context, "workdir", upper.work, &mut handles)?;
         for (key, value) in WRITABLE {
             fsconfig_set_string(&context, key, value)?;
         }
         fsconfig_set_flag(&context, VOLATILE)?;
     }
+
     fsconfig_create(&context)?;
     let attributes = MountAttrFlags::MOUNT_ATTR_NODEV | MountAttrFlags::MOUNT_ATTR_NOSUID;
     fsmount(&context, FsMountFlags::FSMOUNT_CLOEXEC, attributes)
+}
+
+/// Sets an option of a mount to a path. A value has at most 255 bytes, so a longer path is passed as a file descriptor.
+/// That is added to `handles`, which must stay open until the mount is created.
+fn set_path(context: &OwnedFd, key: &str, path: &Path, handles: &mut Vec<OwnedFd>) -> Result<(), Errno> {
+    if path.as_os_str().len() < 256 {
+        return fsconfig_set_string(context, key, path);
+    }
+    let (handle, short) = by_handle(path)?;
+    handles.push(handle);
+    fsconfig_set_string(context, key, short.as_str())
 }
 
 fn attach_by_handles(layers: &[PathBuf], upper: Option<Upper<'_>>, target: &Path) -> Result<(), Errno> {
@@ -99,9 +100,9 @@ fn attach_by_handles(layers: &[PathBuf], upper: Option<Upper<'_>>, target: &Path
     let _held = match upper {
         None => None,
         Some(upper) => {
-            let dir = by_handle(upper.dir)?;
-            let work = by_handle(upper.work)?;
-            options.push_str(&format!(",upperdir={},workdir={},{VOLATILE}", dir.1, work.1));
+            let (dir, dir_path) = by_handle(upper.dir)?;
+            let (work, work_path) = by_handle(upper.work)?;
+            options.push_str(&format!(",upperdir={dir_path},workdir={work_path},{VOLATILE}"));
             for (key, value) in WRITABLE {
                 options.push_str(&format!(",{key}={value}"));
             }
@@ -113,10 +114,13 @@ fn attach_by_handles(layers: &[PathBuf], upper: Option<Upper<'_>>, target: &Path
 }
 
 fn by_handle(path: &Path) -> Result<(OwnedFd, String), Errno> {
-    let flags = OFlags::PATH | OFlags::DIRECTORY | OFlags::CLOEXEC;
-    let handle = rustix::fs::open(path, flags, Mode::empty())?;
+    let handle = open_handle(path)?;
     let short = format!("/proc/self/fd/{}", handle.as_raw_fd());
     Ok((handle, short))
+}
+
+fn open_handle(dir: &Path) -> Result<OwnedFd, Errno> {
+    rustix::fs::open(dir, OFlags::PATH | OFlags::DIRECTORY | OFlags::CLOEXEC, Mode::empty())
 }
 
 #[cfg(test)]

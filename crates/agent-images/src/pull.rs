@@ -47,23 +47,31 @@ pub async fn pull(
         Arc::new(Source::new(&image.reference, &store.registries, access.trust(image), access.login(login))?);
     let manifest = manifest(store, &source, &image.digest).await?;
     let config = config(store, &source, access, &manifest).await?;
+
+    // A chain id identifies a layer together with all layers below it.
     let mut chains: Vec<Digest> = Vec::new();
     for diff_id in &config.diff_ids {
         chains.push(layer::chain_id(chains.last(), diff_id));
     }
-    let mut layers: Vec<Arc<Layer>> = chains
-        .iter()
-        .zip(&manifest.layers)
-        .map_while(|(chain, blob)| usable_layer(store, &access.for_layer(&blob.digest), chain))
-        .collect();
-    let packed: u64 = manifest.layers.iter().skip(layers.len()).map(|layer| layer.size).sum();
-    // Checked before the download, which would be wasted. The unpacked layers need even more.
-    if store.free().is_ok_and(|free| free.bytes() < packed) {
-        return Err(PullError::Disk(std::io::ErrorKind::StorageFull.into()).for_layers(packed));
+
+    // Cached layers are used up to the first one that is missing.
+    let mut layers = Vec::new();
+    for (chain, blob) in chains.iter().zip(&manifest.layers) {
+        let Some(layer) = usable_layer(store, &access.for_layer(&blob.digest), chain) else { break };
+        layers.push(layer);
     }
-    if let Some(room) = room.filter(|_| packed > 0) {
-        room.download(packed)?;
+
+    // Free space is checked before the download, which would be wasted. The unpacked layers need even more.
+    let download_bytes: u64 = manifest.layers.iter().skip(layers.len()).map(|layer| layer.size).sum();
+    if store.free().is_ok_and(|free| free.bytes() < download_bytes) {
+        return Err(PullError::Disk(std::io::ErrorKind::StorageFull.into()).for_layers(download_bytes));
     }
+    if download_bytes > 0
+        && let Some(room) = room
+    {
+        room.download(download_bytes)?;
+    }
+
     let slots = Arc::new(Semaphore::new(IMAGE_DOWNLOADS));
     let mut missing = Vec::new();
     for (number, blob) in manifest.layers.iter().enumerate().skip(layers.len()) {
@@ -74,12 +82,13 @@ pub async fn pull(
     }
     let downloads = missing.iter().map(|layer| (&*layer.download, layer.blob.size));
     store.track_pull(&image.digest, PullProgress::of(downloads));
+
     for layer in &missing {
         let layer_access = access.for_layer(&layer.blob.digest);
         match unpack_layer(store, &layer_access, layer, &layers).await {
             Ok(unpacked) => layers.push(unpacked),
             Err(error) => {
-                let error = in_layer(error, layers.len(), &layer.blob).for_layers(packed);
+                let error = in_layer(error, layers.len(), &layer.blob).for_layers(download_bytes);
                 if !error.is_resumable() {
                     clean_up(store, &missing, layers).await;
                 }
@@ -122,9 +131,9 @@ async fn config(
     manifest: &ImageManifest,
 ) -> Result<ImageConfig, PullError> {
     let blob = &manifest.config;
-    let bytes = match store.blobs.small(&blob.digest).await.filter(|_| !access.is_restricted()) {
-        Some(bytes) => bytes,
-        None => {
+    let bytes = match store.blobs.small(&blob.digest).await {
+        Some(cached) if !access.is_restricted() => cached,
+        _ => {
             let bytes = source.document(blob).await?;
             store.blobs.store(&blob.digest, bytes.clone()).await?;
             bytes
@@ -135,8 +144,8 @@ async fn config(
 
 /// Unpacks one layer, unless the pull of another image has done that in the meantime.
 ///
-/// A layer that is cached for others is unpacked too, not only hashed. The text whose hash is the chain id of an upper
-/// layer is public, and must not pass as a lowest layer with that id.
+/// A layer that the cache has only for other users is unpacked again, and not just hashed. The chain id of an upper layer
+/// is the hash of a public text, and a blob with that text must not pass as a lowest layer with the same id.
 async fn unpack_layer(
     store: &Arc<Cache>,
     access: &Access,
@@ -149,6 +158,7 @@ async fn unpack_layer(
         missing.download.delete_on_drop();
         return Ok(layer);
     }
+
     let packed = missing.download.reader();
     let dir = store.scratch("layer");
     let target = dir.clone();
@@ -156,24 +166,35 @@ async fn unpack_layer(
     let chain = missing.chain.clone();
     let diff_id = missing.diff_id.clone();
     let room = missing.room.clone();
-    let unpacked = blocking(move || unpack(&target, packed, &below, chain, &diff_id, room)).await;
-    missing.room.iter().for_each(|room| room.unpack(0));
-    // If the download has failed, its error is the cause of the other one.
-    let downloaded =
-        if unpacked.is_ok() { missing.download.finish().await } else { missing.download.failed() };
+    let unpack_result = blocking(move || unpack(&target, packed, &below, chain, &diff_id, room)).await;
+    if let Some(room) = &missing.room {
+        room.unpack(0);
+    }
+
+    // A failed download also makes unpacking fail, so the error of the download comes first.
+    let download_result =
+        if unpack_result.is_ok() { missing.download.finish().await } else { missing.download.failed() };
+    let marker = download_result.and(unpack_result);
+
     let store = store.clone();
-    let layer = blocking(move || {
-        let installed = downloaded.and(unpacked).and_then(|marker| Ok(store.install(&dir, marker)?));
-        if installed.is_err() {
-            // If this fails, the directory is deleted at the next start.
-            drop(fs::remove_dir_all(&dir));
-        }
-        installed
-    })
-    .await?;
+    let layer = blocking(move || install_or_delete(&store, &dir, marker)).await?;
     layer.origins.add(access.origin());
     missing.download.delete_on_drop();
     Ok(layer)
+}
+
+/// Moves an unpacked layer into the cache. Deletes its directory if that or the unpacking has failed. Blocks.
+fn install_or_delete(
+    store: &Cache,
+    dir: &Path,
+    marker: Result<Marker, PullError>,
+) -> Result<Arc<Layer>, PullError> {
+    let result = marker.and_then(|marker| store.install(dir, marker).map_err(PullError::from));
+    if result.is_err() {
+        // If this fails, the directory is deleted at the next start.
+        drop(fs::remove_dir_all(dir));
+    }
+    result
 }
 
 /// Unpacks a layer into a new directory. Blocks.
@@ -197,9 +218,11 @@ fn unpack(
         fs::remove_dir(&mount_point)?;
         Some(view)
     };
-    let mut budget = below
-        .last()
-        .map_or_else(Budget::default, |layer| Budget::after(layer.marker.unpacked, layer.marker.entries));
+
+    let mut budget = match below.last() {
+        Some(layer) => Budget::after(layer.marker.unpacked, layer.marker.entries),
+        None => Budget::default(),
+    };
     budget.room = room;
     let is_opaque = unpack::layer(Tree::open(&diff, lower)?, packed, diff_id, &mut budget)?;
     Ok(Marker::new(chain, &budget, is_opaque))

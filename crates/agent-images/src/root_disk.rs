@@ -35,31 +35,39 @@ pub(crate) fn make(image: &UnpackedImage, tmp: &Path) -> Result<(), PullError> {
     if image.disk.exists() {
         tracing::warn!(digest = %image.digest, "the root disk of an image is damaged; making it again");
     }
-    let paths = InstancePaths::new(tmp.to_owned());
-    let new = tmp.join("erofs");
-    let make = || {
-        fs::create_dir(tmp)?;
-        let file = File::create_new(&new)?;
-        fchown(&file, Some(NOBODY), None)?;
-        // The mount is in a namespace that ends with this thread, so no crash leaves it behind.
-        // SAFETY: the table of open files stays shared.
-        unsafe { rustix::thread::unshare_unsafe(UnshareFlags::FS | UnshareFlags::NEWNS) }
-            .map_err(io::Error::from)?;
-        let private = MountPropagationFlags::REC | MountPropagationFlags::DOWNSTREAM;
-        rustix::mount::mount_change("/", private).map_err(io::Error::from)?;
-        rootfs::mount(&paths, &image.layers, None)?;
-        let made = mkfs(&new, &paths.root);
-        unmount(&paths.root)?;
-        made?;
-        fchown(&file, Some(0), None)?;
-        file.set_permissions(Permissions::from_mode(0o444))?;
-        file.set_modified(seal(file.metadata()?.len()))?;
-        file.sync_all()?;
-        Ok(fs::rename(&new, &image.disk)?)
-    };
-    let made = std::thread::scope(|scope| scope.spawn(make).join().expect("it does not panic"));
+
+    let result = std::thread::scope(|scope| {
+        scope.spawn(|| make_in_new_namespace(image, tmp)).join().expect("it does not panic")
+    });
     remove_tree(tmp)?;
-    made
+    result
+}
+
+/// Must run on a thread of its own. The image is mounted in a namespace that ends with that thread, so no crash leaves
+/// the mount behind.
+fn make_in_new_namespace(image: &UnpackedImage, tmp: &Path) -> Result<(), PullError> {
+    let paths = InstancePaths::new(tmp.to_owned());
+    let new_disk = tmp.join("erofs");
+    fs::create_dir(tmp)?;
+    let file = File::create_new(&new_disk)?;
+    fchown(&file, Some(NOBODY), None)?;
+
+    // SAFETY: the table of open files stays shared.
+    unsafe { rustix::thread::unshare_unsafe(UnshareFlags::FS | UnshareFlags::NEWNS) }
+        .map_err(io::Error::from)?;
+    let private = MountPropagationFlags::REC | MountPropagationFlags::DOWNSTREAM;
+    rustix::mount::mount_change("/", private).map_err(io::Error::from)?;
+
+    rootfs::mount(&paths, &image.layers, None)?;
+    let mkfs_result = mkfs(&new_disk, &paths.root);
+    unmount(&paths.root)?;
+    mkfs_result?;
+
+    fchown(&file, Some(0), None)?;
+    file.set_permissions(Permissions::from_mode(0o444))?;
+    file.set_modified(seal(file.metadata()?.len()))?;
+    file.sync_all()?;
+    Ok(fs::rename(&new_disk, &image.disk)?)
 }
 
 /// The files are a tenant's, so the program can read them, and write nothing but the disk.

@@ -46,59 +46,83 @@ pub fn mount(paths: &InstancePaths, layers: &[PathBuf], namespace: Option<&UserN
     unmount(&paths.root)?;
     let scratch = &paths.scratch;
     let work = &paths.scratch_work;
-    let is_kept = paths.scratch_kept.exists();
-    for dir in [work, &paths.root].into_iter().chain((!is_kept).then_some(scratch)) {
-        remove_tree(dir)?;
-        fs::DirBuilder::new().recursive(true).mode(0o755).create(dir)?;
+    create_empty_dir(work)?;
+    create_empty_dir(&paths.root)?;
+    if !paths.scratch_kept.exists() {
+        create_empty_dir(scratch)?;
     }
-    let on_host = |id: u32| Some(namespace.map_or(id, |it| it.map().on_host(id)));
-    // The merged root directory has the mode and owner of the uppermost layer.
+
+    // The scratch layer provides the merged root directory, so it gets the mode and owner of the image's uppermost layer.
     let uppermost = layers.last().ok_or_else(|| io::Error::other("the image has no layer"))?;
-    let of = fs::metadata(uppermost)?;
-    fs::set_permissions(scratch, fs::Permissions::from_mode(of.permissions().mode() & 0o7777))?;
-    chown(scratch, on_host(of.uid()), on_host(of.gid()))?;
+    let metadata = fs::metadata(uppermost)?;
+    fs::set_permissions(scratch, fs::Permissions::from_mode(metadata.permissions().mode() & 0o7777))?;
+    set_owner(scratch, metadata.uid(), metadata.gid(), namespace)?;
+
     let layers = match namespace {
         Some(namespace) => idmap(layers, &paths.staged_mounts.join("layers"), namespace)?,
         None => layers.to_vec(),
     };
     overlayfs::attach(&layers, Upper { dir: scratch, work }, &paths.root)?;
+
     let tmp = paths.root.join("tmp");
     match fs::create_dir(&tmp) {
         Err(error) if error.kind() == io::ErrorKind::AlreadyExists => Ok(()),
         Err(error) => Err(error),
         Ok(()) => {
-            chown(&tmp, on_host(0), on_host(0))?;
+            set_owner(&tmp, 0, 0, namespace)?;
             fs::set_permissions(&tmp, fs::Permissions::from_mode(0o1777))
         }
     }
 }
 
+fn create_empty_dir(dir: &Path) -> io::Result<()> {
+    remove_tree(dir)?;
+    fs::DirBuilder::new().recursive(true).mode(0o755).create(dir)
+}
+
+/// Gives a file the owner that the instance sees as `uid` and `gid`.
+fn set_owner(path: &Path, uid: u32, gid: u32, namespace: Option<&UserNamespace>) -> io::Result<()> {
+    match namespace {
+        Some(namespace) => {
+            chown(path, Some(namespace.map().on_host(uid)), Some(namespace.map().on_host(gid)))
+        }
+        None => chown(path, Some(uid), Some(gid)),
+    }
+}
+
 /// Tries whether layers that are stored in `dir` can be mounted for a user namespace. Leaves nothing behind.
 pub fn check_idmap(dir: &Path, namespace: &UserNamespace) -> io::Result<()> {
-    let check = || {
-        // The mounts are in a namespace that ends with this thread.
-        // SAFETY: the table of open files stays shared.
-        unsafe { rustix::thread::unshare_unsafe(UnshareFlags::FS | UnshareFlags::NEWNS) }?;
-        rustix::mount::mount_change("/", MountPropagationFlags::REC | MountPropagationFlags::DOWNSTREAM)?;
-        let source = File::open(dir)?;
-        rustix::mount::mount("tmpfs", "/run", "tmpfs", MountFlags::empty(), None)?;
-        let [layer, other, root] = ["/run/layer", "/run/other", "/run/root"].map(PathBuf::from);
-        [&layer, &other, &root].into_iter().try_for_each(fs::create_dir)?;
-        let source = format!("/proc/self/fd/{}", source.as_raw_fd());
-        namespace.mount_idmapped(source.as_ref(), &layer, MountAccess::ReadOnly)?;
-        overlayfs::view(&[layer, other], &root).map(drop)
-    };
-    std::thread::scope(|scope| scope.spawn(check).join().expect("it does not panic"))
+    std::thread::scope(|scope| {
+        scope.spawn(|| try_idmapped_overlay(dir, namespace)).join().expect("it does not panic")
+    })
+}
+
+/// Must run on a thread of its own: the mounts are in a namespace that ends with that thread.
+fn try_idmapped_overlay(dir: &Path, namespace: &UserNamespace) -> io::Result<()> {
+    // SAFETY: the table of open files stays shared.
+    unsafe { rustix::thread::unshare_unsafe(UnshareFlags::FS | UnshareFlags::NEWNS) }?;
+    rustix::mount::mount_change("/", MountPropagationFlags::REC | MountPropagationFlags::DOWNSTREAM)?;
+
+    let source = File::open(dir)?;
+    rustix::mount::mount("tmpfs", "/run", "tmpfs", MountFlags::empty(), None)?;
+    let [layer, other, root] = ["/run/layer", "/run/other", "/run/root"].map(PathBuf::from);
+    [&layer, &other, &root].into_iter().try_for_each(fs::create_dir)?;
+
+    let source_path = format!("/proc/self/fd/{}", source.as_raw_fd());
+    namespace.mount_idmapped(source_path.as_ref(), &layer, MountAccess::ReadOnly)?;
+    overlayfs::view(&[layer, other], &root).map(drop)
 }
 
 /// Mounts the directory that has all layers at `at`, and returns their paths there. Linux 6.1 takes no layer from a mount
 /// without a mount point.
 fn idmap(layers: &[PathBuf], at: &Path, namespace: &UserNamespace) -> io::Result<Vec<PathBuf>> {
     let layers = layers.iter().map(fs::canonicalize).collect::<io::Result<Vec<_>>>()?;
-    let has_all = |dir: &&Path| layers.iter().all(|layer| layer.starts_with(dir));
-    let parent =
-        layers.first().and_then(|first| first.ancestors().find(has_all)).ok_or(io::ErrorKind::NotFound)?;
+    let parent = common_ancestor(&layers).ok_or(io::ErrorKind::NotFound)?;
     fs::create_dir_all(at)?;
     namespace.mount_idmapped(parent, at, MountAccess::ReadOnly)?;
     Ok(layers.iter().map(|layer| at.join(layer.strip_prefix(parent).expect("it has all layers"))).collect())
+}
+
+fn common_ancestor(paths: &[PathBuf]) -> Option<&Path> {
+    paths.first()?.ancestors().find(|dir| paths.iter().all(|path| path.starts_with(dir)))
 }

@@ -21,10 +21,7 @@ use std::{
     collections::BTreeSet,
     fs, io,
     path::Path,
-    sync::{
-        Arc,
-        atomic::{AtomicU64, Ordering},
-    },
+    sync::{Arc, atomic::Ordering},
     time::{Duration, SystemTime},
 };
 
@@ -107,24 +104,22 @@ impl ImageStore {
         if root_disk::is_intact(&image.disk) {
             return Ok(());
         }
+
+        // The slot is taken before the lock, so that no tenant waits for the share of another.
         let tenant = self.tenant.clone().unwrap_or_else(|| Tenant::unknown("host"));
-        // Before the lock, so that no tenant waits for the share of another.
         let slot = self.cache.slots.take(tenant.holders()).await;
         let turn = self.cache.unpack_lock(&image.digest).lock_owned().await;
         if root_disk::is_intact(&image.disk) {
             return Ok(());
         }
+
         let store = self.cache.clone();
         let image = image.clone();
-        let make = move || {
+        let task = holdfast_agent_host::blocking::blocking(move || {
             let _held = (turn, slot);
-            let room = Arc::new(Room::new(store.clone(), tenant.app()));
-            store.state.lock().rooms.push(Arc::downgrade(&room));
-            room.download(image.pinned_layers.iter().map(|layer| layer.marker.disk.bytes()).sum())?;
-            image.disk_app.get_or_init(|| tenant.app().to_owned());
-            root_disk::make(&image, &store.scratch("disk")).map(|()| image.measure_disk())
-        };
-        holdfast_agent_host::blocking::blocking(make).await.map_err(|error| error.about(pinned))
+            make_disk(&store, &image, &tenant)
+        });
+        task.await.map_err(|error| error.about(pinned))
     }
 
     /// A handle of this cache whose pulls count in the shares of a tenant: of concurrent pulls, and of the disk.
@@ -156,8 +151,10 @@ impl ImageStore {
 
     /// The number of pulls.
     pub fn pulls(&self) -> Pulls {
-        let read = |counter: &AtomicU64| counter.load(Ordering::Relaxed);
-        Pulls { started: read(&self.cache.started), failed: read(&self.cache.failed) }
+        Pulls {
+            started: self.cache.started.load(Ordering::Relaxed),
+            failed: self.cache.failed.load(Ordering::Relaxed),
+        }
     }
 
     /// The progress of the pull of this image, if there is one.
@@ -165,37 +162,9 @@ impl ImageStore {
         self.cache.state.lock().progress.get(image).map(PullProgress::note)
     }
 
+    /// Starts a pull in a task of its own, and returns a future that all callers can share.
     fn start(&self, key: PullKey, slot: Slot, room: Option<Arc<Room>>) -> Pull {
-        let store = self.cache.clone();
-        let task_key = key.clone();
-        let task = tokio::spawn(async move {
-            let PullKey { image, access, login } = &task_key;
-            store.started.fetch_add(1, Ordering::Relaxed);
-            let result = pull::pull(&store, image, access, login.clone(), room.as_ref()).await;
-            let result = result.and_then(|(record, layers)| Ok(store.add(record, layers)?));
-            {
-                let mut state = store.state.lock();
-                state.pulls.remove(&task_key);
-                state.progress.remove(&image.digest);
-            }
-            drop((slot, room));
-            let result = result.map_err(|error| {
-                store.failed.fetch_add(1, Ordering::Relaxed);
-                let mut error = error.about(image);
-                if error.kind == ImageErrorKind::DiskFull {
-                    error.explain(&store.disk_usage());
-                }
-                error
-            });
-            tokio::spawn(async move {
-                // The instances that start now need the disk first.
-                tokio::time::sleep(IMAGE_SYNC_DELAY.into()).await;
-                if let Err(error) = tokio::task::spawn_blocking(move || store.sync()).await {
-                    tracing::error!(%error, "syncing layers has failed");
-                }
-            });
-            result
-        });
+        let task = tokio::spawn(run_pull(self.cache.clone(), key.clone(), slot, room));
         let store = self.cache.clone();
         async move {
             task.await.unwrap_or_else(|error| {
@@ -230,28 +199,87 @@ impl ImageStore {
                 record::touch(&store.records(), digest, now);
             }
         }
-        let is_enough = || {
-            extent == Evict::AsNeeded && store.free().is_ok_and(|free| free >= limits::DISK_RESUME_FREE_BYTES)
-        };
-        let mut freed = store.blobs.evict(&is_enough)?.bytes();
-        if !is_enough() {
+
+        let mut freed = store.blobs.evict(&|| self.has_enough_space(extent))?.bytes();
+        if !self.has_enough_space(extent) {
             freed += store.remove_partial_downloads()?;
         }
+
         loop {
             freed += store.remove_unused_layers()?;
-            let unused_since = if is_enough() {
-                now - Duration::from(IMAGE_UNUSED_TTL)
-            } else {
-                now + Duration::from(IMAGE_UNUSED_TTL)
-            };
-            let Some(oldest) = store.state.lock().take_oldest(keep, unused_since) else { break };
+
+            // While space is short, a cutoff in the future makes every unused image old enough.
+            let ttl = Duration::from(IMAGE_UNUSED_TTL);
+            let cutoff = if self.has_enough_space(extent) { now - ttl } else { now + ttl };
+            let Some(oldest) = store.state.lock().take_oldest(keep, cutoff) else { break };
+
             fs::remove_file(record::path(&store.records(), &oldest.digest)).or_else(ok_if_missing)?;
             fs::remove_file(&oldest.disk).or_else(ok_if_missing)?;
             freed += oldest.disk_bytes();
             tracing::info!(digest = %oldest.digest, "evicted an unused image");
         }
+
         // The previous agent may have ended before it synced new layers.
         store.sync();
         Ok(ByteSize::from_bytes(freed))
+    }
+
+    fn has_enough_space(&self, extent: Evict) -> bool {
+        extent == Evict::AsNeeded
+            && self.cache.free().is_ok_and(|free| free >= limits::DISK_RESUME_FREE_BYTES)
+    }
+}
+
+/// Makes the root disk of an image, within the tenant's share of the disk. Blocks.
+fn make_disk(store: &Arc<Cache>, image: &UnpackedImage, tenant: &Tenant) -> Result<(), PullError> {
+    let room = Arc::new(Room::new(store.clone(), tenant.app()));
+    store.state.lock().rooms.push(Arc::downgrade(&room));
+    room.download(image.pinned_layers.iter().map(|layer| layer.marker.disk.bytes()).sum())?;
+
+    image.disk_app.get_or_init(|| tenant.app().to_owned());
+    root_disk::make(image, &store.scratch("disk"))?;
+    image.measure_disk();
+    Ok(())
+}
+
+/// Pulls an image and adds it to the cache. Holds the slot and the room until then.
+async fn run_pull(
+    store: Arc<Cache>,
+    key: PullKey,
+    slot: Slot,
+    room: Option<Arc<Room>>,
+) -> Result<Arc<UnpackedImage>, ImageError> {
+    let PullKey { image, access, login } = &key;
+    store.started.fetch_add(1, Ordering::Relaxed);
+    let pull_result = match pull::pull(&store, image, access, login.clone(), room.as_ref()).await {
+        Ok((record, layers)) => store.add(record, layers).map_err(PullError::from),
+        Err(error) => Err(error),
+    };
+
+    {
+        let mut state = store.state.lock();
+        state.pulls.remove(&key);
+        state.progress.remove(&image.digest);
+    }
+    drop(slot);
+    drop(room);
+
+    let result = pull_result.map_err(|error| {
+        store.failed.fetch_add(1, Ordering::Relaxed);
+        let mut error = error.about(image);
+        if error.kind == ImageErrorKind::DiskFull {
+            error.explain(&store.disk_usage());
+        }
+        error
+    });
+    tokio::spawn(sync_later(store));
+    result
+}
+
+/// Makes new layers durable after a delay, because the instances that start now need the disk first.
+async fn sync_later(store: Arc<Cache>) {
+    tokio::time::sleep(IMAGE_SYNC_DELAY.into()).await;
+    if let Err(error) = tokio::task::spawn_blocking(move || store.sync()).await {
+        tracing::error!(%error, "syncing layers has failed");
     }
 }

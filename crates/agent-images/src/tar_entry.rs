@@ -196,6 +196,7 @@ impl<'a> Members<'a> {
         Ok(bytes)
     }
 
+    /// Combines a header with the extended headers before it, whose values take precedence.
     fn member(&mut self, header: &Header, extended: Extended) -> Result<Member, PullError> {
         let path = extended.path.unwrap_or_else(|| header.path_bytes().into_owned());
         let kind = match header.entry_type() {
@@ -214,25 +215,30 @@ impl<'a> Members<'a> {
                 )));
             }
         };
+
         // Like other readers, this one ignores the size of members that are not files.
         let size = if kind == Kind::File { extended.size.unwrap_or(self.left) } else { 0 };
         self.begin(size);
+
         let link = extended.link.or_else(|| header.link_name_bytes().map(std::borrow::Cow::into_owned));
-        let id = |extended: Option<u64>, plain: Option<u64>| {
-            let id = extended.or(plain).and_then(|id| u32::try_from(id).ok());
-            // For the kernel the largest number means "do not change".
-            id.filter(|id| *id != u32::MAX).ok_or_else(|| malformed("owner ID is invalid or out of range"))
-        };
         let mode = number(header, MODE, header.mode()).ok_or_else(|| malformed("a mode is not a number"))?;
-        let seconds = extended.mtime.or(number(header, MTIME, header.mtime())).unwrap_or(0);
-        let seconds = i64::from(u32::try_from(seconds).unwrap_or(u32::MAX));
+        let mtime = extended.mtime.or(number(header, MTIME, header.mtime())).unwrap_or(0);
+        let seconds = i64::from(u32::try_from(mtime).unwrap_or(u32::MAX));
         let attributes = Attributes {
-            uid: id(extended.uid, number(header, UID, header.uid()))?,
-            gid: id(extended.gid, number(header, GID, header.gid()))?,
+            uid: owner_id(extended.uid.or(number(header, UID, header.uid())))?,
+            gid: owner_id(extended.gid.or(number(header, GID, header.gid())))?,
             mode: mode & 0o7777,
             modified: Timespec { tv_sec: seconds, tv_nsec: 0 },
         };
         Ok(Member { kind, path, link: link.unwrap_or_default(), size, attributes })
+    }
+}
+
+fn owner_id(number: Option<u64>) -> Result<u32, PullError> {
+    match number.map(u32::try_from) {
+        // For the kernel the largest number means "do not change".
+        Some(Ok(id)) if id != u32::MAX => Ok(id),
+        _ => Err(malformed("owner ID is invalid or out of range")),
     }
 }
 
@@ -242,17 +248,19 @@ impl Extended {
             let record = record.map_err(|_| malformed("an extended header cannot be read"))?;
             let key = record.key_bytes();
             let value = record.value_bytes();
-            let number = || {
-                let text = std::str::from_utf8(value).ok()?;
-                text.split('.').next()?.parse::<u64>().ok()
-            };
             match key {
                 b"path" => self.path = Some(value.to_vec()),
                 b"linkpath" => self.link = Some(value.to_vec()),
-                b"size" => self.size = Some(number().ok_or_else(|| malformed("a size is not a number"))?),
-                b"uid" => self.uid = Some(number().ok_or_else(|| malformed("an owner is not a number"))?),
-                b"gid" => self.gid = Some(number().ok_or_else(|| malformed("an owner is not a number"))?),
-                b"mtime" => self.mtime = number(),
+                b"size" => {
+                    self.size = Some(pax_number(value).ok_or_else(|| malformed("a size is not a number"))?)
+                }
+                b"uid" => {
+                    self.uid = Some(pax_number(value).ok_or_else(|| malformed("an owner is not a number"))?)
+                }
+                b"gid" => {
+                    self.gid = Some(pax_number(value).ok_or_else(|| malformed("an owner is not a number"))?)
+                }
+                b"mtime" => self.mtime = pax_number(value),
                 key if key.starts_with(b"GNU.sparse.") => {
                     return Err(malformed("it has a sparse file, which is not supported"));
                 }
@@ -261,4 +269,10 @@ impl Extended {
         }
         Ok(())
     }
+}
+
+/// Parses the whole part of a number in a pax header.
+fn pax_number(value: &[u8]) -> Option<u64> {
+    let text = std::str::from_utf8(value).ok()?;
+    text.split('.').next()?.parse().ok()
 }

@@ -116,15 +116,22 @@ pub fn parts(path: &[u8]) -> Result<Vec<&[u8]>, PullError> {
     let parts: Vec<&[u8]> =
         path.split(|byte| *byte == b'/').filter(|part| !part.is_empty() && *part != b".").collect();
     for part in &parts {
-        let shown = || String::from_utf8_lossy(path).escape_debug().to_string();
         if *part == b".." {
-            return Err(PullError::Image(format!("the path {:?} would leave the image's root", shown())));
+            return Err(PullError::Image(format!(
+                "the path {:?} would leave the image's root",
+                escaped(path)
+            )));
         }
         if part.contains(&0) || part.len() > 255 {
-            return Err(PullError::Image(format!("the path {:?} has an invalid file name", shown())));
+            return Err(PullError::Image(format!("the path {:?} has an invalid file name", escaped(path))));
         }
     }
     Ok(parts)
+}
+
+/// A path from an archive, as error messages show it.
+pub fn escaped(path: &[u8]) -> String {
+    String::from_utf8_lossy(path).escape_debug().to_string()
 }
 
 impl Tree {
@@ -194,12 +201,11 @@ impl Tree {
     /// directory hides the one of lower layers.
     pub fn directory(&self, entry: &Entry) -> Result<(), PullError> {
         check_depth(entry.depth + 1)?;
-        let make = || fs::mkdirat(&entry.dir, &entry.name, Mode::RWXU);
         match entry_type(Some(&entry.dir), &entry.name)? {
             Some(FileType::Directory) => Ok(()),
-            None => Ok(make()?),
+            None => Ok(fs::mkdirat(&entry.dir, &entry.name, Mode::RWXU)?),
             Some(_) => {
-                self.replace(entry, make)?;
+                self.replace(entry, || fs::mkdirat(&entry.dir, &entry.name, Mode::RWXU))?;
                 self.hide_below(entry)
             }
         }
@@ -287,58 +293,68 @@ impl Tree {
         Ok(dir)
     }
 
-    /// Opens a directory and resolves links within the root. With a budget, missing directories are created, also those
-    /// that a link points to, as other unpackers do.
+    /// Opens a directory, resolves links within the root, and returns the directory with its depth.
+    ///
+    /// With a budget, missing directories are created, also those that a link points to, as other unpackers do. Without
+    /// one, a missing directory gives `None`.
     fn walk(
         &self,
         dirs: &[&[u8]],
         mut budget: Option<&mut Budget>,
     ) -> Result<Option<(Dir, usize)>, PullError> {
-        let mut todo: VecDeque<Vec<u8>> = dirs.iter().map(|part| part.to_vec()).collect();
-        let mut at = vec![self.top()];
-        let mut links = 0;
-        while let Some(part) = todo.pop_front() {
-            match part.as_slice() {
-                b"" | b"." => continue,
-                b".." => {
-                    at.truncate((at.len() - 1).max(1));
-                    continue;
-                }
-                _ => {}
+        let mut remaining: VecDeque<Vec<u8>> = dirs.iter().map(|part| part.to_vec()).collect();
+        // The stack has the root first and the current directory last.
+        let mut stack = vec![self.top()];
+        let mut followed_links = 0;
+
+        while let Some(part) = remaining.pop_front() {
+            if part.is_empty() || part == b"." {
+                continue;
             }
-            let dir = at.last().expect("the root is never removed");
+            if part == b".." {
+                if stack.len() > 1 {
+                    stack.pop();
+                }
+                continue;
+            }
+
+            let current = stack.last().expect("the root is never removed");
             let name = c_name(&part);
-            let entered = match dir.enter(&name)? {
-                Lookup::Dir(next) if next.own.is_none() && budget.is_some() => Some(next),
+            let in_lower_layers = match current.enter(&name)? {
+                // A directory that only lower layers have must be created in this layer too.
+                Lookup::Dir(next) if next.own.is_none() && budget.is_some() => next.below,
+                Lookup::Nothing => None,
                 Lookup::Dir(next) => {
-                    at.push(next);
+                    stack.push(next);
                     continue;
                 }
                 Lookup::Link(target) => {
-                    links += 1;
-                    if links > LINKS || todo.len() > IMAGE_PATH {
+                    followed_links += 1;
+                    if followed_links > LINKS || remaining.len() > IMAGE_PATH {
                         return Err(not_a_directory(&part));
                     }
                     if target.starts_with(b"/") {
-                        at.truncate(1);
+                        stack.truncate(1);
                     }
-                    for each in target.split(|byte| *byte == b'/').rev() {
-                        todo.push_front(each.to_vec());
+                    for target_part in target.split(|byte| *byte == b'/').rev() {
+                        remaining.push_front(target_part.to_vec());
                     }
                     continue;
                 }
                 Lookup::Other => return Err(not_a_directory(&part)),
-                Lookup::Nothing => None,
             };
+
+            // This layer lacks the directory.
             let Some(budget) = budget.as_deref_mut() else { return Ok(None) };
-            check_depth(at.len())?;
+            check_depth(stack.len())?;
             budget.file()?;
-            let own = dir.own.as_deref().expect("its parents were created");
-            let made = make_dir(own, &name, entered.as_ref().and_then(|next| next.below.as_deref()))?;
-            at.push(Dir { own: Some(Rc::new(made)), below: entered.and_then(|next| next.below) });
+            let parent = current.own.as_deref().expect("its parents were created");
+            let created = make_dir(parent, &name, in_lower_layers.as_deref())?;
+            stack.push(Dir { own: Some(Rc::new(created)), below: in_lower_layers });
         }
-        let depth = at.len() - 1;
-        Ok(at.pop().map(|dir| (dir, depth)))
+
+        let depth = stack.len() - 1;
+        Ok(stack.pop().map(|dir| (dir, depth)))
     }
 }
 
@@ -351,35 +367,45 @@ enum Lookup {
 }
 
 impl Dir {
+    /// Looks up a name. An entry of this layer hides one of lower layers, unless both are directories.
     fn enter(&self, name: &CString) -> Result<Lookup, PullError> {
-        let open = |dir: &OwnedFd| fs::openat(dir, name, HANDLE, Mode::empty()).map(Rc::new);
-        let link = |dir: &OwnedFd| fs::readlinkat(dir, name, Vec::new()).map(CString::into_bytes);
-        let own = self.own.as_deref();
-        let below = match (&self.below, entry_type(self.below.as_deref(), name)?) {
-            (Some(dir), Some(kind)) => Some((&**dir, kind)),
-            _ => None,
-        };
-        Ok(match (own, entry_type(own, name)?, below) {
-            (Some(own), Some(FileType::Directory), below) => {
-                let own = open(own)?;
-                let below = match below {
-                    Some((dir, FileType::Directory)) if !is_opaque(&own)? => Some(open(dir)?),
-                    _ => None,
-                };
-                Lookup::Dir(Dir { own: Some(own), below })
-            }
-            (Some(own), Some(FileType::Symlink), _) => Lookup::Link(link(own)?),
-            // Devices are not unpacked, so this is a whiteout.
-            (_, Some(FileType::CharacterDevice), _) => Lookup::Nothing,
-            (_, Some(_), _) => Lookup::Other,
-            (_, None, Some((dir, FileType::Directory))) => {
-                Lookup::Dir(Dir { own: None, below: Some(open(dir)?) })
-            }
-            (_, None, Some((dir, FileType::Symlink))) => Lookup::Link(link(dir)?),
-            (_, None, Some(_)) => Lookup::Other,
-            (_, None, None) => Lookup::Nothing,
+        let type_below = entry_type(self.below.as_deref(), name)?;
+        let own_type = entry_type(self.own.as_deref(), name)?;
+
+        if let (Some(own), Some(own_type)) = (&self.own, own_type) {
+            return Ok(match own_type {
+                FileType::Directory => {
+                    let child = open_dir(own, name)?;
+                    let below = match (&self.below, type_below) {
+                        (Some(below), Some(FileType::Directory)) if !is_opaque(&child)? => {
+                            Some(open_dir(below, name)?)
+                        }
+                        _ => None,
+                    };
+                    Lookup::Dir(Dir { own: Some(child), below })
+                }
+                FileType::Symlink => Lookup::Link(read_link(own, name)?),
+                // Devices are not unpacked, so this is a whiteout.
+                FileType::CharacterDevice => Lookup::Nothing,
+                _ => Lookup::Other,
+            });
+        }
+
+        let (Some(below), Some(type_below)) = (&self.below, type_below) else { return Ok(Lookup::Nothing) };
+        Ok(match type_below {
+            FileType::Directory => Lookup::Dir(Dir { own: None, below: Some(open_dir(below, name)?) }),
+            FileType::Symlink => Lookup::Link(read_link(below, name)?),
+            _ => Lookup::Other,
         })
     }
+}
+
+fn open_dir(parent: &OwnedFd, name: &CString) -> Result<Rc<OwnedFd>, Errno> {
+    fs::openat(parent, name, HANDLE, Mode::empty()).map(Rc::new)
+}
+
+fn read_link(parent: &OwnedFd, name: &CString) -> Result<Vec<u8>, Errno> {
+    fs::readlinkat(parent, name, Vec::new()).map(CString::into_bytes)
 }
 
 /// Creates a directory, with the attributes of the one in lower layers if there is one. If that was deleted by a

@@ -40,6 +40,7 @@ pub fn layer(
     tree.finish()
 }
 
+/// Applies one member of the archive to the tree: either as a whiteout, or by creating it.
 fn unpack(tree: &Tree, member: &Member, members: &mut Members<'_>) -> Result<(), PullError> {
     let parts = tree::parts(&member.path)?;
     let dirs = &parts[..parts.len().saturating_sub(1)];
@@ -49,12 +50,15 @@ fn unpack(tree: &Tree, member: &Member, members: &mut Members<'_>) -> Result<(),
         Whiteout::Opaque => return tree.hide(dirs, members.budget()),
         Whiteout::Name(name) => return tree.remove(dirs, name, members.budget()),
     }
+
+    // An empty path names the root directory.
     if parts.is_empty() {
         return match member.kind {
             Kind::Directory => set_dir(tree.root(), c".", member),
             _ => Err(PullError::Image("it replaces its own root directory".into())),
         };
     }
+
     match member.kind {
         Kind::Directory => {
             let entry = tree.entry(&parts, members.budget())?;
@@ -105,25 +109,39 @@ fn symlink(tree: &Tree, entry: &Entry, member: &Member) -> Result<(), PullError>
 
 /// Creates a hard link. If its target is a symbolic link, that is linked itself.
 fn hard_link(tree: &Tree, parts: &[&[u8]], member: &Member, budget: &mut Budget) -> Result<(), PullError> {
-    let missing = || {
-        let target = String::from_utf8_lossy(&member.link).escape_debug().to_string();
-        PullError::Image(format!("it has a hard link to {target:?}, which is not a file in it"))
+    let Some(target) = tree.file_entry(&tree::parts(&member.link)?, budget)? else {
+        return Err(missing_target(member));
     };
-    let target = tree.file_entry(&tree::parts(&member.link)?, budget)?.ok_or_else(missing)?;
     let entry = tree.entry(parts, budget)?;
-    let stat = |entry: &Entry| fs::statat(&entry.dir, &entry.name, AtFlags::SYMLINK_NOFOLLOW);
-    let from = stat(&target).map_err(|_| missing())?;
-    if stat(&entry).is_ok_and(|to| (to.st_dev, to.st_ino) == (from.st_dev, from.st_ino)) {
+
+    // Replacing an entry that already is the target would delete it.
+    let target_inode = inode_of(&target).map_err(|_| missing_target(member))?;
+    if inode_of(&entry) == Ok(target_inode) {
         return Ok(());
     }
-    let link = || fs::linkat(&target.dir, &target.name, &entry.dir, &entry.name, AtFlags::empty());
-    match tree.replace(&entry, link) {
-        Err(PullError::Disk(error)) if error.kind() == std::io::ErrorKind::NotFound => Err(missing()),
+
+    let result = tree
+        .replace(&entry, || fs::linkat(&target.dir, &target.name, &entry.dir, &entry.name, AtFlags::empty()));
+    match result {
+        Err(PullError::Disk(error)) if error.kind() == std::io::ErrorKind::NotFound => {
+            Err(missing_target(member))
+        }
         Err(PullError::Disk(error)) if error.kind() == std::io::ErrorKind::TooManyLinks => {
             Err(PullError::Image("one of its files has too many hard links".into()))
         }
-        done => done,
+        other => other,
     }
+}
+
+/// The device and the inode of an entry.
+fn inode_of(entry: &Entry) -> rustix::io::Result<(u64, u64)> {
+    let stat = fs::statat(&entry.dir, &entry.name, AtFlags::SYMLINK_NOFOLLOW)?;
+    Ok((stat.st_dev, stat.st_ino))
+}
+
+fn missing_target(link: &Member) -> PullError {
+    let target = tree::escaped(&link.link);
+    PullError::Image(format!("it has a hard link to {target:?}, which is not a file in it"))
 }
 
 fn pipe(tree: &Tree, entry: &Entry, member: &Member) -> Result<(), PullError> {

@@ -11,7 +11,7 @@ use std::{
 };
 use tokio::{
     io::{AsyncReadExt as _, AsyncWriteExt as _},
-    net::{UnixListener, UnixStream},
+    net::UnixListener,
     sync::watch,
     time::{sleep, timeout},
 };
@@ -21,18 +21,20 @@ const ACCESS_LOG_READ_TIMEOUT: DurationMs = DurationMs::from_secs(2);
 
 /// Listens for edges, from the first plan that has an instance: its address names the socket.
 pub async fn receive(store: Arc<Store>, mut plans: watch::Receiver<Option<Arc<NodePlan>>>) {
-    let network_of = |plan: &Option<Arc<NodePlan>>| {
-        Some(access_log::node_network(plan.as_ref()?.instances.values().next()?.spec.address))
-    };
     let mut network = None;
     loop {
         let current = network;
-        let other = plans.wait_for(|plan| network_of(plan).is_some_and(|new| Some(new) != current));
+        let network_changed = plans.wait_for(|plan| network_of(plan).is_some_and(|new| Some(new) != current));
         tokio::select! {
-            plan = other => network = network_of(&plan.expect("the agent has the sender")),
+            plan = network_changed => network = network_of(&plan.expect("the agent has the sender")),
             () = async { listen(&store, current.unwrap_or_default()).await }, if current.is_some() => {}
         }
     }
+}
+
+fn network_of(plan: &Option<Arc<NodePlan>>) -> Option<u64> {
+    let instance = plan.as_ref()?.instances.values().next()?;
+    Some(access_log::node_network(instance.spec.address))
 }
 
 /// Takes one batch after another, forever.
@@ -49,15 +51,15 @@ pub(crate) async fn listen(store: &Arc<Store>, network: u64) {
         sleep(backoff.next_wait()).await;
     };
     loop {
-        let taken = async { take(store, listener.accept().await?.0).await };
-        if let Err(error) = taken.await {
+        if let Err(error) = accept_batch(store, &listener).await {
             tracing::warn!(%error, "a batch of access logs was not received");
             sleep(limits::ACCESS_LOG_SEND_INTERVAL.into()).await;
         }
     }
 }
 
-async fn take(store: &Arc<Store>, mut edge: UnixStream) -> io::Result<()> {
+async fn accept_batch(store: &Arc<Store>, listener: &UnixListener) -> io::Result<()> {
+    let (mut edge, _) = listener.accept().await?;
     if edge.peer_cred()?.uid() != 0 {
         return Ok(());
     }
@@ -71,20 +73,24 @@ async fn take(store: &Arc<Store>, mut edge: UnixStream) -> io::Result<()> {
 
 /// Stores a batch as records like those of a monitor. Returns the number of lines that are not stored.
 fn append(store: &Store, batch: &str) -> u32 {
-    // Finer than the agent's clock, so that a request comes after what the instance printed about it.
+    // This time is finer than the agent's clock, so that a request comes after what the instance printed about it.
     let now = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
     let to_ms = Timestamp::from_ms(now.as_millis() as u64).to_string();
     let time = format!("{}{:06}+00:00", to_ms.trim_end_matches('Z'), now.subsec_nanos() % 1_000_000);
+
     let mut logs = BTreeMap::<InstanceId, (String, u32)>::new();
     for (instance, line) in access_log::entries(batch) {
         let (records, count) = logs.entry(instance).or_default();
         writeln!(records, "{time} access F {line}").expect("a string takes everything");
         *count += 1;
     }
-    let refused = logs.into_iter().filter_map(|(instance, (records, count))| {
-        let error = store.append_access(instance, records.as_bytes()).err()?;
-        tracing::debug!(%instance, %error, "its access log cannot be written");
-        Some(count)
-    });
-    refused.sum()
+
+    let mut refused = 0;
+    for (instance, (records, count)) in logs {
+        if let Err(error) = store.append_access(instance, records.as_bytes()) {
+            tracing::debug!(%instance, %error, "its access log cannot be written");
+            refused += count;
+        }
+    }
+    refused
 }

@@ -163,12 +163,13 @@ impl Cursor {
 
     /// The current end of the log.
     pub fn end(&self) -> Position {
-        let size = |last: &OpenFile| {
-            if last.is_compressed { u64::MAX } else { last.file.metadata().map_or(0, |found| found.len()) }
+        let Some(last) = self.files.last() else { return Position::default() };
+        let offset = if last.is_compressed {
+            u64::MAX
+        } else {
+            last.file.metadata().map_or(0, |metadata| metadata.len())
         };
-        self.files
-            .last()
-            .map_or_else(Position::default, |last| Position { file: last.number, offset: size(last) })
+        Position { file: last.number, offset }
     }
 
     /// Sets where to stop; `None`: to follow the log.
@@ -195,36 +196,58 @@ impl Cursor {
     /// Reads more, and calls `each` for each complete record, with the position after it.
     pub fn step(&mut self, each: &mut dyn FnMut(Position, Record<'_>)) -> io::Result<Step> {
         let Some(file) = self.files.get_mut(self.current) else { return self.reopen() };
+
+        // The buffer may already hold the beginning of a record.
         let buffered = self.raw.len();
         self.raw.resize(buffered + CHUNK, 0);
-        let count = file.read(&mut self.raw[buffered..]);
-        self.raw.truncate(buffered + *count.as_ref().unwrap_or(&0));
-        let complete = self.raw.iter().rposition(|byte| *byte == b'\n').map_or(0, |index| index + 1);
-        if count? == 0 && complete == 0 {
-            if file.is_closed {
-                return self.next_file();
+        let count = match file.read(&mut self.raw[buffered..]) {
+            Ok(count) => count,
+            Err(error) => {
+                self.raw.truncate(buffered);
+                return Err(error);
             }
-            if self.until.is_some() {
-                return Ok(Step::Ended);
-            }
-            let is_written = self.log.instance.as_ref().is_some_and(|own| file.is_at(&own.log));
-            // The monitor may have written to it after the last read, so it is read once more.
-            file.is_closed = !is_written;
-            return Ok(if is_written { Step::Idle } else { Step::More });
+        };
+        self.raw.truncate(buffered + count);
+
+        let complete_bytes = self.raw.iter().rposition(|byte| *byte == b'\n').map_or(0, |index| index + 1);
+        if count == 0 && complete_bytes == 0 {
+            return self.handle_end_of_file();
         }
-        let mut done = 0;
-        for raw in self.raw[..complete].split_inclusive(|byte| *byte == b'\n') {
+
+        let mut consumed = 0;
+        for raw in self.raw[..complete_bytes].split_inclusive(|byte| *byte == b'\n') {
             if self.until.is_some_and(|until| self.at >= until) {
                 break;
             }
-            done += raw.len();
+            consumed += raw.len();
             self.at.offset += raw.len() as u64;
             if let Some(record) = Record::parse(&raw[..raw.len() - 1]) {
                 each(self.at, record);
             }
         }
-        self.raw.drain(..done);
-        Ok(if done < complete { Step::Ended } else { Step::More })
+        self.raw.drain(..consumed);
+
+        let has_stopped_early = consumed < complete_bytes;
+        Ok(if has_stopped_early { Step::Ended } else { Step::More })
+    }
+
+    /// Decides what follows when the current file has no more bytes.
+    fn handle_end_of_file(&mut self) -> io::Result<Step> {
+        let file = &mut self.files[self.current];
+        if file.is_closed {
+            return self.next_file();
+        }
+        if self.until.is_some() {
+            return Ok(Step::Ended);
+        }
+
+        let is_still_written = self.log.instance.as_ref().is_some_and(|paths| file.is_at(&paths.log));
+        if is_still_written {
+            return Ok(Step::Idle);
+        }
+        // The monitor may have written to the file after the last read, so it is read once more.
+        file.is_closed = true;
+        Ok(Step::More)
     }
 
     fn next_file(&mut self) -> io::Result<Step> {

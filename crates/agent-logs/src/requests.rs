@@ -67,7 +67,12 @@ pub fn answer(store: Arc<Store>, request: LogsAsk) -> BoxStream<'static, Bytes> 
 }
 
 fn list(store: &Store, env: holdfast_types::EnvId) -> Bytes {
-    let row = |KnownLog { instance, origin, gone }| LogRow {
+    let rows: Vec<LogRow> = store.list(Some(env)).into_iter().map(row_of).collect();
+    serde_json::to_vec(&rows).expect("rows are plain data").into()
+}
+
+fn row_of(KnownLog { instance, origin, gone }: KnownLog) -> LogRow {
+    LogRow {
         instance,
         env: origin.env_id,
         process: origin.process,
@@ -80,28 +85,30 @@ fn list(store: &Store, env: holdfast_types::EnvId) -> Bytes {
         is_one_off: false,
         ended: origin.ended.as_ref().map(|(at, _)| *at),
         how: origin.ended.map(|(_, how)| how),
-    };
-    let rows: Vec<LogRow> = store.list(Some(env)).into_iter().map(row).collect();
-    serde_json::to_vec(&rows).expect("rows are plain data").into()
+    }
 }
 
 /// The text of a log, until it ends.
 fn text_of(reader: Merged) -> BoxStream<'static, Bytes> {
-    let next = |reader: Option<Merged>| async move {
-        let mut reader = reader?;
-        loop {
-            let read = tokio::task::spawn_blocking(move || (reader.next(), reader)).await;
-            let (text, step);
-            ((text, step), reader) = read.ok()?;
-            match (text.is_empty(), step) {
-                (true, Step::Ended) => return None,
-                (false, Step::Ended) => return Some((text.into(), None)),
-                (false, _) => return Some((Bytes::from(text), Some(reader))),
-                (true, _) => tokio::time::sleep(Duration::from(LOG_POLL)).await,
-            }
+    stream::unfold(Some(reader), next_part).boxed()
+}
+
+/// Waits for the next part of a log's text. Returns it with the reader, or without the reader if it is the last part.
+async fn next_part(reader: Option<Merged>) -> Option<(Bytes, Option<Merged>)> {
+    let mut reader = reader?;
+    loop {
+        let task = tokio::task::spawn_blocking(move || (reader.next(), reader));
+        let ((text, step), returned_reader) = task.await.ok()?;
+        reader = returned_reader;
+
+        if step == Step::Ended {
+            return if text.is_empty() { None } else { Some((Bytes::from(text), None)) };
         }
-    };
-    stream::unfold(Some(reader), next).boxed()
+        if !text.is_empty() {
+            return Some((Bytes::from(text), Some(reader)));
+        }
+        tokio::time::sleep(Duration::from(LOG_POLL)).await;
+    }
 }
 
 /// Reads the lines of one request: output and access log, ordered by time.
@@ -129,18 +136,25 @@ impl Merged {
     /// The next part of the text.
     fn next(&mut self) -> (Vec<u8>, Step) {
         let mut text = Vec::new();
-        self.logs.iter_mut().filter(|log| log.step == Step::Idle).for_each(|log| log.step = Step::More);
+        for log in &mut self.logs {
+            if log.step == Step::Idle {
+                log.step = Step::More;
+            }
+        }
+
         while text.len() < PART {
             self.logs.iter_mut().for_each(LogReader::fill);
-            let waiting = self.logs.iter_mut().filter(|log| !log.lines.is_empty());
-            let Some(line) = waiting.min_by_key(|log| log.lines[0].at).and_then(|log| log.lines.pop_front())
-            else {
+            let with_lines = self.logs.iter_mut().filter(|log| !log.lines.is_empty());
+            let earliest = with_lines.min_by_key(|log| log.lines[0].at);
+            let Some(line) = earliest.and_then(|log| log.lines.pop_front()) else {
                 let has_ended = self.logs.iter().all(|log| log.step == Step::Ended);
                 return (text, if has_ended { Step::Ended } else { Step::Idle });
             };
-            match self.skip.checked_sub(1) {
-                Some(rest) => self.skip = rest,
-                None => write(&self.request, &line, &mut text),
+
+            if self.skip > 0 {
+                self.skip -= 1;
+            } else {
+                write(&self.request, &line, &mut text);
             }
         }
         (text, Step::More)
@@ -170,31 +184,34 @@ struct LogReader {
 impl LogReader {
     /// Opens the log and finds the last lines. `None` if there is no log.
     fn open(store: Arc<Store>, request: LogsAsk, writer: Writer) -> io::Result<Option<Self>> {
-        let env = request.select.map(|select| select.env);
-        let Some(log) = store.find(request.instance, env) else { return Ok(None) };
+        let requested_env = request.select.map(|select| select.env);
+        let Some(log) = store.find(request.instance, requested_env) else { return Ok(None) };
         let origin = store::origin(&log.dir);
-        let env = env.or(origin.as_ref().map(|origin| origin.env_id));
+
+        // The cursor needs the environment to find the log again after its instance is deleted.
+        let env = requested_env.or(origin.as_ref().map(|origin| origin.env_id));
         let since = request.select.and_then(|select| select.since);
         let source = LogSource { store, id: request.instance, env };
         let mut cursor = Cursor::open(source, log.of(writer), Position::default(), since)?;
+
+        // A request for previous runs ends where the current run begins: at a position in the output, and at a time in
+        // the access log.
         let mut end = cursor.end();
         let mut before = u64::MAX;
-        let is_previous = request.select.is_some_and(|select| select.previous);
-        if let Some(store::Origin { run: Some(run), run_began, .. }) = origin.filter(|_| is_previous) {
+        let wants_previous_runs = request.select.is_some_and(|select| select.previous);
+        if wants_previous_runs && let Some(store::Origin { run: Some(run_start), run_began, .. }) = origin {
             match writer {
-                Writer::Monitor => end = run.min(end),
+                Writer::Monitor => end = run_start.min(end),
                 Writer::Edge => before = run_began.map_or(0, |began| began.as_ms() * 1_000_000),
             }
         }
         cursor.set_end(Some(end));
-        let joiner = LineJoiner::default();
-        let lines = VecDeque::new();
-        let step = Step::More;
+
         let mut reader = Self {
             cursor,
-            joiner,
-            lines,
-            step,
+            joiner: LineJoiner::default(),
+            lines: VecDeque::new(),
+            step: Step::More,
             before,
             tail: 0,
             skip: 0,
@@ -217,7 +234,7 @@ impl LogReader {
             self.cursor.seek_file(start)?;
             let mut count = 0;
             while self.read(&mut |_| count += 1)? != Step::Ended {}
-            self.joiner.flush().for_each(|line| count += usize::from(matches(&self.request, &line)));
+            count += self.joiner.flush().filter(|line| matches(&self.request, line)).count();
             // The first line of each stream may be incomplete.
             if start == 0 || count >= wanted.saturating_add(2) {
                 self.tail = count.min(wanted);
@@ -246,10 +263,12 @@ impl LogReader {
                 tracing::warn!(%error, "a log cannot be read to its end");
                 Step::Ended
             });
-            if step == Step::Ended || step == Step::Idle && self.idle >= MAX_IDLE {
+            let has_waited_enough = step == Step::Idle && self.idle >= MAX_IDLE;
+            if step == Step::Ended || has_waited_enough {
                 lines.extend(self.joiner.flush().filter(|line| matches(&self.request, line)));
             }
             self.idle = if step == Step::Idle { self.idle + 1 } else { 0 };
+
             let skipped = self.skip.min(lines.len());
             self.skip -= skipped;
             self.lines.extend(lines.drain(skipped..));
@@ -278,7 +297,9 @@ fn write(request: &LogsAsk, line: &Line, into: &mut Vec<u8>) {
     if !request.select.is_some_and(|select| select.lines) {
         into.extend_from_slice(line.stream.mark().as_bytes());
         into.extend_from_slice(&line.text);
-        into.extend(line.ends.then_some(b'\n'));
+        if line.ends {
+            into.push(b'\n');
+        }
         return;
     }
     serde_json::to_writer(&mut *into, &LogLine::of(line.at, line.stream, &line.text, line.ends))

@@ -43,17 +43,21 @@ pub(crate) fn surplus(mut logs: Vec<ArchivedLog>, now: Timestamp, share: u64) ->
             envs.entry(log.env.clone()).or_default().push(log)
         }
     }
-    let sum = |logs: &Vec<ArchivedLog>| logs.iter().map(|log| log.size).sum::<u64>();
+
+    let host_limit = HOST_LOG_ARCHIVE_BYTES.bytes() / share;
+    let env_limit = ENV_LOG_ARCHIVE_BYTES.bytes() / share;
     loop {
-        let total: u64 = envs.values().map(sum).sum();
-        let Some((size, largest)) =
-            envs.values_mut().map(|env| (sum(env), env)).max_by_key(|(size, _)| *size)
-        else {
-            return surplus;
-        };
-        if total <= HOST_LOG_ARCHIVE_BYTES.bytes() / share && size <= ENV_LOG_ARCHIVE_BYTES.bytes() / share {
+        let host_size: u64 = envs.values().map(|logs| total_size(logs)).sum();
+        let Some(largest_env) = envs.values_mut().max_by_key(|logs| total_size(logs)) else { return surplus };
+        if host_size <= host_limit && total_size(largest_env) <= env_limit {
             return surplus;
         }
-        surplus.extend(largest.pop().map(|log| log.path));
+        if let Some(oldest_log) = largest_env.pop() {
+            surplus.push(oldest_log.path);
+        }
     }
+}
+
+fn total_size(logs: &[ArchivedLog]) -> u64 {
+    logs.iter().map(|log| log.size).sum()
 }

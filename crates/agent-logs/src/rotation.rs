@@ -16,15 +16,19 @@ const LOG_EVICTION_INTERVAL: DurationMs = DurationMs::from_secs(60);
 
 /// Rotates the logs of all instances.
 pub async fn rotate(store: Arc<Store>) {
-    let watch_all = || Changes::new(store.paths.clone());
-    let mut changes = watch_all();
+    let mut changes = Changes::new(store.paths.clone());
     loop {
         let mut is_busy = false;
         if changes.poll() {
-            let store = Arc::clone(&store);
-            let work = tokio::task::spawn_blocking(move || (rotate_changed(&store, &mut changes), changes));
-            (is_busy, changes) = work.await.unwrap_or_else(|_| (false, watch_all()));
+            let task_store = Arc::clone(&store);
+            let task =
+                tokio::task::spawn_blocking(move || (rotate_changed(&task_store, &mut changes), changes));
+            match task.await {
+                Ok(result) => (is_busy, changes) = result,
+                Err(_) => changes = Changes::new(store.paths.clone()),
+            }
         }
+
         let pause = pause(is_busy).into();
         // A monitor that was told to open its next file needs the whole pause for that.
         let wait = if is_busy { tokio::time::sleep(pause) } else { next_tick(pause) };

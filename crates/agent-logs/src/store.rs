@@ -151,6 +151,13 @@ pub struct ListedLog {
     pub version: (u64, u64),
 }
 
+impl ListedLog {
+    /// Whether its instance is deleted.
+    pub(crate) fn is_archived(&self) -> bool {
+        self.env.is_some()
+    }
+}
+
 /// The logs of all instances of an agent.
 #[derive(Debug)]
 pub struct Store {
@@ -216,21 +223,26 @@ impl Store {
     pub fn append_access(&self, id: InstanceId, records: &[u8]) -> io::Result<()> {
         let own = access_paths(self.paths.instance(id));
         let _held = self.current.lock();
-        let has_room = |log: Metadata| log.nlink() > 1 && log.len() < LOG_ROTATE_BYTES.bytes();
-        if !fs::metadata(&own.log).is_ok_and(has_room) {
+        let has_room =
+            fs::metadata(&own.log).is_ok_and(|log| log.nlink() > 1 && log.len() < LOG_ROTATE_BYTES.bytes());
+        if !has_room {
             if !own.logs.exists() {
                 fs::DirBuilder::new().mode(0o700).create(&own.logs)?;
             }
             let number = parts(&own.logs)?.last().map_or(1, |part| part.number + 1);
             OpenOptions::new().write(true).create(true).truncate(true).mode(0o600).open(&own.log_next)?;
-            // In this order: for readers, a numbered file that is not the current one has ended.
+            // The order matters: readers assume that a numbered file has ended unless it is the current one.
             fs::rename(&own.log_next, &own.log)?;
             fs::hard_link(&own.log, own.logs.join(format!("{number:08}")))?;
             self.rotated.lock().insert(id);
         }
-        let written = OpenOptions::new().append(true).open(&own.log)?.write_all(records);
-        // Nothing may follow half a record.
-        written.inspect_err(|_| drop(fs::remove_file(&own.log)))
+
+        // After a failed write the next records go to a new file, because nothing may follow half a record.
+        let result = OpenOptions::new().append(true).open(&own.log)?.write_all(records);
+        if result.is_err() {
+            drop(fs::remove_file(&own.log));
+        }
+        result
     }
 
     /// Prepares the next file of an instance, and makes its monitor use it if the current one is large. Returns whether
@@ -253,7 +265,9 @@ impl Store {
             current.insert(id, log.ino());
         }
         self.rotated.lock().insert(id);
-        Ok(is_large && reopen(&own) || !is_known)
+
+        let is_reopening = is_large && reopen(&own);
+        Ok(is_reopening || !is_known)
     }
 
     /// Compresses files that the monitors do not write any more, and deletes the oldest.
@@ -307,21 +321,25 @@ impl Store {
             name_files(&own)?;
             Self::adopt(&own)?;
         }
+
         let Some(mut origin) = origin(&own.logs) else { return Ok(()) };
         if origin.run.take().is_some() {
             origin.ended = Some((now, LogEnding::Stopped));
         }
         write_origin(&own.logs, &origin)?;
+
         let archived = self.archived(origin.env_id, id);
         fs::DirBuilder::new()
             .recursive(true)
             .mode(0o700)
             .create(self.paths.logs.join(origin.env_id.to_string()))?;
-        // Left of an earlier life of this instance.
+        // An archive may be left from an earlier life of this instance.
         if archived.exists() {
             fs::remove_dir_all(&archived)?;
         }
-        // The archive has the log now. After a crash a log that stayed here would look new, and replace the archive.
+
+        // The current file has a second name in `logs`. If it stayed here, it would look new after a crash, and would
+        // replace the archive.
         if own.log.exists() {
             fs::remove_file(&own.log)?;
         }
@@ -343,11 +361,10 @@ impl Store {
             let _ = name_files(&own);
             let _ = Self::adopt(&own);
             let is_in_env = env.is_none_or(|env| origin(&own.logs).is_some_and(|found| found.env_id == env));
-            return is_in_env.then(|| Log {
-                dir: own.logs.clone(),
-                instance: Some(own),
-                writer: Writer::Monitor,
-            });
+            if !is_in_env {
+                return None;
+            }
+            return Some(Log { dir: own.logs.clone(), instance: Some(own), writer: Writer::Monitor });
         }
         let dir = self.archived(env?, id);
         dir.exists().then_some(Log { dir, instance: None, writer: Writer::Monitor })
@@ -355,40 +372,59 @@ impl Store {
 
     /// The origins of all logs, or of those of one environment, and whether the instance is deleted.
     pub fn list(&self, env: Option<EnvId>) -> Vec<KnownLog> {
-        let present = self.present().into_iter().map(|id| (id, self.paths.instance(id).logs, false));
-        let envs = match env {
+        let mut logs = Vec::new();
+        for instance in self.present() {
+            if let Some(origin) = origin(&self.paths.instance(instance).logs) {
+                logs.push(KnownLog { instance, origin, gone: false });
+            }
+        }
+
+        let env_dirs = match env {
             Some(env) => vec![env.to_string()],
             None => names(&self.paths.logs),
         };
-        let gone = envs.iter().flat_map(|env| {
-            let dir = self.paths.logs.join(env);
-            names(&dir).into_iter().filter_map(move |name| Some((name.parse().ok()?, dir.join(name), true)))
-        });
-        let known = present
-            .chain(gone)
-            .filter_map(|(instance, dir, gone)| Some(KnownLog { instance, origin: origin(&dir)?, gone }));
-        known.filter(|log| env.is_none_or(|env| log.origin.env_id == env)).collect()
+        for env_dir in env_dirs {
+            let dir = self.paths.logs.join(env_dir);
+            for name in names(&dir) {
+                if let Ok(instance) = name.parse()
+                    && let Some(origin) = origin(&dir.join(name))
+                {
+                    logs.push(KnownLog { instance, origin, gone: true });
+                }
+            }
+        }
+
+        if let Some(env) = env {
+            logs.retain(|log| log.origin.env_id == env);
+        }
+        logs
     }
 
     /// The logs of all instances.
     pub fn ids(&self) -> Vec<ListedLog> {
-        let both = |id| [(id, Writer::Monitor), (id, Writer::Edge)];
-        let present = self.present().into_iter().flat_map(both).filter_map(|(id, writer)| {
-            let own = self.paths.instance(id);
-            let log =
-                fs::metadata(if writer == Writer::Edge { access_paths(own).log } else { own.log }).ok()?;
-            Some(ListedLog { id, writer, env: None, version: (log.ino(), log.len()) })
-        });
-        let gone = names(&self.paths.logs).into_iter().filter_map(|name| name.parse::<EnvId>().ok());
-        let gone = gone.flat_map(|env| {
-            let ids = names(&self.paths.logs.join(env.to_string())).into_iter();
-            let logs = ids.filter_map(|id| id.parse().ok()).flat_map(both);
-            logs.filter(move |(id, writer)| {
-                *writer == Writer::Monitor || self.archived(env, *id).join(ACCESS).exists()
-            })
-            .map(move |(id, writer)| ListedLog { id, writer, env: Some(env), version: (0, 0) })
-        });
-        present.chain(gone).collect()
+        let mut logs = Vec::new();
+        for id in self.present() {
+            let output = self.paths.instance(id);
+            let access = access_paths(output.clone());
+            for (writer, path) in [(Writer::Monitor, output.log), (Writer::Edge, access.log)] {
+                if let Ok(log) = fs::metadata(path) {
+                    logs.push(ListedLog { id, writer, env: None, version: (log.ino(), log.len()) });
+                }
+            }
+        }
+
+        for env_name in names(&self.paths.logs) {
+            let Ok(env) = env_name.parse::<EnvId>() else { continue };
+            for name in names(&self.paths.logs.join(env.to_string())) {
+                let Ok(id) = name.parse() else { continue };
+                let output = ListedLog { id, writer: Writer::Monitor, env: Some(env), version: (0, 0) };
+                logs.push(output);
+                if self.archived(env, id).join(ACCESS).exists() {
+                    logs.push(ListedLog { writer: Writer::Edge, ..output });
+                }
+            }
+        }
+        logs
     }
 
     /// Deletes logs of deleted instances that are too old or too large. `share`: divides the usual size limits.
@@ -398,8 +434,7 @@ impl Store {
             let dir = self.paths.logs.join(&env);
             for name in names(&dir) {
                 let path = dir.join(name);
-                let files = [parts(&path), parts(&path.join(ACCESS))].into_iter().flatten().flatten();
-                let size = files.map(|part| size(&part)).sum::<u64>() + 4096;
+                let size = size_of_parts(&path) + size_of_parts(&path.join(ACCESS)) + 4096;
                 let ended = fs::metadata(path.join(ORIGIN)).map_or(Timestamp::ZERO, |found| modified(&found));
                 let process = origin(&path).map(|origin| origin.process);
                 archived.push(ArchivedLog { env: env.clone(), process, path, size, ended });
@@ -436,8 +471,10 @@ fn modified(of: &Metadata) -> Timestamp {
     Timestamp::from_ms(u64::try_from(of.mtime()).unwrap_or(0) * 1000)
 }
 
-fn size(part: &Part) -> u64 {
-    fs::metadata(&part.path).map_or(0, |found| found.len())
+/// The disk space of the log files in a directory; zero if that cannot be read.
+fn size_of_parts(dir: &Path) -> u64 {
+    let parts = parts(dir).unwrap_or_default();
+    parts.iter().map(|part| fs::metadata(&part.path).map_or(0, |metadata| metadata.len())).sum()
 }
 
 fn is_file(part: &Part, file: &Metadata) -> bool {
@@ -476,19 +513,18 @@ pub fn parts(dir: &Path) -> io::Result<Vec<Part>> {
 fn name_files(own: &InstancePaths) -> io::Result<()> {
     let dir = &own.logs;
     fs::DirBuilder::new().recursive(true).mode(0o700).create(dir)?;
-    let mut last = parts(dir)?.last().map_or(0, |part| part.number);
-    let mut next = || {
-        last += 1;
-        dir.join(format!("{last:08}"))
-    };
+
+    let mut number = parts(dir)?.last().map_or(1, |part| part.number + 1);
     if fs::metadata(&own.log).is_ok_and(|log| log.nlink() < 2) {
-        fs::hard_link(&own.log, next())?;
+        fs::hard_link(&own.log, dir.join(format!("{number:08}")))?;
+        number += 1;
     }
+
+    let new = dir.join(format!("{number:08}"));
     let linked = match fs::metadata(&own.log_next) {
-        Ok(found) if found.nlink() > 1 => return Ok(()),
-        Ok(_) => fs::hard_link(&own.log_next, next()),
+        Ok(next) if next.nlink() > 1 => return Ok(()),
+        Ok(_) => fs::hard_link(&own.log_next, &new),
         Err(_) => {
-            let new = next();
             OpenOptions::new().write(true).create_new(true).mode(0o600).open(&new)?;
             fs::hard_link(&new, &own.log_next)
         }
@@ -538,10 +574,18 @@ fn compress(dir: &Path, own: Option<&InstancePaths>, limit: u64) -> io::Result<(
         // The monitor may be about to use the last one.
         all.pop();
     }
-    // Read after the list, and the next file before the current one: so a file that the monitor uses is either found
-    // here or missing in the list.
-    let files = own.into_iter().flat_map(|own| [&own.log_next, &own.log]);
-    let open: BTreeSet<u64> = files.filter_map(|path| Some(fs::metadata(path).ok()?.ino())).collect();
+
+    // The open files are looked up after the listing, and the next file before the current one. So a file that the
+    // monitor uses is either found here or missing in the listing.
+    let mut open = BTreeSet::new();
+    if let Some(own) = own {
+        for path in [&own.log_next, &own.log] {
+            if let Ok(metadata) = fs::metadata(path) {
+                open.insert(metadata.ino());
+            }
+        }
+    }
+
     let mut text = 0;
     for part in all.into_iter().rev() {
         let found = fs::metadata(&part.path)?;

@@ -4,7 +4,7 @@ use super::Entry;
 use crate::{
     cursor::{Cursor, LogSource, Step},
     lines::{Line, LineJoiner},
-    store::{ListedLog, Position, Store, Writer, origin},
+    store::{ListedLog, Origin, Position, Store, Writer, origin},
 };
 use holdfast_api::LogStream;
 use holdfast_rt::{Clock, SystemClock};
@@ -21,6 +21,8 @@ use std::{
 const BATCH: usize = 1 << 20;
 /// The share of one instance.
 const SHARE: usize = 512 << 10;
+/// What each line counts besides its text.
+const LINE_OVERHEAD: usize = 64;
 
 /// How much of each log was delivered.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -72,6 +74,12 @@ pub(super) struct Batch {
     pub(super) gaps: u64,
 }
 
+impl Batch {
+    fn push(&mut self, instance: InstanceId, origin: &Arc<Origin>, line: Line) {
+        self.entries.push(Entry { instance, origin: Arc::clone(origin), line });
+    }
+}
+
 /// Collects batches.
 pub(super) struct Collector {
     store: Arc<Store>,
@@ -88,36 +96,46 @@ impl Collector {
         Self { store, offsets, finished: HashMap::new(), last: None }
     }
 
-    /// The next batch.
+    /// Reads the lines that follow the delivered offsets, from one log after the other, until the batch is full.
     pub(super) fn batch(&mut self) -> Batch {
         let mut batch = Batch::default();
         let mut offsets = self.offsets.clone();
-        let mut listed = self.store.ids();
-        offsets.instances.retain(|id, _| listed.iter().any(|one| one.id == *id));
-        offsets.access.retain(|id, _| listed.iter().any(|one| one.id == *id));
+        let mut logs = self.store.ids();
+        offsets.instances.retain(|id, _| logs.iter().any(|log| log.id == *id));
+        offsets.access.retain(|id, _| logs.iter().any(|log| log.id == *id));
+
+        // A new receiver does not get the logs of instances that were deleted before its first batch.
         if !offsets.has_begun {
-            for one in listed.iter().filter(|one| one.env.is_some()) {
-                offsets.of(one.writer).insert(one.id, Offset { done: true, ..Offset::default() });
+            for log in logs.iter().filter(|log| log.is_archived()) {
+                offsets.of(log.writer).insert(log.id, Offset { done: true, ..Offset::default() });
             }
             offsets.has_begun = true;
         }
-        listed.sort_by_key(|one| {
-            (self.last.is_some_and(|last| (one.id, one.writer) <= last), one.id, one.writer)
-        });
+
+        // The logs take turns: this batch starts after the log with which the previous one ended.
+        logs.sort_by_key(|log| (log.id, log.writer));
+        if let Some(last) = self.last {
+            let start = logs.partition_point(|log| (log.id, log.writer) <= last);
+            logs.rotate_left(start);
+        }
+
         let mut size = 0;
-        for ListedLog { id, writer, env, version } in listed {
+        for log in logs {
+            let ListedLog { id, writer, env, version } = log;
             let offset = offsets.of(writer).get(&id).copied().unwrap_or_default();
-            if offset.done || env.is_none() && self.finished.get(&(id, writer)) == Some(&version) {
+            let is_unchanged = !log.is_archived() && self.finished.get(&(id, writer)) == Some(&version);
+            if offset.done || is_unchanged {
                 continue;
             }
             if size >= BATCH {
                 break;
             }
+
             self.last = Some((id, writer));
-            match self.take(id, writer, env, offset.next, &mut batch) {
-                Ok(ReadProgress { text, next, step }) => {
-                    size += text;
-                    let done = step == Step::Ended && env.is_some();
+            match self.read_share(id, writer, env, offset.next, &mut batch) {
+                Ok(ReadProgress { size: added, next, step }) => {
+                    size += added;
+                    let done = step == Step::Ended && log.is_archived();
                     offsets.of(writer).insert(id, Offset { next, done });
                     if step == Step::Idle {
                         self.finished.insert((id, writer), version);
@@ -128,12 +146,15 @@ impl Collector {
                 }
             }
         }
-        batch.offsets = (offsets != self.offsets).then_some(offsets);
+
+        if offsets != self.offsets {
+            batch.offsets = Some(offsets);
+        }
         batch
     }
 
-    /// Reads the share of one log, starting at `from`.
-    fn take(
+    /// Adds the lines of one log to a batch, starting at `from`, until the log has used its share or has no more.
+    fn read_share(
         &self,
         id: InstanceId,
         writer: Writer,
@@ -141,52 +162,57 @@ impl Collector {
         from: Position,
         batch: &mut Batch,
     ) -> io::Result<ReadProgress> {
-        let nothing = ReadProgress { text: 0, next: from, step: Step::Idle };
-        let Some(log) = self.store.find(id, env) else { return Ok(nothing) };
-        let Some(found) = origin(&log.dir) else { return Ok(nothing) };
-        let origin = Arc::new(found);
-        let is_gone = log.instance.is_none();
+        let no_progress = ReadProgress { size: 0, next: from, step: Step::Idle };
+        let Some(log) = self.store.find(id, env) else { return Ok(no_progress) };
+        let Some(origin) = origin(&log.dir).map(Arc::new) else { return Ok(no_progress) };
+        let is_instance_deleted = log.instance.is_none();
+
         let source = LogSource { store: Arc::clone(&self.store), id, env };
         let mut cursor = Cursor::open(source, log.of(writer), from, None)?;
-        let mut joiner = LineJoiner::default();
-        let entry = |line: Line| Entry { instance: id, origin: Arc::clone(&origin), line };
         if cursor.has_gap() {
             batch.gaps += 1;
-            batch.entries.push(entry(missing()));
+            batch.push(id, &origin, gap_line());
         }
-        let mut text = 0;
+
+        let mut joiner = LineJoiner::default();
+        let mut size = 0;
         let mut next = cursor.position();
         loop {
             let step = cursor.step(&mut |after, record| {
                 if let Some(line) = joiner.join(record) {
-                    text += line.text.len() + 64;
-                    batch.entries.push(entry(line));
+                    size += line.text.len() + LINE_OVERHEAD;
+                    batch.push(id, &origin, line);
                 }
                 // The next batch must not start in the middle of a line.
                 if joiner.is_empty() {
                     next = after;
                 }
             })?;
-            if step == Step::Ended && is_gone {
-                batch.entries.extend(joiner.flush().map(entry));
+
+            // A deleted instance never completes its last lines.
+            if step == Step::Ended && is_instance_deleted {
+                for line in joiner.flush() {
+                    batch.push(id, &origin, line);
+                }
                 next = cursor.position();
             }
-            if step != Step::More || text >= SHARE {
-                return Ok(ReadProgress { text, next, step });
+            if step != Step::More || size >= SHARE {
+                return Ok(ReadProgress { size, next, step });
             }
         }
     }
 }
 
 struct ReadProgress {
-    text: usize,
-    /// The position after it.
+    /// What the lines that were read count towards the size of the batch.
+    size: usize,
+    /// The position after those lines.
     next: Position,
     step: Step,
 }
 
 /// The line about a gap.
-fn missing() -> Line {
+fn gap_line() -> Line {
     let text = "holdfast: lines are missing here: they were removed before delivery to this receiver";
     let at = SystemClock.now().as_ms() * 1_000_000;
     Line { at, stream: LogStream::Stderr, text: text.into(), ends: true }

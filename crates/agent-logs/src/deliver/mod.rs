@@ -83,21 +83,30 @@ pub enum SendError {
     Permanent(String),
 }
 
-/// Delivers until dropped. `dir`: where the offsets are stored.
+impl SendError {
+    fn temporary(error: impl std::fmt::Display) -> Self {
+        Self::Temporary(error.to_string())
+    }
+}
+
+/// Sends the logs of all instances to one receiver, until this future is dropped. The offsets are stored in `dir`.
 pub async fn deliver(store: Arc<Store>, dir: PathBuf, delivery: Arc<Delivery>) {
     let to = delivery.to.clone();
     let path = dir.join(file_name(&to));
     let mut collector = Collector::new(store, Offsets::read(&path));
     let sender = Sender::new(to.clone());
     let mut backoff = Backoff::link();
+
     loop {
-        let collect = tokio::task::spawn_blocking(move || (collector.batch(), collector));
-        let Ok((batch, returned)) = collect.await else { return };
-        collector = returned;
+        // The collector reads files, so it moves to a blocking thread and back.
+        let task = tokio::task::spawn_blocking(move || (collector.batch(), collector));
+        let Ok((batch, returned_collector)) = task.await else { return };
+        collector = returned_collector;
         if batch.entries.is_empty() && batch.offsets.is_none() {
             tokio::time::sleep(LOG_SIZE_CHECK_INTERVAL.into()).await;
             continue;
         }
+
         while let Err(error) = send(&sender, &to, &batch.entries, &delivery).await {
             if delivery.stalled.load(Relaxed) == 0 {
                 tracing::warn!(to = %to, %error, "logs cannot be delivered; retrying");
@@ -106,9 +115,11 @@ pub async fn deliver(store: Arc<Store>, dir: PathBuf, delivery: Arc<Delivery>) {
             tokio::time::sleep(jittered(backoff.next_wait())).await;
         }
         backoff.reset();
-        if delivery.stalled.swap(0, Relaxed) > 0 {
+        let was_stalled = delivery.stalled.swap(0, Relaxed) > 0;
+        if was_stalled {
             tracing::info!(to = %to, "log delivery resumed");
         }
+
         delivery.gaps.fetch_add(batch.gaps, Relaxed);
         if let Some(offsets) = batch.offsets {
             if let Err(error) = offsets.write(&path) {
@@ -120,21 +131,29 @@ pub async fn deliver(store: Arc<Store>, dir: PathBuf, delivery: Arc<Delivery>) {
 }
 
 /// Sends a batch. A batch that is refused is counted and skipped, so that the next ones can be delivered.
-async fn send(sender: &Sender, to: &Receiver, entries: &[Entry], delivery: &Delivery) -> Result<(), String> {
+/// Returns only temporary errors.
+async fn send(
+    sender: &Sender,
+    to: &Receiver,
+    entries: &[Entry],
+    delivery: &Delivery,
+) -> Result<(), SendError> {
     if entries.is_empty() {
         return Ok(());
     }
     let count = entries.len() as u64;
-    let sent = tokio::time::timeout(Duration::from(LOG_DELIVERY_TIMEOUT), sender.send(entries)).await;
-    match sent
-        .unwrap_or_else(|_| Err(SendError::Temporary(format!("no answer within {}", LOG_DELIVERY_TIMEOUT))))
-    {
+    let Ok(result) = tokio::time::timeout(Duration::from(LOG_DELIVERY_TIMEOUT), sender.send(entries)).await
+    else {
+        return Err(SendError::Temporary(format!("no answer within {}", LOG_DELIVERY_TIMEOUT)));
+    };
+
+    match result {
         Ok(refused) => {
             delivery.lines.fetch_add(count.saturating_sub(refused), Relaxed);
             delivery.refused.fetch_add(refused, Relaxed);
             Ok(())
         }
-        Err(SendError::Temporary(error)) => Err(error),
+        Err(error @ SendError::Temporary(_)) => Err(error),
         Err(SendError::Permanent(error)) => {
             tracing::error!(to = %to, lines = count, %error, "the receiver refused these lines; they are skipped");
             delivery.refused.fetch_add(count, Relaxed);

@@ -10,7 +10,11 @@ use opentelemetry_proto::tonic::{
 };
 use prost::Message as _;
 use reqwest::{Method, StatusCode, Url, header::HeaderMap};
-use std::{collections::BTreeMap, path::PathBuf, time::Duration};
+use std::{
+    collections::BTreeMap,
+    path::{Path, PathBuf},
+    time::Duration,
+};
 
 /// A client of an OpenTelemetry collector.
 pub(super) struct Otlp {
@@ -37,22 +41,23 @@ impl Otlp {
     /// Sends a batch. Returns the number of refused lines. Besides the temporary errors of the protocol, wrong credentials
     /// and paths are temporary too, because an operator can correct them.
     pub(super) async fn send(&self, host: &str, entries: &[Entry]) -> Result<u64, SendError> {
-        let temporary =
-            |error: &dyn std::error::Error| SendError::Temporary(holdfast_egress::error_chain(error));
-        let request = self.http.request(Method::POST, self.url.clone(), None).await;
-        let request = request
-            .map_err(|error| temporary(&error))?
-            .headers(self.headers().map_err(SendError::Temporary)?);
-        let request = request.header("content-type", "application/x-protobuf");
-        let sent = request.body(message(host, entries).encode_to_vec()).send().await;
-        let answer = sent.map_err(|error| temporary(&error))?;
+        let request = self.http.request(Method::POST, self.url.clone(), None).await.map_err(http_error)?;
+        let answer = request
+            .headers(self.headers()?)
+            .header("content-type", "application/x-protobuf")
+            .body(message(host, entries).encode_to_vec())
+            .send()
+            .await
+            .map_err(http_error)?;
+
         let status = answer.status();
-        let body = answer.bytes().await.map_err(|error| temporary(&error))?;
+        let body = answer.bytes().await.map_err(http_error)?;
         if status.is_success() {
             let answer = ExportLogsServiceResponse::decode(body).unwrap_or_default();
             let refused = answer.partial_success.map_or(0, |partial| partial.rejected_log_records);
             return Ok(u64::try_from(refused).unwrap_or(0));
         }
+
         let text: String = String::from_utf8_lossy(&body).chars().take(200).collect();
         let why = format!("{status}: {text}");
         match status {
@@ -64,21 +69,27 @@ impl Otlp {
     }
 
     /// The headers in the file. It is read for each batch, because it may change.
-    fn headers(&self) -> Result<HeaderMap, String> {
+    fn headers(&self) -> Result<HeaderMap, SendError> {
         let Some(path) = &self.headers else { return Ok(HeaderMap::new()) };
-        let failed = |why: &dyn std::fmt::Display| format!("{}: {why}", path.display());
-        let text = std::fs::read_to_string(path).map_err(|error| failed(&error))?;
-        let mut headers = HeaderMap::new();
-        for line in text.lines().filter(|line| !line.trim().is_empty()) {
-            // The message must not contain the line, which is secret.
-            let (name, value) = line.split_once(':').ok_or_else(|| failed(&"a line is not a header"))?;
-            let name = reqwest::header::HeaderName::try_from(name.trim()).map_err(|error| failed(&error))?;
-            let value =
-                value.trim().parse().map_err(|_| failed(&format!("the value of {name} is invalid")))?;
-            headers.insert(name, value);
-        }
-        Ok(headers)
+        read_headers(path).map_err(|why| SendError::Temporary(format!("{}: {why}", path.display())))
     }
+}
+
+fn http_error(error: impl std::error::Error) -> SendError {
+    SendError::Temporary(holdfast_egress::error_chain(&error))
+}
+
+/// Reads a file with one header per line. An error never quotes a line, because that is secret.
+fn read_headers(path: &Path) -> Result<HeaderMap, Box<dyn std::error::Error>> {
+    let text = std::fs::read_to_string(path)?;
+    let mut headers = HeaderMap::new();
+    for line in text.lines().filter(|line| !line.trim().is_empty()) {
+        let (name, value) = line.split_once(':').ok_or("a line is not a header")?;
+        let name = reqwest::header::HeaderName::try_from(name.trim())?;
+        let value = value.trim().parse().map_err(|_| format!("the value of {name} is invalid"))?;
+        headers.insert(name, value);
+    }
+    Ok(headers)
 }
 
 /// The request for a batch. Each instance is a resource.

@@ -4,7 +4,12 @@ use super::{Entry, SendError, otlp::Otlp, syslog};
 use reqwest::Url;
 use rustls::pki_types::{CertificateDer, ServerName, pem::PemObject as _};
 use rustls_platform_verifier::ConfigVerifierExt as _;
-use std::{fmt, path::PathBuf, str::FromStr, sync::Arc};
+use std::{
+    fmt,
+    path::{Path, PathBuf},
+    str::FromStr,
+    sync::Arc,
+};
 use tokio::net::TcpStream;
 use tokio_rustls::TlsConnector;
 
@@ -26,6 +31,10 @@ enum Kind {
     Otlp,
 }
 
+/// The forms of URLs, for error messages.
+const SUPPORTED: &str =
+    "syslog+tcp://HOST:PORT, syslog+tls://HOST:PORT, otlp+http://HOST:PORT or otlp+https://HOST:PORT";
+
 /// The URL of a receiver is invalid.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("{0}")]
@@ -35,33 +44,35 @@ impl FromStr for Receiver {
     type Err = UnknownReceiver;
 
     fn from_str(text: &str) -> Result<Self, UnknownReceiver> {
-        let wrong = |why: String| UnknownReceiver(why);
-        let known =
-            "syslog+tcp://HOST:PORT, syslog+tls://HOST:PORT, otlp+http://HOST:PORT or otlp+https://HOST:PORT";
-        let url = Url::parse(text).map_err(|error| wrong(format!("{error}; use {known}")))?;
+        let url = Url::parse(text).map_err(|error| UnknownReceiver(format!("{error}; use {SUPPORTED}")))?;
         let kind = match url.scheme() {
             "syslog+tcp" => Kind::Syslog,
             "syslog+tls" => Kind::SyslogTls,
             "otlp+http" | "otlp+https" => Kind::Otlp,
             "syslog+udp" => {
                 let why = "syslog over UDP loses lines whenever its receiver restarts: use syslog+tcp";
-                return Err(wrong(why.into()));
+                return Err(UnknownReceiver(why.into()));
             }
-            other => return Err(wrong(format!("{other} is not supported; use {known}"))),
+            other => return Err(UnknownReceiver(format!("{other} is not supported; use {SUPPORTED}"))),
         };
+
         if url.host().is_none() {
-            return Err(wrong(format!("no host; use {known}")));
+            return Err(UnknownReceiver(format!("no host; use {SUPPORTED}")));
         }
         if !url.username().is_empty() || url.password().is_some() {
-            return Err(wrong("put credentials into a file: ?headers=FILE, with one header per line".into()));
+            let why = "put credentials into a file: ?headers=FILE, with one header per line";
+            return Err(UnknownReceiver(why.into()));
         }
+
         let mut ca = None;
         let mut headers = None;
         for (key, value) in url.query_pairs() {
             match (&*key, kind) {
                 ("ca", Kind::SyslogTls) => ca = Some(PathBuf::from(&*value)),
                 ("headers", Kind::Otlp) => headers = Some(PathBuf::from(&*value)),
-                (other, _) => return Err(wrong(format!("{other} is not an option of {}", url.scheme()))),
+                (other, _) => {
+                    return Err(UnknownReceiver(format!("{other} is not an option of {}", url.scheme())));
+                }
             }
         }
         Ok(Self { kind, url, ca, headers })
@@ -90,20 +101,21 @@ impl Sender {
 
     /// Sends a batch. Returns the number of lines that the receiver has refused.
     pub(super) async fn send(&self, entries: &[Entry]) -> Result<u64, SendError> {
-        let temporary = |error: &dyn fmt::Display| SendError::Temporary(error.to_string());
         let Self { to, host, otlp } = self;
         if let Some(otlp) = otlp {
             return otlp.send(host, entries).await;
         }
+
         let name = to.url.host_str().expect("checked when it was parsed").trim_matches(['[', ']']);
         let port = to.url.port().unwrap_or(if to.kind == Kind::Syslog { 514 } else { 6514 });
-        let stream = TcpStream::connect((name, port)).await.map_err(|error| temporary(&error))?;
+        let stream = TcpStream::connect((name, port)).await.map_err(SendError::temporary)?;
         if to.kind == Kind::Syslog {
             return syslog::send(stream, |stream| stream, host, entries).await;
         }
-        let server = ServerName::try_from(name.to_owned()).map_err(|error| temporary(&error))?;
-        let tls = to.tls().map_err(SendError::Temporary)?.connect(server, stream).await;
-        syslog::send(tls.map_err(|error| temporary(&error))?, |tls| tls.get_ref().0, host, entries).await
+
+        let server = ServerName::try_from(name.to_owned()).map_err(SendError::temporary)?;
+        let tls = to.tls()?.connect(server, stream).await.map_err(SendError::temporary)?;
+        syslog::send(tls, |tls| tls.get_ref().0, host, entries).await
     }
 }
 
@@ -113,22 +125,27 @@ impl Receiver {
         self.url.as_str().split('?').next().unwrap_or_default()
     }
 
-    fn tls(&self) -> Result<TlsConnector, String> {
+    fn tls(&self) -> Result<TlsConnector, SendError> {
         // This fails if one is installed already.
         drop(rustls::crypto::ring::default_provider().install_default());
         let config = match &self.ca {
-            None => rustls::ClientConfig::with_platform_verifier().map_err(|error| error.to_string())?,
+            None => rustls::ClientConfig::with_platform_verifier().map_err(SendError::temporary)?,
             Some(path) => {
-                let failed = |error: &dyn fmt::Display| format!("{}: {error}", path.display());
-                let mut roots = rustls::RootCertStore::empty();
-                for root in CertificateDer::pem_file_iter(path).map_err(|error| failed(&error))? {
-                    roots.add(root.map_err(|error| failed(&error))?).map_err(|error| failed(&error))?;
-                }
+                let roots = read_roots(path)
+                    .map_err(|error| SendError::Temporary(format!("{}: {error}", path.display())))?;
                 rustls::ClientConfig::builder().with_root_certificates(roots).with_no_client_auth()
             }
         };
         Ok(TlsConnector::from(Arc::new(config)))
     }
+}
+
+fn read_roots(path: &Path) -> Result<rustls::RootCertStore, Box<dyn std::error::Error>> {
+    let mut roots = rustls::RootCertStore::empty();
+    for root in CertificateDer::pem_file_iter(path)? {
+        roots.add(root?)?;
+    }
+    Ok(roots)
 }
 
 #[cfg(test)]

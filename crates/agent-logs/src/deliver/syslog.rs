@@ -29,25 +29,39 @@ pub(super) async fn send<S: AsyncRead + AsyncWrite + Unpin>(
     host: &str,
     entries: &[Entry],
 ) -> Result<u64, SendError> {
-    let temporary = |error: std::io::Error| SendError::Temporary(error.to_string());
     rustix::net::sockopt::set_tcp_user_timeout(socket(&stream), UNACKNOWLEDGED_MS)
-        .map_err(|error| temporary(error.into()))?;
+        .map_err(|errno| SendError::temporary(std::io::Error::from(errno)))?;
+
     let mut text = Vec::new();
     for entry in entries {
         write(host, entry, &mut text);
     }
-    stream.write_all(&text).await.map_err(temporary)?;
-    stream.shutdown().await.map_err(temporary)?;
-    let mut rest = [0; 512];
-    let closed = async {
-        while stream.read(&mut rest).await? > 0 {}
-        // A socket has no peer once all its data is acknowledged, or after a reset.
-        while socket(&stream).peer_addr().is_ok() {
-            tokio::time::sleep(POLL).await;
-        }
-        socket(&stream).take_error()?.map_or(Ok(0), Err)
-    };
-    tokio::time::timeout(CLOSE, closed).await.unwrap_or(Ok(0)).map_err(temporary)
+    stream.write_all(&text).await.map_err(SendError::temporary)?;
+    stream.shutdown().await.map_err(SendError::temporary)?;
+
+    // After the timeout the batch counts as delivered. Syslog cannot refuse single lines.
+    match tokio::time::timeout(CLOSE, wait_for_close(&mut stream, socket)).await {
+        Ok(Err(error)) => Err(SendError::temporary(error)),
+        Ok(Ok(())) | Err(_) => Ok(0),
+    }
+}
+
+/// Waits until the receiver has closed its side and acknowledged all data. Fails if it has reset the connection.
+async fn wait_for_close<S: AsyncRead + Unpin>(
+    stream: &mut S,
+    socket: fn(&S) -> &TcpStream,
+) -> std::io::Result<()> {
+    let mut ignored = [0; 512];
+    while stream.read(&mut ignored).await? > 0 {}
+
+    // A socket has no peer once all its data is acknowledged, or after a reset.
+    while socket(stream).peer_addr().is_ok() {
+        tokio::time::sleep(POLL).await;
+    }
+    match socket(stream).take_error()? {
+        Some(error) => Err(error),
+        None => Ok(()),
+    }
 }
 
 fn write(host: &str, Entry { instance, origin, line }: &Entry, into: &mut Vec<u8>) {
