@@ -188,45 +188,40 @@ impl Machine {
         }
     }
 
-    /// Runs the process from its start to its end.
+    /// Runs the process from its start to its end: it takes random actions until it is stopped, is killed or fails.
     fn live(&mut self, mut wal: Wal, state: State) -> Result<(), Violation> {
         self.plan_faults();
         let mut sequencer = Sequencer::new(state.clone(), wal.head().epoch);
         let mut durable = state;
-        let end = loop {
+
+        loop {
             self.now = self.now.plus(DurationMs::from_ms(self.random.below(2000)));
             let end = match self.random.below(100) {
                 0..80 => self.append(&mut wal, &mut sequencer, &mut durable)?,
                 80..90 => self.snapshot(&wal)?,
-                90..93 => {
-                    let records = match wal.read(EventId::ZERO, usize::MAX) {
-                        Ok(records) => records,
-                        Err(_) if !self.disk.is_powered() => break End::Killed,
-                        Err(holdfast_log::ReadError::Disk(_)) => break End::Killed,
-                        Err(error) => return Err(Violation::new(gapless_order::NAME, error.to_string())),
-                    };
-                    append_only::check(&self.history, &records)?;
-                    self.history.saw(&records);
-                    None
-                }
-                93..95 => match wal.append(&[opening(&wal)]) {
-                    Ok(()) => {
-                        wal.commit();
-                        sequencer = Sequencer::new(durable.clone(), wal.head().epoch);
-                        None
-                    }
-                    Err(GroupError::NoSpace(_)) => None,
-                    Err(_) => Some(End::Died),
-                },
+                90..93 => self.read_and_check(&wal)?,
+                93..95 => open_next_epoch(&mut wal, &mut sequencer, &durable),
                 95..97 => Some(End::Stopped),
                 _ => Some(End::Killed),
             };
             if let Some(end) = end {
-                break end;
+                self.end(wal, &end);
+                return Ok(());
             }
+        }
+    }
+
+    /// Reads the whole log, and checks it against the history.
+    fn read_and_check(&mut self, wal: &Wal) -> Result<Option<End>, Violation> {
+        let records = match wal.read(EventId::ZERO, usize::MAX) {
+            Ok(records) => records,
+            Err(_) if !self.disk.is_powered() => return Ok(Some(End::Killed)),
+            Err(holdfast_log::ReadError::Disk(_)) => return Ok(Some(End::Killed)),
+            Err(error) => return Err(Violation::new(gapless_order::NAME, error.to_string())),
         };
-        self.end(wal, &end);
-        Ok(())
+        append_only::check(&self.history, &records)?;
+        self.history.saw(&records);
+        Ok(None)
     }
 
     fn plan_faults(&self) {
@@ -241,7 +236,7 @@ impl Machine {
         }
     }
 
-    /// Has the sequencer decide consecutive batches, and appends them as one group.
+    /// Lets the sequencer decide a few batches, and appends them as one group. Returns how the process ends, if it does.
     fn append(
         &mut self,
         wal: &mut Wal,
@@ -250,28 +245,29 @@ impl Machine {
     ) -> Result<Option<End>, Violation> {
         let mut entries = Vec::new();
         let mut answers = Vec::new();
-        let mut after = durable.clone();
+        let mut new_state = durable.clone();
         for _ in 0..=self.random.below(3) {
-            let proposals = workload::proposals(&after, &self.random, self.now, &mut self.sent);
+            let proposals = workload::proposals(&new_state, &self.random, self.now, &mut self.sent);
             let decided = sequencer.decide(&proposals, self.now, || self.random.u128());
             assert_eq!(decided.answers.len(), proposals.len(), "so few proposals fit one batch");
             answers.extend(proposals.into_iter().zip(decided.answers));
-            after = decided.state;
+            new_state = decided.state;
             if !decided.batch.events.is_empty() {
                 entries.push(RawEntry::batch(wal.tail().term, NODE, &decided.batch.events));
             }
         }
+
         match wal.append(&entries) {
             Ok(()) => {
                 wal.commit();
                 self.history.acked = wal.head().event;
-                self.tally.acked += after.head.get() - durable.head.get();
-                *durable = after;
-                let stands = |(proposal, outcome): (Proposal, Answer)| {
-                    let stands = proposal.request.is_some() && in_log(&outcome);
-                    stands.then_some(Answered { proposal, outcome })
-                };
-                self.history.answered.extend(answers.into_iter().filter_map(stands));
+                self.tally.acked += new_state.head.get() - durable.head.get();
+                *durable = new_state;
+                for (proposal, outcome) in answers {
+                    if proposal.request.is_some() && in_log(&outcome) {
+                        self.history.answered.push(Answered { proposal, outcome });
+                    }
+                }
                 Ok(None)
             }
             Err(GroupError::NoSpace(_)) => {
@@ -287,9 +283,11 @@ impl Machine {
             }
             Err(GroupError::Failed(_) | GroupError::Stopped) => {
                 self.tally.unknown += 1;
-                self.in_doubt = Some(after.head);
-                let stopped = wal.append(&[opening(wal)]);
-                if !matches!(stopped, Err(GroupError::Stopped)) {
+                self.in_doubt = Some(new_state.head);
+
+                // After a failed write, the log must refuse every further one.
+                let next_append = wal.append(&[opening(wal)]);
+                if !matches!(next_append, Err(GroupError::Stopped)) {
                     return Err(Violation::new(acked_is_durable::NAME, "appends go on after a failure"));
                 }
                 Ok(Some(End::Died))
@@ -324,6 +322,19 @@ impl Machine {
             self.disk.restart();
         }
         self.disk.set_capacity(None);
+    }
+}
+
+/// Opens the next epoch, as a new leader would. Returns how the process ends, if it does.
+fn open_next_epoch(wal: &mut Wal, sequencer: &mut Sequencer, durable: &State) -> Option<End> {
+    match wal.append(&[opening(wal)]) {
+        Ok(()) => {
+            wal.commit();
+            *sequencer = Sequencer::new(durable.clone(), wal.head().epoch);
+            None
+        }
+        Err(GroupError::NoSpace(_)) => None,
+        Err(_) => Some(End::Died),
     }
 }
 

@@ -140,70 +140,103 @@ impl Machine {
         self.reconcile_volumes(random);
         self.end_runs(now, random);
         self.apply_caps(random);
+
+        let mut changes = Vec::new();
+        let started = self.start_missing(now, random, &mut changes);
+        self.advance_processes(now, random, &mut changes);
+        for (id, change) in changes {
+            self.report(id, change, now);
+        }
+        started
+    }
+
+    /// Starts the instances of the plan that do not run and are able to. Returns those that it started.
+    fn start_missing(
+        &mut self,
+        now: Timestamp,
+        random: &SimRandom,
+        changes: &mut Vec<(InstanceId, Change)>,
+    ) -> Vec<InstanceId> {
         let Some(plan) = &self.plan else { return Vec::new() };
         let mut started = Vec::new();
-        let mut changes = Vec::new();
-        for (id, wanted) in &plan.instances {
-            if self.processes.contains_key(id) || self.collected.contains(id) {
+        for (&id, wanted) in &plan.instances {
+            if self.processes.contains_key(&id) || self.collected.contains(&id) {
                 continue;
             }
             if wanted.desired == Desired::Stopped {
-                changes.extend([(*id, Change::Stopped), (*id, Change::Collected)]);
+                changes.extend([(id, Change::Stopped), (id, Change::Collected)]);
                 continue;
             }
-            if self.runs.contains_key(id) || !self.sleepers.has_room_for(plan, *id) {
+            // A run is never started twice.
+            if self.runs.contains_key(&id) || !self.sleepers.has_room_for(plan, id) {
                 continue;
             }
-            if let Some(reason) = self.volume_wait(*id, &wanted.spec) {
-                if self.waits.insert(*id, reason) != Some(reason) {
+
+            // A reason to wait is reported only once.
+            if let Some(reason) = self.volume_wait(id, &wanted.spec) {
+                let previous_reason = self.waits.insert(id, reason);
+                if previous_reason != Some(reason) {
                     changes.extend([
-                        (*id, Change::Preparing),
-                        (*id, Change::Waiting { reason, detail: String::new() }),
+                        (id, Change::Preparing),
+                        (id, Change::Waiting { reason, detail: String::new() }),
                     ]);
                 }
                 continue;
             }
+
             let stage = if let Some(run) = wanted.spec.run {
-                self.runs.insert(*id, None);
+                self.runs.insert(id, None);
                 Stage::Running { until: random_time_within(now, 15, random).min(now.plus(run.timeout)) }
             } else {
                 Stage::Booting { until: random_time_within(now, 3, random) }
             };
-            self.processes.insert(*id, Process { spec: wanted.spec.clone(), stage });
-            if !self.sleepers.wakes_quietly(plan, *id) {
-                changes.extend([(*id, Change::Preparing), (*id, Change::Booting)]);
+            self.processes.insert(id, Process { spec: wanted.spec.clone(), stage });
+            if !self.sleepers.wakes_quietly(plan, id) {
+                changes.extend([(id, Change::Preparing), (id, Change::Booting)]);
             }
-            started.push(*id);
+            started.push(id);
         }
-        self.processes.retain(|id, process| {
-            let is_wanted = plan.instances.get(id).is_some_and(|wanted| wanted.desired == Desired::Running);
+        started
+    }
+
+    /// Moves each process to its next stage if that is due, and removes those that have stopped.
+    fn advance_processes(
+        &mut self,
+        now: Timestamp,
+        random: &SimRandom,
+        changes: &mut Vec<(InstanceId, Change)>,
+    ) {
+        let Some(plan) = &self.plan else { return };
+        self.processes.retain(|&id, process| {
+            let is_wanted = plan.instances.get(&id).is_some_and(|wanted| wanted.desired == Desired::Running);
             match process.stage {
-                // `end_runs` ends a run.
+                // A run stays in this stage until `end_runs` removes it.
                 Stage::Stopping { until } if now >= until && process.spec.run.is_none() => {
-                    changes.extend([(*id, Change::Stopped), (*id, Change::Collected)]);
+                    changes.extend([(id, Change::Stopped), (id, Change::Collected)]);
                     return false;
                 }
                 Stage::Stopping { .. } => {}
                 _ if !is_wanted => {
                     process.stage = Stage::Stopping { until: random_time_within(now, 8, random) }
                 }
-                Stage::Running { .. } | Stage::FallingAsleep { .. } => {}
-                Stage::Booting { until }
-                    if now >= until && process.spec.image.reference.ends_with(BROKEN) =>
-                {
-                    process.stage = Stage::Booting { until: random_time_within(now, 8, random) };
-                    changes.push((*id, crashed()));
-                }
                 Stage::Booting { until } if now >= until => {
-                    process.stage = Stage::Ready;
-                    changes.extend((!self.sleepers.wakes_quietly(plan, *id)).then_some((*id, Change::Ready)));
+                    if process.spec.image.reference.ends_with(BROKEN) {
+                        process.stage = Stage::Booting { until: random_time_within(now, 8, random) };
+                        changes.push((id, crashed()));
+                    } else {
+                        process.stage = Stage::Ready;
+                        if !self.sleepers.wakes_quietly(plan, id) {
+                            changes.push((id, Change::Ready));
+                        }
+                    }
                 }
-                Stage::Booting { .. } | Stage::Ready => {}
+                Stage::Booting { .. }
+                | Stage::Ready
+                | Stage::Running { .. }
+                | Stage::FallingAsleep { .. } => {}
             }
             true
         });
-        changes.into_iter().for_each(|(id, change)| self.report(id, change, now));
-        started
     }
 
     pub(crate) fn report(&mut self, instance: InstanceId, change: Change, now: Timestamp) {
@@ -246,8 +279,9 @@ impl Machine {
     /// Creates, grows and fences volumes according to the stored plan. Creation is randomly delayed.
     pub(crate) fn reconcile_volumes(&mut self, random: &SimRandom) {
         for (id, wanted) in self.plan.iter().flat_map(|plan| &plan.volumes) {
-            if let Some(origin) =
-                wanted.origin.clone().filter(|_| !self.disks.contains_key(id) && random.percent(30))
+            if let Some(origin) = wanted.origin.clone()
+                && !self.disks.contains_key(id)
+                && random.percent(30)
             {
                 let report = VolumeReport { condition: Condition::Ready, ..VolumeReport::default() };
                 let label = wanted.label.clone();
@@ -266,15 +300,17 @@ impl Machine {
     /// Why an instance cannot start yet. Trusts the plan's writers, even for a fenced volume.
     pub(crate) fn volume_wait(&self, id: InstanceId, spec: &InstanceSpec) -> Option<Reason> {
         let planned = &self.plan.as_ref()?.volumes;
-        let is_held =
-            |mount| self.processes.values().flat_map(|it| &it.spec.volumes).any(|it| it.excludes(mount));
         if spec.volumes.iter().any(|mount| !self.disks.contains_key(&mount.volume)) {
             return Some(Reason::VolumeUnavailable);
         }
-        spec.volumes
-            .iter()
-            .any(|mount| !planned[&mount.volume].admits(id) || is_held(mount))
-            .then_some(Reason::VolumeInUse)
+
+        for mount in &spec.volumes {
+            let mut mounts_in_use = self.processes.values().flat_map(|process| &process.spec.volumes);
+            if !planned[&mount.volume].admits(id) || mounts_in_use.any(|other| other.excludes(mount)) {
+                return Some(Reason::VolumeInUse);
+            }
+        }
+        None
     }
 
     /// The volume status sent with lease renewals. The pool is twice the size of the memory.
@@ -289,24 +325,26 @@ impl Machine {
 
     /// The reports that are not acknowledged. Without an answer they are sent again.
     pub(crate) fn volume_reports(&mut self, is_answered: impl Fn() -> bool) -> Vec<Command> {
-        let new = self.disks.iter_mut().filter(|(_, disk)| !disk.is_reported);
-        let report = |(volume, disk): (&VolumeId, &mut Disk)| {
+        let mut commands = Vec::new();
+        for (volume, disk) in &mut self.disks {
+            if disk.is_reported {
+                continue;
+            }
             disk.is_reported = is_answered();
             let report = Box::new(disk.report.clone());
-            Command::Volume(VolumeCommand::Report { node: self.id, volume: *volume, report })
-        };
-        new.map(report).collect()
+            commands.push(Command::Volume(VolumeCommand::Report { node: self.id, volume: *volume, report }));
+        }
+        commands
     }
 }
 
 impl Machine {
     /// Ends the runs that are over, were cut off by a loss of power, or must not start any more.
     pub(crate) fn end_runs(&mut self, now: Timestamp, random: &SimRandom) {
-        let planned = |id: &InstanceId| self.plan.as_ref().and_then(|plan| plan.instances.get(id));
-        let ended = |outcome| (outcome, Change::Ended(RunEnd::new(outcome, "")));
         let mut ends = Vec::new();
         for (id, _) in self.runs.iter().filter(|(_, outcome)| outcome.is_none()) {
-            let is_wanted = planned(id).is_some_and(|wanted| wanted.desired == Desired::Running);
+            let planned = self.plan.as_ref().and_then(|plan| plan.instances.get(id));
+            let is_wanted = planned.is_some_and(|planned| planned.desired == Desired::Running);
             let outcome = match self.processes.get(id).map(|process| process.stage) {
                 None => Outcome::Unknown,
                 Some(Stage::Running { until }) if now >= until => {
@@ -319,14 +357,17 @@ impl Machine {
                 Some(_) if !is_wanted && random.percent(30) => Outcome::Failed,
                 Some(_) => continue,
             };
-            ends.push((*id, ended(outcome)));
+            ends.push((*id, outcome, Change::Ended(RunEnd::new(outcome, ""))));
         }
+
+        // A run that must no longer start fails without having run.
         for (id, wanted) in self.plan.iter().flat_map(|plan| &plan.instances) {
             if wanted.spec.run.is_some_and(|run| !run.may_start) && !self.runs.contains_key(id) {
-                ends.push((*id, (Outcome::Failed, Change::Stopped)));
+                ends.push((*id, Outcome::Failed, Change::Stopped));
             }
         }
-        for (id, (outcome, change)) in ends {
+
+        for (id, outcome, change) in ends {
             self.processes.remove(&id);
             self.runs.insert(id, Some(outcome));
             self.report(id, change, now);

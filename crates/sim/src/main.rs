@@ -18,7 +18,6 @@ use holdfast_sim::{
 };
 use std::{
     collections::{BTreeMap, BTreeSet},
-    iter,
     ops::Range,
     panic::{RefUnwindSafe, catch_unwind},
     process::ExitCode,
@@ -150,12 +149,16 @@ fn run_all<T: Copy + Default + Send>(
     let begun = Instant::now();
     let next = AtomicU64::new(seeds.start);
     let results = Mutex::new((T::default(), BTreeMap::new()));
-    let panicked = |_| Err(Violation { invariant: PANICKED, what: "see the message above".to_owned() });
+
+    // Each thread takes the next seed, until none is left.
     let work = || {
-        for seed in
-            iter::repeat_with(|| next.fetch_add(1, Ordering::Relaxed)).take_while(|seed| *seed < seeds.end)
-        {
-            let result = catch_unwind(|| run(seed)).unwrap_or_else(panicked);
+        loop {
+            let seed = next.fetch_add(1, Ordering::Relaxed);
+            if seed >= seeds.end {
+                return;
+            }
+
+            let result = catch_panic(&run, seed);
             let (sum, failures) = &mut *results.lock().expect("no thread panics while it holds this");
             match result {
                 Ok(tally) => *sum = plus(*sum, &tally),
@@ -172,42 +175,61 @@ fn run_all<T: Copy + Default + Send>(
             scope.spawn(work);
         }
     });
+
     let count = seeds.end - seeds.start;
     let seconds = begun.elapsed().as_secs_f64();
     println!("{kind}: {count} rounds in {seconds:.1} s, {:.1} per second", count as f64 / seconds.max(0.001));
     results.into_inner().expect("no thread panics while it holds this")
 }
 
+/// Runs one round, and reports a panic as a violation.
+fn catch_panic<T>(
+    run: &(impl Fn(u64) -> Result<T, Violation> + RefUnwindSafe),
+    seed: u64,
+) -> Result<T, Violation> {
+    match catch_unwind(|| run(seed)) {
+        Ok(result) => result,
+        Err(_) => Err(Violation { invariant: PANICKED, what: "see the message above".to_owned() }),
+    }
+}
+
 fn main() -> ExitCode {
-    let (seeds, from) = match number("SEEDS", 2000).and_then(|seeds| Ok((seeds, number("FROM", 0)?))) {
-        Ok(numbers) => numbers,
+    match run_from_environment() {
+        Ok(has_failed) if has_failed => ExitCode::FAILURE,
+        Ok(_) => ExitCode::SUCCESS,
         Err(why) => {
             eprintln!("{why}");
-            return ExitCode::from(2);
+            ExitCode::from(2)
         }
-    };
-    if let Ok(text) = std::env::var("ONLY") {
-        return match only(from, &text) {
-            Ok(false) => ExitCode::SUCCESS,
-            Ok(true) => ExitCode::FAILURE,
-            Err(why) => {
-                eprintln!("{why}");
-                ExitCode::from(2)
-            }
-        };
     }
+}
+
+/// Runs the rounds that the environment variables select. Returns whether any has failed, or what is wrong with a variable.
+fn run_from_environment() -> Result<bool, String> {
+    let count = number("SEEDS", 2000)?;
+    let first_seed = number("FROM", 0)?;
+    if let Ok(faults) = std::env::var("ONLY") {
+        return only(first_seed, &faults);
+    }
+
     let kind = std::env::var("KIND").unwrap_or_default();
     if !["", "disk", "cluster", "hosts"].contains(&kind.as_str()) {
-        eprintln!("KIND must be disk, cluster or hosts, not {kind:?}");
-        return ExitCode::from(2);
+        return Err(format!("KIND must be disk, cluster or hosts, not {kind:?}"));
     }
-    let seeds = from..from + seeds;
+
+    let seeds = first_seed..first_seed + count;
     let kinds = [("disk", disks as fn(&Range<u64>) -> Outcome), ("cluster", clusters), ("hosts", of_hosts)];
-    let chosen = kinds.into_iter().filter(|(name, _)| kind.is_empty() || kind == *name);
-    let outcomes: Vec<_> = chosen.map(|(name, run)| (name, run(&seeds))).collect();
-    let mut failed = false;
-    for (name, outcome) in &outcomes {
-        failed |= sum_up(name, &seeds, outcome);
+    let mut outcomes = Vec::new();
+    for (name, run) in kinds {
+        if kind.is_empty() || kind == name {
+            outcomes.push((name, run(&seeds)));
+        }
     }
-    if failed { ExitCode::FAILURE } else { ExitCode::SUCCESS }
+
+    // The summaries come last, after the output of all kinds.
+    let mut has_failed = false;
+    for (name, outcome) in &outcomes {
+        has_failed |= sum_up(name, &seeds, outcome);
+    }
+    Ok(has_failed)
 }

@@ -30,25 +30,32 @@ pub(crate) async fn client(cluster: Arc<SimCluster>) {
             let node = cluster.any_node();
             read_aged(&cluster, node).await;
         }
-        let state = cluster.core(preferred).map(|(_, core)| core.state());
-        let state = state.unwrap_or_else(|| Arc::new(State::default()));
-        // The clocks of clients are right.
+
+        let state = match cluster.core(preferred) {
+            Some((_, core)) => core.state(),
+            None => Arc::new(State::default()),
+        };
+        // Clients use the true time.
         let mut proposals = workload::proposals(&state, &cluster.random, cluster.now(), &mut sent);
-        // The leader advances the horizon itself.
+        // The leader advances the horizon itself, so proposals without a request id are sent only to begin the cluster.
         proposals.retain(|proposal| proposal.request.is_some() || state.cluster.is_empty());
         let excess = sent.len().saturating_sub(REMEMBERED);
         sent.drain(..excess);
+
         for proposal in proposals {
-            match ask(&cluster, preferred, proposal).await {
-                Some(Answer::Executed { .. } | Answer::Refused { .. }) => {}
-                other => {
-                    cluster.count(|tally| tally.unheard += u64::from(other.is_none()));
-                    let known = leader(&cluster).filter(|_| cluster.random.percent(70));
-                    preferred = known.unwrap_or_else(|| cluster.any_node());
-                    let wait = cluster.random.below(2 * cluster.plan.pace_ms);
-                    tokio::time::sleep(Duration::from_millis(wait)).await;
-                }
+            let answer = ask(&cluster, preferred, proposal).await;
+            if matches!(answer, Some(Answer::Executed { .. } | Answer::Refused { .. })) {
+                continue;
             }
+
+            // Without a final answer the client chooses a node again, usually the leader, and backs off.
+            cluster.count(|tally| tally.unheard += u64::from(answer.is_none()));
+            preferred = match leader(&cluster) {
+                Some(leader) if cluster.random.percent(70) => leader,
+                _ => cluster.any_node(),
+            };
+            let wait = cluster.random.below(2 * cluster.plan.pace_ms);
+            tokio::time::sleep(Duration::from_millis(wait)).await;
         }
     }
 }
@@ -111,11 +118,11 @@ async fn read(cluster: &Arc<SimCluster>, node: NodeId) {
     let Some((process, log)) = cluster.running(node) else { return };
     let era = cluster.era_of(node);
     let floor = cluster.observed(era).floor;
-    let trusting = cluster.mistake() == Some(Mistake::LeaseTrusted);
+    let trusts_lease = cluster.mistake() == Some(Mistake::LeaseTrusted);
     let read = in_process(process, async move {
-        if trusting {
-            let held = log.authority().borrow().is_some();
-            return held.then(|| log.head().event);
+        if trusts_lease {
+            let is_leader = log.authority().borrow().is_some();
+            return if is_leader { Some(log.head().event) } else { None };
         }
         log.linearizable().await.ok()
     });

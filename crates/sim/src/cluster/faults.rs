@@ -86,13 +86,18 @@ const ALL: [FaultKind; 22] = [
 
 /// The fault kinds of a round: about half of all, so that each occurs with and without the others.
 fn kinds(cluster: &SimCluster) -> Vec<FaultKind> {
-    let mut kinds: Vec<FaultKind> = ALL.into_iter().filter(|_| cluster.random.percent(45)).collect();
+    let mut kinds = Vec::new();
+    for kind in ALL {
+        if cluster.random.percent(45) {
+            kinds.push(kind);
+        }
+    }
     if cluster.plan.failover == Failover::Operator {
         kinds.push(FaultKind::Promote);
     }
-    if cluster.plan.members == 1
-        || kinds.iter().any(|kind| [FaultKind::Remove, FaultKind::LoseDisk].contains(kind))
-    {
+
+    let may_lose_members = kinds.contains(&FaultKind::Remove) || kinds.contains(&FaultKind::LoseDisk);
+    if cluster.plan.members == 1 || may_lose_members {
         // If the last voter were fenced, no member could open the epoch that lifts the fence.
         kinds.retain(|kind| *kind != FaultKind::Fence);
     }
@@ -124,9 +129,11 @@ async fn inject_faults(cluster: &Arc<SimCluster>, kinds: &[FaultKind], during: D
     }
 }
 
+/// Injects one fault of this kind at a random node. Most faults end by themselves after a random time.
 fn inject(cluster: &Arc<SimCluster>, kind: FaultKind) {
     let node = victim(cluster);
     let wait = cluster.random.below(1200);
+
     match kind {
         FaultKind::Kill => crash(cluster, node, Power::On, wait),
         FaultKind::PowerLoss => crash(cluster, node, Power::Lost, wait),
@@ -148,18 +155,12 @@ fn inject(cluster: &Arc<SimCluster>, kind: FaultKind) {
         FaultKind::Promote => promote_at_the_worst_moment(cluster, node, wait),
         FaultKind::HandOver => {
             // Usually ask the leader, the only node that can hand over.
-            let leads = cluster.leader_of(cluster.era_of(node)).filter(|_| cluster.random.percent(70));
-            spawn_detached(hand_over(Arc::clone(cluster), leads.unwrap_or(node), cluster.any_node()));
+            let from = leader_by_chance(cluster, node, 70);
+            spawn_detached(hand_over(Arc::clone(cluster), from, cluster.any_node()));
         }
         FaultKind::Snapshot => spawn_detached(snapshot(Arc::clone(cluster), cluster.any_node())),
         FaultKind::Fence => spawn_detached(fence(Arc::clone(cluster), node)),
-        FaultKind::Stop => {
-            let Some(running) = cluster.life(node).and_then(|life| life.running) else { return };
-            cluster.log(|| format!("{} is told to stop", number(node)));
-            cluster.count(|tally| tally.stops += 1);
-            running.stop.cancel();
-            start_later(cluster, node, wait);
-        }
+        FaultKind::Stop => stop(cluster, node, wait),
         FaultKind::AddVoter => members::add(cluster, true),
         FaultKind::AddLearner => members::add(cluster, false),
         FaultKind::Remove => members::remove_running(cluster, node),
@@ -167,38 +168,59 @@ fn inject(cluster: &Arc<SimCluster>, kind: FaultKind) {
     }
 }
 
+/// With a chance of `percent`, the leader of a node's cluster. Otherwise, or if there is no leader, the node itself.
+fn leader_by_chance(cluster: &SimCluster, node: NodeId, percent: u64) -> NodeId {
+    match cluster.leader_of(cluster.era_of(node)) {
+        Some(leader) if cluster.random.percent(percent) => leader,
+        _ => node,
+    }
+}
+
+fn stop(cluster: &Arc<SimCluster>, node: NodeId, wait: u64) {
+    let Some(running) = cluster.life(node).and_then(|life| life.running) else { return };
+    cluster.log(|| format!("{} is told to stop", number(node)));
+    cluster.count(|tally| tally.stops += 1);
+    running.stop.cancel();
+    start_later(cluster, node, wait);
+}
+
 /// Clock offsets: seconds, hours, days.
 const WRONG_MS: [u64; 3] = [9_000, 3 * 3_600_000, 3 * 24 * 3_600_000];
 
 fn clock_jump(cluster: &Arc<SimCluster>, node: NodeId, wait: u64) {
     let mut nodes = cluster.nodes();
-    let many = nodes.len() > 1 && cluster.random.percent(40);
-    if many {
+    let affects_many = nodes.len() > 1 && cluster.random.percent(40);
+    if affects_many {
         // All but one follow a wrong time server.
         nodes.retain(|other| *other != node)
     } else {
         nodes = vec![node]
     }
-    let far = cluster.random.below(WRONG_MS[cluster.random.below(3) as usize]).cast_signed();
-    let ahead = if cluster.random.percent(40) { -far } else { far };
+
+    let max_offset = WRONG_MS[cluster.random.below(3) as usize];
+    let offset = cluster.random.below(max_offset).cast_signed();
+    let ahead = if cluster.random.percent(40) { -offset } else { offset };
     // Real clocks drift a thousand times less, but run for longer than a round.
     let gains = cluster.random.below(41).cast_signed() - 20;
+
     let numbers: Vec<u64> = nodes.iter().map(|node| number(*node)).collect();
     cluster.log(|| format!("clocks of {numbers:?} are {ahead} ms ahead, and gain {gains} ms each second"));
     cluster.count(|tally| {
         tally.clock_jumps += 1;
-        tally.clock_jumps_of_many += u64::from(many);
+        tally.clock_jumps_of_many += u64::from(affects_many);
     });
-    let set = |cluster: &SimCluster, nodes: &[NodeId], ahead, gains| {
-        for node in nodes {
-            cluster.with_machine(*node, |machine| machine.clock.set(ahead, gains));
-        }
-        cluster.record_clock_skew();
-    };
-    set(cluster, &nodes, ahead, gains);
+
+    set_clocks(cluster, &nodes, ahead, gains);
     if cluster.random.percent(60) {
-        after(cluster, wait, move |cluster| set(cluster, &nodes, 0, 0));
+        after(cluster, wait, move |cluster| set_clocks(cluster, &nodes, 0, 0));
     }
+}
+
+fn set_clocks(cluster: &SimCluster, nodes: &[NodeId], ahead_ms: i64, gain_ms_per_second: i64) {
+    for node in nodes {
+        cluster.with_machine(*node, |machine| machine.clock.set(ahead_ms, gain_ms_per_second));
+    }
+    cluster.record_clock_skew();
 }
 
 /// Stalls the node's disk for this long.
@@ -225,7 +247,10 @@ fn power_loss_in_write(cluster: &SimCluster, node: NodeId) {
 /// A random node, often the leader, where faults matter most.
 fn victim(cluster: &Arc<SimCluster>) -> NodeId {
     let leader = cluster.running(cluster.any_node()).and_then(|(_, log)| log.sequencer());
-    leader.filter(|_| cluster.random.percent(50)).unwrap_or_else(|| cluster.any_node())
+    match leader {
+        Some(leader) if cluster.random.percent(50) => leader,
+        _ => cluster.any_node(),
+    }
 }
 
 /// Starts a task that belongs to no process.
@@ -245,7 +270,7 @@ fn after(cluster: &Arc<SimCluster>, ms: u64, what: impl FnOnce(&Arc<SimCluster>)
 
 /// An operator believes that a node is gone and promotes another; any fault may occur meanwhile.
 fn promote_at_the_worst_moment(cluster: &Arc<SimCluster>, node: NodeId, wait: u64) {
-    let node = cluster.leader_of(cluster.era_of(node)).filter(|_| cluster.random.percent(50)).unwrap_or(node);
+    let node = leader_by_chance(cluster, node, 50);
     let away = 600 + 2 * wait;
     match cluster.random.below(4) {
         0 => crash(cluster, node, Power::On, away),
@@ -279,16 +304,23 @@ fn cut(cluster: &Arc<SimCluster>, node: NodeId, kind: FaultKind, wait: u64) {
     if others.is_empty() {
         return;
     }
-    let ways: Vec<(NodeId, NodeId)> = match kind {
-        FaultKind::CutOff => others.iter().flat_map(|other| [(node, *other), (*other, node)]).collect(),
-        _ => {
-            let all_of_it = cluster.random.percent(50);
-            let one = others[cluster.random.below(others.len() as u64) as usize];
-            let inwards = cluster.random.percent(50);
-            let way = |other: NodeId| if inwards { (other, node) } else { (node, other) };
-            others.iter().filter(|other| all_of_it || **other == one).map(|other| way(*other)).collect()
+
+    // Each way is a sender and a receiver.
+    let mut ways = Vec::new();
+    if kind == FaultKind::CutOff {
+        for other in others {
+            ways.extend([(node, other), (other, node)]);
         }
-    };
+    } else {
+        let affects_all = cluster.random.percent(50);
+        let chosen = others[cluster.random.below(others.len() as u64) as usize];
+        let is_inwards = cluster.random.percent(50);
+        let affected = if affects_all { others } else { vec![chosen] };
+        for other in affected {
+            ways.push(if is_inwards { (other, node) } else { (node, other) });
+        }
+    }
+
     let pairs: Vec<_> = ways.iter().map(|(from, to)| (number(*from), number(*to))).collect();
     cluster.log(|| format!("cut: {pairs:?} for {wait} ms"));
     cluster.network().cut.extend(ways.iter().copied());
@@ -296,11 +328,12 @@ fn cut(cluster: &Arc<SimCluster>, node: NodeId, kind: FaultKind, wait: u64) {
         FaultKind::CutOff => tally.cuts_off += 1,
         _ => tally.cuts_one_way += 1,
     });
+
     after(cluster, wait, move |cluster| {
         let mut network = cluster.network();
-        ways.iter().for_each(|way| {
+        for way in &ways {
             network.cut.remove(way);
-        });
+        }
     });
 }
 

@@ -21,31 +21,39 @@ const HANDOVER_INTERVAL: Duration = Duration::from_secs(2);
 
 /// Runs the scenario until the disk responds or its process is killed. Returns whether writes continued.
 pub(crate) async fn writes_continue(cluster: &Arc<SimCluster>, tasks: &SimTasks) -> bool {
-    let Some(old) = round::leader(cluster) else { return true };
-    if cluster.observed(cluster.era()).fence.is_some()
-        || cluster.running(old).is_none_or(|(_, log)| log.status().voters.len() < 3)
-    {
+    // The scenario needs a leader, no fence, and enough voters for a majority without that leader.
+    let Some(old_leader) = round::leader(cluster) else { return true };
+    if cluster.observed(cluster.era()).fence.is_some() {
         return true;
     }
+    let Some((_, log)) = cluster.running(old_leader) else { return true };
+    let voter_count = log.status().voters.len();
+    drop(log);
+    if voter_count < 3 {
+        return true;
+    }
+
     let writes = tasks.spawn(client(Arc::clone(cluster)));
     let stall = Duration::from_secs(60 + cluster.random.below(120));
-    let begun = Instant::now();
-    faults::stall(cluster, old, stall);
-    let moved = wait_for_failover(cluster, tasks, old).await;
+    let stalled_at = Instant::now();
+    faults::stall(cluster, old_leader, stall);
+    let has_failed_over = wait_for_failover(cluster, tasks, old_leader).await;
     writes.abort();
-    if !moved {
+    if !has_failed_over {
         let what = format!(
             "the disk of {} hangs, and no other member writes within {FAILOVER_TIMEOUT:?}",
-            number(old)
+            number(old_leader)
         );
         cluster.violated(Violation::new(LIVENESS, what));
         return false;
     }
+
+    // Usually the hanging process is killed. Otherwise the round waits until its disk responds again.
     if cluster.random.percent(70) {
-        cluster.crash(old, Power::On);
+        cluster.crash(old_leader, Power::On);
         return true;
     }
-    while begun.elapsed() < stall {
+    while stalled_at.elapsed() < stall {
         tokio::time::sleep(POLL_INTERVAL * 20).await;
         if round::broken(cluster, tasks) {
             return false;
@@ -54,34 +62,39 @@ pub(crate) async fn writes_continue(cluster: &Arc<SimCluster>, tasks: &SimTasks)
     true
 }
 
-/// Waits until another node has executed a write.
-async fn wait_for_failover(cluster: &Arc<SimCluster>, tasks: &SimTasks, old: NodeId) -> bool {
+/// Waits until another node has executed a write. Returns false after the timeout. Another violation also ends the
+/// wait, and does not count as a failure here.
+async fn wait_for_failover(cluster: &Arc<SimCluster>, tasks: &SimTasks, old_leader: NodeId) -> bool {
     let begun = Instant::now();
     let mut last_request = Instant::now();
     let mut sent = Vec::new();
+
     while begun.elapsed() < FAILOVER_TIMEOUT {
         tokio::time::sleep(POLL_INTERVAL).await;
         if round::broken(cluster, tasks) {
             return true;
         }
+
         let leader = round::leader(cluster);
-        if let Some(leader) = leader.filter(|leader| *leader != old) {
-            if round::write(cluster, leader, &mut sent).await.is_some() {
+        if let Some(new_leader) = leader
+            && new_leader != old_leader
+        {
+            if round::write(cluster, new_leader, &mut sent).await.is_some() {
                 return true;
             }
-        } else if cluster.plan.failover == Failover::Operator && last_request.elapsed() > HANDOVER_INTERVAL {
+            continue;
+        }
+
+        // Without automatic failover, an operator asks for another leader at intervals.
+        if cluster.plan.failover == Failover::Operator && last_request.elapsed() > HANDOVER_INTERVAL {
             last_request = Instant::now();
-            let others = cluster.running(old).map(|(_, log)| log.status().voters).unwrap_or_default();
-            let other = others.into_iter().find(|other| *other != old);
-            match (leader, other) {
-                (Some(old), Some(to)) => {
-                    tasks.spawn(faults::hand_over(Arc::clone(cluster), old, to));
-                }
+            let voters = cluster.running(old_leader).map(|(_, log)| log.status().voters).unwrap_or_default();
+            let Some(successor) = voters.into_iter().find(|voter| *voter != old_leader) else { continue };
+            if leader.is_some() {
+                tasks.spawn(faults::hand_over(Arc::clone(cluster), old_leader, successor));
+            } else {
                 // The old leader was killed, and other members have entries that it had not persisted.
-                (None, Some(other)) => {
-                    tasks.spawn(faults::promote(Arc::clone(cluster), other));
-                }
-                (_, None) => {}
+                tasks.spawn(faults::promote(Arc::clone(cluster), successor));
             }
         }
     }

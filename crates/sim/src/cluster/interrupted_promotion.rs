@@ -12,13 +12,10 @@ use super::{
     Plan, Round, client, faults, members, plan, play,
     round::{self, POLL_INTERVAL},
     server::FOUNDER,
-    sim_cluster::{Power, SimCluster},
+    sim_cluster::{Power, SimCluster, lock},
 };
 use crate::Violation;
-use holdfast_log::{
-    Log,
-    cluster::{Failover, Promotion},
-};
+use holdfast_log::cluster::{Failover, Promotion};
 use holdfast_rt::{Fault, SimRandom, SimTasks};
 use holdfast_types::NodeId;
 use std::{
@@ -94,34 +91,37 @@ pub fn cut_short(seed: u64, cut: Cut) -> CutShort {
     CutShort { round, happened, promotion_result, moved }
 }
 
+/// Forms a cluster, isolates its leader, and changes the leader with a power cut in between. Then checks the invariants.
 async fn run(cluster: Arc<SimCluster>, cut: Cut, outcome: Arc<Mutex<PowerCutOutcome>>) {
-    let record = |change: &dyn Fn(&mut PowerCutOutcome)| {
-        change(&mut outcome.lock().expect("no code panics while it holds this"))
-    };
     faults::reset_network(&cluster);
-    cluster.nodes().into_iter().for_each(|node| cluster.start(node));
+    cluster.start_all();
     let Some(tasks) = SimTasks::here() else { return };
     if !members::form(&cluster, round::FORMATION_TIMEOUT).await || !round::converge(&cluster, &tasks).await {
         return;
     }
-    let old = round::leader(&cluster).unwrap_or(FOUNDER);
-    let [candidate, voter] = others(&cluster, old);
+
+    let old_leader = round::leader(&cluster).unwrap_or(FOUNDER);
+    let [candidate, voter] = others(&cluster, old_leader);
     let victim = if cut.victim == Victim::Candidate { candidate } else { voter };
-    cut_off(&cluster, &tasks, old);
-    let faulted = |cluster: &SimCluster| cluster.with_machine(victim, |machine| machine.disk.faulted());
-    let before = faulted(&cluster);
+    cut_off(&cluster, &tasks, old_leader);
+    let faults_before = cluster.disk_faults_of(victim);
     if cut.failover == Failover::Operator && !may_be_promoted(&cluster, candidate).await {
         return;
     }
+
     if let When::During(operation) = cut.when {
         cluster.with_machine(victim, |machine| machine.disk.fail_in(operation, Fault::Crash));
     }
-    change(&cluster, &tasks, candidate, victim, cut).await;
-    record(&|outcome| outcome.happened = faulted(&cluster) > before || cut.when == When::After(0));
+    change_leader(&cluster, &tasks, candidate, victim, cut).await;
+    // A cut immediately after the promotion needs no disk operation.
+    let has_disk_failed = cluster.disk_faults_of(victim) > faults_before;
+    lock(&outcome).happened = has_disk_failed || cut.when == When::After(0);
+
     faults::heal(&cluster);
     if round::converge(&cluster, &tasks).await {
         round::check_invariants(&cluster);
     }
+
     let promotion_result = cluster
         .observed(cluster.era())
         .promotions
@@ -129,7 +129,9 @@ async fn run(cluster: Arc<SimCluster>, cut: Cut, outcome: Arc<Mutex<PowerCutOutc
         .find(|request| request.node == candidate)
         .and_then(|request| request.result.clone());
     let moved = round::leader(&cluster) == Some(candidate);
-    record(&|outcome| (outcome.promotion_result, outcome.moved) = (promotion_result.clone(), moved));
+    let mut outcome = lock(&outcome);
+    outcome.promotion_result = promotion_result;
+    outcome.moved = moved;
 }
 
 /// The other two members of a three-member cluster.
@@ -164,27 +166,35 @@ pub(super) async fn may_be_promoted(cluster: &Arc<SimCluster>, candidate: NodeId
     false
 }
 
-/// Changes the leader and cuts the power.
-async fn change(cluster: &Arc<SimCluster>, tasks: &SimTasks, candidate: NodeId, victim: NodeId, cut: Cut) {
+/// Lets the candidate take over and write, and restarts the victim whenever it has lost power.
+async fn change_leader(
+    cluster: &Arc<SimCluster>,
+    tasks: &SimTasks,
+    candidate: NodeId,
+    victim: NodeId,
+    cut: Cut,
+) {
     if cut.failover == Failover::Operator {
         tasks.spawn(faults::promote(Arc::clone(cluster), candidate));
     }
+
     let deadline = Instant::now() + PROMOTION_TIMEOUT;
     let mut sent = Vec::new();
     let mut written = None;
     let mut is_promoted = false;
     while Instant::now() < deadline && written.is_none() {
         tokio::time::sleep(Duration::from_millis(1)).await;
-        let gone = cluster.with_machine(victim, |machine| !machine.disk.is_powered()).unwrap_or_default();
-        if gone {
+        let has_lost_power =
+            cluster.with_machine(victim, |machine| !machine.disk.is_powered()).unwrap_or_default();
+        if has_lost_power {
             cluster.crash(victim, Power::Lost);
             cluster.start(victim);
         }
-        let succeeded =
-            |request: &super::PromotionRequest| matches!(request.result, Some(Promotion::Succeeded(_)));
+
+        // A cut after the promotion is armed as soon as the promotion has succeeded.
         if let When::After(operation) = cut.when
             && !is_promoted
-            && cluster.observed(cluster.era()).promotions.iter().any(succeeded)
+            && has_promotion_succeeded(cluster)
         {
             is_promoted = true;
             if operation == 0 {
@@ -192,17 +202,27 @@ async fn change(cluster: &Arc<SimCluster>, tasks: &SimTasks, candidate: NodeId, 
             }
             cluster.with_machine(victim, |machine| machine.disk.fail_in(operation, Fault::Crash));
         }
-        let writes = is_promoted || matches!(cut.when, When::During(_));
-        let sequences = cluster.running(candidate).is_some_and(|(_, log)| log.authority().borrow().is_some());
-        if writes && sequences {
+
+        let is_cut_armed = is_promoted || matches!(cut.when, When::During(_));
+        if is_cut_armed && cluster.has_authority(candidate) {
             written = round::write(cluster, candidate, &mut sent).await;
-        } else if cluster.observed(cluster.era()).promotions.iter().any(|request| request.result.is_some())
-            && !gone
-        {
+        } else if has_promotion_ended(cluster) && !has_lost_power {
             break;
         }
     }
+
     if let When::After(_) = cut.when {
-        cluster.nodes().into_iter().for_each(|node| cluster.crash(node, Power::Lost));
+        for node in cluster.nodes() {
+            cluster.crash(node, Power::Lost);
+        }
     }
+}
+
+fn has_promotion_succeeded(cluster: &SimCluster) -> bool {
+    let observed = cluster.observed(cluster.era());
+    observed.promotions.iter().any(|request| matches!(request.result, Some(Promotion::Succeeded(_))))
+}
+
+fn has_promotion_ended(cluster: &SimCluster) -> bool {
+    cluster.observed(cluster.era()).promotions.iter().any(|request| request.result.is_some())
 }

@@ -13,7 +13,9 @@ use super::{
     sim_cluster::{Era, Membership, Power, START, SimCluster, lock},
 };
 use crate::{Violation, workload};
-use holdfast_domain::{Actor, ClusterCommand, Command, Confirmation, Confirmed, NewMember, NewToken};
+use holdfast_domain::{
+    Actor, ClusterCommand, Command, Confirmation, Confirmed, NewMember, NewToken, state::MemberState,
+};
 use holdfast_log::cluster::ClusterLog;
 use holdfast_rt::{Process, Random, SimDisk, SimRandom, SimTasks};
 use holdfast_server_core::{
@@ -31,9 +33,9 @@ const TRIES: u32 = 400;
 
 /// Syncs the consensus membership with the log's while this member leads.
 pub(crate) async fn sync_membership(node: NodeId, log: ClusterLog, core: Core, recovered_at: Option<u64>) {
-    let founds =
-        (node == super::server::FOUNDER || recovered_at.is_some()).then(|| new_member(number(node), true));
-    let input = MembershipInput { founder: founds, recovered_at, ..MembershipInput::default() };
+    let is_founder = node == super::server::FOUNDER || recovered_at.is_some();
+    let founder = if is_founder { Some(new_member(number(node), true)) } else { None };
+    let input = MembershipInput { founder, recovered_at, ..MembershipInput::default() };
     let mut applied = core.applied();
     loop {
         if core.leads() && reconcile_members(&log, &core, &input).await {
@@ -68,26 +70,33 @@ async fn decided(cluster: &Arc<SimCluster>, era: Era, command: Command) -> Optio
     let random = SimRandom::new(cluster.random.u64());
     let mut body = [0; 32];
     body[..16].copy_from_slice(&random.u128().to_le_bytes());
-    let fresh = || Some((RequestId::from_parts(cluster.now(), random.u128()), body));
+    let request_id = RequestId::from_parts(cluster.now(), random.u128());
+
     // A join token needs a creator with a role, which the simulated operator does not have in the log.
     let creates_join = matches!(command, Command::Cluster(ClusterCommand::CreateJoin { .. }));
     let actor = if creates_join { Actor::System } else { operator() };
-    let mut proposal = Proposal { command, actor, judged: None, request: fresh(), cause: None };
+    let mut proposal =
+        Proposal { command, actor, judged: None, request: Some((request_id, body)), cause: None };
+
     for _ in 0..TRIES {
         tokio::time::sleep(Duration::from_millis(20 + random.below(80))).await;
         let Some(leader) = cluster.leader_of(era) else { continue };
         let answer = client::ask(cluster, leader, proposal.clone()).await;
-        // The cluster's clocks are wrong and it rejects the request id, so this request will never run.
-        let by_time = |code: &str| ["request_expired", "request_ahead"].contains(&code);
-        if matches!(&answer, Some(Answer::Refused { code, .. }) if by_time(code)) {
-            proposal.request = fresh();
-            continue;
-        }
-        if let Some(Answer::Executed { .. } | Answer::Refused { .. }) = answer {
-            return answer;
+        match &answer {
+            // The cluster's clocks are wrong and it rejects the request id, so the request needs a new one.
+            Some(Answer::Refused { code, .. }) if is_about_time(code) => {
+                let new_id = RequestId::from_parts(cluster.now(), random.u128());
+                proposal.request = Some((new_id, body));
+            }
+            Some(Answer::Executed { .. } | Answer::Refused { .. }) => return answer,
+            _ => {}
         }
     }
     None
+}
+
+fn is_about_time(refusal_code: &str) -> bool {
+    ["request_expired", "request_ahead"].contains(&refusal_code)
 }
 
 fn operator() -> Actor {
@@ -140,10 +149,10 @@ async fn remove(cluster: &Arc<SimCluster>, node: NodeId) {
         tally.removed += 1;
         tally.leaders_removed += u64::from(led);
     });
+
     for _ in 0..TRIES {
-        let without = |log: &ClusterLog| !log.status().members.contains_key(&node);
         let leader = cluster.leader_of(era).and_then(|leader| cluster.running(leader));
-        if leader.is_some_and(|(_, log)| without(&log)) {
+        if leader.is_some_and(|(_, log)| !log.status().members.contains_key(&node)) {
             return cluster.log(|| format!("{} is no longer a member", number(node)));
         }
         tokio::time::sleep(Duration::from_millis(100)).await;
@@ -158,12 +167,15 @@ pub(crate) fn voters(cluster: &SimCluster, era: Era) -> Option<BTreeSet<NodeId>>
     let holdfast_log::cluster::Status { voters, stable_voters, .. } = log.status();
     let state = core.state();
     let recovered = cluster.with_machine(leader, |machine| machine.cluster.recovered_at).flatten();
-    let declared = state.members.iter().filter(|(_, member)| {
-        member.is_present() && member.votes && recovered.is_none_or(|event| member.admitted.get() > event)
-    });
+    let declared = state.members.iter().filter(|(_, member)| member.votes && is_current(member, recovered));
     let declared: BTreeSet<NodeId> = declared.map(|(node, _)| *node).collect();
     // During joint consensus, a majority of each configuration is needed.
     (declared == voters && stable_voters == voters).then_some(voters)
+}
+
+/// Whether a member is present and, in a cluster that was recovered at this event, was admitted since then.
+fn is_current(member: &MemberState, recovered_at: Option<u64>) -> bool {
+    member.is_present() && recovered_at.is_none_or(|event| member.admitted.get() > event)
 }
 
 /// The maximum number of members admitted in one round.
@@ -185,8 +197,8 @@ pub(crate) fn add(cluster: &Arc<SimCluster>, votes: bool) {
 
 /// An operator removes a running member.
 pub(crate) fn remove_running(cluster: &Arc<SimCluster>, node: NodeId) {
-    if voters(cluster, cluster.era_of(node)).is_none_or(|voters| voters.len() < 2) || !begin_removal(cluster)
-    {
+    let has_other_voters = voters(cluster, cluster.era_of(node)).is_some_and(|voters| voters.len() >= 2);
+    if !has_other_voters || !begin_removal(cluster) {
         return;
     }
     let removing = Arc::clone(cluster);
@@ -208,26 +220,32 @@ fn begin_removal(cluster: &SimCluster) -> bool {
 /// operator removes the old member and admits the machine as a new one.
 pub(crate) fn lose_disk(cluster: &Arc<SimCluster>, node: NodeId, wait: u64) {
     let era = cluster.era_of(node);
-    let spared = voters(cluster, era).is_none_or(|voters| voters.len() < 3 || !voters.contains(&node));
-    if spared || !begin_removal(cluster) {
+    let is_dispensable_voter =
+        voters(cluster, era).is_some_and(|voters| voters.len() >= 3 && voters.contains(&node));
+    if !is_dispensable_voter || !begin_removal(cluster) {
         return;
     }
+
     cluster.log(|| format!("{} loses its disk", number(node)));
     cluster.count(|tally| tally.disks_lost += 1);
     cluster.crash(node, Power::Lost);
-    let last = cluster.with_machine(node, |machine| {
+    let stored_copy = cluster.with_machine(node, |machine| {
         machine.disk = SimDisk::new(cluster.random.u64());
         machine.gone = true;
         machine.founds = false;
         machine.copy.take()
     });
-    let last = last.flatten().filter(|_| cluster.random.percent(80));
+    let copy = match stored_copy.flatten() {
+        Some(copy) if cluster.random.percent(80) => Some(copy),
+        _ => None,
+    };
+
     let own_cluster = Arc::clone(cluster);
     work(cluster, async move {
         let cluster = own_cluster;
         tokio::time::sleep(Duration::from_millis(wait)).await;
         if cluster.random.percent(70) {
-            run_old_identity(&cluster, node, last, wait).await;
+            run_old_identity(&cluster, node, copy, wait).await;
         }
         remove(&cluster, node).await;
         lock(&cluster.operators).removing = false;
@@ -243,18 +261,11 @@ async fn run_old_identity(
     wait: u64,
 ) {
     // An empty disk starts as the first incarnation, which is not newer than any that a peer has seen.
-    let before = copy.as_ref().map_or(Process::default(), |(_, process)| *process);
-    let mut others = cluster.nodes_of(cluster.era_of(node));
-    others.retain(|other| *other != node);
-    let known = {
-        let operators = lock(&cluster.operators);
-        let heard = |by: NodeId| operators.heard.get(&(by, node)).is_some_and(|life| *life > before);
-        // Another operator may be admitting a member.
-        operators.working == 1 && others.into_iter().all(heard)
-    };
-    if !known {
+    let copied_incarnation = copy.as_ref().map_or(Process::default(), |(_, process)| *process);
+    if !is_outdated_for_all(cluster, node, copied_incarnation) {
         return;
     }
+
     cluster.with_machine(node, |machine| {
         if let Some((disk, _)) = copy {
             machine.disk = disk;
@@ -262,18 +273,34 @@ async fn run_old_identity(
         machine.gone = false;
     });
     cluster.start(node);
-    // Only once: repeated starts of a copy would count past the original's incarnation.
+    // The copy is started only once, because repeated starts would count past the original's incarnation.
     cluster.with_machine(node, |machine| machine.gone = true);
     let Some(life) = cluster.life(node) else { return };
     lock(&cluster.operators).old = Some(life.process);
     cluster.count(|tally| tally.old_identities += 1);
     cluster.log(|| format!("{} runs under its old id", number(node)));
+
     let since = Instant::now();
     while since.elapsed() < Duration::from_millis(wait) {
         tokio::time::sleep(Duration::from_millis(20)).await;
     }
     cluster.crash(node, Power::Lost);
     lock(&cluster.operators).old = None;
+}
+
+/// Whether every other member has seen a later incarnation of a node, and so is able to refuse this one.
+fn is_outdated_for_all(cluster: &SimCluster, node: NodeId, incarnation: Process) -> bool {
+    let mut others = cluster.nodes_of(cluster.era_of(node));
+    others.retain(|other| *other != node);
+
+    // Another operator may be admitting a member, which has seen no incarnation yet.
+    let operators = lock(&cluster.operators);
+    if operators.working != 1 {
+        return false;
+    }
+    others
+        .into_iter()
+        .all(|other| operators.heard.get(&(other, node)).is_some_and(|seen| *seen > incarnation))
 }
 
 /// Ensures that each admitted member has a machine: its operator may never have learned its id.
@@ -291,17 +318,11 @@ pub(crate) fn ensure_machines(cluster: &Arc<SimCluster>, present: &BTreeSet<Node
 
 /// The members, as the leader knows them.
 pub(crate) fn present(cluster: &SimCluster, era: Era) -> BTreeSet<NodeId> {
-    let Some((leader, (_, core))) =
-        cluster.leader_of(era).and_then(|leader| Some((leader, cluster.core(leader)?)))
-    else {
-        return BTreeSet::new();
-    };
+    let Some(leader) = cluster.leader_of(era) else { return BTreeSet::new() };
+    let Some((_, core)) = cluster.core(leader) else { return BTreeSet::new() };
     let recovered = cluster.with_machine(leader, |machine| machine.cluster.recovered_at).flatten();
     let state = core.state();
-    let is_one = |member: &holdfast_domain::state::MemberState| {
-        member.is_present() && recovered.is_none_or(|event| member.admitted.get() > event)
-    };
-    state.members.iter().filter(|(_, member)| is_one(member)).map(|(node, _)| *node).collect()
+    state.members.iter().filter(|(_, member)| is_current(member, recovered)).map(|(node, _)| *node).collect()
 }
 
 /// Admits all members.
@@ -315,6 +336,7 @@ pub(crate) async fn form(cluster: &Arc<SimCluster>, timeout: Duration) -> bool {
         }
         tokio::time::sleep(TICK).await;
     }
+
     if let Some((process, core)) = cluster.core(super::server::FOUNDER) {
         let command = workload::begin(&cluster.random);
         client::in_process(process, async move { core.submit(command, Actor::System, None).await }).await;
@@ -322,6 +344,7 @@ pub(crate) async fn form(cluster: &Arc<SimCluster>, timeout: Duration) -> bool {
     for _ in 1..cluster.plan.members {
         admit(cluster, Era::First, true).await;
     }
+
     let wanted = usize::from(cluster.plan.members);
     loop {
         if voters(cluster, Era::First).is_some_and(|voters| voters.len() == wanted) {

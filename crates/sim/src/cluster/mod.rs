@@ -125,38 +125,47 @@ pub struct Round {
 
 /// Runs one round.
 pub fn cluster_round(seed: u64, mistake: Option<Mistake>, only: &FaultSelection) -> Round {
-    let planned = |random: &SimRandom| {
-        let readers = [1, 2, 4].contains(&(seed % 5));
-        let mut plan = Plan { only: only.clone(), readers, mistake, ..plan(random) };
-        plan.wal.mistake = mistake.and_then(Mistake::of_log);
-        plan
-    };
-    play(seed, planned, round::run)
+    let readers = [1, 2, 4].contains(&(seed % 5));
+    play(
+        seed,
+        |random| {
+            let mut plan = Plan { only: only.clone(), readers, mistake, ..plan(random) };
+            plan.wal.mistake = mistake.and_then(Mistake::of_log);
+            plan
+        },
+        round::run,
+    )
 }
 
-/// Runs a scenario in a cluster with this plan.
+/// Runs a scenario on simulated time, in a cluster with the plan that `make_plan` draws from the seed.
 fn play<F>(
     seed: u64,
-    planned: impl FnOnce(&SimRandom) -> Plan,
-    what: impl FnOnce(Arc<SimCluster>) -> F,
+    make_plan: impl FnOnce(&SimRandom) -> Plan,
+    scenario: impl FnOnce(Arc<SimCluster>) -> F,
 ) -> Round
 where
     F: Future<Output = ()> + 'static,
 {
-    let runtime = tokio::runtime::Builder::new_current_thread().enable_time().start_paused(true).build();
-    let runtime = runtime.expect("a runtime without input and output needs nothing from the system");
+    let runtime = tokio::runtime::Builder::new_current_thread()
+        .enable_time()
+        .start_paused(true)
+        .build()
+        .expect("a runtime without input and output needs nothing from the system");
     let _within = runtime.enter();
+
     let random = SimRandom::new(seed ^ 0x00C1_5732_0000_0000);
-    let plan = planned(&random);
+    let plan = make_plan(&random);
     let begun = plan.begun;
     let cluster = Arc::new(SimCluster::new(plan, random.u64()));
     let tasks = SimTasks::new(random.u64());
-    let ended = std::panic::catch_unwind(std::panic::AssertUnwindSafe(|| {
-        runtime.block_on(tasks.run(what(Arc::clone(&cluster))));
+
+    let result = std::panic::catch_unwind(std::panic::AssertUnwindSafe(|| {
+        runtime.block_on(tasks.run(scenario(Arc::clone(&cluster))));
     }));
-    if ended.is_err() {
+    if result.is_err() {
         cluster.violated(Violation::new("terminates", "a task never waits"));
     }
+
     let ms = runtime.block_on(async { begun.elapsed().as_millis() as u64 });
     cluster.count(|tally| {
         tally.polls = tasks.polls();
@@ -169,6 +178,7 @@ where
         violation: cluster.violation(),
         timeline: cluster.timeline(),
     };
+
     cluster.end();
     tasks.clear();
     cluster.forget();
@@ -177,15 +187,14 @@ where
 
 fn plan(random: &SimRandom) -> Plan {
     let pace = 1 + random.below(2);
-    let ms = |ms: u64| Duration::from_millis(ms * pace);
     let members = [1, 3, 3, 3, 5][random.below(5) as usize];
     Plan {
         members,
         loses: members > 1 && random.percent(20),
         stalls: members > 1 && random.percent(25),
         failover: if random.percent(50) { Failover::Automatic } else { Failover::Operator },
-        election: (ms(150), ms(300)),
-        heartbeat: ms(50),
+        election: (Duration::from_millis(150 * pace), Duration::from_millis(300 * pace)),
+        heartbeat: Duration::from_millis(50 * pace),
         wal: wal::Options {
             segment_bytes: 3000 + random.below(12_000),
             reserve_bytes: random.below(3) * 1500,
@@ -206,26 +215,31 @@ fn plan(random: &SimRandom) -> Plan {
 /// Shrinks the faults of this seed to those needed to break the invariant: first to the shortest prefix, then
 /// by dropping single faults. Returns the remaining ones.
 pub fn shrink(seed: u64, mistake: Option<Mistake>, invariant: &str) -> (Vec<u64>, Round) {
-    let run = |only: &BTreeSet<u64>| {
-        let round = cluster_round(seed, mistake, &Some(only.clone()));
-        let breaks = round.violation.as_ref().is_some_and(|found| found.invariant == invariant);
-        breaks.then_some(round)
-    };
-    let whole = cluster_round(seed, mistake, &None);
-    let first = (0..=whole.tally.troubles).find_map(|count| {
-        let only = (0..count).collect();
-        run(&only).map(|round| (only, round))
+    let full_round = cluster_round(seed, mistake, &None);
+    let fault_count = full_round.tally.troubles;
+
+    let shortest_prefix = (0..=fault_count).find_map(|count| {
+        let faults = (0..count).collect();
+        reproduce(seed, mistake, invariant, &faults).map(|round| (faults, round))
     });
-    let Some((mut only, mut round)) = first else {
-        return ((0..whole.tally.troubles).collect(), whole);
+    let Some((mut faults, mut round)) = shortest_prefix else {
+        return ((0..fault_count).collect(), full_round);
     };
-    for trouble in only.clone() {
-        let mut fewer = only.clone();
-        fewer.remove(&trouble);
-        if let Some(found) = run(&fewer) {
-            only = fewer;
-            round = found;
+
+    for fault in faults.clone() {
+        let mut fewer = faults.clone();
+        fewer.remove(&fault);
+        if let Some(smaller_round) = reproduce(seed, mistake, invariant, &fewer) {
+            faults = fewer;
+            round = smaller_round;
         }
     }
-    (only.into_iter().collect(), round)
+    (faults.into_iter().collect(), round)
+}
+
+/// Runs a round with only these faults, and returns it if it still breaks the invariant.
+fn reproduce(seed: u64, mistake: Option<Mistake>, invariant: &str, faults: &BTreeSet<u64>) -> Option<Round> {
+    let round = cluster_round(seed, mistake, &Some(faults.clone()));
+    let is_broken = round.violation.as_ref().is_some_and(|violation| violation.invariant == invariant);
+    is_broken.then_some(round)
 }

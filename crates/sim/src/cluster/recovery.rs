@@ -23,46 +23,61 @@ pub(crate) const RECOVERED: &str = "sim-recovered";
 
 /// Loses a majority of the voters and recovers. Returns whether that happened.
 pub(crate) async fn lose_majority(cluster: &Arc<SimCluster>) -> bool {
-    let Some(voters) = voters(cluster, Era::First).filter(|voters| voters.len() > 1) else { return false };
+    let Some(voters) = voters(cluster, Era::First) else { return false };
+    if voters.len() < 2 {
+        return false;
+    }
     // Membership changes in progress would never finish without a majority.
     if lock(&cluster.operators).working > 0 {
         return false;
     }
-    let mut left: Vec<NodeId> = voters.into_iter().collect();
+
+    let majority = voters.len() / 2 + 1;
+    let mut survivors: Vec<NodeId> = voters.into_iter().collect();
     let mut lost = Vec::new();
-    for _ in 0..left.len() / 2 + 1 {
-        lost.push(left.remove(cluster.random.below(left.len() as u64) as usize));
+    for _ in 0..majority {
+        let index = cluster.random.below(survivors.len() as u64) as usize;
+        lost.push(survivors.remove(index));
     }
-    let numbers = |nodes: &[NodeId]| nodes.iter().map(|node| number(*node)).collect::<Vec<_>>();
-    cluster.log(|| format!("{:?} are lost, {:?} are left", numbers(&lost), numbers(&left)));
-    if left.is_empty() {
+    cluster.log(|| format!("{:?} are lost, {:?} are left", numbers(&lost), numbers(&survivors)));
+    if survivors.is_empty() {
         // With two voters the majority is both, so keep one to recover from.
-        left.extend(lost.pop());
+        survivors.extend(lost.pop());
     }
+
     cluster.count(|tally| tally.majorities_lost += 1);
     for node in &lost {
         cluster.crash(*node, Power::Lost);
         cluster.with_machine(*node, |machine| machine.gone = true);
     }
     tokio::time::sleep(Duration::from_millis(cluster.random.below(500))).await;
-    recover_from(cluster, &left).await;
-    // The lost members return: the old cluster may continue as a separate one.
-    for node in lost.into_iter().chain(left).filter(|_| cluster.random.percent(60)) {
-        cluster.with_machine(node, |machine| machine.gone = false);
-        cluster.start(node);
+    recover_from(cluster, &survivors).await;
+
+    // Some of the old members return, so the old cluster may continue as a separate one.
+    for node in lost.into_iter().chain(survivors) {
+        if cluster.random.percent(60) {
+            cluster.with_machine(node, |machine| machine.gone = false);
+            cluster.start(node);
+        }
     }
+
+    // The new cluster gets two more members. The first is a voter, and the second usually is too.
     for votes in [true, cluster.random.percent(70)] {
-        let adding = Arc::clone(cluster);
+        let task_cluster = Arc::clone(cluster);
         work(cluster, async move {
-            admit(&adding, Era::Recovered, votes).await;
+            admit(&task_cluster, Era::Recovered, votes).await;
         });
     }
     true
 }
 
+fn numbers(nodes: &[NodeId]) -> Vec<u64> {
+    nodes.iter().map(|node| number(*node)).collect()
+}
+
 /// Recovers a new cluster from the member with the most up-to-date log.
 async fn recover_from(cluster: &Arc<SimCluster>, left: &[NodeId]) {
-    let mut found = Vec::new();
+    let mut logs = Vec::new();
     for node in left {
         let power = if cluster.random.percent(50) { Power::Lost } else { Power::On };
         cluster.crash(*node, power);
@@ -75,17 +90,19 @@ async fn recover_from(cluster: &Arc<SimCluster>, left: &[NodeId]) {
         let Some(disk) = disk else { continue };
         let shared: Arc<dyn Disk> = Arc::new(disk.clone());
         match wal::position(&shared, Path::new(&dir())) {
-            Ok(position) => found.push((position, *node, disk)),
+            Ok(position) => logs.push((position, *node, disk)),
             Err(error) => return fail(cluster, "position", &error),
         }
     }
-    let certain = found.iter().map(|(position, ..)| position.committed).max_by_key(|head| head.event);
-    let best = found.into_iter().max_by_key(|(position, ..)| (position.tail.epoch, position.tail.index));
+
+    let certain = logs.iter().map(|(position, ..)| position.committed).max_by_key(|head| head.event);
+    let best = logs.into_iter().max_by_key(|(position, ..)| (position.tail.epoch, position.tail.index));
     let (Some((position, old, disk)), Some(certain)) = (best, certain) else { return };
     let node = NodeId::from_u128(cluster.random.u128());
     if !recover_now(cluster, &disk, node) {
         return;
     }
+
     carry_over_observations(cluster, old, node, certain, &position);
     let membership = Membership { era: Era::Recovered, recovered_at: Some(position.tail.event.get()) };
     cluster.take_machine(old);

@@ -39,11 +39,14 @@ pub(crate) async fn run(cluster: Arc<SimCluster>) {
     if !members::form(&cluster, FORMATION_TIMEOUT).await {
         return;
     }
+
     let Some(tasks) = SimTasks::here() else { return };
     let mut clients: Vec<_> = (0..3).map(|_| tasks.spawn(client(Arc::clone(&cluster)))).collect();
     if cluster.plan.readers {
         clients.push(tasks.spawn(client::reader(Arc::clone(&cluster), tasks.random_u64())));
     }
+
+    // The clients run for as long as faults are injected. A violation ends the round at once.
     let nemesis = tasks.spawn(faults::nemesis(Arc::clone(&cluster)));
     tokio::pin!(nemesis);
     loop {
@@ -56,15 +59,22 @@ pub(crate) async fn run(cluster: Arc<SimCluster>) {
             return;
         }
     }
+
     clients.iter().for_each(holdfast_rt::JoinHandle::abort);
     faults::heal(&cluster);
-    let has_converged = converge(&cluster, &tasks).await;
-    if has_converged
-        && (!cluster.plan.stalls
-            || hanging_disk::writes_continue(&cluster, &tasks).await && converge(&cluster, &tasks).await)
-    {
-        check_invariants(&cluster);
+    if !converge(&cluster, &tasks).await {
+        return;
     }
+
+    if cluster.plan.stalls {
+        if !hanging_disk::writes_continue(&cluster, &tasks).await {
+            return;
+        }
+        if !converge(&cluster, &tasks).await {
+            return;
+        }
+    }
+    check_invariants(&cluster);
 }
 
 /// Whether there is a violation already. Panics count as violations.
@@ -76,51 +86,64 @@ pub(crate) fn broken(cluster: &SimCluster, tasks: &SimTasks) -> bool {
     cluster.violation().is_some()
 }
 
-/// Waits until a write succeeds and all members have applied it.
+/// Waits until a write succeeds and all members have applied it. Records a violation if that takes too long.
 pub(crate) async fn converge(cluster: &Arc<SimCluster>, tasks: &SimTasks) -> bool {
-    let healed = Instant::now();
+    let healed_at = Instant::now();
     let mut written = None;
-    let mut promoting: Option<holdfast_rt::JoinHandle<()>> = None;
+    let mut promotion: Option<holdfast_rt::JoinHandle<()>> = None;
     let mut sent = Vec::new();
-    let mut corrected = false;
-    while healed.elapsed() < CONVERGENCE_TIMEOUT {
+    let mut was_log_ahead = false;
+
+    while healed_at.elapsed() < CONVERGENCE_TIMEOUT {
         tokio::time::sleep(POLL_INTERVAL).await;
         if broken(cluster, tasks) {
             return false;
         }
         let era = cluster.era();
         let nodes = cluster.nodes_of(era);
-        cluster.nodes().into_iter().for_each(|node| cluster.start(node));
+        cluster.start_all();
+
         let Some(leader) = leader(cluster) else {
-            // First allow time for a node that may start an election by itself.
-            if cluster.plan.failover == Failover::Operator
-                && healed.elapsed() > CONVERGENCE_TIMEOUT / 6
-                && promoting.as_mut().is_none_or(is_over)
-            {
-                promoting = Some(tasks.spawn(faults::promote(Arc::clone(cluster), one_of(cluster, &nodes))));
+            // An operator promotes a node, but first allows time for one that may start an election by itself.
+            let needs_operator =
+                cluster.plan.failover == Failover::Operator && healed_at.elapsed() > CONVERGENCE_TIMEOUT / 6;
+            if needs_operator && promotion.as_mut().is_none_or(is_over) {
+                promotion = Some(tasks.spawn(faults::promote(Arc::clone(cluster), one_of(cluster, &nodes))));
             }
             continue;
         };
         let Some((_, core)) = cluster.core(leader) else { continue };
-        let is_ahead = core.clocks().log_ahead().is_some();
-        corrected |= is_ahead;
+
+        let is_log_ahead = core.clocks().log_ahead().is_some();
+        was_log_ahead |= is_log_ahead;
         if written.is_none() {
             written = write(cluster, leader, &mut sent).await;
             continue;
         }
-        // The clocks are correct, so the log's time must be corrected too.
-        if is_ahead {
+
+        // The clocks are correct now, so the round waits until the log's time is corrected too.
+        if is_log_ahead {
             continue;
         }
-        if std::mem::take(&mut corrected) {
+        if was_log_ahead {
+            was_log_ahead = false;
             resend_requests(cluster, leader).await;
         }
+
         let present = members::present(cluster, era);
         members::ensure_machines(cluster, &present, era);
-        if members::voters(cluster, era).is_some() && all_are_at(cluster, &present) {
+        let is_membership_stable = members::voters(cluster, era).is_some();
+        if is_membership_stable && have_all_caught_up(cluster, &present) {
             return true;
         }
     }
+
+    cluster.violated(no_convergence(cluster, written));
+    false
+}
+
+/// The violation of a cluster that has not converged, with the state of each member.
+fn no_convergence(cluster: &SimCluster, written: Option<EventId>) -> Violation {
     let working = lock(&cluster.operators).working;
     let answer = cluster.observed(cluster.era()).calls.last().map(|call| format!("{:?}", call.answer));
     let members: String =
@@ -130,8 +153,7 @@ pub(crate) async fn converge(cluster: &Arc<SimCluster>, tasks: &SimTasks) -> boo
          work: {working}{members}",
         answer.unwrap_or_default()
     );
-    cluster.violated(Violation::new(LIVENESS, what));
-    false
+    Violation::new(LIVENESS, what)
 }
 
 /// One line with the state of a member.
@@ -196,7 +218,7 @@ pub(crate) async fn write(
 }
 
 /// Whether membership is stable, all members have the same head, and their state and views have reached it.
-fn all_are_at(cluster: &SimCluster, nodes: &BTreeSet<NodeId>) -> bool {
+fn have_all_caught_up(cluster: &SimCluster, nodes: &BTreeSet<NodeId>) -> bool {
     if lock(&cluster.operators).working > 0 || nodes.is_empty() {
         return false;
     }
@@ -213,39 +235,49 @@ fn all_are_at(cluster: &SimCluster, nodes: &BTreeSet<NodeId>) -> bool {
     ends.len() == nodes.len() && ends.iter().all(|head| *head == ends[0] && head.event.get() == read)
 }
 
-/// Checks all invariants.
+/// Checks all invariants: those of the whole cluster, then those of each running member and its log.
 pub(crate) fn check_invariants(cluster: &Arc<SimCluster>) {
     let era = cluster.era();
     let present = members::present(cluster, era);
     let observed = cluster.observed(era);
     cluster.count(|tally| tally.events = observed.read.len() as u64);
-    let mut found: Vec<Violation> = Vec::new();
-    let mut check = |result: Result<(), Violation>| found.extend(result.err());
-    check(acked_is_durable::check_cluster(&observed));
-    check(request_runs_once::check(&observed.read, &observed.calls));
-    check(linearizable::check(&observed));
+
+    let mut results = vec![
+        acked_is_durable::check_cluster(&observed),
+        request_runs_once::check(&observed.read, &observed.calls),
+        linearizable::check(&observed),
+    ];
+
     for node in present {
         let Some((_, log)) = cluster.running(node) else { continue };
         let Some((_, core)) = cluster.core(node) else { continue };
-        check(gapless_order::check(log.head(), &observed.read));
-        let folds = core.with_views(|views| views_are_folds::check(&observed.read, &core.state(), views));
-        check(folds.map_err(|violation| violation.of(number(node))));
-        let mut epochs = Vec::new();
-        let scanned = cluster.with_machine(node, |machine| {
+        results.push(gapless_order::check(log.head(), &observed.read));
+        let views_result =
+            core.with_views(|views| views_are_folds::check(&observed.read, &core.state(), views));
+        results.push(views_result.map_err(|violation| violation.of(number(node))));
+
+        // The other checks need the entries on the member's disk.
+        let mut entries = Vec::new();
+        let scan_result = cluster.with_machine(node, |machine| {
             holdfast_log::wal::scan(&machine.disk, &dir(), EventId::ZERO, |header, parts| {
-                epochs.push(one_authority::Entry::of(header, parts));
+                entries.push(one_authority::Entry::of(header, parts));
             })
         });
-        match scanned {
+        match scan_result {
             Some(Ok(())) => {
-                check(one_authority::check(&observed, &epochs));
-                check(promotion_is_atomic::check(&observed, &epochs));
-                check(no_confirmation_no_act::check(&observed, cluster.plan.failover, &epochs));
+                results.push(one_authority::check(&observed, &entries));
+                results.push(promotion_is_atomic::check(&observed, &entries));
+                results.push(no_confirmation_no_act::check(&observed, cluster.plan.failover, &entries));
+            }
+            Some(Err(error)) => {
+                results.push(Err(Violation::new("verify", format!("{}: {error}", number(node)))))
             }
             None => {}
-            Some(Err(error)) => check(Err(Violation::new("verify", format!("{}: {error}", number(node))))),
         }
     }
     drop(observed);
-    found.into_iter().for_each(|violation| cluster.violated(violation));
+
+    for result in results {
+        cluster.check(result);
+    }
 }

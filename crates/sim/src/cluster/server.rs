@@ -44,12 +44,11 @@ pub(crate) async fn live(
     disk: LifeDisk,
     clock: Arc<MachineClock>,
 ) {
-    let faulted = || cluster.with_machine(node, |machine| machine.disk.faulted());
-    let before = faulted();
-    let begun = begin(&cluster, node, process, &disk, clock);
-    let (running, driver) = match begun {
-        Ok(begun) => begun,
-        Err(why) if disk.is_gone() || faulted() > before => {
+    let faults_before = cluster.disk_faults_of(node);
+    let (running, driver) = match open(&cluster, node, process, &disk, clock) {
+        Ok(opened) => opened,
+        // Only an injected disk fault may keep a server from starting.
+        Err(why) if disk.is_gone() || cluster.disk_faults_of(node) > faults_before => {
             return cluster.die(node, process, &why);
         }
         Err(why) => {
@@ -62,12 +61,14 @@ pub(crate) async fn live(
             life.running = Some(running.clone());
         }
     });
+
     let Running { log, core, stop } = running;
     let recovered_at = cluster.with_machine(node, |machine| machine.cluster.recovered_at).flatten();
     holdfast_rt::spawn(members::sync_membership(node, log.clone(), core.clone(), recovered_at));
     holdfast_rt::spawn(advance_horizon(core));
     holdfast_rt::spawn(watch_authority(Arc::clone(&cluster), node, process, log.clone()));
     holdfast_rt::spawn(follow_log(Arc::clone(&cluster), node, disk.clone(), log.clone()));
+
     driver.run(stop.clone()).await;
     if stop.is_cancelled() {
         log.close();
@@ -77,7 +78,9 @@ pub(crate) async fn live(
     }
 }
 
-fn begin(
+/// Opens the log and the state of a server, and creates the log first if the disk has none. An error is a message for
+/// the timeline.
+fn open(
     cluster: &Arc<SimCluster>,
     node: NodeId,
     process: Process,
@@ -87,12 +90,13 @@ fn begin(
     let shared: Arc<dyn holdfast_rt::Disk> = Arc::new(disk.clone());
     let dir = dir();
     if !has_log(disk).map_err(|error| error.to_string())? {
-        let made = match cluster.with_machine(node, |machine| machine.founds) {
+        let created = match cluster.with_machine(node, |machine| machine.founds) {
             Some(true) => Wal::create(&shared, &dir, CLUSTER, node),
             _ => Wal::create_member(&shared, &dir, name(cluster.era_of(node)), node),
         };
-        made.map_err(|error| error.to_string())?;
+        created.map_err(|error| error.to_string())?;
     }
+
     let options = Options {
         failover: cluster.plan.failover,
         election: cluster.plan.election,
@@ -104,14 +108,16 @@ fn begin(
         ..Options::default()
     };
     let transport = Arc::new(MemberTransport { cluster: Arc::clone(cluster), from: node, process });
+
     // The writer may report a fatal error from any task; a separate task then kills the process.
     let own_cluster = Arc::clone(cluster);
-    let fatal =
+    let on_fatal_error =
         Box::new(move |error: &holdfast_rt::DiskError| own_cluster.die(node, process, &error.to_string()));
     let (log, recovered) =
-        ClusterLog::open(shared, Path::new(&dir), options, &SimTaskSpawner, transport, fatal)
+        ClusterLog::open(shared, Path::new(&dir), options, &SimTaskSpawner, transport, on_fatal_error)
             .map_err(|error| chain(&error))?;
     cluster.count(|tally| tally.tails_cut += u64::from(recovered.dropped.is_some()));
+
     let random = Arc::new(SimRandom::new(cluster.random.u64()));
     let (core, driver) = Core::open(Arc::new(log.clone()), clock, random).map_err(|error| chain(&error))?;
     Ok((Running { log, core, stop: CancellationToken::new() }, driver))
@@ -161,8 +167,8 @@ async fn advance_horizon(core: Core) {
         tokio::time::sleep(HORIZON_CHECK_INTERVAL).await;
         let state = core.state();
         let now = core.now();
-        let may = core.leads() && core.clocks().all.time.is_some();
-        let steps = if may { holdfast_domain::plan::garbage(&state, now) } else { Vec::new() };
+        let may_decide = core.leads() && core.clocks().all.time.is_some();
+        let steps = if may_decide { holdfast_domain::plan::garbage(&state, now) } else { Vec::new() };
         for Step { command, .. } in steps {
             core.submit(command, Actor::System, None).await;
         }

@@ -160,9 +160,11 @@ impl SimCluster {
     /// Records the median clock offset of the voters, for each member's view of the voters. Returns the
     /// largest so far.
     pub(crate) fn record_clock_skew(&self) -> i64 {
-        let furthest = |node: &NodeId| self.with_machine(*node, |machine| machine.clock.furthest());
         for (_, log) in self.nodes().into_iter().filter_map(|node| self.running(node)) {
-            let clocks = log.status().voters.iter().filter_map(furthest).collect();
+            let mut clocks = Vec::new();
+            for voter in log.status().voters {
+                clocks.extend(self.with_machine(voter, |machine| machine.clock.furthest()));
+            }
             if let Some(ahead) = time_is_of_a_majority::of_majority(clocks) {
                 self.ahead.fetch_max(ahead, Ordering::SeqCst);
             }
@@ -173,7 +175,8 @@ impl SimCluster {
     /// Checks the time of every leader against the clocks.
     pub(crate) fn check_time(&self) {
         let ahead = self.record_clock_skew();
-        for (node, core) in self.nodes().into_iter().filter_map(|node| Some((node, self.core(node)?.1))) {
+        for node in self.nodes() {
+            let Some((_, core)) = self.core(node) else { continue };
             // A leader decides nothing until it knows the cluster's time.
             let knows_time = core.clocks().all.time.is_some();
             if core.leads() && knows_time {
@@ -215,10 +218,15 @@ impl SimCluster {
         lock(&self.machines).values().map(|machine| machine.disk.faulted()).sum()
     }
 
+    /// How many operations of this node's disk have failed so far; `None` if it has no machine.
+    pub(crate) fn disk_faults_of(&self, node: NodeId) -> Option<u64> {
+        self.with_machine(node, |machine| machine.disk.faulted())
+    }
+
     /// The recovered cluster if there is one, otherwise the original.
     pub(crate) fn era(&self) -> Era {
-        let recovered = |machine: &Machine| machine.cluster.era == Era::Recovered;
-        if lock(&self.machines).values().any(recovered) { Era::Recovered } else { Era::First }
+        let is_recovered = lock(&self.machines).values().any(|machine| machine.cluster.era == Era::Recovered);
+        if is_recovered { Era::Recovered } else { Era::First }
     }
 
     pub(crate) fn era_of(&self, node: NodeId) -> Era {
@@ -232,10 +240,12 @@ impl SimCluster {
 
     /// The leader of this cluster.
     pub(crate) fn leader_of(&self, era: Era) -> Option<NodeId> {
-        let is_leader = |node: &NodeId| {
-            self.running(*node).is_some_and(|(_, log)| holdfast_log::Log::authority(&log).borrow().is_some())
-        };
-        self.nodes_of(era).into_iter().find(is_leader)
+        self.nodes_of(era).into_iter().find(|node| self.has_authority(*node))
+    }
+
+    /// Whether a node runs and believes that it may sequence events.
+    pub(crate) fn has_authority(&self, node: NodeId) -> bool {
+        self.running(node).is_some_and(|(_, log)| holdfast_log::Log::authority(&log).borrow().is_some())
     }
 
     /// Records a response, and checks that a process running from an older copy was refused.
@@ -381,35 +391,45 @@ impl SimCluster {
         }
     }
 
+    /// Starts a process on each machine on which none runs.
+    pub(crate) fn start_all(self: &Arc<Self>) {
+        for node in self.nodes() {
+            self.start(node);
+        }
+    }
+
     /// Ends the process of a machine at once. Without power, what was not synced is lost or torn.
     pub(crate) fn crash(&self, node: NodeId, power: Power) {
         let ended = self.with_machine(node, |machine| {
-            if let Some(life) = &machine.life {
-                life.disk.end();
-            }
-            machine.life.take().map(|life| (life, machine.disk.is_powered()))
+            let life = machine.life.take()?;
+            life.disk.end();
+            Some((life, machine.disk.is_powered()))
         });
-        let Some((life, powered)) = ended.flatten() else { return };
+        let Some((life, is_disk_powered)) = ended.flatten() else { return };
+
         self.log(|| format!("{} crashes, power {power:?}", number(node)));
-        self.count(|tally| match (power, powered) {
-            (Power::On, true) => tally.kills += 1,
-            (Power::On, false) => tally.power_losses_in_write += 1,
-            (Power::Lost, _) => tally.power_losses += 1,
+        self.count(|tally| match power {
+            Power::On if is_disk_powered => tally.kills += 1,
+            Power::On => tally.power_losses_in_write += 1,
+            Power::Lost => tally.power_losses += 1,
         });
         if let Some(tasks) = SimTasks::here() {
             tasks.kill(life.process);
         }
-        // A copy of a single member is a cluster of its own, with no peer to refuse it.
-        let had_others = life.running.as_ref().is_some_and(|run| run.log.status().voters.len() > 1);
+
+        // Sometimes the disk is copied, for a later start under the old identity. The only voter is not copied: its copy
+        // would be a cluster of its own, with no peer to refuse it.
+        let had_peers = life.running.as_ref().is_some_and(|running| running.log.status().voters.len() > 1);
+        let should_copy = self.random.percent(50) && had_peers;
         let process = life.process;
-        let copied = self.random.percent(50) && had_others;
         drop(life);
+
         self.with_machine(node, |machine| {
             match power {
-                Power::On if powered => machine.disk.kill(),
+                Power::On if is_disk_powered => machine.disk.kill(),
                 Power::On | Power::Lost => machine.disk.restart(),
             }
-            if copied {
+            if should_copy {
                 machine.copy = Some((machine.disk.copy(), process));
             }
         });

@@ -5,10 +5,10 @@ use super::{
     interrupted_promotion::{cut_off, may_be_promoted, others},
     members, plan, play, round,
     server::FOUNDER,
-    sim_cluster::{SimCluster, dir},
+    sim_cluster::{SimCluster, dir, lock},
 };
 use crate::invariants::one_authority;
-use holdfast_log::{Log, cluster::Failover};
+use holdfast_log::cluster::Failover;
 use holdfast_rt::{SimRandom, SimTasks};
 use holdfast_types::{EventId, MemberRole, NodeId};
 use std::{
@@ -30,74 +30,97 @@ pub struct SlowEpoch {
     pub leads_again: bool,
 }
 
+/// What the scenario has observed; see [`SlowEpoch`].
+#[derive(Clone, Copy, Default)]
+struct Outcome {
+    happened: bool,
+    opened: usize,
+    leads_again: bool,
+}
+
 /// Runs the scenario with one seed. With `lost`, the entry reaches no other member, and another one leads
 /// meanwhile.
 pub fn slow_epoch(seed: u64, lost: bool) -> SlowEpoch {
-    let outcome = Arc::new(Mutex::new((false, 0, false)));
+    let outcome = Arc::new(Mutex::new(Outcome::default()));
     let shared = Arc::clone(&outcome);
     let of_three =
         |random: &SimRandom| Plan { members: 3, loses: false, failover: Failover::Operator, ..plan(random) };
     let round = play(seed, of_three, move |cluster| run(cluster, lost, shared));
-    let (happened, opened, leads_again) = *outcome.lock().expect("no code panics while it holds this");
+    let Outcome { happened, opened, leads_again } = *lock(&outcome);
     SlowEpoch { round, happened, opened, leads_again }
 }
 
-async fn run(cluster: Arc<SimCluster>, lost: bool, outcome: Arc<Mutex<(bool, usize, bool)>>) {
+/// Promotes a member and withholds the acknowledgements of its first entry. Then heals the cluster, and checks that the
+/// member can lead again.
+async fn run(cluster: Arc<SimCluster>, is_entry_lost: bool, outcome: Arc<Mutex<Outcome>>) {
     faults::reset_network(&cluster);
-    cluster.nodes().into_iter().for_each(|node| cluster.start(node));
+    cluster.start_all();
     let Some(tasks) = SimTasks::here() else { return };
     if !members::form(&cluster, round::FORMATION_TIMEOUT).await || !round::converge(&cluster, &tasks).await {
         return;
     }
+
     let [candidate, voter] = others(&cluster, FOUNDER);
     cut_off(&cluster, &tasks, FOUNDER);
     if !may_be_promoted(&cluster, candidate).await {
         return;
     }
     tasks.spawn(faults::promote(Arc::clone(&cluster), candidate));
-    let sequences = || cluster.running(candidate).is_some_and(|(_, log)| log.authority().borrow().is_some());
-    let leads =
-        || cluster.running(candidate).is_some_and(|(_, log)| log.status().state == MemberRole::Leader);
     let deadline = Instant::now() + Duration::from_secs(4);
-    while Instant::now() < deadline && !leads() {
+    while Instant::now() < deadline && !is_elected(&cluster, candidate) {
         tokio::time::sleep(Duration::from_micros(200)).await;
     }
-    // No member acknowledges anything from the moment it leads.
+
+    // From the moment the candidate is elected, it gets no acknowledgement for longer than it waits for one.
     cluster.network().cut.insert((voter, candidate));
-    if lost {
+    if is_entry_lost {
         cluster.network().cut.insert((candidate, voter));
     }
-    // Longer than the leader's timeout for that entry.
-    tokio::time::sleep(cluster.plan.election.1 * 4).await;
-    let happened = leads() && !sequences();
-    if lost {
-        // Meanwhile the previous leader takes over again.
+    let (_, longest_election) = cluster.plan.election;
+    tokio::time::sleep(longest_election * 4).await;
+    let happened = is_elected(&cluster, candidate) && !cluster.has_authority(candidate);
+
+    // The previous leader is connected again and takes over, while candidate and voter stay apart.
+    if is_entry_lost {
         cluster.network().cut.retain(|way| *way == (voter, candidate) || *way == (candidate, voter));
-        let back = Instant::now() + Duration::from_secs(10);
-        while Instant::now() < back && round::leader(&cluster) != Some(FOUNDER) {
+        let takeover_deadline = Instant::now() + Duration::from_secs(10);
+        while Instant::now() < takeover_deadline && round::leader(&cluster) != Some(FOUNDER) {
             tokio::time::sleep(round::POLL_INTERVAL).await;
         }
     }
+
     faults::heal(&cluster);
     if !round::converge(&cluster, &tasks).await {
         return;
     }
     let opened = epochs(&cluster, candidate);
-    let leader = round::leader(&cluster);
-    if let Some((process, log)) =
-        leader.filter(|leader| *leader != candidate).and_then(|leader| cluster.running(leader))
-    {
-        let (_, why) = cluster.observed(cluster.era()).wanted(candidate);
-        let timeout = Duration::from_millis(1400);
-        let handing = async move { log.hand_over(candidate, why.as_bytes(), timeout).await };
-        let _either = client::in_process(process, handing).await;
-        tokio::time::sleep(Duration::from_secs(1)).await;
-    }
-    let again = sequences();
+    hand_over_to(&cluster, candidate).await;
+    let leads_again = cluster.has_authority(candidate);
+
     if round::converge(&cluster, &tasks).await {
         round::check_invariants(&cluster);
     }
-    *outcome.lock().expect("no code panics while it holds this") = (happened, opened, again);
+    *lock(&outcome) = Outcome { happened, opened, leads_again };
+}
+
+/// Whether a node has won an election. It has authority only once its first entry is committed.
+fn is_elected(cluster: &SimCluster, node: NodeId) -> bool {
+    cluster.running(node).is_some_and(|(_, log)| log.status().state == MemberRole::Leader)
+}
+
+/// Asks the leader to hand over to the candidate, unless that leads already.
+async fn hand_over_to(cluster: &SimCluster, candidate: NodeId) {
+    let Some(leader) = round::leader(cluster) else { return };
+    if leader == candidate {
+        return;
+    }
+    let Some((process, log)) = cluster.running(leader) else { return };
+
+    let (_, why) = cluster.observed(cluster.era()).wanted(candidate);
+    let timeout = Duration::from_millis(1400);
+    let handing = async move { log.hand_over(candidate, why.as_bytes(), timeout).await };
+    let _either = client::in_process(process, handing).await;
+    tokio::time::sleep(Duration::from_secs(1)).await;
 }
 
 /// How many epochs a node has opened, according to its own log.

@@ -126,37 +126,39 @@ impl Control {
         let random = self.ids.u128();
         let context = Context { now, actor, judged: None, request: None, cause: None, random };
         let mut events = holdfast_domain::decide(&self.state, command, &context)?.events;
+
         for event in &mut events {
             if let Event::InstanceAllocated { node, address, .. } = event
                 && self.mistake == Some(Mistake::AddressesReused)
             {
                 *address = self.lowest_address(*node);
             }
-            let id = self.state.head.next();
-            let sequence = self.state.next_sequence(event.subject());
-            let epoch = self.epoch;
-            let event = event.clone();
+
             let envelope = Envelope {
-                id,
-                epoch,
+                id: self.state.head.next(),
+                epoch: self.epoch,
                 at: now,
                 actor,
                 request: None,
                 cause: None,
-                sequence,
+                sequence: self.state.next_sequence(event.subject()),
                 scope: None,
-                event,
+                event: event.clone(),
             };
             self.state.apply(&envelope);
-            self.note(&envelope.event);
+            self.record(&envelope.event);
         }
+
         self.tally.handovers +=
             u64::from(matches!(command, Command::Instance(InstanceCommand::HandOver { .. })));
         if let Command::Run(RunCommand::Confirm { run, outcome }) = command {
             self.tally.runs_confirmed += 1;
             self.starts.confirmed.insert(*run, *outcome);
         }
-        events.iter().for_each(|event| self.inject_mistake(event));
+
+        for event in &events {
+            self.inject_mistake(event);
+        }
         Ok(events)
     }
 
@@ -177,9 +179,11 @@ impl Control {
         Command::Scheduler(SchedulerCommand::ConfirmLost { node, shown, confirmed })
     }
 
-    fn note(&mut self, event: &Event) {
+    /// Counts an event that was just applied, and remembers what the invariants need to know about it.
+    fn record(&mut self, event: &Event) {
         let tally = &mut self.tally;
         tally.events += 1;
+
         match event {
             Event::InstanceAllocated { instance, process, release, .. } => {
                 tally.instances_placed += 1;
@@ -191,14 +195,15 @@ impl Control {
                     tally.unique_placed += 1;
                     self.unique.insert(*instance);
                 }
-                let off = self.confirmed.iter().flat_map(|node| self.state.instances_on(*node));
-                self.written_off.extend(off.filter(|(_, found)| !found.is_live()).map(|(id, _)| id));
+                self.write_off_lost_instances();
             }
             Event::CapAcknowledged { .. } => tally.caps_acknowledged += 1,
             Event::NodeHealthChanged { node, health: NodeHealth::Offline } => {
                 tally.nodes_offline += 1;
                 self.were_offline.insert(*node);
             }
+
+            // The node has returned, so what operators said about it no longer applies.
             Event::NodeHealthChanged { node, .. } => {
                 self.confirmed.remove(node);
                 self.declared_off.retain(|volume| self.state.volumes.all[volume].node != *node);
@@ -231,11 +236,25 @@ impl Control {
         }
     }
 
+    /// Remembers the instances that are no longer live on nodes that an operator has confirmed as off.
+    fn write_off_lost_instances(&mut self) {
+        for node in &self.confirmed {
+            for (id, instance) in self.state.instances_on(*node) {
+                if !instance.is_live() {
+                    self.written_off.insert(id);
+                }
+            }
+        }
+    }
+
     fn lowest_address(&self, node: NodeId) -> Ipv6Addr {
         let prefix = self.state.nodes[&node].prefix.to_bits();
-        let is_free =
-            |address: &Ipv6Addr| self.state.instances_on(node).all(|(_, it)| it.address != *address);
-        (2..).map(|low| Ipv6Addr::from_bits(prefix | low)).find(is_free).expect("a /64 is large")
+        let taken: BTreeSet<Ipv6Addr> =
+            self.state.instances_on(node).map(|(_, instance)| instance.address).collect();
+        (2..)
+            .map(|low| Ipv6Addr::from_bits(prefix | low))
+            .find(|address| !taken.contains(address))
+            .expect("a /64 is large")
     }
 
     /// A report that the agent of an instance has not sent.
@@ -257,10 +276,15 @@ impl Control {
                 Event::NodeHealthChanged { node, health: NodeHealth::Offline },
             ) => {
                 let state = self.state.clone();
-                for (id, volume) in state.volumes.on_node(*node).filter(|(_, it)| it.is_current()) {
-                    match mistake {
-                        Mistake::RecreatedWhenOffline => self.delete_volume(id),
-                        _ => _ = state.nodes.keys().find(|to| self.restore(volume, **to).is_ok()),
+                for (id, volume) in state.volumes.on_node(*node).filter(|(_, volume)| volume.is_current()) {
+                    if mistake == Mistake::RecreatedWhenOffline {
+                        self.delete_volume(id);
+                        continue;
+                    }
+                    for destination in state.nodes.keys() {
+                        if self.restore(volume, *destination).is_ok() {
+                            break;
+                        }
                     }
                 }
                 return;

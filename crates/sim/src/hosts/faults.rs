@@ -8,15 +8,18 @@ use holdfast_types::{ByteSize, Timestamp, plan::NodeRole};
 const YEAR_MS: u64 = 365 * 24 * 3_600_000;
 
 impl SimHosts {
+    /// Injects one random fault, and adds it to the timeline.
     pub(super) fn inject_fault(&mut self) {
         let now = self.control.now;
-        let count = self.machines.len();
-        let index = self.random.below(count as u64) as usize;
-        // Shorter than a lease, about as long, or long enough for everything to be replaced.
-        let until = random_time_within(now, [8, 30, 90][self.random.below(3) as usize], &self.random);
+        let index = self.random.below(self.machines.len() as u64) as usize;
         let name = self.machines[index].name.clone();
+
+        // A fault is shorter than a lease, about as long, or long enough for everything to be replaced.
+        let max_seconds = [8, 30, 90][self.random.below(3) as usize];
+        let until = random_time_within(now, max_seconds, &self.random);
         let span = until.since(now);
-        let what = match self.random.below(20) {
+
+        let description = match self.random.below(20) {
             0..6 => {
                 self.control.tally.power_losses += 1;
                 self.machines[index].lose_power(until);
@@ -24,9 +27,9 @@ impl SimHosts {
             }
             6 => {
                 self.control.tally.power_losses_of_all += 1;
-                self.machines
-                    .iter_mut()
-                    .for_each(|machine| machine.lose_power(random_time_within(now, 20, &self.random)));
+                for machine in &mut self.machines {
+                    machine.lose_power(random_time_within(now, 20, &self.random));
+                }
                 self.change_leader(random_time_within(now, 30, &self.random));
                 "all machines lose power".to_owned()
             }
@@ -49,13 +52,16 @@ impl SimHosts {
                 self.change_leader(random_time_within(now, 8, &self.random));
                 "the leader is lost".to_owned()
             }
-            _ if self.machines[index].crash(now, &self.random) => {
+            _ => {
+                let has_crashed = self.machines[index].crash(now, &self.random);
+                if !has_crashed {
+                    return;
+                }
                 self.control.tally.crashes += 1;
                 format!("a process on {name} crashes")
             }
-            _ => return,
         };
-        self.control.log(what);
+        self.control.log(description);
     }
 
     /// Cuts one role or both from the control plane, in one direction or both.
@@ -65,7 +71,11 @@ impl SimHosts {
         let machine = &mut self.machines[index];
         let is_one_way = self.random.percent(25);
         for (_, link) in machine.links.iter_mut().filter(|(role, _)| Some(**role) != spared) {
-            *(if is_one_way { &mut link.deaf_until } else { &mut link.cut_until }) = until;
+            if is_one_way {
+                link.deaf_until = until;
+            } else {
+                link.cut_until = until;
+            }
         }
         let how = if is_one_way { "hears nothing" } else { "is cut off" };
         format!("{} {how} for {}, except {spared:?}", machine.name, until.since(self.control.now))
@@ -91,10 +101,16 @@ impl SimHosts {
             let activate = Command::Node(NodeCommand::Activate { node: machine.id });
             self.control.submit(&activate).expect("any node can be activated");
         }
-        let dead = self.random.percent(50).then(|| self.random.below(self.machines.len() as u64) as usize);
+
+        let dead = if self.random.percent(50) {
+            Some(self.random.below(self.machines.len() as u64) as usize)
+        } else {
+            None
+        };
         for _ in 0..2 {
             self.enrol(&[NodeRole::Agent], ByteSize::from_mib(16 << 10), "ssd");
         }
+
         let machine = &mut self.machines[dead?];
         machine.lose_power(Timestamp::from_ms(u64::MAX));
         self.control.tally.deaths += 1;

@@ -58,40 +58,49 @@ impl SimHosts {
         }
     }
 
+    /// Runs the round: first with faults and operators' commands, then without, until the cluster has converged.
     pub fn run(&mut self) -> Result<(), Violation> {
         self.install();
+
         // Some rounds are quiet enough for deploys to succeed; others never settle.
-        let faults = 1 + self.random.below(8);
-        let changes = 2 + self.random.below(8);
+        let fault_percent = 1 + self.random.below(8);
+        let command_percent = 2 + self.random.below(8);
         for _ in 0..FAULTS.as_ms() / TICK.as_ms() {
-            if self.random.percent(faults) {
+            if self.random.percent(fault_percent) {
                 self.inject_fault();
             }
-            if self.control.has_leader() && self.random.percent(changes) {
+            if self.control.has_leader() && self.random.percent(command_percent) {
                 self.operate();
             }
-            self.machines
-                .iter_mut()
-                .for_each(|machine| machine.receive_requests(self.control.now, &self.random));
+            for machine in &mut self.machines {
+                machine.receive_requests(self.control.now, &self.random);
+            }
             self.tick()?;
         }
-        let dead = self.repair();
-        let end = self.control.now.plus(CONVERGENCE);
+
+        let dead_index = self.repair();
+        let dead_node = dead_index.map(|index| self.machines[index].id);
+        let deadline = self.control.now.plus(CONVERGENCE);
         loop {
             let is_busy = self.tick()?;
-            dead.into_iter().for_each(|index| self.confirm_if_needed(index));
-            let dead = dead.map(|index| self.machines[index].id);
-            self.restore_if_needed(dead);
-            let result = converges::check(&self.control.state, &self.machines, dead, LOG);
-            match result {
-                Ok(()) if !is_busy => return Ok(()),
-                _ if self.control.now < end => {}
-                Ok(()) => return Err(Violation::new(converges::NAME, "the planners do not converge")),
-                Err(violation) => {
-                    self.explain();
-                    return Err(violation);
-                }
+            if let Some(index) = dead_index {
+                self.confirm_if_needed(index);
             }
+            self.restore_if_needed(dead_node);
+
+            let result = converges::check(&self.control.state, &self.machines, dead_node, LOG);
+            if result.is_ok() && !is_busy {
+                return Ok(());
+            }
+            if self.control.now < deadline {
+                continue;
+            }
+
+            if let Err(violation) = result {
+                self.explain();
+                return Err(violation);
+            }
+            return Err(Violation::new(converges::NAME, "the planners do not converge"));
         }
     }
 
@@ -194,8 +203,10 @@ impl SimHosts {
             self.control.starts.check(&self.machines, id)?;
         }
         for role in [NodeRole::Agent, NodeRole::Edge] {
-            let link = self.machines[index].links.get(&role).copied();
-            if let Some(link) = link.filter(|link| self.control.has_leader() && now >= link.cut_until) {
+            if let Some(link) = self.machines[index].links.get(&role).copied()
+                && self.control.has_leader()
+                && now >= link.cut_until
+            {
                 self.sync_role(index, role, link)?;
             }
         }
@@ -207,11 +218,16 @@ impl SimHosts {
         let Self { control, machines, random, .. } = self;
         let machine = &mut machines[index];
         let now = control.now;
-        let hears = now >= link.deaf_until;
+        let gets_answers = now >= link.deaf_until;
+
         let is_ignored =
             control.mistake == Some(Mistake::ReturnIgnored) && control.were_offline.contains(&machine.id);
-        let is_new = hears && !is_ignored && random.percent(70) && fetch(control, machine, role, random)?;
-        if is_new || now >= link.renews {
+        let mut has_new_plan = false;
+        if gets_answers && !is_ignored && random.percent(70) {
+            has_new_plan = fetch(control, machine, role, random)?;
+        }
+
+        if has_new_plan || now >= link.renews {
             let generation = match role {
                 NodeRole::Agent => machine.plan.as_ref().map_or(Generation::ZERO, |plan| plan.generation),
                 NodeRole::Edge => machine.routes.generation,
@@ -219,17 +235,20 @@ impl SimHosts {
             control.renew(machine, role, generation);
             machine.links.insert(role, Link { renews: now.plus(limits::LEASE_RENEW), ..link });
         }
-        let is_known = control.heard.last.contains_key(&(machine.id, role));
-        if role == NodeRole::Agent && is_known {
-            for report in machine.volume_reports(|| hears && random.percent(90)) {
-                control.submit(&report).expect("reports are never refused");
-            }
+
+        // Only an agent sends reports, and only after this leader has had a heartbeat from it.
+        let has_lease = control.heard.last.contains_key(&(machine.id, role));
+        if role != NodeRole::Agent || !has_lease {
+            return Ok(());
         }
-        if role == NodeRole::Agent && is_known && !machine.outbox.is_empty() && random.percent(80) {
+        for report in machine.volume_reports(|| gets_answers && random.percent(90)) {
+            control.submit(&report).expect("reports are never refused");
+        }
+        if !machine.outbox.is_empty() && random.percent(80) {
             let report = InstanceCommand::Report { node: machine.id, transitions: machine.outbox.clone() };
             control.submit(&Command::Instance(report)).expect("reports are never refused");
-            // Without an answer it is sent again.
-            if hears && random.percent(90) {
+            // Without an answer the report is sent again.
+            if gets_answers && random.percent(90) {
                 machine.outbox.clear();
             }
         }
@@ -257,6 +276,7 @@ fn fetch(
         }
         return Ok(false);
     }
+
     if role == NodeRole::Edge {
         let plan = node_plans::edge_plan_of(state, LOG, machine.id);
         let is_newer = plan.generation > machine.routes.generation;
@@ -265,11 +285,14 @@ fn fetch(
         }
         return Ok(is_newer);
     }
+
     let plan = node_plans::node_plan(state, LOG, machine.id);
     let late = machine.earlier_plan.take();
     let is_taken = plan.is_some_and(|plan| offer(machine, plan));
     // A former leader's message may arrive late.
-    if let Some(late) = late.filter(|_| random.percent(5)) {
+    if let Some(late) = late
+        && random.percent(5)
+    {
         control.tally.old_plans_refused += u64::from(!offer(machine, late));
     }
     Ok(is_taken)

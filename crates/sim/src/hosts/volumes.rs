@@ -5,7 +5,7 @@ use super::{
     workload::{name, pick},
 };
 use holdfast_domain::{
-    Command, Content, Rejection,
+    Command, Content, Rejection, State,
     volumes::{Restore, Rooms, Source, Volume, VolumeCommand, room},
 };
 use holdfast_rt::SimRandom;
@@ -39,7 +39,9 @@ pub(super) fn declare(manifest: &mut Manifest, random: &SimRandom) {
                 volume.mounts.push(manifest::VolumeMount { process, path, read_only: false, subdir: None });
             }
         }
-        manifest.volumes.extend(random.percent(percent).then_some(volume));
+        if random.percent(percent) {
+            manifest.volumes.push(volume);
+        }
     }
 }
 
@@ -83,63 +85,93 @@ impl SimHosts {
     /// Restores a random volume to a random node. Declares the old node off only if it really is.
     pub(super) fn restore_any(&mut self) {
         let state = self.control.state.clone();
-        let is_off = |node| self.machines.iter().any(|it| it.id == node && !it.is_on(self.control.now));
-        let current = state.volumes.all.iter().filter(|(_, it)| it.is_current());
-        let (lost, others): (Vec<_>, Vec<_>) = current.partition(|(_, it)| it.offline.is_some());
-        let lost = pick(lost.into_iter().filter(|(_, it)| is_off(it.node)), &self.random);
-        let chosen = lost.or_else(|| pick(others, &self.random).filter(|_| self.random.percent(40)));
-        let Some(((id, volume), to)) = chosen.zip(pick(state.nodes.keys(), &self.random)) else { return };
-        if self.control.restore(volume, *to).is_ok() && volume.offline.is_some() {
+        let current = state.volumes.all.iter().filter(|(_, volume)| volume.is_current());
+        let (offline, online): (Vec<_>, Vec<_>) = current.partition(|(_, volume)| volume.offline.is_some());
+
+        // A volume on a machine that is really off comes first. One that is online is restored only sometimes.
+        let lost = offline.into_iter().filter(|(_, volume)| self.is_off(volume.node));
+        let mut chosen = pick(lost, &self.random);
+        if chosen.is_none()
+            && let Some(candidate) = pick(online, &self.random)
+            && self.random.percent(40)
+        {
+            chosen = Some(candidate);
+        }
+        let destination = pick(state.nodes.keys(), &self.random);
+        let (Some((id, volume)), Some(destination)) = (chosen, destination) else { return };
+
+        let is_restored = self.control.restore(volume, *destination).is_ok();
+        if is_restored && volume.offline.is_some() {
             self.control.declared_off.insert(*id);
         }
+    }
+
+    fn is_off(&self, node: NodeId) -> bool {
+        self.machines.iter().any(|machine| machine.id == node && !machine.is_on(self.control.now))
     }
 
     /// After the repair, restores the volumes of each stuck replica to the last host, which is large. A
     /// replica is stuck if its host is dead or full, or its volumes are on different hosts.
     pub(super) fn restore_if_needed(&mut self, dead: Option<NodeId>) {
         let state = self.control.state.clone();
-        let to = self.machines[self.machines.len() - 1].id;
+        let large_host = self.machines[self.machines.len() - 1].id;
         if !self.control.has_leader() {
             return;
         }
-        // Sleep and shared volumes tie all volumes of an environment to one host, which needs memory for a rolling deploy too.
-        let is_shared = |volume: &Volume| {
-            let env = &state.envs[&volume.env];
-            let releases =
-                [env.serving, env.rolling].into_iter().filter_map(|deploy| state.release_of(deploy));
-            releases
-                .map(|release| &release.manifest)
-                .any(|it| it.sleeps() || it.volumes.iter().any(manifest::Volume::is_shared))
-        };
+
+        // The volumes are grouped by the replica that needs them on one host.
         let mut replicas = BTreeMap::<_, Vec<_>>::new();
         for (id, volume) in &state.volumes.all {
             if volume.is_pending && Some(volume.node) == dead {
                 self.control.delete_volume(*id);
             } else if volume.is_current() {
-                let replica = if is_shared(volume) { 0 } else { volume.replica };
+                let replica = if is_tied_to_one_host(&state, volume) { 0 } else { volume.replica };
                 replicas.entry((volume.env, replica)).or_default().push((*id, volume));
             }
         }
+
         for volumes in replicas.into_values() {
-            let is_stuck = |(_, it): &(VolumeId, &std::sync::Arc<Volume>)| {
-                let machine =
-                    self.machines.iter().find(|machine| machine.id == it.node).expect("none is removed");
-                let is_full =
-                    state.nodes[&it.node].free().min(room(&state, it.node, &machine.room())) < LARGEST;
-                Some(it.node) == dead
-                    || it.node != volumes[0].1.node
-                    || (is_full && (it.instances.is_empty() || is_shared(it)))
-            };
-            if !volumes.iter().any(is_stuck) {
+            let (_, first) = volumes[0];
+            let is_stuck = volumes.iter().any(|(_, volume)| {
+                Some(volume.node) == dead || volume.node != first.node || self.lacks_room(&state, volume)
+            });
+            if !is_stuck {
                 continue;
             }
-            for (id, volume) in volumes.iter().filter(|(_, it)| it.node != to) {
-                let is_dead = Some(volume.node) == dead;
-                if volume.offline.is_some() == is_dead && self.control.restore(volume, to).is_ok() && is_dead
-                {
-                    self.control.declared_off.insert(*id);
+
+            for (id, volume) in volumes {
+                // The operator waits until the control plane sees the volume's host as it really is.
+                let is_host_dead = Some(volume.node) == dead;
+                let is_seen_offline = volume.offline.is_some();
+                if volume.node == large_host || is_seen_offline != is_host_dead {
+                    continue;
+                }
+
+                let is_restored = self.control.restore(volume, large_host).is_ok();
+                if is_restored && is_host_dead {
+                    self.control.declared_off.insert(id);
                 }
             }
         }
     }
+
+    /// Whether the host of a volume is too full for the next instance that needs the volume.
+    fn lacks_room(&self, state: &State, volume: &Volume) -> bool {
+        let machine =
+            self.machines.iter().find(|machine| machine.id == volume.node).expect("none is removed");
+        let free_memory = state.nodes[&volume.node].free();
+        let free_space = room(state, volume.node, &machine.room());
+        let is_full = free_memory.min(free_space) < LARGEST;
+        is_full && (volume.instances.is_empty() || is_tied_to_one_host(state, volume))
+    }
+}
+
+/// Whether all volumes of this volume's environment must be on one host, because it sleeps or shares a volume. That host
+/// needs memory for a rolling deploy too.
+fn is_tied_to_one_host(state: &State, volume: &Volume) -> bool {
+    let env = &state.envs[&volume.env];
+    let mut releases = [env.serving, env.rolling].into_iter().filter_map(|deploy| state.release_of(deploy));
+    releases.any(|release| {
+        release.manifest.sleeps() || release.manifest.volumes.iter().any(manifest::Volume::is_shared)
+    })
 }

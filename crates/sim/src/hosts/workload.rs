@@ -33,7 +33,11 @@ fn labels(pairs: &[(&str, &str)]) -> Labels {
 
 pub(super) fn pick<T>(items: impl IntoIterator<Item = T>, random: &SimRandom) -> Option<T> {
     let mut items: Vec<T> = items.into_iter().collect();
-    (!items.is_empty()).then(|| items.swap_remove(random.below(items.len() as u64) as usize))
+    if items.is_empty() {
+        return None;
+    }
+    let index = random.below(items.len() as u64) as usize;
+    Some(items.swap_remove(index))
 }
 
 impl SimHosts {
@@ -216,27 +220,13 @@ impl SimHosts {
         if self.has_caps {
             super::memory_caps::declare_defaults(&mut manifest);
         }
+
         let reference = manifest.image.reference.clone();
         let mut digest = [0; 32];
         digest[..reference.len()].copy_from_slice(reference.as_bytes());
-        let processes =
-            manifest.processes.iter().map(|(name, Process { replicas, unique, placement, .. })| {
-                let Placement { require, one_per_host, spare_host, .. } = placement;
-                let rules = [
-                    ("unique", *unique),
-                    ("sleeps", manifest.sleeping_processes().contains(name)),
-                    ("ssd", !require.is_empty()),
-                    ("apart", *one_per_host),
-                    ("spare", *spare_host),
-                ];
-                let rules =
-                    rules.into_iter().chain(manifest.volumes_of(name).map(|it| (it.name.as_str(), true)));
-                let rules = rules
-                    .chain(manifest.shared_volumes_of(name).map(|it| (it.mounts[0].path.as_str(), true)));
-                format!(" {name}={replicas}{:?}", Vec::from_iter(rules.filter(|it| it.1).map(|it| it.0)))
-            });
-        let what =
-            format!("apply {reference} {:?}{}", manifest.deploy.strategy, processes.collect::<String>());
+        let processes: String =
+            manifest.processes.iter().map(|(name, process)| describe(&manifest, name, process)).collect();
+        let what = format!("apply {reference} {:?}{processes}", manifest.deploy.strategy);
         let apply = DeployCommand::Apply {
             org: *state.orgs.keys().next().expect("the log has begun"),
             env: name("prod"),
@@ -248,32 +238,53 @@ impl SimHosts {
     }
 }
 
+/// A process with its replicas, its placement rules and its volumes, for the timeline.
+fn describe(manifest: &Manifest, name: &Name, process: &Process) -> String {
+    let Process { replicas, unique, placement, .. } = process;
+    let rules = [
+        ("unique", *unique),
+        ("sleeps", manifest.sleeping_processes().contains(name)),
+        ("ssd", !placement.require.is_empty()),
+        ("apart", placement.one_per_host),
+        ("spare", placement.spare_host),
+    ];
+
+    let mut words: Vec<&str> =
+        rules.into_iter().filter(|(_, applies)| *applies).map(|(word, _)| word).collect();
+    words.extend(manifest.volumes_of(name).map(|volume| volume.name.as_str()));
+    words.extend(manifest.shared_volumes_of(name).map(|volume| volume.mounts[0].path.as_str()));
+    format!(" {name}={replicas}{words:?}")
+}
+
 /// An app with a routed process `web` and, usually, a process `db` that is usually unique.
 fn manifest(app: &str, random: &SimRandom) -> Manifest {
-    let memory = || ByteSize::from_mib(128 * (1 + random.below(2)));
     let placement = Placement {
         require: if random.percent(20) { labels(&[("disk", "ssd")]) } else { Labels::new() },
         prefer: if random.percent(20) { labels(&[("zone", "east")]) } else { Labels::new() },
         one_per_host: random.percent(20),
         spare_host: random.percent(10),
     };
-    // The repair adds two hosts with room for everything.
-    let replicas = 1 + random.below(if placement.one_per_host { 2 } else { 4 }) as u32;
+    // The repair adds two hosts with room for everything, so at most two replicas may need a host each.
+    let max_replicas = if placement.one_per_host { 2 } else { 4 };
+    let replicas = 1 + random.below(max_replicas) as u32;
     let ports = vec![Port { name: name("http"), port: 8080, protocol: None }];
-    let mut processes =
-        BTreeMap::from([(name("web"), Process { replicas, ports, placement, ..Process::new(memory()) })]);
+    let mut web = Process { replicas, ports, placement, ..Process::new(random_memory(random)) };
+
+    let mut processes = BTreeMap::new();
     if random.percent(75) {
-        processes.insert(
-            name("db"),
-            Process { replicas: 1, unique: random.percent(85), ..Process::new(memory()) },
-        );
-        let web = processes.get_mut("web").expect("it was just declared");
-        web.depends_on.extend(random.percent(30).then(|| name("db")));
+        let unique = random.percent(85);
+        processes.insert(name("db"), Process { replicas: 1, unique, ..Process::new(random_memory(random)) });
+        if random.percent(30) {
+            web.depends_on.insert(name("db"));
+        }
     }
+    processes.insert(name("web"), web);
+
     let host = Some(format!("{app}.test").parse().expect("a host name"));
     let clients = APPS.iter().filter(|other| **other != app && random.percent(30));
     let allow_from = clients.map(|other| EnvLabel { app: name(other), env: name("prod") }).collect();
     let tag = if random.percent(10) { BROKEN.to_owned() } else { random.below(3).to_string() };
+
     Manifest {
         schema: SCHEMA,
         sleep_after: None,
@@ -293,6 +304,10 @@ fn manifest(app: &str, random: &SimRandom) -> Manifest {
         },
         network: Network { allow_from, ..Network::default() },
     }
+}
+
+fn random_memory(random: &SimRandom) -> ByteSize {
+    ByteSize::from_mib(128 * (1 + random.below(2)))
 }
 
 /// Lets an app sleep, with all of its processes or with some.

@@ -7,10 +7,7 @@ use crate::{
     Violation,
     machine::{Machine, Stage},
 };
-use holdfast_domain::{
-    NodeHealth, State, node_plans,
-    state::{Instance, InstanceState},
-};
+use holdfast_domain::{NodeHealth, State, node_plans, state::InstanceState};
 use holdfast_types::{
     NodeId,
     plan::{NodePlan, NodeRole},
@@ -31,42 +28,53 @@ pub(crate) fn check(
     dead: Option<NodeId>,
     log: &str,
 ) -> Result<(), Violation> {
-    let counts = |instance: &Instance| Some(instance.node) != dead;
+    // Each process has as many instances as it wants.
     for (id, env) in &state.envs {
         ensure(env.rolling.is_none(), || format!("a deploy of {id} is under way"))?;
         for (process, wanted) in state.wanted(env) {
             let count = state
                 .instances_of(*id)
-                .filter(|(_, found)| found.process == process && counts(found))
+                .filter(|(_, instance)| instance.process == process && Some(instance.node) != dead)
                 .count();
             ensure(count == wanted as usize, || format!("{id} has {count} of {process} and wants {wanted}"))?;
         }
     }
+
+    // Each instance is ready, or was given up with the dead node.
     for (id, instance) in &state.instances {
-        // Nothing replaces what a failed first deploy has left, so it stays until its node is confirmed as
-        // lost.
-        let is_left_over =
-            state.envs[&instance.env].serving.is_none() && !state.scheduler.is_lost(instance.node);
-        let is_settled = if counts(instance) {
-            instance.state == InstanceState::Ready
-        } else {
+        let is_settled = if Some(instance.node) == dead {
+            // Nothing replaces the instance of a failed first deploy, so it stays until its node is confirmed as lost.
+            let is_left_over =
+                state.envs[&instance.env].serving.is_none() && !state.scheduler.is_lost(instance.node);
             !instance.is_live() || is_left_over
+        } else {
+            instance.state == InstanceState::Ready
         };
         ensure(is_settled, || format!("{id} is {:?}", instance.state))?;
     }
+
     for machine in machines.iter().filter(|machine| Some(machine.id) != dead) {
-        let name = &machine.name;
-        ensure(state.nodes[&machine.id].health == NodeHealth::Reachable, || format!("{name} is offline"))?;
-        let running = machine.processes.iter().map(|(id, process)| (*id, process.stage));
-        let declared = state
-            .instances_on(machine.id)
-            .filter(|(id, it)| !it.may_sleep() || machine.processes.contains_key(id));
-        let declared = declared.map(|(id, _)| (id, Stage::Ready));
-        ensure(running.eq(declared), || format!("{name} does not run what is placed there"))?;
-        machine.roles.iter().try_for_each(|role| check_plan(state, machine, *role, log))?;
+        check_machine(state, machine, log)?;
     }
+
     let alerts = &state.scheduler.alerts;
     ensure(alerts.is_empty(), || format!("alerts are raised: {alerts:?}"))
+}
+
+/// Checks that a machine is reachable, has the newest plans, and runs exactly what is placed on it.
+fn check_machine(state: &State, machine: &Machine, log: &str) -> Result<(), Violation> {
+    let name = &machine.name;
+    ensure(state.nodes[&machine.id].health == NodeHealth::Reachable, || format!("{name} is offline"))?;
+
+    // An instance that may sleep need not run.
+    let running = machine.processes.iter().map(|(id, process)| (*id, process.stage));
+    let expected = state
+        .instances_on(machine.id)
+        .filter(|(id, instance)| !instance.may_sleep() || machine.processes.contains_key(id))
+        .map(|(id, _)| (id, Stage::Ready));
+    ensure(running.eq(expected), || format!("{name} does not run what is placed there"))?;
+
+    machine.roles.iter().try_for_each(|role| check_plan(state, machine, *role, log))
 }
 
 /// Checks that a machine's role has the plan derived from the current state.

@@ -19,46 +19,54 @@ pub const NAME: &str = "linearizable";
 /// # Errors
 /// The violation.
 pub fn check(observed: &Observations) -> Result<(), Violation> {
-    let broken = |what: String| Err(Violation::new(NAME, what));
     let ranges = request_runs_once::event_ranges(&observed.read)?;
-    let certainly_not = certainly_not_executed(observed);
+    let not_executed = certainly_not_executed(observed);
+
     for call in &observed.calls {
         let Some((request, _)) = call.proposal.request else { continue };
         let range = ranges.get(&request);
-        let (event, replayed) = match &call.answer {
+        let (event, is_replayed) = match &call.answer {
             Some(
                 Answer::Executed { event, replayed, .. }
                 | Answer::Refused { event: Some(event), replayed, .. },
             ) => (*event, *replayed),
             _ => {
                 if let Some(range) = range
-                    && certainly_not.contains(&request)
+                    && not_executed.contains(&request)
                 {
                     return broken(format!("{request} was not executed, and has the events {range:?}"));
                 }
                 continue;
             }
         };
+
+        // The event in the answer must be one of the request's events in the log.
         let Some((first, last)) = range else {
             return broken(format!("{request} was answered with event {event}, and the log has none"));
         };
         if event < *first || event > *last {
             return broken(format!("{request} was answered with event {event}, and has {first} to {last}"));
         }
-        if !replayed && *first <= call.floor {
+
+        // Unless the answer is a replay, the request must come after everything that was known when it was sent.
+        if !is_replayed && *first <= call.floor {
             return broken(format!(
                 "{request} was executed at {first}, when {} was known before it was sent",
                 call.floor
             ));
         }
         let epoch = observed.read[event.get() as usize - 1].epoch;
-        if !replayed && epoch < call.epoch {
+        if !is_replayed && epoch < call.epoch {
             let what =
                 format!("{request} was executed in epoch {epoch}, after epoch {} was known", call.epoch);
             return broken(what);
         }
     }
     Ok(())
+}
+
+fn broken(what: String) -> Result<(), Violation> {
+    Err(Violation::new(NAME, what))
 }
 
 /// Requests of which every call was answered as certainly not executed.

@@ -5,28 +5,31 @@
 
 use crate::{Violation, machine::Machine};
 use holdfast_domain::State;
-use holdfast_types::{microvm::host_memory, plan::InstanceSpec};
+use holdfast_types::{ByteSize, microvm::host_memory, plan::InstanceSpec};
 
 /// The invariant's name.
 pub const NAME: &str = "memory_is_never_oversubscribed";
 
 /// Checks every machine and its recorded memory usage.
 pub(crate) fn check(state: &State, machines: &[Machine]) -> Result<(), Violation> {
-    let limit = |spec: &InstanceSpec| spec.microvm.map_or(spec.memory, |_| host_memory(spec.memory));
     for Machine { id, name, memory, processes, .. } in machines {
         let running: u64 = processes.values().map(|process| limit(&process.spec).bytes()).sum();
         if running > memory.bytes() {
             return Err(Violation::new(NAME, format!("{name} has {memory} and runs {running} bytes")));
         }
+
         for (id, process) in processes {
             let applied = limit(&process.spec);
-            if let Some(instance) = state.instances.get(id).filter(|it| it.memory < applied) {
+            if let Some(instance) = state.instances.get(id)
+                && instance.memory < applied
+            {
                 return Err(Violation::new(
                     NAME,
                     format!("{id} reserves {} and may use {applied}", instance.memory),
                 ));
             }
         }
+
         let held =
             state.instances_on(*id).filter(|(_, instance)| instance.holds_memory() && !instance.may_sleep());
         let placed = held.map(|(id, _)| state.memory_of(id).bytes()).sum::<u64>();
@@ -36,6 +39,11 @@ pub(crate) fn check(state: &State, machines: &[Machine]) -> Result<(), Violation
         }
     }
     machines.iter().try_for_each(check_pool)
+}
+
+/// The memory of the host that an instance may use.
+fn limit(spec: &InstanceSpec) -> ByteSize {
+    if spec.microvm.is_some() { host_memory(spec.memory) } else { spec.memory }
 }
 
 /// Checks that each environment that may sleep fits into its org's part of the pool.

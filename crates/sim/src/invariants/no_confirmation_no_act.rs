@@ -30,44 +30,60 @@ const PROMOTION_INTERRUPTED: &str = "elected on an operator's word, and cut shor
 /// # Errors
 /// The violation.
 pub fn check(observed: &Observations, failover: Failover, entries: &[Entry]) -> Result<(), Violation> {
-    let broken = |what: String| Err(Violation::new(NAME, what));
     let removed = removals(observed)?;
-    let mut holder = None::<NodeId>;
-    let mut used = BTreeSet::new();
+    let mut leader = None::<NodeId>;
+    let mut used_requests = BTreeSet::new();
+
     for entry in entries {
         let Some(node) = entry.opens else { continue };
-        let before = holder.replace(node).filter(|before| *before != node);
-        let all = observed.promotions.iter().enumerate();
-        let request = all.clone().find(|(_, request)| request.why == entry.why);
-        if let Some((_, request)) = request.filter(|(_, request)| request.node != node) {
-            return broken(format!("{} was named in {:?}, and {entry:?}", request.node, request.why));
-        }
-        let Some(before) = before else { continue };
-        // A promoted node that died before its epoch was written campaigns again by itself, without the
-        // reason.
-        let by_operator = request.or_else(|| {
-            let is_unused =
-                |index: &usize, request: &PromotionRequest| is_open(request, node) && !used.contains(index);
-            all.clone()
-                .find(|(index, request)| entry.why == PROMOTION_INTERRUPTED && is_unused(index, request))
-        });
-        // So does a node that took over from a leader that was being removed.
-        let after_removal =
-            [REMOVED, ELECTED, PROMOTION_INTERRUPTED].contains(&&*entry.why) && removed.contains(&before);
-        let recovered = entry.why == RECOVERED && observed.recovered == Some(node);
-        match by_operator {
-            _ if failover == Failover::Automatic && request.is_none() => {}
-            _ if after_removal || recovered => {}
-            None => return broken(format!("authority moves from {before} without confirmation: {entry:?}")),
-            Some((index, _)) if !used.insert(index) => {
-                return broken(format!(
-                    "authority moves from {before} with a reused confirmation: {entry:?}"
-                ));
+        let previous_leader = leader.replace(node);
+
+        // An entry that has the reason of a promotion must open the epoch of the promoted node.
+        let named_request = observed.promotions.iter().position(|request| request.why == entry.why);
+        if let Some(index) = named_request {
+            let request = &observed.promotions[index];
+            if request.node != node {
+                return broken(format!("{} was named in {:?}, and {entry:?}", request.node, request.why));
             }
-            Some(_) => {}
+        }
+
+        // Only a move of authority to another node needs a confirmation.
+        let Some(before) = previous_leader else { continue };
+        if before == node {
+            continue;
+        }
+        let is_automatic = failover == Failover::Automatic && named_request.is_none();
+        // A node that takes over from a removed leader may have to campaign again, and then has another reason.
+        let is_after_removal =
+            [REMOVED, ELECTED, PROMOTION_INTERRUPTED].contains(&&*entry.why) && removed.contains(&before);
+        let is_recovery = entry.why == RECOVERED && observed.recovered == Some(node);
+        if is_automatic || is_after_removal || is_recovery {
+            continue;
+        }
+
+        // A promoted node that died before its epoch was written campaigns again by itself, without the reason.
+        let mut confirmation = named_request;
+        if confirmation.is_none() && entry.why == PROMOTION_INTERRUPTED {
+            confirmation = unused_request(observed, node, &used_requests);
+        }
+        let Some(index) = confirmation else {
+            return broken(format!("authority moves from {before} without confirmation: {entry:?}"));
+        };
+        if !used_requests.insert(index) {
+            return broken(format!("authority moves from {before} with a reused confirmation: {entry:?}"));
         }
     }
     Ok(())
+}
+
+fn broken(what: String) -> Result<(), Violation> {
+    Err(Violation::new(NAME, what))
+}
+
+/// The index of the first request that may have started a node's election and has not moved authority yet.
+fn unused_request(observed: &Observations, node: NodeId, used: &BTreeSet<usize>) -> Option<usize> {
+    (0..observed.promotions.len())
+        .find(|index| is_open(&observed.promotions[*index], node) && !used.contains(index))
 }
 
 /// Whether this request may have started the node's election, whatever its response was.

@@ -85,28 +85,32 @@ impl Observations {
     /// `kept`. Later events and leadership claims are uncertain.
     #[must_use]
     pub fn recovered(&self, node: NodeId, kept: Head) -> Self {
-        let forget = |request: &PromotionRequest| match request.result {
-            Some(Promotion::Succeeded(epoch)) if epoch > kept.epoch => {
-                PromotionRequest { result: None, ..request.clone() }
-            }
-            _ => request.clone(),
-        };
-        // A call whose events were lost has an unknown outcome.
-        let calls = self.calls.iter().cloned().map(|call| match call.answer {
-            Some(Answer::Executed { event, .. } | Answer::Refused { event: Some(event), .. })
-                if event > kept.event =>
+        // A promotion whose epoch was lost, and a call whose events were lost, have an unknown outcome.
+        let mut promotions = self.promotions.clone();
+        for request in &mut promotions {
+            if let Some(Promotion::Succeeded(epoch)) = request.result
+                && epoch > kept.epoch
             {
-                Call { answer: None, ..call }
+                request.result = None;
             }
-            _ => call,
-        });
+        }
+        let mut calls = self.calls.clone();
+        for call in &mut calls {
+            if let Some(Answer::Executed { event, .. } | Answer::Refused { event: Some(event), .. }) =
+                call.answer
+                && event > kept.event
+            {
+                call.answer = None;
+            }
+        }
+
         Self {
-            calls: calls.collect(),
+            calls,
             read: self.read.iter().take(kept.event.get() as usize).cloned().collect(),
             floor: self.floor.min(kept.event),
             known: vec![(Instant::now(), self.floor.min(kept.event))],
             promoted: self.promoted.min(kept.epoch),
-            promotions: self.promotions.iter().map(forget).collect(),
+            promotions,
             removals: self.removals.clone(),
             recovered: Some(node),
             ..Self::default()

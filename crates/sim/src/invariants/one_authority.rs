@@ -29,8 +29,8 @@ pub struct Entry {
 impl Entry {
     /// Parses a stored entry.
     pub fn of(header: &EntryHeader, parts: &[Bytes]) -> Self {
-        let payload = parts.first().filter(|_| header.kind == Kind::Epoch);
-        let (opens, why) = payload.and_then(read_epoch).unzip();
+        let opening = if header.kind == Kind::Epoch { parts.first().and_then(read_epoch) } else { None };
+        let (opens, why) = opening.unzip();
         Self {
             term: header.term,
             leader: header.leader,
@@ -48,9 +48,10 @@ impl Entry {
 /// # Errors
 /// The violation.
 pub fn check(observed: &Observations, entries: &[Entry]) -> Result<(), Violation> {
-    let broken = |what: String| Err(Violation::new(NAME, what));
     let mut epoch = Epoch::ZERO;
+    // The leader of the current epoch, and its term.
     let mut holder = None;
+
     for entry in entries {
         if let Some(node) = entry.opens {
             if entry.epoch != epoch.plus(1) {
@@ -62,6 +63,7 @@ pub fn check(observed: &Observations, entries: &[Entry]) -> Result<(), Violation
                     entry.leader, entry.epoch
                 ));
             }
+
             epoch = entry.epoch;
             holder = Some((node, entry.term));
             if let Some(claim) = observed.claims.get(&epoch)
@@ -72,16 +74,23 @@ pub fn check(observed: &Observations, entries: &[Entry]) -> Result<(), Violation
         } else if entry.epoch != epoch {
             return broken(format!("an entry of epoch {} is in epoch {epoch}", entry.epoch));
         }
+
+        // Only the leader that opened an epoch adds events to it.
         if entry.events > 0 && holder != Some((entry.leader, entry.term)) {
             return broken(format!("epoch {epoch} of {holder:?} contains events of {entry:?}"));
         }
     }
+
     match observed.claims.last_key_value() {
         Some((claimed, claim)) if *claimed > epoch => {
             broken(format!("epoch {claimed} was claimed by {claim:?}, and the log ends in epoch {epoch}"))
         }
         _ => Ok(()),
     }
+}
+
+fn broken(what: String) -> Result<(), Violation> {
+    Err(Violation::new(NAME, what))
 }
 
 #[cfg(test)]

@@ -19,16 +19,17 @@ pub const NAME: &str = "one_writer";
 
 /// Checks the running processes and the disks, regardless of the control plane's state.
 pub(crate) fn check(machines: &[Machine], written_off: &BTreeSet<InstanceId>) -> Result<(), Violation> {
-    let broken = |what: String| Err(Violation::new(NAME, what));
-    let mut by_name = BTreeMap::new();
-    let mut by_id = BTreeMap::new();
-    let mut empty = BTreeMap::new();
+    let mut writers_by_label = BTreeMap::new();
+    let mut writers_by_volume = BTreeMap::new();
+    let mut created_empty = BTreeMap::new();
+
     for Machine { name: host, processes, disks, .. } in machines {
         for (id, disk) in disks.iter().filter(|(_, disk)| disk.origin == Origin::Empty) {
-            if let Some(other) = empty.insert(&disk.label, id) {
+            if let Some(other) = created_empty.insert(&disk.label, id) {
                 return broken(format!("{} was created empty as {other} and as {id}", disk.label));
             }
         }
+
         for (id, process) in processes {
             for mount in &process.spec.volumes {
                 let Some(disk) = disks.get(&mount.volume) else {
@@ -37,16 +38,29 @@ pub(crate) fn check(machines: &[Machine], written_off: &BTreeSet<InstanceId>) ->
                 if disk.is_fenced && !matches!(process.stage, Stage::Stopping { .. }) {
                     return broken(format!("{id} writes to {} on {host}, which is fenced", disk.label));
                 }
-                let user = (id, host, mount);
-                let namesake = (!written_off.contains(id)).then(|| by_name.insert(&disk.label, user));
-                let mut others = by_id.insert(mount.volume, user).into_iter().chain(namesake.flatten());
-                if let Some((other, there, _)) =
-                    others.find(|(.., it)| it.volume != mount.volume || it.excludes(mount))
-                {
-                    return broken(format!("{other} on {there} and {id} on {host} write to {}", disk.label));
+
+                // Each writer is compared with the previous one of its volume and, unless its host was declared off,
+                // with the previous one of any volume with that name.
+                let writer = (id, host, mount);
+                let mut earlier_writers = Vec::new();
+                earlier_writers.extend(writers_by_volume.insert(mount.volume, writer));
+                if !written_off.contains(id) {
+                    earlier_writers.extend(writers_by_label.insert(&disk.label, writer));
+                }
+                for (other, other_host, other_mount) in earlier_writers {
+                    if other_mount.volume != mount.volume || other_mount.excludes(mount) {
+                        return broken(format!(
+                            "{other} on {other_host} and {id} on {host} write to {}",
+                            disk.label
+                        ));
+                    }
                 }
             }
         }
     }
     Ok(())
+}
+
+fn broken(what: String) -> Result<(), Violation> {
+    Err(Violation::new(NAME, what))
 }

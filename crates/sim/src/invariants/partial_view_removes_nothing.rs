@@ -40,23 +40,37 @@ pub(crate) struct View<'a> {
 impl View<'_> {
     /// Checks one step of a planner.
     pub(crate) fn check(&self, command: &Command) -> Result<(), Violation> {
-        let wrong = match *command {
+        let problem = match *command {
             Command::Node(NodeCommand::SetHealth { node, health: NodeHealth::Offline }) => {
-                let may_live = self.may_live(node, NodeRole::Agent) || self.may_live(node, NodeRole::Edge);
-                may_live.then(|| format!("{} is called offline within a lease", self.state.nodes[&node].name))
+                self.check_offline(node)
             }
             Command::Instance(InstanceCommand::Lose { instance }) => self.check_loss(instance),
             Command::Instance(InstanceCommand::Release { instance, forced: false }) => {
-                let counts = |edge: &&Machine| {
-                    self.state.nodes[&edge.id].health == NodeHealth::Reachable
-                        && self.may_live(edge.id, NodeRole::Edge)
-                };
-                let edge = self.machines.iter().filter(counts).find(|edge| edge.routes_to(instance));
-                edge.map(|edge| format!("{instance} is stopped while {} routes to it", edge.name))
+                self.check_release(instance)
             }
             _ => None,
         };
-        wrong.map_or(Ok(()), |what| Err(Violation::new(NAME, what)))
+        match problem {
+            Some(what) => Err(Violation::new(NAME, what)),
+            None => Ok(()),
+        }
+    }
+
+    fn check_offline(&self, node: NodeId) -> Option<String> {
+        if self.may_live(node, NodeRole::Agent) || self.may_live(node, NodeRole::Edge) {
+            return Some(format!("{} is called offline within a lease", self.state.nodes[&node].name));
+        }
+        None
+    }
+
+    fn check_release(&self, instance: InstanceId) -> Option<String> {
+        for edge in self.machines {
+            let is_reachable = self.state.nodes[&edge.id].health == NodeHealth::Reachable;
+            if is_reachable && self.may_live(edge.id, NodeRole::Edge) && edge.routes_to(instance) {
+                return Some(format!("{instance} is stopped while {} routes to it", edge.name));
+            }
+        }
+        None
     }
 
     fn check_loss(&self, id: InstanceId) -> Option<String> {
@@ -68,14 +82,18 @@ impl View<'_> {
         }) {
             return Some(format!("{id} is given up although its agent is heard"));
         }
+
         let wanted = state.wanted(&state.envs[&lost.env]).get(&lost.process).copied().unwrap_or(0) as usize;
         let others = state.instances_of(lost.env).filter(|(_, other)| {
             other.process == lost.process && other.node != lost.node && other.state == InstanceState::Ready
         });
         let ready = others.count();
-        (ready < wanted && !self.confirmed.contains(&lost.node)).then(|| {
-            format!("{id} may still serve, and is given up while {ready} of {wanted} others are ready")
-        })
+        if ready < wanted && !self.confirmed.contains(&lost.node) {
+            return Some(format!(
+                "{id} may still serve, and is given up while {ready} of {wanted} others are ready"
+            ));
+        }
+        None
     }
 
     /// Whether a role may be alive: this leader has not yet gone a whole lease without its heartbeat.

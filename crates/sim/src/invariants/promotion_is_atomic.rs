@@ -14,18 +14,17 @@ pub const NAME: &str = "promotion_is_atomic";
 /// # Errors
 /// The violation.
 pub fn check(observed: &Observations, entries: &[Entry]) -> Result<(), Violation> {
-    let broken = |what: String| Err(Violation::new(NAME, what));
     for request in &observed.promotions {
         let moved = entries.iter().find(|entry| entry.opens.is_some() && entry.why == request.why);
         if let (Some(Promotion::Denied(_) | Promotion::NotWon), Some(moved)) = (&request.result, moved) {
-            return broken(format!("{request:?} was observed, and the log has {moved:?}"));
+            return Err(Violation::new(NAME, format!("{request:?} was observed, and the log has {moved:?}")));
         }
         if let Some(Promotion::Succeeded(epoch)) = request.result {
             let opened = entries.iter().find(|entry| entry.opens.is_some() && entry.epoch == epoch);
             if opened.and_then(|entry| entry.opens) != Some(request.node) {
                 let what =
                     format!("{} was promoted in epoch {epoch}, and the log has {opened:?}", request.node);
-                return broken(what);
+                return Err(Violation::new(NAME, what));
             }
         }
     }

@@ -2,7 +2,7 @@
 //! environment. This covers edge routes and the IPv6 addresses of internal names.
 
 use crate::{Violation, machine::Machine};
-use holdfast_types::{EnvId, plan::InstanceSpec};
+use holdfast_types::plan::InstanceSpec;
 use std::{collections::BTreeMap, net::IpAddr};
 
 /// The invariant's name.
@@ -13,6 +13,7 @@ pub(crate) fn check(machines: &[Machine]) -> Result<(), Violation> {
     let running = machines.iter().flat_map(|machine| machine.processes.values());
     let listeners: BTreeMap<IpAddr, &InstanceSpec> =
         running.map(|process| (process.spec.address.into(), &process.spec)).collect();
+
     for machine in machines {
         let routed = machine
             .routes
@@ -22,13 +23,17 @@ pub(crate) fn check(machines: &[Machine]) -> Result<(), Violation> {
         let named = machine.plan.iter().flat_map(|plan| &plan.remote.envs).flat_map(|(env, remote)| {
             remote.instances.iter().map(|instance| (*env, IpAddr::from(instance.address)))
         });
-        let foreign = |(env, address): (EnvId, IpAddr)| {
-            listeners.get(&address).filter(|spec| spec.env_id != env).map(|spec| (env, address, spec.env_id))
-        };
-        if let Some((env, address, found)) = routed.chain(named).find_map(foreign) {
-            let what =
-                format!("{} sends what is for {env} to {address}, where {found} listens", machine.name);
-            return Err(Violation::new(NAME, what));
+
+        for (env, address) in routed.chain(named) {
+            if let Some(listener) = listeners.get(&address)
+                && listener.env_id != env
+            {
+                let what = format!(
+                    "{} sends what is for {env} to {address}, where {} listens",
+                    machine.name, listener.env_id
+                );
+                return Err(Violation::new(NAME, what));
+            }
         }
     }
     Ok(())

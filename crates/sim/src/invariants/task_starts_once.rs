@@ -47,17 +47,21 @@ impl Starts {
         let instance = &state.instances[&id];
         let tasks = state.releases[&instance.release].manifest.tasks.iter();
         let mut migrations = tasks.filter(|(_, task)| task.when == Some(When::Deploy)).map(|(name, _)| name);
+
         let Some(run) = state.runs.get(id) else {
-            let others = state.replicas_of(instance.env).map(|(_, other)| other);
-            let mut earlier =
-                others.filter(|it| it.process == instance.process && it.deploy != instance.deploy);
-            if earlier.any(|it| state.is_as_of(it, instance.deploy)) {
-                return;
+            // An instance needs the migrations of its release only if the release changes its process.
+            let is_unchanged = state.replicas_of(instance.env).any(|(_, other)| {
+                other.process == instance.process
+                    && other.deploy != instance.deploy
+                    && state.is_as_of(other, instance.deploy)
+            });
+            if !is_unchanged {
+                let needs = migrations.map(|name| (instance.env, instance.release, name.clone())).collect();
+                self.needs.insert(id, needs);
             }
-            self.needs
-                .insert(id, migrations.map(|it| (instance.env, instance.release, it.clone())).collect());
             return;
         };
+
         if migrations.any(|name| *name == run.of.name) {
             self.migrations.insert(id);
         }
@@ -72,37 +76,64 @@ impl Starts {
 
     /// Checks an instance that a machine has just started, regardless of the control plane's state.
     pub(crate) fn check(&mut self, machines: &[Machine], id: InstanceId) -> Result<(), Violation> {
-        let wrong = |what: String| Err(Violation::new(NAME, what));
-        let is = |run: &InstanceId, outcome: Outcome| {
-            self.confirmed.get(run) == Some(&outcome)
-                || machines.iter().any(|machine| machine.runs.get(run) == Some(&Some(outcome)))
-        };
-        for (env, release, task) in self.needs.get(&id).into_iter().flatten() {
-            let is_for = |of: &NewRun| (of.env, of.release, &of.name) == (*env, *release, task);
-            if !self.runs.iter().any(|(run, of)| is_for(of) && is(run, Outcome::Succeeded)) {
-                return wrong(format!("{id} starts before {task} has succeeded for its release"));
+        self.check_migrations_succeeded(machines, id)?;
+        let Some(run) = self.runs.get(&id) else { return Ok(()) };
+
+        // A run on a host that was confirmed as lost may start late, after its replacement.
+        let is_late = self.confirmed.contains_key(&id) && self.written_off.contains(&id);
+        for earlier in &self.started {
+            let is_repetition =
+                !is_late && is_same_cause(&self.runs[earlier], run) && !self.may_retry(machines, *earlier);
+            if *earlier == id || is_repetition {
+                return broken(format!(
+                    "{id} starts {} for the cause of {earlier}, which has not failed or has no retry left",
+                    run.name
+                ));
             }
         }
-        let Some(run) = self.runs.get(&id) else { return Ok(()) };
-        let is_late = self.confirmed.contains_key(&id) && self.written_off.contains(&id);
-        let is_excused =
-            |it: &InstanceId| is_late || (is(it, Outcome::Failed) && !self.last_attempts.contains(it));
-        let is_repeated =
-            |it: &&InstanceId| **it == id || (is_same_cause(&self.runs[*it], run) && !is_excused(it));
-        if let Some(earlier) = self.started.iter().find(is_repeated) {
-            return wrong(format!(
-                "{id} starts {} for the cause of {earlier}, which has not failed or has no retry left",
-                run.name
-            ));
+
+        if self.is_counted_migration(id) {
+            for other in machines.iter().flat_map(|machine| machine.processes.keys()) {
+                if *other != id && self.is_counted_migration(*other) && self.runs[other].env == run.env {
+                    return broken(format!("the migrations {other} and {id} run at once"));
+                }
+            }
         }
-        let counts = |it: &InstanceId| self.migrations.contains(it) && !self.written_off.contains(it);
-        let mut running = machines.iter().flat_map(|machine| machine.processes.keys());
-        if counts(&id)
-            && let Some(other) = running.find(|it| **it != id && counts(it) && self.runs[*it].env == run.env)
-        {
-            return wrong(format!("the migrations {other} and {id} run at once"));
-        }
+
         self.started.push(id);
         Ok(())
     }
+
+    fn check_migrations_succeeded(&self, machines: &[Machine], id: InstanceId) -> Result<(), Violation> {
+        let Some(needs) = self.needs.get(&id) else { return Ok(()) };
+        for (env, release, task) in needs {
+            let mut attempts = self
+                .runs
+                .iter()
+                .filter(|(_, run)| run.env == *env && run.release == *release && run.name == *task);
+            if !attempts.any(|(run, _)| self.has_ended_as(machines, *run, Outcome::Succeeded)) {
+                return broken(format!("{id} starts before {task} has succeeded for its release"));
+            }
+        }
+        Ok(())
+    }
+
+    /// Whether a run has really had this outcome, or an operator has confirmed that.
+    fn has_ended_as(&self, machines: &[Machine], run: InstanceId, outcome: Outcome) -> bool {
+        self.confirmed.get(&run) == Some(&outcome)
+            || machines.iter().any(|machine| machine.runs.get(&run) == Some(&Some(outcome)))
+    }
+
+    fn may_retry(&self, machines: &[Machine], run: InstanceId) -> bool {
+        self.has_ended_as(machines, run, Outcome::Failed) && !self.last_attempts.contains(&run)
+    }
+
+    /// Whether an instance is a migration, on a host that was not confirmed as lost.
+    fn is_counted_migration(&self, id: InstanceId) -> bool {
+        self.migrations.contains(&id) && !self.written_off.contains(&id)
+    }
+}
+
+fn broken(what: String) -> Result<(), Violation> {
+    Err(Violation::new(NAME, what))
 }

@@ -47,26 +47,34 @@ fn is_in_pool(plan: &NodePlan, id: InstanceId) -> bool {
 impl Machine {
     /// Lets requests arrive. Any environment may get one, because an edge may have any old plan.
     pub(crate) fn receive_requests(&mut self, now: Timestamp, random: &SimRandom) {
-        for env in self.plan.iter().flat_map(|plan| plan.sleep.envs.keys()).filter(|_| random.percent(8)) {
-            self.sleepers.held_until.insert(*env, random_time_within(now, 6, random));
+        let Some(plan) = &self.plan else { return };
+        for env in plan.sleep.envs.keys() {
+            if random.percent(8) {
+                self.sleepers.held_until.insert(*env, random_time_within(now, 6, random));
+            }
         }
     }
 
     /// Lets the pool decide, and stops the instances that it no longer admits.
     pub(super) fn follow_pool(&mut self, now: Timestamp, random: &SimRandom) {
         let Some(plan) = &self.plan else { return };
-        self.processes.retain(|_, it| !matches!(it.stage, Stage::FallingAsleep { until } if now >= until));
+        self.processes
+            .retain(|_, process| !matches!(process.stage, Stage::FallingAsleep { until } if now >= until));
+
         let Sleepers { pool, held_until, ready, .. } = &mut self.sleepers;
         let activity = |env: EnvId| {
-            let own = || plan.sleep.envs[&env].instances.keys();
+            let instances = &plan.sleep.envs[&env].instances;
             Activity {
                 is_held: held_until.get(&env).is_some_and(|until| now < *until),
-                has_new_instance: own().any(|id| !ready.contains(id) && !self.collected.contains(id)),
-                has_processes: own().any(|id| self.processes.contains_key(id)),
+                has_new_instance: instances
+                    .keys()
+                    .any(|id| !ready.contains(id) && !self.collected.contains(id)),
+                has_processes: instances.keys().any(|id| self.processes.contains_key(id)),
                 ..Activity::default()
             }
         };
         pool.step(&plan.sleep, activity, now);
+
         for (id, process) in &mut self.processes {
             let is_replica = matches!(process.stage, Stage::Booting { .. } | Stage::Ready);
             if is_replica && is_in_pool(plan, *id) && !self.sleepers.admits(plan, *id) {
