@@ -116,6 +116,7 @@ async fn serve(app: Arc<App>, stop: watch::Sender<Option<Instant>>) -> io::Resul
         None => None,
     };
     println!("demo-app {} serves on {PLAIN_PORT}, pid {}", app.version, std::process::id());
+
     let mut connections = JoinSet::new();
     loop {
         tokio::select! {
@@ -127,14 +128,15 @@ async fn serve(app: Arc<App>, stop: watch::Sender<Option<Instant>>) -> io::Resul
             Some(_) = connections.join_next() => {}
         }
     }
-    let last = Instant::now() + LINGER;
-    stop.send_replace(Some(last));
+
+    let linger_end = Instant::now() + LINGER;
+    stop.send_replace(Some(linger_end));
     accept_backlog(&mut connections, &app, &plain, secure.as_ref()).await;
     drop((plain, secure));
-    // One more second for answers that are being sent.
-    let drained =
-        timeout_at(last + Duration::from_secs(1), async { while connections.join_next().await.is_some() {} });
-    if drained.await.is_err() {
+
+    // Answers that are being sent get one more second.
+    let all_closed = async { while connections.join_next().await.is_some() {} };
+    if timeout_at(linger_end + Duration::from_secs(1), all_closed).await.is_err() {
         eprintln!("demo-app: {} connections were still open at the end of the wait", connections.len());
     }
     Ok(())
@@ -277,28 +279,37 @@ fn parse(buffer: &mut Vec<u8>) -> io::Result<Option<Request>> {
     let head = String::from_utf8_lossy(&buffer[..end]).into_owned();
     let mut lines = head.split("\r\n");
     let path = lines.next().unwrap_or_default().split(' ').nth(1).unwrap_or("/").to_owned();
-    let header = |wanted: &str| {
-        head.split("\r\n").skip(1).filter_map(|line| line.split_once(':')).find_map(|(name, value)| {
-            name.eq_ignore_ascii_case(wanted).then(|| value.trim().to_ascii_lowercase())
-        })
-    };
-    let length: usize = header("content-length").and_then(|text| text.parse().ok()).unwrap_or(0);
+
+    let length: usize = header(&head, "content-length").and_then(|text| text.parse().ok()).unwrap_or(0);
     if length > BODY_BYTES {
         return Err(io::Error::other("body too long"));
     }
-    if buffer.len() < end + 4 + length {
+    let body_start = end + 4;
+    let body_end = body_start + length;
+    if buffer.len() < body_end {
         return Ok(None);
     }
-    let keep = if header("connection").as_deref() == Some("close") { Keep::Close } else { Keep::Alive };
-    let body = buffer[end + 4..end + 4 + length].to_vec();
-    buffer.drain(..end + 4 + length);
+
+    let keep =
+        if header(&head, "connection").as_deref() == Some("close") { Keep::Close } else { Keep::Alive };
+    let body = buffer[body_start..body_end].to_vec();
+    buffer.drain(..body_end);
     Ok(Some(Request { path, body, keep }))
 }
 
+/// The value of the first header with this name, in lower case.
+fn header(head: &str, wanted: &str) -> Option<String> {
+    let mut headers = head.split("\r\n").skip(1).filter_map(|line| line.split_once(':'));
+    let (_, value) = headers.find(|(name, _)| name.eq_ignore_ascii_case(wanted))?;
+    Some(value.trim().to_ascii_lowercase())
+}
+
+/// Returns the status and the body of a page. The table at the top of this file lists the pages.
 async fn answer(app: &App, request: &Request) -> (&'static str, Vec<u8>) {
     if app.hanging.load(Ordering::Relaxed) {
         std::future::pending::<()>().await;
     }
+
     let path = request.path.split('?').next().unwrap_or("/");
     match path {
         "/" => ("200 OK", name(app)),
@@ -334,22 +345,28 @@ fn name(app: &App) -> Vec<u8> {
 
 /// Sends a request to the database in `DEMO_DATABASE`, and one to the HTTP server in `DEMO_OUTSIDE`.
 async fn call_upstreams() -> io::Result<()> {
-    let call = async |variable: &str, request: &[u8], wanted: &str| {
-        let address =
-            std::env::var(variable).map_err(|_| io::Error::other(format!("{variable} is not set")))?;
-        let failed = |error: io::Error| io::Error::other(format!("{address}: {error}"));
-        let mut stream = TcpStream::connect(&address).await.map_err(failed)?;
-        stream.write_all(request).await.map_err(failed)?;
-        let mut answer = [0; 64];
-        let length = stream.read(&mut answer).await.map_err(failed)?;
-        if answer[..length].starts_with(wanted.as_bytes()) {
-            Ok(())
-        } else {
-            Err(io::Error::other(format!("{address} answers something else")))
-        }
-    };
     call("DEMO_DATABASE", b"PING\r\n", "+PONG").await?;
     call("DEMO_OUTSIDE", b"GET /version HTTP/1.1\r\nConnection: close\r\n\r\n", "HTTP/1.1 200").await
+}
+
+/// Sends a request to the address in an environment variable, and checks how the answer begins.
+async fn call(variable: &str, request: &[u8], expected_start: &str) -> io::Result<()> {
+    let address = std::env::var(variable).map_err(|_| io::Error::other(format!("{variable} is not set")))?;
+    let answer =
+        exchange(&address, request).await.map_err(|error| io::Error::other(format!("{address}: {error}")))?;
+    if !answer.starts_with(expected_start.as_bytes()) {
+        return Err(io::Error::other(format!("{address} answers something else")));
+    }
+    Ok(())
+}
+
+/// Sends a request, and returns the first bytes of the answer.
+async fn exchange(address: &str, request: &[u8]) -> io::Result<Vec<u8>> {
+    let mut stream = TcpStream::connect(address).await?;
+    stream.write_all(request).await?;
+    let mut answer = [0; 64];
+    let length = stream.read(&mut answer).await?;
+    Ok(answer[..length].to_vec())
 }
 
 /// The current configuration and the fingerprint of the secret.

@@ -59,7 +59,6 @@ pub fn run(binary: &Path, dir: &Path) -> Outcome {
 
 /// Writes a script that runs `holdfast` with this server's context and with the builder that has the base image.
 fn write_command_line(binary: &Path, platform: &Platform, builder: &Builder) -> Outcome<PathBuf> {
-    let quoted = |path: &Path| format!("'{}'", path.display().to_string().replace('\'', r"'\''"));
     let own = [("HOLDFAST_CONFIG", platform.context()), ("XDG_CACHE_HOME", platform.dir().join("cache"))];
     let variables = own.into_iter().chain(builder.env().map(|(name, value)| (name, PathBuf::from(value))));
     let exports: Vec<String> =
@@ -70,4 +69,9 @@ fn write_command_line(binary: &Path, platform: &Platform, builder: &Builder) -> 
         .and_then(|()| fs::set_permissions(&path, fs::Permissions::from_mode(0o755)))
         .map_err(|error| Failure::new(format!("write {}", path.display()), error))?;
     Ok(path)
+}
+
+/// Quotes a path for the shell.
+fn quoted(path: &Path) -> String {
+    format!("'{}'", path.display().to_string().replace('\'', r"'\''"))
 }

@@ -52,7 +52,6 @@ fn main() -> ExitCode {
     }
 
     let keep = has_flag("--keep");
-    let option = |name| std::env::args().find_map(|argument| argument.strip_prefix(name).map(str::to_owned));
     let runtime = option("--runtime=").unwrap_or_else(|| "container".to_owned());
     let log = option("--log=").unwrap_or_else(|| "embedded".to_owned());
     let result = match (option("--app=").as_deref(), option("--hosts=").as_deref().unwrap_or("1")) {
@@ -102,6 +101,11 @@ fn main() -> ExitCode {
 
 fn has_flag(flag: &str) -> bool {
     std::env::args().skip(1).any(|argument| argument == flag)
+}
+
+/// The value of the first argument that begins with `prefix`.
+fn option(prefix: &str) -> Option<String> {
+    std::env::args().find_map(|argument| argument.strip_prefix(prefix).map(str::to_owned))
 }
 
 fn run(keep: bool, runtime: Runtime, log: Log) -> Outcome<Vec<String>> {

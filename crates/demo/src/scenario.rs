@@ -112,7 +112,10 @@ impl Scenario {
         }
 
         heading("starting server, agent and edge as three processes");
-        let database = (log == Log::Postgres).then(|| database::start(&mut platform)).transpose()?;
+        let database = match log {
+            Log::Postgres => Some(database::start(&mut platform)?),
+            Log::Embedded => None,
+        };
         let mut summary = Summary { short: length == Length::Short, ..Summary::default() };
         match runtime {
             Runtime::Container => platform.start()?,
@@ -251,15 +254,15 @@ impl Scenario {
 
     /// The instances of the demo app.
     fn instances(&self) -> Vec<Running> {
-        let is_ours = |running: &Running| {
-            if self.runtime == Runtime::MicroVm {
-                return qemu_of(&running.instance).is_some();
-            }
-            let variables =
-                std::fs::read(format!("/proc/{}/environ", running.main().pid)).unwrap_or_default();
-            variables.split(|byte| *byte == 0).any(|pair| pair == b"HOLDFAST_APP=demo")
-        };
-        self.platform.running().into_iter().filter(is_ours).collect()
+        self.platform.running().into_iter().filter(|running| self.is_demo_app(running)).collect()
+    }
+
+    fn is_demo_app(&self, running: &Running) -> bool {
+        if self.runtime == Runtime::MicroVm {
+            return qemu_of(&running.instance).is_some();
+        }
+        let variables = std::fs::read(format!("/proc/{}/environ", running.main().pid)).unwrap_or_default();
+        variables.split(|byte| *byte == 0).any(|pair| pair == b"HOLDFAST_APP=demo")
     }
 
     /// Waits until only this version answers.
@@ -401,6 +404,7 @@ impl Scenario {
         wait_for("the edge to send to it again", TIMEOUT, || {
             (self.platform.metrics().ok()?.of_instance(OPEN, id) > 0).then_some(())
         })?;
+
         self.load()?.settle()?;
         let now = self.platform.metrics()?;
         let cut = now.of_instance(CLOSED_FIRST, id).saturating_sub(before.of_instance(CLOSED_FIRST, id));
@@ -439,6 +443,7 @@ impl Scenario {
         self.record(&name, 0, "serving traffic does not need the server")
     }
 
+    /// Kills every process, and checks that the app returns from what is on disk, without a server.
     fn cut_power(&mut self) -> Outcome {
         heading(
             "power cut: SIGKILL of server, agent, edge and every instance; only agent and edge start again",
@@ -451,6 +456,7 @@ impl Scenario {
         if before.iter().any(|running| running.main().runs()) {
             return Err(Failure("an instance survived the power cut".into()));
         }
+
         let start = Instant::now();
         self.platform.start_agent()?;
         self.platform.start_edge()?;
@@ -465,11 +471,13 @@ impl Scenario {
             "   every route answers {} ms after agent and edge were started",
             self.summary.cold_start_ms
         );
+
         self.load()?.settle()?;
         let tally = self.load()?.take();
         let why = "agent and edge start, then the instances; a single host waits for no server";
         let instances_s = if self.runtime == Runtime::MicroVm { microvms::START_S } else { START_S };
         self.summary.add_outage("power cut", &tally, START_S + instances_s, why);
+
         wait_for("both instances to run", TIMEOUT, || (self.instances().len() == 2).then_some(()))?;
         self.wait_expected_values()?;
         let values = if self.is_full() { "their secret and the last configuration" } else { "their secret" };

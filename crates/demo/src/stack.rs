@@ -159,7 +159,7 @@ fn expect(holds: bool, otherwise: &str) -> Outcome {
 /// Builds what the example's Dockerfile does, from the packages of this machine, and two later releases.
 fn build_images(dir: &Path) -> Outcome {
     let layout = dir.join("image");
-    let failed = |error| Failure::new("make the images", error);
+
     let command = ["gunicorn", "--bind", "0.0.0.0:8000", "django.core.wsgi:get_wsgi_application()"];
     let command = command.map(|word| format!("--config.cmd={word}"));
     let config = [
@@ -169,10 +169,12 @@ fn build_images(dir: &Path) -> Outcome {
     ];
     let config: Vec<&str> = command.iter().map(String::as_str).chain(config).collect();
     Debian { packages: &PACKAGES, files: &[], config: &config }.build(&layout, "0")?;
-    fs::copy(format!("{EXAMPLE}/local.ini"), dir.join("local.ini")).map_err(failed)?;
-    fs::write(dir.join("2.py"), MIGRATION)
-        .and_then(|()| fs::write(dir.join("3.py"), BROKEN))
-        .map_err(failed)?;
+
+    fs::copy(format!("{EXAMPLE}/local.ini"), dir.join("local.ini")).map_err(image_failure)?;
+    fs::write(dir.join("2.py"), MIGRATION).map_err(image_failure)?;
+    fs::write(dir.join("3.py"), BROKEN).map_err(image_failure)?;
+
+    // Each release is the image before it with one more layer.
     let layers = [
         (EXAMPLE, "/app"),
         ("2.py", "/app/shop/migrations/0002_note.py"),
@@ -183,8 +185,9 @@ fn build_images(dir: &Path) -> Outcome {
         let tag = (below + 1).to_string();
         let mut umoci = Command::new("umoci");
         umoci.current_dir(dir).args(["insert", "--image", &image, "--tag", &tag, source, path]);
-        expect(umoci.status().map_err(failed)?.success(), "umoci cannot add a layer")?;
+        expect(umoci.status().map_err(image_failure)?.success(), "umoci cannot add a layer")?;
     }
+
     let config = [
         "--config.cmd=redis-server",
         "--config.cmd=--protected-mode",
@@ -194,4 +197,8 @@ fn build_images(dir: &Path) -> Outcome {
     ];
     Programs { programs: &["/usr/bin/redis-server"], config: &config, ..Programs::default() }
         .build(&layout, "redis")
+}
+
+fn image_failure(error: std::io::Error) -> Failure {
+    Failure::new("make the images", error)
 }

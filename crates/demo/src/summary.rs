@@ -214,10 +214,13 @@ impl Summary {
             );
         }
         println!("{:<44} {:>9}", "all", self.requests());
-        let measured = |ms: u64| (ms > 0).then_some(ms);
+
+        // A time of zero was not measured.
+        let ready_ms = (self.ready_ms > 0).then_some(self.ready_ms);
+        let cold_start_ms = (self.cold_start_ms > 0).then_some(self.cold_start_ms);
         for (what, ms) in [
-            ("first answer on every route after apply", measured(self.ready_ms)),
-            ("every route again after the power cut", measured(self.cold_start_ms)),
+            ("first answer on every route after apply", ready_ms),
+            ("every route again after the power cut", cold_start_ms),
             ("a published value in every running instance", self.config_seen_ms),
             ("a host is ready after join", self.join_ms),
             ("full strength after the death of a host", self.full_strength_ms),
@@ -227,6 +230,7 @@ impl Summary {
                 println!("{what:<44} {ms} ms");
             }
         }
+
         if let Some(lost) = self.numbers_lost {
             println!("numbers lost with a host, as explained       {lost}");
         }

@@ -27,34 +27,42 @@ pub fn check(source: &str, name: &str, output: &str) {
 /// Returns the text that stays on a terminal after `output`: without colours, and without lines that were redrawn.
 pub fn screen(output: &str) -> String {
     let mut lines = vec![String::new()];
-    let mut is_at_start = false;
-    let mut letters = output.chars();
-    while let Some(letter) = letters.next() {
-        match letter {
-            '\r' => is_at_start = true,
+    let mut is_at_line_start = false;
+    let mut characters = output.chars();
+
+    while let Some(character) = characters.next() {
+        match character {
+            '\r' => is_at_line_start = true,
             '\n' => lines.push(String::new()),
             '\x1b' => {
-                let rest = letters.as_str();
-                let end = rest.find(|letter: char| letter.is_ascii_alphabetic()).unwrap_or(rest.len());
-                letters = rest[end..].chars();
-                match letters.next() {
+                // An escape sequence has parameters, and ends with a letter that names its command.
+                let sequence = characters.as_str();
+                let end = sequence.find(|next: char| next.is_ascii_alphabetic()).unwrap_or(sequence.len());
+                let (parameters, rest) = sequence.split_at(end);
+                characters = rest.chars();
+                match characters.next() {
+                    // The cursor moves up, so the lines below it will be redrawn.
                     Some('A') => {
-                        let rows = rest[..end].trim_start_matches('[').parse().unwrap_or(1);
+                        let rows = parameters.trim_start_matches('[').parse().unwrap_or(1);
                         lines.truncate(lines.len().saturating_sub(rows).max(1));
                     }
-                    Some('J' | 'K') if is_at_start => lines.last_mut().expect("there is a line").clear(),
+                    // These commands erase from the cursor on.
+                    Some('J' | 'K') if is_at_line_start => lines.last_mut().expect("there is a line").clear(),
                     _ => {}
                 }
             }
             _ => {
+                // Text after a carriage return replaces the line.
                 let line = lines.last_mut().expect("there is a line");
-                if std::mem::take(&mut is_at_start) {
+                if is_at_line_start {
                     line.clear();
+                    is_at_line_start = false;
                 }
-                line.push(letter);
+                line.push(character);
             }
         }
     }
+
     lines.join("\n").lines().map(|line| format!("{}\n", line.trim_end())).collect()
 }
 

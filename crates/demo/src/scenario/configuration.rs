@@ -49,12 +49,16 @@ impl Scenario {
             let status = self.platform.cli(&["status", "--app", "demo", "--json"]).ok()?.json().ok()?;
             let wait = &status["deploy"]["waits"][0];
             let is_waiting = wait["for"] == "secrets" && wait["names"][0] == "API_KEY";
-            status["why"].get(0).and_then(Value::as_str).filter(|_| is_waiting).map(str::to_owned)
+            if !is_waiting {
+                return None;
+            }
+            status["why"].get(0).and_then(Value::as_str).map(str::to_owned)
         })?;
         println!("   {why}");
         if self.platform.running() != before {
             return Err(Failure("an instance was replaced before its secret was there".into()));
         }
+
         let secret = random_secret()?;
         let set = ["secrets", "set", "API_KEY", "--app", "demo"];
         let receipt = self.platform.cli_as("context", &set, &secret)?.executed()?;

@@ -29,13 +29,14 @@ impl Outside {
         let mut outside = Self { name: name.clone(), server: None };
         let near = format!("{name}a");
         let far = format!("{name}b");
-        let ip = |line: &str| image::run(Command::new("ip").args(line.split(' '))).map(drop);
+
         ip(&format!("netns add {name}"))?;
         ip(&format!("link add {near} type veth peer name {far} netns {name}"))?;
         ip(&format!("address add {NEAR} dev {near}"))?;
         ip(&format!("link set {near} up"))?;
         ip(&format!("-n {name} address add {FAR} dev {far}"))?;
         ip(&format!("-n {name} link set {far} up"))?;
+
         let mut command = Command::new("ip");
         command
             .args(["netns", "exec", &name])
@@ -47,6 +48,11 @@ impl Outside {
         })?;
         Ok(outside)
     }
+}
+
+/// Runs `ip` with the words of a line as its arguments.
+fn ip(line: &str) -> Outcome {
+    image::run(Command::new("ip").args(line.split(' '))).map(drop)
 }
 
 impl Drop for Outside {

@@ -40,7 +40,7 @@ impl Https {
     /// The certificate that the edge serves, if the client accepts it and the app answers.
     pub fn served(&self) -> Option<Vec<u8>> {
         let answer = get_blocking(&self.target, "/", Duration::from_secs(3)).ok()?;
-        answer.certificate.filter(|_| answer.status == 200)
+        if answer.status == 200 { answer.certificate } else { None }
     }
 }
 

@@ -5,9 +5,10 @@ use holdfast_testkit::{Failure, Outcome, Role, get_from_host, wait_for};
 use std::time::Instant;
 
 impl Scenario {
+    /// Deploys an app that sleeps, kills the server, and checks that a request still wakes the app.
     pub(super) fn sleep_without_server(&mut self) -> Outcome {
         heading("an app with sleep_after = \"1s\" sleeps, and a request wakes it while the server is down");
-        let others = self.platform.running().len();
+        let other_instances = self.platform.running().len();
         let manifest = format!(
             "app = \"sleeper\"\nimage = \"{}\"\nsleep_after = \"1s\"\ndeploy.stable = \"200ms\"\n\
              processes.web = {{ memory = \"64Mi\", ports = [8080] }}\nroutes = [{{ process = \"web\" }}]\n",
@@ -19,6 +20,7 @@ impl Scenario {
             Some(status.stdout).filter(|text| text.contains("is asleep"))
         })?;
         println!("   $ holdfast status --app sleeper\n{}", indent(&status));
+
         self.platform.kill_hard(Role::Server);
         let began = Instant::now();
         let answer = get_from_host(self.platform.http_port(), "sleeper.localhost", "/version", TIMEOUT)?;
@@ -29,10 +31,12 @@ impl Scenario {
             "   without a server, one request woke it and was answered after {} ms",
             began.elapsed().as_millis()
         );
+
         wait_for("the app to sleep again", TIMEOUT, || {
-            (self.platform.running().len() == others).then_some(())
+            (self.platform.running().len() == other_instances).then_some(())
         })?;
         println!("   it sleeps again, and has no process");
+
         self.platform.start_server()?;
         self.converged()?;
         self.record("sleep and wake without a server", 0, "the edge and the agent need no server for it")
