@@ -402,12 +402,14 @@ pub fn open(dir: &Path, registries: Registries) -> io::Result<Cache> {
     // Images contain set-user-id programs, which other users of this machine must not reach.
     fs::set_permissions(dir, fs::Permissions::from_mode(0o700))?;
     let dir = dir.canonicalize()?;
+
     let blobs = dir.join("blobs/sha256");
     let tmp = dir.join("tmp");
     remove_tree(&tmp)?;
-    for each in ["blobs/sha256", "disks", "empty", "layers", "partial", "records", "tmp"] {
-        fs::create_dir_all(dir.join(each))?;
+    for subdirectory in ["blobs/sha256", "disks", "empty", "layers", "partial", "records", "tmp"] {
+        fs::create_dir_all(dir.join(subdirectory))?;
     }
+
     let store = Cache {
         blobs: Blobs::new(blobs, tmp),
         dir,

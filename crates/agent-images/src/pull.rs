@@ -144,8 +144,8 @@ async fn config(
 
 /// Unpacks one layer, unless the pull of another image has done that in the meantime.
 ///
-/// A layer that the cache has only for other users is unpacked again, and not just hashed. The chain id of an upper layer
-/// is the hash of a public text, and a blob with that text must not pass as a lowest layer with the same id.
+/// A layer that the cache has only for other users is unpacked again, and not just hashed. The chain id of an upper
+/// layer is the hash of a public text, and a blob with that text must not pass as a lowest layer with the same id.
 async fn unpack_layer(
     store: &Arc<Cache>,
     access: &Access,

@@ -52,7 +52,8 @@ pub fn mount(paths: &InstancePaths, layers: &[PathBuf], namespace: Option<&UserN
         create_empty_dir(scratch)?;
     }
 
-    // The scratch layer provides the merged root directory, so it gets the mode and owner of the image's uppermost layer.
+    // The scratch layer provides the merged root directory, so it gets the mode and owner of the image's uppermost
+    // layer.
     let uppermost = layers.last().ok_or_else(|| io::Error::other("the image has no layer"))?;
     let metadata = fs::metadata(uppermost)?;
     fs::set_permissions(scratch, fs::Permissions::from_mode(metadata.permissions().mode() & 0o7777))?;

@@ -120,10 +120,12 @@ impl Cursor {
             has_gap: false,
         };
         cursor.open_files(since)?;
+
         match cursor.files.first_mut() {
             Some(first) if first.number == from.file => {
                 first.seek(from.offset)?;
             }
+            // The file of the start position is gone or was skipped, so reading begins with the next one.
             Some(first) => {
                 cursor.has_gap = from.file > 0;
                 cursor.at = Position { file: first.number, offset: 0 };

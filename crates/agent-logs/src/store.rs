@@ -483,7 +483,6 @@ fn is_file(part: &Part, file: &Metadata) -> bool {
 
 /// The log files in a directory, the oldest first.
 pub fn parts(dir: &Path) -> io::Result<Vec<Part>> {
-    let mut found = BTreeMap::new();
     let entries = match fs::read_dir(dir) {
         // Most instances have no access log.
         Err(error) if error.kind() == io::ErrorKind::NotFound && dir.ends_with(ACCESS) => {
@@ -491,22 +490,26 @@ pub fn parts(dir: &Path) -> io::Result<Vec<Part>> {
         }
         entries => entries?,
     };
+
+    let mut parts = BTreeMap::new();
     for entry in entries {
+        // A name is `NUMBER`, or `NUMBER.SIZE.zst` for a compressed file.
         let name = entry?.file_name();
         let mut words = name.to_str().unwrap_or_default().split('.');
         let Some(number) = words.next().and_then(|word| word.parse().ok()) else { continue };
         let compressed = match (words.next(), words.next()) {
             (None, _) => None,
-            (Some(text), Some("zst")) => text.parse().ok(),
+            (Some(size), Some("zst")) => size.parse().ok(),
             _ => continue,
         };
-        // During compression both files exist.
+
+        // During compression both files exist, and the compressed one counts.
         let part = Part { number, path: dir.join(&name), compressed };
-        if compressed.is_some() || !found.contains_key(&number) {
-            found.insert(number, part);
+        if compressed.is_some() || !parts.contains_key(&number) {
+            parts.insert(number, part);
         }
     }
-    Ok(found.into_values().collect())
+    Ok(parts.into_values().collect())
 }
 
 /// Creates the second names of the monitor's current and next file, and the next file itself.

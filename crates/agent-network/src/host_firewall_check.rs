@@ -52,7 +52,8 @@ pub fn check_outbound(data_dir: &Path) -> Option<OutboundStatus> {
     Some(if is_open { OutboundStatus::Open } else { OutboundStatus::Blocked { at: target, next: remedy() } })
 }
 
-/// Moves this thread into a network namespace and connects from there. If it cannot move, the machine counts as answering.
+/// Moves this thread into a network namespace and connects from there. If it cannot move, the machine counts as
+/// answering.
 fn answers_in(namespace: &File, to: SocketAddr) -> bool {
     let moved = move_into_link_name_space(namespace.as_fd(), Some(LinkNameSpaceType::Network));
     moved.is_err() || answers(to)

@@ -207,27 +207,31 @@ impl Scenario {
 
     fn cut_power(&mut self) -> Outcome {
         heading("power cut of all three; h2 and h1 boot first, h0 with the server last");
-        let all = self.site.ready_on(&[0, 1, 2])?;
-        let first = self.site.ready_on(&[1, 2])?;
+        let all_instances = self.site.ready_on(&[0, 1, 2])?;
+        let instances_without_server = self.site.ready_on(&[1, 2])?;
         self.site.hosts.kill_all()?;
+
         let start = Instant::now();
-        [2, 1].into_iter().try_for_each(|index| self.site.hosts.start(index))?;
+        self.site.hosts.start(2)?;
+        self.site.hosts.start(1)?;
         for (name, target) in self.site.routes(1)? {
             self.site
                 .hosts
                 .wait(name, || (self.site.hosts.get(&target, "/").ok()?.status == 200).then_some(()))?;
         }
         self.summary.cold_start_ms = ms(start);
-        self.site.wait_answers_from(1, &first)?;
+        self.site.wait_answers_from(1, &instances_without_server)?;
         println!("   the edge on h1 serves from both hosts, without a server");
+
         self.site.hosts.start(0)?;
-        if self.site.wait_full_strength(&[0, 1, 2])? != all {
+        if self.site.wait_full_strength(&[0, 1, 2])? != all_instances {
             return Err(Failure("an instance was replaced after the power cut".into()));
         }
         self.site.wait_answering(UPSTREAM_PATH)?;
         let tally = self.site.take()?;
         let why = "h2 and h1 wait for a server and start their instances, then h0 does";
         self.summary.add_outage("power cut of all hosts", &tally, 2 * (BOOT_WAIT_S + START_S), why);
+
         pause("more load in this state", HOLD)?;
         self.summary.add_views(&self.site.hosts.json(&["views", "rebuild"])?);
         self.record("after the power cut; views rebuilt", "the same instances run as before")

@@ -51,10 +51,36 @@ fn main() -> ExitCode {
         };
     }
 
+    match run_selected() {
+        Ok(violations) if violations.is_empty() => {
+            println!("\nthe demo passed");
+            let has_full_version = option("--app=").is_none() && option("--hosts=").as_deref() != Some("3");
+            if has_full_version && !has_flag("--full") {
+                println!(
+                    "This was the short demo. Add FULL=1 to `make demo` for HTTPS, configuration and more."
+                );
+            }
+            ExitCode::SUCCESS
+        }
+        Ok(violations) => {
+            println!("\nthe demo failed:\n  {}", violations.join("\n  "));
+            ExitCode::FAILURE
+        }
+        Err(failure) => {
+            println!("\nthe demo stopped: {failure}\nlogs: target/demo/logs");
+            ExitCode::FAILURE
+        }
+    }
+}
+
+/// Runs the demo that the arguments select, and returns its failed expectations. Refuses options that do not go
+/// together.
+fn run_selected() -> Outcome<Vec<String>> {
     let keep = has_flag("--keep");
     let runtime = option("--runtime=").unwrap_or_else(|| "container".to_owned());
     let log = option("--log=").unwrap_or_else(|| "embedded".to_owned());
-    let result = match (option("--app=").as_deref(), option("--hosts=").as_deref().unwrap_or("1")) {
+
+    match (option("--app=").as_deref(), option("--hosts=").as_deref().unwrap_or("1")) {
         (None, "1") if log == "postgres" && runtime == "container" && !keep => {
             run(keep, Runtime::Container, Log::Postgres)
         }
@@ -76,26 +102,6 @@ fn main() -> ExitCode {
             Err(Failure(format!("the demo runs on 1 or 3 hosts, not on {other}")))
         }
         (Some(other), _) => Err(Failure(format!("there is no app {other}; try APP=stack"))),
-    };
-    match result {
-        Ok(violations) if violations.is_empty() => {
-            println!("\nthe demo passed");
-            let has_full_version = option("--app=").is_none() && option("--hosts=").as_deref() != Some("3");
-            if has_full_version && !has_flag("--full") {
-                println!(
-                    "This was the short demo. Add FULL=1 to `make demo` for HTTPS, configuration and more."
-                );
-            }
-            ExitCode::SUCCESS
-        }
-        Ok(violations) => {
-            println!("\nthe demo failed:\n  {}", violations.join("\n  "));
-            ExitCode::FAILURE
-        }
-        Err(failure) => {
-            println!("\nthe demo stopped: {failure}\nlogs: target/demo/logs");
-            ExitCode::FAILURE
-        }
     }
 }
 

@@ -63,11 +63,14 @@ impl AccessLog {
         let mut batches = self.queues.batches.lock();
         let has_sender = batches.contains_key(&network);
         let batch = batches.entry(network).or_default();
+
+        // The line is appended first, and removed again if it exceeds the share of its instance.
         let before = batch.text.len();
         access_log::push(&mut batch.text, instance, line);
         let held = batch.bytes.entry(instance).or_default();
         let length = (batch.text.len() - before) as u64;
-        if *held + length <= share(*held, (limits::ACCESS_LOG_BATCH_BYTES - before) as u64) {
+        let free = (limits::ACCESS_LOG_BATCH_BYTES - before) as u64;
+        if *held + length <= share(*held, free) {
             *held += length;
             batch.lines += 1;
         } else {
@@ -106,25 +109,15 @@ impl Queues {
             if let Some(instance) = batch.over_share {
                 tracing::warn!(%instance, "an instance has more access log lines than its share; some are dropped");
             }
-            let mut error = io::Error::from(io::ErrorKind::TimedOut);
-            let attempts = async {
-                loop {
-                    match send(&socket, &batch.text).await {
-                        Ok(refused) => return refused,
-                        Err(last) => error = last,
-                    }
-                    sleep(limits::ACCESS_LOG_SEND_INTERVAL.into()).await;
+            match send_with_retries(&socket, &batch.text).await {
+                Ok(refused) => self.drop_lines(refused.into()),
+                Err(error) => {
+                    self.drop_lines(batch.lines);
+                    tracing::warn!(
+                        lines = batch.lines, %error,
+                        "access logs are dropped: the agent of their instances must run on this machine, and the edge as root"
+                    );
                 }
-            };
-            let sent = timeout(ACCESS_LOG_WAIT.into(), attempts).await;
-            if let Ok(refused) = sent {
-                self.drop_lines(refused.into());
-            } else {
-                self.drop_lines(batch.lines);
-                tracing::warn!(
-                    lines = batch.lines, %error,
-                    "access logs are dropped: the agent of their instances must run on this machine, and the edge as root"
-                );
             }
             sleep(limits::ACCESS_LOG_SEND_INTERVAL.into()).await;
         }
@@ -137,6 +130,22 @@ impl Queues {
         batches.insert(network, Batch::default());
         Some(batch)
     }
+}
+
+/// Repeats [`send`] until it succeeds. After [`ACCESS_LOG_WAIT`], returns the error of the last attempt.
+async fn send_with_retries(socket: &str, batch: &[u8]) -> io::Result<u32> {
+    let mut last_error = io::Error::from(io::ErrorKind::TimedOut);
+    let attempts = async {
+        loop {
+            match send(socket, batch).await {
+                Ok(refused) => return refused,
+                Err(error) => last_error = error,
+            }
+            sleep(limits::ACCESS_LOG_SEND_INTERVAL.into()).await;
+        }
+    };
+    let result = timeout(ACCESS_LOG_WAIT.into(), attempts).await;
+    result.map_err(|_| last_error)
 }
 
 /// Sends a batch. Returns the number of lines that the agent has not stored.

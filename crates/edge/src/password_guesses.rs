@@ -51,7 +51,7 @@ struct Failures {
 }
 
 impl Guesses {
-    /// Counts a guess and rules on it. `now_ms` is of a steady clock.
+    /// Counts a guess, and decides whether its client is admitted. `now_ms` comes from a monotonic clock.
     pub fn judge(&mut self, client: ClientAddress, guess: Guess, now_ms: u64) -> Ruling {
         let window = now_ms / GUESS_WINDOW_MS;
         if window > self.window {
@@ -59,10 +59,15 @@ impl Guesses {
             self.total = 0;
             self.failures.clear();
         }
-        let is_client_over = self.failures.get(&client).is_some_and(|own| own.count >= CLIENT_GUESSES_MAX);
-        if is_client_over || (self.total >= ROUTE_GUESSES_MAX && !self.known.contains(&client)) {
+
+        // The limit of the route does not apply to clients that have given the right password before.
+        let is_client_over_limit =
+            self.failures.get(&client).is_some_and(|failures| failures.count >= CLIENT_GUESSES_MAX);
+        let is_route_over_limit = self.total >= ROUTE_GUESSES_MAX && !self.known.contains(&client);
+        if is_client_over_limit || is_route_over_limit {
             return Ruling::Limited;
         }
+
         match guess {
             Guess::Right => {
                 if self.known.len() >= KNOWN_CLIENTS_MAX && !self.known.contains(&client) {
@@ -72,11 +77,12 @@ impl Guesses {
                 Ruling::Admitted
             }
             Guess::Wrong(hash) => {
-                let own = self.failures.entry(client).or_default();
-                // After the password has changed, a browser sends the old one for each image of a page.
-                if own.count == 0 || own.last != hash {
-                    own.count += 1;
-                    own.last = hash;
+                // A repeated guess counts once: after the password has changed, a browser sends the old one for each
+                // image of a page.
+                let failures = self.failures.entry(client).or_default();
+                if failures.count == 0 || failures.last != hash {
+                    failures.count += 1;
+                    failures.last = hash;
                     self.total = self.total.saturating_add(1);
                 }
                 Ruling::Refused

@@ -59,10 +59,13 @@ pub fn take(
     route: &Route,
     others: u32,
 ) -> Result<Shares, OverShare> {
-    let is_upper = others >= route.options.max_connections / 2;
-    let of_route = is_upper.then(|| route.requests.try_take(address)).transpose()?;
-    let stream = streams.map(|streams| streams.take(route.env, address)).transpose()?;
-    Ok(Shares { _route: of_route, ..stream.unwrap_or_default() })
+    let is_in_upper_half = others >= route.options.max_connections / 2;
+    let route_permit = if is_in_upper_half { Some(route.requests.try_take(address)?) } else { None };
+    let stream_shares = match streams {
+        Some(streams) => streams.take(route.env, address)?,
+        None => Shares::default(),
+    };
+    Ok(Shares { _route: route_permit, ..stream_shares })
 }
 
 #[cfg(test)]

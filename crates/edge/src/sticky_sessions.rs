@@ -54,7 +54,10 @@ impl Affinity {
 
     /// The `Set-Cookie` header for a response of this target, unless the client has that cookie.
     pub fn cookie(self, target: &Target, path: &PathPrefix, attributes: &str) -> Option<HeaderValue> {
-        let tag = Some(tag(target)).filter(|tag| Some(*tag) != self.named)?;
+        let tag = tag(target);
+        if self.named == Some(tag) {
+            return None;
+        }
         HeaderValue::from_str(&format!("{NAME}{tag:016x}; Path={path}; HttpOnly{attributes}")).ok()
     }
 }

@@ -124,8 +124,10 @@ impl Waker {
         loop {
             sleep(IDLE_INTERVAL).await;
             let mut usage = self.usage.lock();
-            if !std::mem::take(&mut usage.was_used) && usage.open == 0 {
-                return usage.statuses.clear();
+            let was_used = std::mem::take(&mut usage.was_used);
+            if !was_used && usage.open == 0 {
+                usage.statuses.clear();
+                return;
             }
         }
     }
@@ -166,7 +168,8 @@ impl Waker {
     }
 
     fn set_status(&self, index: usize, status: Status) {
-        if std::mem::replace(&mut self.usage.lock().statuses[index], status) != status {
+        let previous = std::mem::replace(&mut self.usage.lock().statuses[index], status);
+        if previous != status {
             self.changed.notify_waiters();
         }
     }
@@ -211,13 +214,14 @@ impl Hold {
     /// Notes that no instance has accepted a connection. Returns how long to wait before another try, if there is to be one.
     pub fn retry_after(&mut self) -> Option<Duration> {
         let waker = self.waker.as_ref()?;
-        let limit = match waker.status() {
-            _ if waker.hosts.iter().all(|host| host.is_silent()) => return None,
-            Status::Awake => AWAKE_RETRY_TIME,
-            _ => NO_AGENT_RETRY_TIME,
-        };
-        (self.failing_since.get_or_insert_with(Instant::now).elapsed() < Duration::from(limit))
-            .then_some(RETRY_INTERVAL)
+        let status = waker.status();
+        if waker.hosts.iter().all(|host| host.is_silent()) {
+            return None;
+        }
+
+        let limit = if status == Status::Awake { AWAKE_RETRY_TIME } else { NO_AGENT_RETRY_TIME };
+        let failing_since = self.failing_since.get_or_insert_with(Instant::now);
+        if failing_since.elapsed() < Duration::from(limit) { Some(RETRY_INTERVAL) } else { None }
     }
 }
 

@@ -71,11 +71,13 @@ pub fn round(seed: u64, mistake: Option<Mistake>) -> Result<Tally, Violation> {
         in_doubt: None,
         tally: Tally::default(),
     };
+
     machine.create()?;
     for _ in 0..3 + machine.random.below(4) {
         let Some((wal, state)) = machine.start()? else { continue };
         machine.live(wal, state)?;
     }
+
     // The last start has no faults: every acknowledged write must be present.
     machine.disk.clear_faults();
     machine.disk.set_capacity(None);
@@ -236,7 +238,8 @@ impl Machine {
         }
     }
 
-    /// Lets the sequencer decide a few batches, and appends them as one group. Returns how the process ends, if it does.
+    /// Lets the sequencer decide a few batches, and appends them as one group. Returns how the process ends, if it
+    /// does.
     fn append(
         &mut self,
         wal: &mut Wal,

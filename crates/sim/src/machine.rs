@@ -207,6 +207,7 @@ impl Machine {
         changes: &mut Vec<(InstanceId, Change)>,
     ) {
         let Some(plan) = &self.plan else { return };
+
         self.processes.retain(|&id, process| {
             let is_wanted = plan.instances.get(&id).is_some_and(|wanted| wanted.desired == Desired::Running);
             match process.stage {
@@ -378,8 +379,15 @@ impl Machine {
 impl Machine {
     /// The running instances whose limit is not the cap of the stored plan, each with that cap.
     pub(crate) fn unapplied_caps(&self) -> BTreeMap<InstanceId, ByteSize> {
-        let planned = self.plan.iter().flat_map(|plan| &plan.instances).map(|(id, it)| (*id, it.spec.memory));
-        planned.filter(|(id, cap)| self.processes.get(id).is_some_and(|it| it.spec.memory != *cap)).collect()
+        let mut caps = BTreeMap::new();
+        for (id, planned) in self.plan.iter().flat_map(|plan| &plan.instances) {
+            if let Some(process) = self.processes.get(id)
+                && process.spec.memory != planned.spec.memory
+            {
+                caps.insert(*id, planned.spec.memory);
+            }
+        }
+        caps
     }
 
     /// Raises limits as soon as sleepers allow, and lowers them late, as a kernel does that cannot free the memory yet.

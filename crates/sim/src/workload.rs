@@ -29,7 +29,7 @@ pub(crate) fn begin(random: &SimRandom) -> Command {
     })
 }
 
-/// The next few proposals.
+/// Draws the next few proposals of a client. Adds the new requests to `sent`, from which it sometimes resends one.
 pub(crate) fn proposals(
     state: &State,
     random: &SimRandom,
@@ -41,12 +41,14 @@ pub(crate) fn proposals(
         let command = begin(random);
         proposals.push(Proposal { command, actor: Actor::System, judged: None, request: None, cause: None });
     }
+
     for _ in 0..=random.below(6) {
         // A client without a response resends its request.
         if !sent.is_empty() && random.percent(15) {
             proposals.push(sent[random.below(sent.len() as u64) as usize].clone());
             continue;
         }
+
         let mut body = [0; 32];
         body[..16].copy_from_slice(&random.u128().to_le_bytes());
         let request = RequestId::from_parts(now, random.u128());
@@ -56,6 +58,7 @@ pub(crate) fn proposals(
         sent.push(proposal.clone());
         proposals.push(proposal);
     }
+
     if random.percent(5) {
         let to = now.minus(DurationMs::from_secs(24 * 3600));
         let command = Command::Request(RequestCommand::MoveHorizon { to });

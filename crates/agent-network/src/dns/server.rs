@@ -137,12 +137,13 @@ pub(super) struct Server {
 }
 
 impl Server {
-    /// Uses these sockets and files, and `hosts` beside `resolv_conf`.
+    /// Creates a resolver on these sockets. It reads `table`, `resolv_conf`, and the file `hosts` beside `resolv_conf`.
     pub(super) fn new(udp: OwnedFd, tcp: OwnedFd, table: PathBuf, resolv_conf: PathBuf) -> io::Result<Self> {
         let udp = UdpSocket::from(udp);
         let tcp = TcpListener::from(tcp);
         udp.set_nonblocking(true)?;
         tcp.set_nonblocking(true)?;
+
         let files = Files {
             table: WatchedFile::new(table, Table::default(), |text| serde_json::from_str(text).ok()),
             hosts: WatchedFile::new(resolv_conf.with_file_name("hosts"), Hosts::new(), |text| {
@@ -152,8 +153,11 @@ impl Server {
                 Some(ResolvConf::parse(text, &std::fs::read_to_string(HOST_NAME).unwrap_or_default()))
             }),
         };
+
+        // Each forwarded query needs a socket, so the limit of open files may reduce their number.
         let open_files = holdfast_rt::open_files(RESOLVER_QUERIES_MAX + RESOLVER_OWN_FILES);
         let slots = open_files.saturating_sub(RESOLVER_OWN_FILES).clamp(1, RESOLVER_QUERIES_MAX);
+
         Ok(Self {
             own: udp.local_addr()?.ip(),
             udp: tokio::net::UdpSocket::from_std(udp)?,

@@ -76,11 +76,12 @@ impl RemoteAccess {
         access
     }
 
-    /// The sets, and the chains that the table of `firewall.rs` jumps to. `direct`: edges that are configured to
-    /// connect outside the overlay.
+    /// Returns the sets and chains for traffic with other hosts, and adds the sets' elements to `elements`. The main
+    /// chains of the firewall jump to these chains. `direct` lists the edges that connect outside the overlay.
     pub(crate) fn rules(&self, direct: &[Ipv6Addr], elements: &mut Elements) -> String {
         let sets = self.sets(direct, elements);
         let from_overlay = from_overlay();
+
         format!(
             "{sets}
   {from_overlay}

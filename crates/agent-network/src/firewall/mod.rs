@@ -207,7 +207,8 @@ impl Firewall {
         let previous = self.last();
         let rules = self.rules(access());
 
-        // Listing the table is slow. It is skipped if no program has touched the rules and there are no refusals to read.
+        // Listing the table is slow. It is skipped if no program has touched the rules and there are no refusals to
+        // read.
         let mut intact = None;
         if let Ok(loaded) = &previous {
             let may_skip_listing = is_untouched && self.has_refused_nothing().await;
@@ -377,8 +378,8 @@ impl Firewall {
         Rules { parts, elements }
     }
 
-    /// Returns the chains that do not change with plans. Other parts of the rules fill the empty ones. `ours` is the set
-    /// of this agent's interface groups.
+    /// Returns the chains that do not change with plans. Other parts of the rules fill the empty ones. `ours` is the
+    /// set of this agent's interface groups.
     fn chains(&self, ours: &str) -> String {
         let gateway = self.gateway;
         let EdgeRules { from_edges, unmasked } = self.rules_for_edges();

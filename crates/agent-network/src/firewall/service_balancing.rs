@@ -95,7 +95,8 @@ impl Services {
         }
     }
 
-    /// Lets an instance on this host reach itself through its service address. Until it is ready, it reaches only itself.
+    /// Lets an instance on this host reach itself through its service address. Until it is ready, it reaches only
+    /// itself.
     fn add_local_server(&mut self, service: &Service, entry: &Entry) {
         for address in service.addresses.iter().copied() {
             let Some(own) = address_in_family(entry, address) else { continue };
@@ -195,8 +196,8 @@ impl Services {
     }
 }
 
-/// The environments on this host that get the addresses of a service: its own, and those that it allows. Names lead only
-/// to environments of the same name, so the others are left out.
+/// The environments on this host that get the addresses of a service: its own, and those that it allows. Names lead
+/// only to environments of the same name, so the others are left out.
 fn callers_of<'a>(
     service: &Service,
     plan: &NodePlan,

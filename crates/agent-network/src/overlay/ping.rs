@@ -36,33 +36,41 @@ impl Pinger {
     /// Sends a packet of each size to its address, and returns the round-trip times of those that were answered.
     pub(super) async fn ping(&self, probes: &[(Ipv6Addr, u16)], timeout: Duration) -> Vec<Option<Duration>> {
         let deadline = Instant::now() + timeout;
-        // Type, code, checksum (by the kernel), identifier, sequence number, and data that tells this call from others.
+
+        // An echo request has a type, a code, a checksum that the kernel fills in, an identifier, a sequence number,
+        // and data. The sequence number is the index of the probe, and the data tells this call from others.
+        let call_id = rustix::time::clock_gettime(rustix::time::ClockId::Monotonic).tv_nsec as u32;
         let mut packet = [0; limits::OVERLAY_MTU_MAX as usize];
-        let call = rustix::time::clock_gettime(rustix::time::ClockId::Monotonic).tv_nsec as u32;
         packet[0] = ECHO_REQUEST;
-        packet[8..12].copy_from_slice(&call.to_be_bytes());
-        let mut sent = Vec::new();
-        for (nth, (address, size)) in (0u16..).zip(probes) {
-            packet[6..8].copy_from_slice(&nth.to_be_bytes());
-            sent.push(Instant::now());
+        packet[8..12].copy_from_slice(&call_id.to_be_bytes());
+
+        let mut sent_at = Vec::new();
+        for (sequence, (address, size)) in (0u16..).zip(probes) {
+            packet[6..8].copy_from_slice(&sequence.to_be_bytes());
+            sent_at.push(Instant::now());
             let sending = self.0.send_to(&packet[..usize::from(*size) - IPV6_HEADER], (*address, 0));
             // A probe that cannot be sent is lost.
             let _ = tokio::time::timeout_at(deadline, sending).await;
         }
-        let mut times = vec![None; probes.len()];
+
+        // Replies that are already queued are read even after the deadline. The second limit ends a flood of them.
+        let mut round_trips = vec![None; probes.len()];
         let mut reply = [0; 12];
-        while times.contains(&None) && Instant::now() < deadline + timeout {
+        while round_trips.contains(&None) && Instant::now() < deadline + timeout {
             let Ok(received) = tokio::time::timeout_at(deadline, self.0.recv_from(&mut reply)).await else {
                 break;
             };
             let Ok((12, from)) = received else { continue };
-            let nth = usize::from(u16::from_be_bytes([reply[6], reply[7]]));
-            let is_expected = probes.get(nth).is_some_and(|(address, _)| IpAddr::V6(*address) == from.ip());
-            if reply[0] == ECHO_REPLY && reply[8..] == call.to_be_bytes() && is_expected {
-                times[nth].get_or_insert(sent[nth].elapsed());
+
+            let index = usize::from(u16::from_be_bytes([reply[6], reply[7]]));
+            let answers_this_call = reply[0] == ECHO_REPLY && reply[8..] == call_id.to_be_bytes();
+            let is_from_probed_address =
+                probes.get(index).is_some_and(|(address, _)| IpAddr::V6(*address) == from.ip());
+            if answers_this_call && is_from_probed_address {
+                round_trips[index].get_or_insert(sent_at[index].elapsed());
             }
         }
-        times
+        round_trips
     }
 
     /// The largest packet up to `limit` that reaches an address; zero if only small ones do, and none if the link is

@@ -125,23 +125,27 @@ struct Uploading {
 impl Upload {
     /// A body of at most `limit` bytes.
     pub fn new(body: Source, head: &Parts, client: &Arc<Client>, limit: u64) -> Self {
-        Self((!body.is_end_stream()).then(|| {
-            let since = Instant::now();
-            let buffer = Buffer::default();
-            let progress = Progress { since, waits_for_client: false, failure: None, sender: None, buffer };
-            let client = Arc::clone(client);
-            let progress = Arc::new(Mutex::new(progress));
-            let is_coming = head.version == Version::HTTP_2 || !head.headers.contains_key(EXPECT);
-            Box::new(Uploading {
-                body,
-                client,
-                buffered: 0,
-                is_received: false,
-                is_coming,
-                room: limit,
-                progress,
-            })
-        }))
+        if body.is_end_stream() {
+            return Self(None);
+        }
+
+        let progress = Progress {
+            since: Instant::now(),
+            waits_for_client: false,
+            failure: None,
+            sender: None,
+            buffer: Buffer::default(),
+        };
+        let is_coming = head.version == Version::HTTP_2 || !head.headers.contains_key(EXPECT);
+        Self(Some(Box::new(Uploading {
+            body,
+            client: Arc::clone(client),
+            buffered: 0,
+            is_received: false,
+            is_coming,
+            room: limit,
+            progress: Arc::new(Mutex::new(progress)),
+        })))
     }
 
     /// The body's handle; `None` if the body is empty.
@@ -176,12 +180,12 @@ impl Drop for Upload {
     /// Discards the rest of a body that was refused, or answered early. Closing instead would reset the connection or
     /// stream, and many clients then report that and not the response (RFC 9112, 9.6).
     fn drop(&mut self) {
-        let Some(mut upload) =
-            self.0.take().filter(|upload| upload.is_coming && !upload.body.is_end_stream())
-        else {
+        let Some(mut upload) = self.0.take() else { return };
+        if !upload.is_coming || upload.body.is_end_stream() {
             return;
-        };
-        // There is none while the process ends.
+        }
+
+        // There is no runtime while the process ends.
         let Ok(runtime) = tokio::runtime::Handle::try_current() else { return };
         let request = upload.client.begin_request();
         runtime.spawn(timeout(HTTP_LINGER.into(), async move {
@@ -218,17 +222,19 @@ impl Uploading {
         })))
     }
 
-    /// Reads to the end. If the room ends first, the rest of a body with a length is streamed. One without is refused:
-    /// many apps would take it for empty.
+    /// Reads the whole body into the buffer. If the buffer runs out of room, the rest of a body with a length is
+    /// streamed. A body without a length is refused then, because many apps would take it for empty.
     async fn fill_buffer(&mut self, exchange: &Exchange, holders: Holders) -> Result<(), Refusal> {
         let room = &exchange.request.client.shared.bodies;
         let pause = Duration::from(exchange.options.client_timeout);
         let mut buffer = Buffer::default();
         let mut deadline = Instant::now() + pause;
+
         loop {
             let next = timeout_at(deadline, poll_fn(|context| self.poll(context))).await;
             let Some(frame) = next.map_err(|_| Refusal::SlowClient)? else { break };
             let Ok(data) = frame?.into_data() else { continue };
+
             match timeout(HTTP_DISK_WAIT.into(), buffer.push(&data, room, holders)).await {
                 Ok(Ok(())) => {}
                 Ok(Err(error)) if self.body.left().is_some() => {
@@ -244,8 +250,12 @@ impl Uploading {
                     return Err(Refusal::NoRoom);
                 }
             }
-            deadline = (deadline + HTTP_TIME_PER_BYTE * data.len() as u32).min(Instant::now() + pause);
+
+            // Each byte earns the client more time, but never more than one full pause from now.
+            let earned = HTTP_TIME_PER_BYTE * data.len() as u32;
+            deadline = (deadline + earned).min(Instant::now() + pause);
         }
+
         self.buffered = buffer.size();
         self.progress.lock().buffer = buffer;
         Ok(())
@@ -260,11 +270,14 @@ impl Body for Upload {
         let Some(upload) = &mut self.0 else { return Poll::Ready(None) };
         let is_buffered = upload.buffered > 0;
         let polled = if is_buffered { upload.poll_buffer(context) } else { upload.poll(context) };
+
         let mut progress = upload.progress.lock();
         if let Some(failure) = progress.failure {
             return Poll::Ready(Some(Err(failure)));
         }
-        progress.sender = polled.is_pending().then(|| context.waker().clone());
+
+        // The exchange reads this progress to decide whose timeout applies.
+        progress.sender = if polled.is_pending() { Some(context.waker().clone()) } else { None };
         if polled.is_ready() || !progress.waits_for_client {
             progress.since = Instant::now();
         }
@@ -276,15 +289,17 @@ impl Body for Upload {
     }
 
     fn is_end_stream(&self) -> bool {
-        self.0
-            .as_ref()
-            .is_none_or(|upload| upload.buffered == 0 && (upload.is_received || upload.body.is_end_stream()))
+        let Some(upload) = &self.0 else { return true };
+        upload.buffered == 0 && (upload.is_received || upload.body.is_end_stream())
     }
 
     fn size_hint(&self) -> SizeHint {
         let Some(upload) = &self.0 else { return SizeHint::with_exact(0) };
         let left = if upload.is_received { Some(0) } else { upload.body.left() };
-        left.map_or_else(SizeHint::default, |left| SizeHint::with_exact(upload.buffered + left))
+        match left {
+            Some(left) => SizeHint::with_exact(upload.buffered + left),
+            None => SizeHint::default(),
+        }
     }
 }
 
@@ -319,10 +334,13 @@ impl Download {
         if body.is_end_stream() {
             connection.give_back();
         }
-        let lengths = READ_AHEAD_MIN_BYTES..=exchange.options.max_body.bytes();
-        let length =
-            body.size_hint().exact().filter(|it| version == Version::HTTP_11 && lengths.contains(it));
-        let ahead = length.zip(exchange.buffer_holders);
+
+        // A large HTTP/1 response is read ahead, if its route buffers bodies.
+        let large_lengths = READ_AHEAD_MIN_BYTES..=exchange.options.max_body.bytes();
+        let length = body.size_hint().exact();
+        let is_large = length.is_some_and(|length| large_lengths.contains(&length));
+        let buffer_holders = exchange.buffer_holders;
+
         let app = Box::new(Downloading {
             body,
             connection,
@@ -332,9 +350,11 @@ impl Download {
             timer: None,
             lost: None,
         });
-        match ahead {
-            Some((length, holders)) => Self::Ahead(ReadAhead::start(app, Some(length), holders)),
-            None => Self::Stream(app),
+        match buffer_holders {
+            Some(holders) if is_large && version == Version::HTTP_11 => {
+                Self::Ahead(ReadAhead::start(app, length, holders))
+            }
+            _ => Self::Stream(app),
         }
     }
 

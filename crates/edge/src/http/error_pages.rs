@@ -106,6 +106,7 @@ pub fn refusal(refusal: Refusal, id: &HeaderValue, form: Form) -> Response<Downl
         Form::Text => text(format!("{status}\n{refusal}\nRequest ID: {shown}\n")),
         Form::Empty => Response::new(Download::Page(None)),
     };
+
     *response.status_mut() = status;
     response.headers_mut().insert(REQUEST_ID, id.clone());
     if status == StatusCode::SERVICE_UNAVAILABLE && refusal != Refusal::Stopped {

@@ -91,7 +91,8 @@ pub fn cut_short(seed: u64, cut: Cut) -> CutShort {
     CutShort { round, happened, promotion_result, moved }
 }
 
-/// Forms a cluster, isolates its leader, and changes the leader with a power cut in between. Then checks the invariants.
+/// Forms a cluster, isolates its leader, and changes the leader with a power cut in between. Then checks the
+/// invariants.
 async fn run(cluster: Arc<SimCluster>, cut: Cut, outcome: Arc<Mutex<PowerCutOutcome>>) {
     faults::reset_network(&cluster);
     cluster.start_all();

@@ -50,11 +50,12 @@ impl Transport for MemberTransport {
             let Some(delays) = cluster.delays(from, to) else {
                 return cluster.silence(reply, receiver).await;
             };
+
             let mut reply = Some(reply);
-            let doubled = delays.len() > 1;
-            for (index, delay) in delays.into_iter().enumerate() {
+            let is_doubled = delays.len() > 1;
+            for delay in delays {
                 // Only the response to the first copy is delivered.
-                let reply = if index == 0 { reply.take() } else { None };
+                let reply = reply.take();
                 let cluster = Arc::clone(&cluster);
                 let message = message.clone();
                 spawn_detached(async move {
@@ -64,7 +65,7 @@ impl Transport for MemberTransport {
             }
             cluster.count(|tally| {
                 tally.messages += 1;
-                tally.doubled += u64::from(doubled);
+                tally.doubled += u64::from(is_doubled);
             });
             receiver.await.unwrap_or_else(|_| Err(TransportError::Lost("no answer came".into())))
         }

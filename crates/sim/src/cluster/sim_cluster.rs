@@ -417,8 +417,8 @@ impl SimCluster {
             tasks.kill(life.process);
         }
 
-        // Sometimes the disk is copied, for a later start under the old identity. The only voter is not copied: its copy
-        // would be a cluster of its own, with no peer to refuse it.
+        // Sometimes the disk is copied, for a later start under the old identity. The only voter is not copied: its
+        // copy would be a cluster of its own, with no peer to refuse it.
         let had_peers = life.running.as_ref().is_some_and(|running| running.log.status().voters.len() > 1);
         let should_copy = self.random.percent(50) && had_peers;
         let process = life.process;

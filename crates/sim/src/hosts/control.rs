@@ -272,23 +272,9 @@ impl Control {
                 Event::NodeHealthChanged { node, health: NodeHealth::Offline },
             ) => self.confirm_lost(*node),
             (
-                Some(mistake @ (Mistake::RestoredWhenOffline | Mistake::RecreatedWhenOffline)),
+                Some(Mistake::RestoredWhenOffline | Mistake::RecreatedWhenOffline),
                 Event::NodeHealthChanged { node, health: NodeHealth::Offline },
-            ) => {
-                let state = self.state.clone();
-                for (id, volume) in state.volumes.on_node(*node).filter(|(_, volume)| volume.is_current()) {
-                    if mistake == Mistake::RecreatedWhenOffline {
-                        self.delete_volume(id);
-                        continue;
-                    }
-                    for destination in state.nodes.keys() {
-                        if self.restore(volume, *destination).is_ok() {
-                            break;
-                        }
-                    }
-                }
-                return;
-            }
+            ) => return self.give_up_volumes(*node),
             (Some(Mistake::FreedWhenReleased), &Event::InstanceReleased { instance, .. }) => {
                 self.false_report(instance, Change::Stopped)
             }
@@ -300,5 +286,22 @@ impl Control {
             _ => return,
         };
         self.submit(&command).expect("the command is accepted");
+    }
+
+    /// A deliberate bug: deletes the volumes of a node that is only offline, or restores them on the first node that
+    /// accepts them.
+    fn give_up_volumes(&mut self, node: NodeId) {
+        let state = self.state.clone();
+        for (id, volume) in state.volumes.on_node(node).filter(|(_, volume)| volume.is_current()) {
+            if self.mistake == Some(Mistake::RecreatedWhenOffline) {
+                self.delete_volume(id);
+                continue;
+            }
+            for destination in state.nodes.keys() {
+                if self.restore(volume, *destination).is_ok() {
+                    break;
+                }
+            }
+        }
     }
 }

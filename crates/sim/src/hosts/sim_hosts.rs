@@ -119,6 +119,7 @@ impl SimHosts {
         Ok(is_busy)
     }
 
+    /// Plans steps, or submits those that are pending. Returns whether there were any.
     fn reconcile(&mut self) -> Result<bool, Violation> {
         if self.pending.is_empty() {
             self.pending = self.control.plan();
@@ -134,10 +135,16 @@ impl SimHosts {
             if self.control.mistake != Some(Mistake::OfflineIsLost) {
                 self.pending.iter().try_for_each(|step| view.check(&step.command))?;
             }
-            if self.pending.is_empty() || self.random.percent(30) {
-                return Ok(!self.pending.is_empty());
+
+            if self.pending.is_empty() {
+                return Ok(false);
+            }
+            // Sometimes the steps wait for the next tick, so that they are decided on a newer state.
+            if self.random.percent(30) {
+                return Ok(true);
             }
         }
+
         for Step { command, why, .. } in std::mem::take(&mut self.pending) {
             let subject = self.subject(&command);
             match self.control.submit(&command) {
@@ -170,17 +177,22 @@ impl SimHosts {
             Command::Instance(InstanceCommand::Lose { instance }) => ("give up", instance),
             other => return format!("{other:?}"),
         };
-        let placement =
-            state.instances.get(id).map(|it| format!("{} on {}", it.process, state.nodes[&it.node].name));
+        let placement = state
+            .instances
+            .get(id)
+            .map(|instance| format!("{} on {}", instance.process, state.nodes[&instance.node].name));
         format!("{verb} {id} ({})", placement.unwrap_or_default())
     }
 
     /// Adds the control plane's state to the timeline.
     fn explain(&mut self) {
         let state = self.control.state.clone();
-        for (id, it) in &state.instances {
-            let node = &state.nodes[&it.node].name;
-            self.control.log(format_args!("{id}: {} of {} on {node} is {:?}", it.process, it.env, it.state));
+        for (id, instance) in &state.instances {
+            let node = &state.nodes[&instance.node].name;
+            self.control.log(format_args!(
+                "{id}: {} of {} on {node} is {:?}",
+                instance.process, instance.env, instance.state
+            ));
         }
         for env in state.envs.keys() {
             for line in plan::explain(&state, *env, &self.control.observed, self.control.now) {

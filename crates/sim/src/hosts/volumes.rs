@@ -166,8 +166,8 @@ impl SimHosts {
     }
 }
 
-/// Whether all volumes of this volume's environment must be on one host, because it sleeps or shares a volume. That host
-/// needs memory for a rolling deploy too.
+/// Whether all volumes of this volume's environment must be on one host, because it sleeps or shares a volume. That
+/// host needs memory for a rolling deploy too.
 fn is_tied_to_one_host(state: &State, volume: &Volume) -> bool {
     let env = &state.envs[&volume.env];
     let mut releases = [env.serving, env.rolling].into_iter().filter_map(|deploy| state.release_of(deploy));

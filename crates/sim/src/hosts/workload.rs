@@ -158,7 +158,7 @@ impl SimHosts {
                 // A broken release deploys successfully with zero replicas, but would never get a ready one.
                 let mut releases = [state.envs[&env].serving, state.envs[&env].rolling]
                     .into_iter()
-                    .filter_map(|it| state.release_of(it));
+                    .filter_map(|deploy| state.release_of(deploy));
                 let is_broken = releases.any(|release| release.images.main().reference.ends_with(BROKEN));
                 let replicas = if is_broken { 0 } else { random.below(3) as u32 };
                 let scale = DeployCommand::Scale { env, process: name("web"), replicas };

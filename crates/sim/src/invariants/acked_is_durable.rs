@@ -19,22 +19,25 @@ pub fn check(history: &History, state: &State, snapshot: EventId) -> Result<(), 
         let what = format!("a snapshot at {} was saved, and the newest is at {snapshot}", history.snapshot);
         return Err(Violation::new(NAME, what));
     }
-    // The client resends it: the log must replay the same response.
-    let again = history.answered.iter().rev().take(20);
-    for answered in again {
+
+    // If a client resends one of the last requests, the log must replay the same response.
+    for answered in history.answered.iter().rev().take(20) {
         let mut sequencer = Sequencer::new(state.clone(), Epoch::new(1));
         let decided = sequencer.decide(std::slice::from_ref(&answered.proposal), state.at, || 0);
-        let is_same = match (&decided.answers[0], answered.proposal.request) {
+        let new_answer = &decided.answers[0];
+        let is_answer_valid = match (new_answer, answered.proposal.request) {
             // A request that is resent too late is refused and does not run again.
             (Answer::Refused { code, event: None, .. }, Some((request, _)))
                 if state.requests.may_have_forgotten(request) =>
             {
                 code == "request_expired"
             }
-            (again, _) => is_same(&answered.outcome, again),
+            _ => is_same(&answered.outcome, new_answer),
         };
-        if !decided.batch.events.is_empty() || !is_same {
-            let what = format!("{:?} was answered, and now {:?}", answered.outcome, decided.answers[0]);
+
+        let has_run_again = !decided.batch.events.is_empty();
+        if has_run_again || !is_answer_valid {
+            let what = format!("{:?} was answered, and now {new_answer:?}", answered.outcome);
             return Err(Violation::new(NAME, what));
         }
     }
