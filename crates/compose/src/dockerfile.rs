@@ -3,13 +3,13 @@
 use crate::{
     Entry, Input, Message, Translation, Translator,
     dockerfile_reader::read_dockerfile,
-    dockerfiles::{PORT, PROJECT_FILES, generate_dockerfile, with_exec},
     name_of,
     passwords::has_word,
     toml_tree::{Key, Table, Toml},
     translated_service::Service,
     yaml::At,
 };
+use holdfast_dockerfile::{PORT, PROJECT_FILES, generate_dockerfile, with_exec};
 use std::collections::BTreeMap;
 
 /// Lines of a Procfile that are read; more than a valid manifest has.

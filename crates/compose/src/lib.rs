@@ -13,7 +13,6 @@
 
 mod dockerfile;
 mod dockerfile_reader;
-mod dockerfiles;
 mod extension;
 mod manifest_text;
 mod mounts;
@@ -29,9 +28,7 @@ mod volumes;
 mod yaml;
 
 pub use dockerfile_reader::{Instruction, possible_readings};
-pub use dockerfiles::{
-    DEFAULT_IGNORE, GENERATED_HEADER, Generated, PROJECT_FILES, declare_build_args, generate_dockerfile,
-};
+pub use holdfast_dockerfile::{Entry, FILE_BYTES, Folder};
 pub use pasted::{Pasted, translate_pasted};
 
 use holdfast_types::{Name, SecretKey};
@@ -47,44 +44,10 @@ pub const FILE_NAMES: [&str; 4] =
     ["compose.yaml", "compose.yml", "docker-compose.yml", "docker-compose.yaml"];
 /// The names in a mounted folder that are not deployed. Tools change them by themselves, and no app needs them.
 pub const UNSENT_NAMES: [&str; 2] = [".git", "__pycache__"];
-/// The largest file that is read.
-pub const FILE_BYTES: usize = 1 << 20;
 /// The bytes that files, variables and `extends` may add together.
 const ADDED_BYTES_MAX: usize = 32 << 20;
 /// Different notes, and different errors, that are kept.
 const MESSAGES_MAX: usize = 500;
-
-/// The folder of a project, and the variables of the user's shell. It decides what needs the user's consent.
-pub trait Folder {
-    /// What is at a path relative to the folder. A path outside the folder begins with `..`, `/` or `~`.
-    ///
-    /// # Errors
-    /// Why it cannot be read: it is no regular file, or has more than [`FILE_BYTES`].
-    fn read(&self, path: &str) -> Result<Entry, String>;
-
-    /// The value of a variable of the shell.
-    fn variable(&self, name: &str) -> Option<String>;
-
-    /// Whether it is a commit. That lacks the files of variables, and its variables are those of its environment.
-    fn is_commit(&self) -> bool {
-        false
-    }
-}
-
-/// What is at a path.
-#[derive(Clone, Debug)]
-pub enum Entry {
-    /// Nothing.
-    Missing,
-    /// A regular file.
-    File {
-        bytes: Vec<u8>,
-        /// Whether it can be run.
-        is_executable: bool,
-    },
-    /// A directory, with its names in order.
-    Directory(Vec<String>),
-}
 
 /// A file that the user named.
 #[derive(Clone)]
@@ -205,7 +168,7 @@ impl fmt::Display for Message {
 }
 
 /// Translates the Compose files or, without any, the folder's `Dockerfile` and `Procfile`.
-/// A folder without a `Dockerfile` gets one from [`generate_dockerfile`].
+/// A folder without a `Dockerfile` gets one from [`holdfast_dockerfile::generate_dockerfile`].
 ///
 /// The parser of manifests may still refuse the text: see [`Translation::message_at`].
 ///

@@ -9,13 +9,14 @@ use crate::{
     Entry, Translator, name_of,
     passwords::{MARK, has_word, is_password_name, reference, secret_name},
     pasted,
-    project::{Project, inside, resolve, text_of},
+    project::{Project, inside, text_of},
     toml_tree::{Key, Toml},
     translated_service::{Mount, Service, Source},
     untranslated_keys::POWER,
     value_syntax,
     yaml::{At, Node, Value},
 };
+use holdfast_dockerfile::resolve;
 use holdfast_types::{Name, secret_reference};
 
 /// A path with such an ending is that of a file.

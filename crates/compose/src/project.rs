@@ -8,6 +8,7 @@ use crate::{
     variables::Quoting,
     yaml::{self, At, Node, Value},
 };
+use holdfast_dockerfile::resolve;
 use holdfast_types::Name;
 
 /// Files that one project may include or extend, and services that extend each other in a row.
@@ -39,27 +40,6 @@ pub(crate) fn inside(directory: &str, path: &str) -> Option<String> {
     }
     let path = Some(parts.join("/")).filter(|_| !path.starts_with(['/', '~']))?;
     Some(if path.is_empty() { ".".to_owned() } else { path })
-}
-
-/// A path of a file as one relative to the folder. A path outside the folder begins with `..`, `/` or `~`.
-pub(crate) fn resolve(directory: &str, path: &str) -> String {
-    let is_whole = directory.is_empty() || path.starts_with('/') || path == "~" || path.starts_with("~/");
-    let whole = if is_whole { path.to_owned() } else { format!("{directory}/{path}") };
-    let mut parts: Vec<&str> = Vec::new();
-    for part in whole.split('/').filter(|part| !matches!(*part, "" | ".")) {
-        if part == ".." && parts.last().is_some_and(|last| !matches!(*last, ".." | "~")) {
-            parts.pop();
-        } else {
-            parts.push(part);
-        }
-    }
-    if whole.starts_with('/') {
-        format!("/{}", parts.join("/"))
-    } else if parts.is_empty() {
-        ".".to_owned()
-    } else {
-        parts.join("/")
-    }
 }
 
 impl Translator<'_> {

@@ -1,7 +1,7 @@
 use super::*;
 
 /// Files by their paths. One whose name begins with `$` is a variable of the shell.
-pub(crate) struct Files<'a>(pub &'a [(&'a str, &'a str)]);
+struct Files<'a>(&'a [(&'a str, &'a str)]);
 
 impl Folder for Files<'_> {
     fn read(&self, path: &str) -> Result<Entry, String> {
@@ -60,7 +60,7 @@ fn web(keys: &str) -> String {
 
 /// Each wanted text appears; one that begins with `!` does not.
 #[track_caller]
-pub(crate) fn check(output: &str, wanted: &[&str]) {
+fn check(output: &str, wanted: &[&str]) {
     for text in wanted {
         let is_right = text.strip_prefix('!').map_or(output.contains(text), |text| !output.contains(text));
         assert!(is_right, "{text}\n\n{output}");

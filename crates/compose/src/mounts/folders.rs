@@ -8,11 +8,12 @@ use crate::{
     Entry, Translator, name_of,
     passwords::has_word,
     pasted,
-    project::{Project, resolve, text_of},
+    project::{Project, text_of},
     toml_tree::{Key, Toml},
     translated_service::Source,
     yaml::Node,
 };
+use holdfast_dockerfile::resolve;
 use std::collections::BTreeSet;
 
 /// The files that the folders of one service list in the manifest. The rest of what a process may have is for single files.

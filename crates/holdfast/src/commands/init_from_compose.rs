@@ -313,13 +313,13 @@ fn write_new(path: &Path, text: &str) -> Result<(), Failure> {
 
 /// Saves the generated Dockerfile, and its ignore file unless the project has one.
 fn write_dockerfile(consent: &Consent, global: &Global) -> Result<(), Failure> {
-    let generated = holdfast_compose::generate_dockerfile(consent, "");
+    let generated = holdfast_dockerfile::generate_dockerfile(consent, "");
     settle(consent)?;
     let generated = generated.map_err(|why| Failure::of_manifest(vec![why]))?;
     write_new(Path::new("Dockerfile"), &generated.dockerfile)?;
     let mut paths = vec!["Dockerfile"];
     if Path::new(".dockerignore").symlink_metadata().is_err() {
-        write_new(Path::new(".dockerignore"), holdfast_compose::DEFAULT_IGNORE)?;
+        write_new(Path::new(".dockerignore"), holdfast_dockerfile::DEFAULT_IGNORE)?;
         paths.push(".dockerignore");
     }
     generated.notes.iter().for_each(|note| global.form().note(&format!("note: {note}")));

@@ -11,7 +11,7 @@ use crate::{
     manifest::{Build, BuildSecret},
 };
 use holdfast_api::Code;
-use holdfast_compose::{DEFAULT_IGNORE, GENERATED_HEADER, declare_build_args, generate_dockerfile};
+use holdfast_dockerfile::{DEFAULT_IGNORE, GENERATED_HEADER, declare_build_args, generate_dockerfile};
 use holdfast_types::SecretKey;
 use std::{
     collections::BTreeMap,

@@ -7,7 +7,8 @@ use crate::{
     consent::{Consent, Grants, Thing},
     files::{self, directory},
 };
-use holdfast_compose::{Entry, FILE_BYTES, FILE_NAMES, File, Folder, Input, PROJECT_FILES};
+use holdfast_compose::{Entry, FILE_BYTES, FILE_NAMES, File, Folder, Input};
+use holdfast_dockerfile::PROJECT_FILES;
 use holdfast_types::Name;
 use std::{
     io::{self, ErrorKind},

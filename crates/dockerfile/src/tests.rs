@@ -1,5 +1,5 @@
 use super::{versions::choose, *};
-use crate::tests::{Files, check};
+use std::collections::BTreeSet;
 
 type Project<'a> = &'a [(&'a str, &'a str)];
 
@@ -11,6 +11,36 @@ const VITE: (&str, &str) =
 const MANAGE: (&str, &str) =
     ("manage.py", "import django\nsetdefault('DJANGO_SETTINGS_MODULE', 'shop.settings')");
 const MODULE: (&str, &str) = ("go.mod", "module example.com/shop/v2\ngo 1.27.1");
+
+/// Files by their paths.
+struct Files<'a>(&'a [(&'a str, &'a str)]);
+
+impl Folder for Files<'_> {
+    fn read(&self, path: &str) -> Result<Entry, String> {
+        let prefix = if path == "." { String::new() } else { format!("{path}/") };
+        let below = self.0.iter().filter_map(|(name, _)| name.strip_prefix(&prefix)?.split('/').next());
+        let names: BTreeSet<String> = below.map(str::to_owned).collect();
+        Ok(match self.0.iter().find(|(name, _)| *name == path) {
+            Some((_, text)) if text.len() > FILE_BYTES => return Err("too large".into()),
+            Some((_, text)) => Entry::File { bytes: text.as_bytes().to_vec(), is_executable: false },
+            None if names.is_empty() => Entry::Missing,
+            None => Entry::Directory(names.into_iter().collect()),
+        })
+    }
+
+    fn variable(&self, _: &str) -> Option<String> {
+        None
+    }
+}
+
+/// Each wanted text appears; one that begins with `!` does not.
+#[track_caller]
+fn check(output: &str, wanted: &[&str]) {
+    for text in wanted {
+        let is_right = text.strip_prefix('!').map_or(output.contains(text), |text| !output.contains(text));
+        assert!(is_right, "{text}\n\n{output}");
+    }
+}
 
 fn output(files: Project<'_>) -> String {
     generate_dockerfile(&Files(files), "").map_or_else(|error| format!("error: {error}"), |it| it.dockerfile)
@@ -33,7 +63,7 @@ fn dockerfiles_match_golden_files() {
         ("go", &[MODULE, ("cmd/shop/a.go", "package main"), ("cmd/seed/a.go", "package main")]),
     ];
     for (name, files) in cases {
-        let path = format!("{}/src/dockerfiles/golden/{name}.txt", env!("CARGO_MANIFEST_DIR"));
+        let path = format!("{}/src/golden/{name}.txt", env!("CARGO_MANIFEST_DIR"));
         holdfast_golden::assert_file(path, &output(files));
     }
 }

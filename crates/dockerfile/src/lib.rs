@@ -4,6 +4,7 @@
 //! - The text has no heredocs, `--link` or bind mounts, so that Buildah 1.28 builds it correctly.
 //! - The source is copied as late as possible, because Buildah commits an image for each instruction after a change.
 
+mod folder;
 mod source;
 mod syntax;
 mod versions;
@@ -14,10 +15,9 @@ mod node;
 mod node_packages;
 mod python;
 
-pub use syntax::{GENERATED_HEADER, Generated, declare_build_args};
-pub(crate) use syntax::{PORT, with_exec};
+pub use folder::{Entry, FILE_BYTES, Folder, resolve};
+pub use syntax::{GENERATED_HEADER, Generated, PORT, declare_build_args, with_exec};
 
-use crate::Folder;
 use source::Source;
 
 /// The names of files whose presence suggests a project for [`generate_dockerfile`].

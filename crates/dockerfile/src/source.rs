@@ -1,7 +1,9 @@
 //! The files of the project that a Dockerfile is written for.
 
-use super::syntax::is_word;
-use crate::{Entry, Folder, project::resolve};
+use super::{
+    folder::{Entry, Folder, resolve},
+    syntax::is_word,
+};
 
 /// The entries of one directory that are searched for a program.
 const SEARCHED_MAX: usize = 64;

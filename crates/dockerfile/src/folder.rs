@@ -1,0 +1,57 @@
+//! The folder of a project. The caller reads the files, so that neither this crate nor its pure users do I/O.
+
+/// The largest file that is read.
+pub const FILE_BYTES: usize = 1 << 20;
+
+/// The folder of a project, and the variables of the user's shell. It decides what needs the user's consent.
+pub trait Folder {
+    /// What is at a path relative to the folder. A path outside the folder begins with `..`, `/` or `~`.
+    ///
+    /// # Errors
+    /// Why it cannot be read: it is no regular file, or has more than [`FILE_BYTES`].
+    fn read(&self, path: &str) -> Result<Entry, String>;
+
+    /// The value of a variable of the shell.
+    fn variable(&self, name: &str) -> Option<String>;
+
+    /// Whether it is a commit. That lacks the files of variables, and its variables are those of its environment.
+    fn is_commit(&self) -> bool {
+        false
+    }
+}
+
+/// What is at a path.
+#[derive(Clone, Debug)]
+pub enum Entry {
+    /// Nothing.
+    Missing,
+    /// A regular file.
+    File {
+        bytes: Vec<u8>,
+        /// Whether it can be run.
+        is_executable: bool,
+    },
+    /// A directory, with its names in order.
+    Directory(Vec<String>),
+}
+
+/// A path of a file as one relative to the folder. A path outside the folder begins with `..`, `/` or `~`.
+pub fn resolve(directory: &str, path: &str) -> String {
+    let is_whole = directory.is_empty() || path.starts_with('/') || path == "~" || path.starts_with("~/");
+    let whole = if is_whole { path.to_owned() } else { format!("{directory}/{path}") };
+    let mut parts: Vec<&str> = Vec::new();
+    for part in whole.split('/').filter(|part| !matches!(*part, "" | ".")) {
+        if part == ".." && parts.last().is_some_and(|last| !matches!(*last, ".." | "~")) {
+            parts.pop();
+        } else {
+            parts.push(part);
+        }
+    }
+    if whole.starts_with('/') {
+        format!("/{}", parts.join("/"))
+    } else if parts.is_empty() {
+        ".".to_owned()
+    } else {
+        parts.join("/")
+    }
+}
