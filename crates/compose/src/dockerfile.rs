@@ -20,34 +20,44 @@ pub(crate) fn translate(input: &Input<'_>) -> Result<Translation, Vec<Message>> 
     let mut translator = Translator::new(input);
     translator.load();
     let app = translator.app(None);
+
+    // Messages point to the first of these files that exists.
     let names = ["Dockerfile", "Containerfile"].iter().chain(PROJECT_FILES).chain(&["Procfile"]);
-    let name = names.copied().find(|name| translator.exists(name)).unwrap_or("Dockerfile");
-    let at = At::new(name, "");
-    let [dockerfile, procfile] =
-        [if name == "Containerfile" { name } else { "Dockerfile" }, "Procfile"].map(|name| {
-            translator.exists(name).then(|| translator.read_text(&At::new(name, ""), name)).flatten()
-        });
+    let main_file = names.copied().find(|name| translator.exists(name)).unwrap_or("Dockerfile");
+    let at = At::new(main_file, "");
+
+    let dockerfile_name = if main_file == "Containerfile" { main_file } else { "Dockerfile" };
+    let dockerfile = translator.read_if_exists(dockerfile_name);
+    let procfile = translator.read_if_exists("Procfile");
     let generated =
         if dockerfile.is_none() && translator.errors.is_empty() { translator.generate(&at) } else { None };
+
     let exposed = dockerfile.as_deref().or(generated.as_deref()).and_then(exposed_port);
     let port = exposed.unwrap_or(PORT);
+
     let script = if generated.is_some() { with_exec } else { str::to_owned };
-    let mut services = procfile.as_ref().map(|text| translator.procfile(text, script)).unwrap_or_default();
-    if procfile.is_none() || (generated.is_some() && services.iter().all(|service| service.is_task)) {
+    let mut services = match &procfile {
+        Some(text) => translator.procfile(text, script),
+        None => Vec::new(),
+    };
+    let has_only_tasks = services.iter().all(|service| service.is_task);
+    if procfile.is_none() || (generated.is_some() && has_only_tasks) {
         services.insert(0, Service::new(name_of("web"), &at));
     }
+
     let mut tables = Vec::new();
     for service in &mut services {
+        let is_web = service.name.as_str() == "web";
         if generated.is_none() {
             service.set("image.build", Toml::text("."), &at);
-        } else if service.name.as_str() == "web" {
+        } else if is_web {
             // The image's own command is made from this line of the Procfile.
             service.keys.retain(|key| key.name != "command");
         }
-        service
-            .keys
-            .push(Key::new("default_memory", Toml::text("512Mi"), &at).with("`memory` sets a fixed cap"));
-        if service.name.as_str() == "web" {
+        let memory = Key::new("default_memory", Toml::text("512Mi"), &at).with("`memory` sets a fixed cap");
+        service.keys.push(memory);
+
+        if is_web {
             service.set("ports", Toml::List(vec![Toml::raw(port)]), &at);
             if exposed.is_none() || procfile.is_some() || generated.is_some() {
                 service.env.push(Key::new("PORT", Toml::text(port), &at));
@@ -59,6 +69,7 @@ pub(crate) fn translate(input: &Input<'_>) -> Result<Translation, Vec<Message>> 
             tables.push(Table::new("[[routes]]", vec![("process", Toml::text("web"))], &at));
         }
     }
+
     if !translator.variables.of_files.is_empty() {
         translator.note(
             &At::new(".env", ""),
@@ -77,12 +88,21 @@ impl Translator<'_> {
         !matches!(self.read(name), Ok(Entry::Missing))
     }
 
+    fn read_if_exists(&mut self, name: &str) -> Option<String> {
+        if !self.exists(name) {
+            return None;
+        }
+        self.read_text(&At::new(name, ""), name)
+    }
+
     /// The text of a Dockerfile for the folder, if its project is recognised.
     fn generate(&mut self, at: &At) -> Option<String> {
         match generate_dockerfile(self.input.folder, "") {
             Ok(generated) => {
                 self.note(at, format!("recognised {}", generated.description));
-                generated.notes.iter().for_each(|note| self.note(at, note));
+                for note in &generated.notes {
+                    self.note(at, note);
+                }
                 return Some(generated.dockerfile);
             }
             // The processes of a Procfile are worth a manifest even without an image.
@@ -110,6 +130,7 @@ impl Translator<'_> {
                 self.refuse(&at, "expected NAME: COMMAND");
                 continue;
             };
+
             let mut service = Service::new(name_of(name), &at);
             service.set("command", Toml::Words(vec!["sh".into(), "-c".into(), script(command.trim())]), &at);
             service.is_task = name == "release";
@@ -125,25 +146,24 @@ impl Translator<'_> {
 /// The first TCP port that the last stage exposes, itself or through a well-known web server.
 fn exposed_port(text: &str) -> Option<u16> {
     let instructions = read_dockerfile(text);
-    let mut stages = BTreeMap::new();
+    let mut ports_of_stages = BTreeMap::new();
     let mut variables = BTreeMap::new();
+
+    // These describe the stage that is being read.
     let mut stage = "";
-    let mut inherited = None;
-    let mut own = None;
+    let mut inherited_port = None;
+    let mut own_port = None;
+
     for instruction in &instructions {
         let words: Vec<&str> = instruction.arguments.iter().map(String::as_str).collect();
         match (instruction.keyword.as_str(), words.as_slice()) {
             ("FROM", [image] | [image, _, _]) => {
-                stages.insert(stage, own.take().or(inherited));
-                let name = image
-                    .trim_start_matches("docker.io/")
-                    .trim_start_matches("library/")
-                    .split([':', '@'])
-                    .next();
-                let is_server = name.is_some_and(|name| {
-                    has_word("nginx httpd caddy", name) || (name == "php" && image.contains("apache"))
-                });
-                inherited = stages.get(image).copied().unwrap_or(is_server.then_some(80));
+                ports_of_stages.insert(stage, own_port.take().or(inherited_port));
+                inherited_port = match ports_of_stages.get(image) {
+                    Some(port) => *port,
+                    None if is_web_server(image) => Some(80),
+                    None => None,
+                };
                 stage = words.get(2).unwrap_or(&"");
             }
             ("ENV", [name, value]) if !name.contains('=') => {
@@ -158,12 +178,19 @@ fn exposed_port(text: &str) -> Option<u16> {
                 let mut ports = words
                     .iter()
                     .filter_map(|word| resolve(word.trim_end_matches("/tcp"), &variables).parse().ok());
-                own = own.or(ports.find(|port| ![0, 22, 443].contains(port)));
+                own_port = own_port.or(ports.find(|port| ![0, 22, 443].contains(port)));
             }
             _ => {}
         }
     }
-    own.or(inherited)
+
+    own_port.or(inherited_port)
+}
+
+fn is_web_server(image: &str) -> bool {
+    let short_image = image.trim_start_matches("docker.io/").trim_start_matches("library/");
+    let name = short_image.split([':', '@']).next().unwrap_or(short_image);
+    has_word("nginx httpd caddy", name) || (name == "php" && image.contains("apache"))
 }
 
 /// The value of a word that is `$NAME`, `${NAME}` or `${NAME:-default}`. Any other word only loses its quotes.

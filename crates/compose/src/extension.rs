@@ -20,15 +20,16 @@ const HEADINGS: [&str; 6] = ["[deploy]", "[network]", "[config]", "[secrets]", "
 
 /// The keys of a manifest that take only text, as in `processes.*.args.*`. YAML does not tell `8080` from `"8080"` here.
 static TEXT_KEYS: LazyLock<Vec<String>> = LazyLock::new(|| {
-    let all = schema::json_schema();
-    let mut found = Vec::new();
-    for (path, own) in schema::keys(&all) {
-        let types: String = schema::forms(own).iter().map(|form| form["type"].to_string()).collect();
-        if types.contains("string") && !["integer", "number", "boolean"].iter().any(|it| types.contains(it)) {
-            found.push(path);
+    let whole_schema = schema::json_schema();
+    let mut paths = Vec::new();
+    for (path, key_schema) in schema::keys(&whole_schema) {
+        let types: String = schema::forms(key_schema).iter().map(|form| form["type"].to_string()).collect();
+        let takes_literal = ["integer", "number", "boolean"].iter().any(|name| types.contains(name));
+        if types.contains("string") && !takes_literal {
+            paths.push(path);
         }
     }
-    found
+    paths
 });
 
 /// Whether `x-holdfast` makes a service a task.
@@ -39,9 +40,9 @@ pub(crate) fn declares_task(service: &Node) -> bool {
 /// Whether the key at this path of a manifest takes only text.
 fn takes_text(path: &[&str]) -> bool {
     let path = if path.first() == Some(&"environments") { path.get(2..).unwrap_or_default() } else { path };
-    TEXT_KEYS.iter().any(|known| {
-        known.split('.').count() == path.len()
-            && known.split('.').zip(path).all(|(part, own)| part == "*" || part == *own)
+    TEXT_KEYS.iter().any(|pattern| {
+        pattern.split('.').count() == path.len()
+            && pattern.split('.').zip(path).all(|(expected, part)| expected == "*" || expected == *part)
     })
 }
 
@@ -60,8 +61,13 @@ fn sole_secret(text: &str) -> Option<&str> {
 
 /// Whether `x-holdfast` at the top says that the volume `name` was called `old` before.
 pub(crate) fn is_renamed(project: &Project, name: &Name, old: &Name) -> bool {
-    let keys = project.root.get(EXTENSION).and_then(|own| own.get("volumes")?.get(name.as_str()));
-    keys.and_then(|keys| keys.text_of(RENAMED_FROM)).is_some_and(|text| name_of(text) == *old)
+    let Some(volume) = top_volume(project, name) else { return false };
+    volume.text_of(RENAMED_FROM).is_some_and(|text| name_of(text) == *old)
+}
+
+/// The keys that `x-holdfast` at the top has for a volume.
+fn top_volume<'p>(project: &'p Project, name: &Name) -> Option<&'p Node> {
+    project.root.get(EXTENSION)?.get("volumes")?.get(name.as_str())
 }
 
 /// The routes that `x-holdfast` at the top has.
@@ -79,6 +85,11 @@ fn replace(keys: &mut Vec<Key>, new: Vec<Key>) {
     keys.extend(new);
 }
 
+fn has_volume(tables: &[Table], name: &str) -> bool {
+    let mut keys = tables.iter().filter(|table| table.heading == "[[volumes]]").flat_map(|table| &table.keys);
+    keys.any(|key| key.name == "name" && matches!(&key.value, Toml::Text(text) if text == name))
+}
+
 impl Translator<'_> {
     /// Passes on the keys of a service's `x-holdfast`. They replace what its other keys have become.
     pub(crate) fn extend_service(&mut self, node: &Node, service: &mut Service) {
@@ -91,18 +102,24 @@ impl Translator<'_> {
 
     /// Reads the routes to a service: its own, and those at the top that name it. Its ports must be known.
     pub(crate) fn declared_routes(&mut self, project: &Project, node: &Node, service: &mut Service) {
-        let own = node.get(EXTENSION).map(|own| own.items_of("routes")).unwrap_or_default();
+        let own_routes =
+            node.get(EXTENSION).map(|extension| extension.items_of("routes")).unwrap_or_default();
         let name = service.name.clone();
-        for route in own.iter().chain(top_routes(project).iter().filter(|route| leads_to(route, &name))) {
+        let routes_at_top = top_routes(project).iter().filter(|route| leads_to(route, &name));
+
+        for route in own_routes.iter().chain(routes_at_top) {
             let mut table = self.passed_route(route);
             let mut port = self.route_port(route, service);
             if route.get("redirect_to").is_some() {
                 port = None;
             } else {
                 let mut keys = vec![Key::new("process", Toml::text(&name), &route.at)];
-                keys.extend(port.map(|port| Key::new("port", Toml::raw(port), &route.at)));
+                if let Some(port) = port {
+                    keys.push(Key::new("port", Toml::raw(port), &route.at));
+                }
                 replace(&mut table.keys, keys);
             }
+
             let is_udp = route.text_of("mode") == Some("udp");
             service.routes.push(DeclaredRoute { port, is_udp, table });
         }
@@ -129,11 +146,12 @@ impl Translator<'_> {
         declared: Option<&Node>,
         name: &Name,
     ) -> Vec<Key> {
-        let named = project.root.get(EXTENSION).and_then(|own| own.get("volumes")?.get(name.as_str()));
+        let in_declaration = declared.and_then(|declared| declared.get(EXTENSION));
         let mut keys = Vec::new();
-        for own in declared.and_then(|declared| declared.get(EXTENSION)).into_iter().chain(named) {
-            let new = self.passed_keys(own, &["volumes", "*"], "name process path mounts");
-            replace(&mut keys, new);
+        for extension in [in_declaration, top_volume(project, name)] {
+            let Some(extension) = extension else { continue };
+            let new_keys = self.passed_keys(extension, &["volumes", "*"], "name process path mounts");
+            replace(&mut keys, new_keys);
         }
 
         // The old name may be spelt as the Compose file had it.
@@ -152,44 +170,55 @@ impl Translator<'_> {
         services: &[Service],
         tables: &mut Vec<Table>,
     ) {
+        // A route that leads to a service is in `tables` already.
         for route in top_routes(project) {
             if !services.iter().any(|service| leads_to(route, &service.name)) {
                 tables.push(self.passed_route(route));
             }
         }
-        let own = self.mapping(&project.root, EXTENSION);
-        for (name, volume) in own.entries_of("volumes") {
-            let mut keys =
-                tables.iter().filter(|table| table.heading == "[[volumes]]").flat_map(|it| &it.keys);
-            if !keys.any(|key| key.name == "name" && matches!(&key.value, Toml::Text(text) if text == name)) {
+
+        let extension = self.mapping(&project.root, EXTENSION);
+        for (name, volume) in extension.entries_of("volumes") {
+            if !has_volume(tables, name) {
                 self.refuse(
                     &volume.at,
                     format!("there is no volume {name}; use the name that the plan shows"),
                 );
             }
         }
-        for (name, node) in own.entries().iter().filter(|(name, _)| !has_word("routes volumes", name)) {
-            if name == "sleep_after" {
-                let key = self.passed(node, &[]).map(|value| Key::new(name, value, &node.at));
-                tables
-                    .push(Table { keys: key.into_iter().collect(), ..Table::new(TOP, Vec::new(), &node.at) });
-                continue;
+
+        for (name, node) in extension.entries() {
+            match name.as_str() {
+                "routes" | "volumes" => {}
+                "sleep_after" => {
+                    let mut table = Table::new(TOP, Vec::new(), &node.at);
+                    if let Some(value) = self.passed(node, &[]) {
+                        table.keys.push(Key::new(name, value, &node.at));
+                    }
+                    tables.push(table);
+                }
+                _ => self.extend_table(name, node, tables),
             }
-            let Some(heading) = HEADINGS.into_iter().find(|it| it.trim_matches(['[', ']']) == name.as_str())
-            else {
-                let known =
-                    "routes, volumes, tasks, network, deploy, config, secrets, environments or sleep_after";
-                self.refuse(
-                    &node.at,
-                    format!("`{name}` is unknown in x-holdfast at the top; expected {known}"),
-                );
-                continue;
-            };
-            let keys = self.passed_keys(node, &[name.as_str()], "");
-            match tables.iter().position(|table| table.heading == heading) {
-                Some(index) => replace(&mut tables[index].keys, keys),
-                None => tables.push(Table { keys, ..Table::new(heading, Vec::new(), &node.at) }),
-            }
+        }
+    }
+
+    /// Passes on the keys of one table of the manifest, such as `deploy`.
+    fn extend_table(&mut self, name: &str, node: &Node, tables: &mut Vec<Table>) {
+        let Some(heading) = HEADINGS.into_iter().find(|heading| heading.trim_matches(['[', ']']) == name)
+        else {
+            let expected =
+                "routes, volumes, tasks, network, deploy, config, secrets, environments or sleep_after";
+            self.refuse(
+                &node.at,
+                format!("`{name}` is unknown in x-holdfast at the top; expected {expected}"),
+            );
+            return;
+        };
+
+        let keys = self.passed_keys(node, &[name], "");
+        match tables.iter().position(|table| table.heading == heading) {
+            Some(index) => replace(&mut tables[index].keys, keys),
+            None => tables.push(Table { keys, ..Table::new(heading, Vec::new(), &node.at) }),
         }
     }
 
@@ -198,6 +227,7 @@ impl Translator<'_> {
         if !matches!(node.value, Value::Map(_) | Value::Null) {
             self.refuse(&node.at, "expected a mapping with keys of the manifest");
         }
+
         let mut keys = Vec::new();
         for (name, value) in node.entries() {
             let is_word = name.bytes().all(|byte| byte.is_ascii_alphanumeric() || b"_-".contains(&byte));
@@ -224,10 +254,12 @@ impl Translator<'_> {
             Value::Null => None,
             Value::Invalid(_) => self.plain(node).map(Toml::Text),
             Value::Text(text) if text.contains(MARK) => {
-                let secret = sole_secret(text).filter(|_| path.ends_with(&["basic_auth", "secret"]));
-                Some(
-                    secret.map_or_else(|| Toml::Template(text.clone()), |it| Toml::SecretName(it.to_owned())),
-                )
+                if path.ends_with(&["basic_auth", "secret"])
+                    && let Some(secret) = sole_secret(text)
+                {
+                    return Some(Toml::SecretName(secret.to_owned()));
+                }
+                Some(Toml::Template(text.clone()))
             }
             Value::Text(text) if is_literal(text) && !takes_text(path) => Some(Toml::raw(text)),
             Value::Text(text) => Some(Toml::text(text)),
@@ -238,8 +270,10 @@ impl Translator<'_> {
             Value::Map(entries) => {
                 let mut table = Vec::new();
                 for (name, value) in entries {
-                    let passed = self.passed(value, &[path, &[name.as_str()]].concat());
-                    table.extend(passed.map(|passed| (name.clone(), passed)));
+                    let inner_path = [path, &[name.as_str()]].concat();
+                    if let Some(passed) = self.passed(value, &inner_path) {
+                        table.push((name.clone(), passed));
+                    }
                 }
                 Some(Toml::Table(table))
             }

@@ -182,20 +182,23 @@ pub fn translate(input: &Input<'_>) -> Result<Translation, Vec<Message>> {
 }
 
 fn translate_files(mut translator: Translator<'_>) -> Result<Translation, Vec<Message>> {
-    let root = translator.load();
-    let project = root.map(|root| translator.select(root));
+    let Some(root) = translator.load() else { return Err(translator.errors) };
+    let project = translator.select(root);
     // Values that are missing would cause further errors.
-    let Some(project) = project.filter(|_| translator.errors.is_empty()) else {
+    if !translator.errors.is_empty() {
         return Err(translator.errors);
-    };
+    }
+
     let mut services = translator.services(&project);
     let volumes = translator.volumes(&project, &mut services);
     let routes = translator.routes(&mut services);
+
     let mut deploy = toml_tree::Table::new("[deploy]", Vec::new(), &project.at);
     deploy.keys = vec![
         Key::new("deadline", Toml::text("20m"), &project.at)
             .with("for all pulls and first starts, one after the other"),
     ];
+
     let mut tables = [volumes, routes, vec![deploy]].concat();
     translator.extend_project(&project, &services, &mut tables);
     translator.write(&project.app, &project.at, &services, &tables)
@@ -288,13 +291,15 @@ impl<'a> Translator<'a> {
 
 /// Equal texts about one file are one message.
 fn add(messages: &mut Vec<Message>, new: Message) {
-    if let Some(same) = messages.iter_mut().find(|it| it.text == new.text && it.file == new.file) {
-        if new.lines.first() < same.lines.first() {
-            same.column = new.column;
+    if let Some(earlier) =
+        messages.iter_mut().find(|message| message.text == new.text && message.file == new.file)
+    {
+        if new.lines.first() < earlier.lines.first() {
+            earlier.column = new.column;
         }
-        same.lines.extend(new.lines);
-        same.lines.sort_unstable();
-        same.lines.dedup();
+        earlier.lines.extend(new.lines);
+        earlier.lines.sort_unstable();
+        earlier.lines.dedup();
     } else if messages.len() < MESSAGES_MAX {
         messages.push(new);
     }
@@ -310,9 +315,9 @@ fn name_of(text: &str) -> Name {
 
 /// The name of the process that a service becomes: `my-db` for `my_db`. There is none if no service can have this name.
 pub fn process_of_service(service: &str) -> Option<Name> {
-    let is_allowed = |char: char| char.is_ascii_alphanumeric() || "._-".contains(char);
+    let is_valid = service.chars().all(|char| char.is_ascii_alphanumeric() || "._-".contains(char));
     let has_word = service.contains(|char: char| char.is_ascii_alphanumeric());
-    (has_word && service.chars().all(is_allowed)).then(|| name_of(service))
+    if is_valid && has_word { Some(name_of(service)) } else { None }
 }
 
 #[cfg(test)]

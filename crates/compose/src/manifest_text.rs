@@ -2,7 +2,7 @@
 
 use crate::{
     Message, Translation, Translator,
-    passwords::{MARK, has_word},
+    passwords::{MARK, Usage, has_word},
     toml_tree::{Key, TOP, Table, Toml},
     translated_service::Service,
     yaml::At,
@@ -25,11 +25,13 @@ const SECRETS: &str = "[secrets]";
 
 /// Adds the keys of `x-holdfast` to a table. Lists and tables of the same name are joined, and the declared entries win.
 fn with_declared_keys(mut table: Table, declared: Option<&Table>) -> Table {
-    for key in declared.into_iter().flat_map(|declared| &declared.keys) {
+    let Some(declared) = declared else { return table };
+
+    for key in &declared.keys {
         let mut joined = key.clone();
-        let index = table.keys.iter().position(|known| known.name == key.name);
-        let known = index.map(|index| table.keys.remove(index).value);
-        match (&mut joined.value, known) {
+        let index = table.keys.iter().position(|earlier| earlier.name == key.name);
+        let earlier_value = index.map(|index| table.keys.remove(index).value);
+        match (&mut joined.value, earlier_value) {
             (Toml::List(items), Some(Toml::List(others))) => items.extend(others),
             (Toml::Table(entries), Some(Toml::Table(mut others))) => {
                 others.retain(|(name, _)| entries.iter().all(|(own, _)| own != name));
@@ -65,35 +67,56 @@ struct Workload<'a> {
 impl Workload<'_> {
     /// Whether `like` can name the other one: this one has all that it would take, and they share enough.
     fn resembles(&self, other: &Self) -> bool {
-        let has = |all: &[KeyText], key: &KeyText| all.iter().any(|own| own.name == key.name);
-        let is_kept = |key: &KeyText| match key.name.as_str() {
-            "image" | "image.build" | "tmpfs" | "extra_hosts" | "placement" => self.keys.contains(key),
-            name => has_word(NOT_INHERITED, name) || has(&self.keys, key),
-        };
         // A task would get the volumes of the process that it is like, and in Compose it has only its own.
         let takes_volumes = self.service.is_task && !other.service.mounts.is_empty();
+        let shared_variables = other.env.iter().filter(|key| self.env.contains(key)).count();
+
         !takes_volumes
-            && other.keys.iter().all(is_kept)
-            && other.env.iter().all(|key| has(&self.env, key))
-            && other.env.iter().filter(|key| self.env.contains(key)).count() >= SHARED_VARIABLES_MIN
+            && other.keys.iter().all(|key| self.can_inherit(key))
+            && other.env.iter().all(|key| has_key(&self.env, &key.name))
+            && shared_variables >= SHARED_VARIABLES_MIN
+    }
+
+    /// Whether this workload stays the same if it is `like` one that has this key.
+    fn can_inherit(&self, key: &KeyText) -> bool {
+        match key.name.as_str() {
+            "image" | "image.build" | "tmpfs" | "extra_hosts" | "placement" => self.keys.contains(key),
+            name => has_word(NOT_INHERITED, name) || has_key(&self.keys, name),
+        }
     }
 
     fn write(&self, like: Option<&Self>, out: &mut Vec<(String, At)>) {
         let Service { name, at, is_task, .. } = self.service;
         let heading = format!("{}.{name}", if *is_task { "tasks" } else { "processes" });
         out.push((format!("\n[{heading}]"), at.clone()));
-        out.extend(like.map(|other| (format!("like = \"{}\"", other.service.name), at.clone())));
-        let is_own = |key: &&KeyText| {
-            has_word(NOT_INHERITED, &key.name) || like.is_none_or(|it| !it.keys.contains(key))
-        };
-        out.extend(self.keys.iter().filter(is_own).flat_map(|key| key.pieces.clone()));
-        let env: Vec<_> = self.env.iter().filter(|key| like.is_none_or(|it| !it.env.contains(key))).collect();
-        let prefix = if env.len() > SHARED_VARIABLES_MIN { "" } else { "env." };
-        out.extend(prefix.is_empty().then(|| (format!("\n[{heading}.env]"), at.clone())));
-        out.extend(
-            env.iter().flat_map(|key| &key.pieces).map(|(text, at)| (format!("{prefix}{text}"), at.clone())),
-        );
+        if let Some(other) = like {
+            out.push((format!("like = \"{}\"", other.service.name), at.clone()));
+        }
+
+        for key in &self.keys {
+            let is_inherited =
+                !has_word(NOT_INHERITED, &key.name) && like.is_some_and(|other| other.keys.contains(key));
+            if !is_inherited {
+                out.extend(key.pieces.iter().cloned());
+            }
+        }
+
+        // Many variables get a table of their own, and a few get dotted keys.
+        let own_env: Vec<_> =
+            self.env.iter().filter(|key| like.is_none_or(|other| !other.env.contains(key))).collect();
+        let has_env_table = own_env.len() > SHARED_VARIABLES_MIN;
+        if has_env_table {
+            out.push((format!("\n[{heading}.env]"), at.clone()));
+        }
+        let prefix = if has_env_table { "" } else { "env." };
+        for (text, at) in own_env.iter().flat_map(|key| &key.pieces) {
+            out.push((format!("{prefix}{text}"), at.clone()));
+        }
     }
+}
+
+fn has_key(keys: &[KeyText], name: &str) -> bool {
+    keys.iter().any(|key| key.name == name)
 }
 
 impl Translator<'_> {
@@ -109,48 +132,51 @@ impl Translator<'_> {
             return Err(self.errors);
         }
         self.name_secrets(services);
+
         let mut out = vec![(format!("app = \"{app}\""), at.clone())];
         for key in tables.iter().filter(|table| table.heading == TOP).flat_map(|table| &table.keys) {
             out.extend(self.key("", &key.name, key).pieces);
         }
-        let mut workloads: Vec<Workload<'_>> = Vec::new();
-        for service in services {
-            let mut keys: Vec<&Key> = service.keys.iter().collect();
-            keys.sort_by_key(|key| ORDER.split(' ').position(|name| name == key.name).unwrap_or(usize::MAX));
-            let owner = service.name.as_str();
-            let keys = keys.into_iter().map(|key| self.key(owner, &key.name, key)).collect();
-            let env = service.env.iter().map(|key| self.key(owner, &bare(&key.name), key)).collect();
-            let workload = Workload { service, keys, env };
-            workload.write(workloads.iter().find(|other| workload.resembles(other)), &mut out);
-            workloads.push(workload);
+        self.write_workloads(services, &mut out);
+
+        // A table may name a secret too, as the password of a route. So the tables are made before `[secrets]`, although
+        // they follow it in the text.
+        let mut later_tables = Vec::new();
+        for table in tables {
+            if table.heading != SECRETS && table.heading != TOP {
+                self.table(table, &mut later_tables);
+            }
         }
-        // A table may name a secret too, as the password of a route.
-        let mut rest = Vec::new();
-        tables
-            .iter()
-            .filter(|table| ![SECRETS, TOP].contains(&table.heading))
-            .for_each(|table| self.table(table, &mut rest));
-        let named: BTreeSet<SecretKey> =
-            out.iter().chain(&rest).flat_map(|(text, _)| secret_reference::names(text)).collect();
-        self.secrets.keep_only(&named);
+        let referenced: BTreeSet<SecretKey> =
+            out.iter().chain(&later_tables).flat_map(|(text, _)| secret_reference::names(text)).collect();
+        self.secrets.keep_only(&referenced);
+
         let declared = tables.iter().find(|table| table.heading == SECRETS);
-        let generated = self.secrets_table(at).map(|table| with_declared_keys(table, declared));
-        if let Some(table) = generated.or_else(|| declared.cloned()) {
-            self.table(&table, &mut out);
+        if let Some(generated) = self.secrets_table(at) {
+            self.table(&with_declared_keys(generated, declared), &mut out);
+        } else if let Some(declared) = declared {
+            self.table(declared, &mut out);
         }
-        out.extend(rest);
+        out.extend(later_tables);
+
         if !self.variables.of_shell.is_empty() && !self.input.folder.is_commit() {
             let names = Vec::from_iter(self.variables.of_shell.iter().map(String::as_str)).join(", ");
             self.note(at, format!("taken from the variables of your shell: {names}"));
         }
+
         let text: String = out.iter().flat_map(|(text, _)| [text, "\n"]).collect();
         if text.len() > limits::MANIFEST_BYTES {
             let problem =
                 format!("too large as a manifest: {} bytes (maximum {})", text.len(), limits::MANIFEST_BYTES);
             return Err(vec![at.message(&format!("{problem}; put large files into the image"))]);
         }
-        let origins = out.iter().flat_map(|(text, at)| text.split('\n').map(|_| at.clone())).collect();
-        self.notes.sort_by(|one, other| (&one.file, &one.lines).cmp(&(&other.file, &other.lines)));
+
+        let mut origins = Vec::new();
+        for (piece, at) in &out {
+            let line_count = piece.split('\n').count();
+            origins.extend(std::iter::repeat_n(at.clone(), line_count));
+        }
+        self.notes.sort_by(|left, right| (&left.file, &left.lines).cmp(&(&right.file, &right.lines)));
         Ok(Translation {
             text,
             secrets: self.secrets.settled_values(),
@@ -160,18 +186,36 @@ impl Translator<'_> {
         })
     }
 
+    /// Writes the processes and tasks. One that resembles an earlier one is written with `like`.
+    fn write_workloads(&mut self, services: &[Service], out: &mut Vec<(String, At)>) {
+        let mut workloads: Vec<Workload<'_>> = Vec::new();
+        for service in services {
+            let mut ordered_keys: Vec<&Key> = service.keys.iter().collect();
+            ordered_keys
+                .sort_by_key(|key| ORDER.split(' ').position(|name| name == key.name).unwrap_or(usize::MAX));
+
+            let owner = service.name.as_str();
+            let keys = ordered_keys.into_iter().map(|key| self.key(owner, &key.name, key)).collect();
+            let env = service.env.iter().map(|key| self.key(owner, &bare(&key.name), key)).collect();
+            let workload = Workload { service, keys, env };
+
+            let like = workloads.iter().find(|other| workload.resembles(other));
+            workload.write(like, out);
+            workloads.push(workload);
+        }
+    }
+
     /// Gives the secrets of variables and files the names that they have in the manifest.
     fn name_secrets(&mut self, services: &[Service]) {
         let mut usages = Vec::new();
         for service in services {
-            let variables = service.env.iter().map(|key| (Some(key.name.as_str()), key));
-            for (variable, key) in variables.chain(service.keys.iter().map(|key| (None, key))) {
-                let texts = key.value.templates().into_iter();
-                usages.extend(texts.map(|text| crate::passwords::Usage {
-                    service: &service.name,
-                    variable,
-                    text,
-                }));
+            for key in &service.env {
+                for text in key.value.templates() {
+                    usages.push(Usage { service: &service.name, variable: Some(&key.name), text });
+                }
+            }
+            for text in service.keys.iter().flat_map(|key| key.value.templates()) {
+                usages.push(Usage { service: &service.name, variable: None, text });
             }
         }
         self.secrets.settle_names(&usages, &self.input.deployed.secrets);
@@ -180,49 +224,69 @@ impl Translator<'_> {
     fn table(&mut self, table: &Table, out: &mut Vec<(String, At)>) {
         let mark = if table.is_comment { "# " } else { "" };
         out.push((format!("\n{mark}{}", table.heading), table.at.clone()));
-        let pieces = table.keys.iter().flat_map(|key| self.key("", &key.name, key).pieces);
-        out.extend(
-            pieces.map(|(text, at)| (format!("{mark}{}", text.replace('\n', &format!("\n{mark}"))), at)),
-        );
+
+        for key in &table.keys {
+            for (text, at) in self.key("", &key.name, key).pieces {
+                let marked = text.replace('\n', &format!("\n{mark}"));
+                out.push((format!("{mark}{marked}"), at));
+            }
+        }
     }
 
     fn secrets_table(&self, at: &At) -> Option<Table> {
-        let generated = Some(&self.secrets.generated).filter(|all| !all.is_empty())?;
+        let generated = &self.secrets.generated;
+        if generated.is_empty() {
+            return None;
+        }
+
+        let mut formats = Vec::new();
+        for (name, format) in generated {
+            if let Some(format) = format {
+                formats.push((name.as_str(), Toml::text(format)));
+            }
+        }
+
         let mut keys = vec![("generate", Toml::List(generated.keys().map(Toml::text).collect()))];
-        let formats: Vec<_> = generated
-            .iter()
-            .filter_map(|(name, format)| Some((name.as_str(), Toml::text((*format)?))))
-            .collect();
-        keys.extend((!formats.is_empty()).then(|| ("formats", Toml::table(formats))));
+        if !formats.is_empty() {
+            keys.push(("formats", Toml::table(formats)));
+        }
         Some(Table::new(SECRETS, keys, at))
     }
 
     /// `owner` names the passwords that are found in it.
     fn key(&mut self, owner: &str, name: &str, key: &Key) -> KeyText {
-        let here = |text: String| (text, key.at.clone());
-        let pieces = match &key.value {
-            Toml::Lines(lines) => {
-                let items = lines
-                    .iter()
-                    .map(|line| (format!("    {},", self.value(owner, &line.value)), line.at.clone()));
-                [here(format!("{name} = ["))].into_iter().chain(items).chain([here("]".to_owned())]).collect()
+        let mut pieces = Vec::new();
+        if let Toml::Lines(lines) = &key.value {
+            pieces.push((format!("{name} = ["), key.at.clone()));
+            for line in lines {
+                let value = self.value(owner, &line.value);
+                pieces.push((format!("    {value},"), line.at.clone()));
             }
-            value => match (format!("{name} = {}", self.value(owner, value)), value) {
-                (line, Toml::Table(entries)) if line.len() > LINE_CHARS => {
-                    let line = |(key, value): &(String, Toml)| {
-                        format!("{name}.{} = {}", bare(key), self.value(owner, value))
-                    };
-                    entries.iter().map(line).map(here).collect()
-                }
-                (line, _) if key.comment.is_empty() => vec![here(line)],
-                (line, _) => vec![here(format!("{line:<24} # {}", key.comment))],
-            },
-        };
+            pieces.push(("]".to_owned(), key.at.clone()));
+            return KeyText { name: key.name.clone(), pieces };
+        }
+
+        let line = format!("{name} = {}", self.value(owner, &key.value));
+        if let Toml::Table(entries) = &key.value
+            && line.len() > LINE_CHARS
+        {
+            for (entry_name, value) in entries {
+                let entry = self.entry(owner, entry_name, value);
+                pieces.push((format!("{name}.{entry}"), key.at.clone()));
+            }
+        } else if key.comment.is_empty() {
+            pieces.push((line, key.at.clone()));
+        } else {
+            pieces.push((format!("{line:<24} # {}", key.comment), key.at.clone()));
+        }
         KeyText { name: key.name.clone(), pieces }
     }
 
+    fn entry(&mut self, owner: &str, name: &str, value: &Toml) -> String {
+        format!("{} = {}", bare(name), self.value(owner, value))
+    }
+
     fn value(&mut self, owner: &str, value: &Toml) -> String {
-        let list = |items: Vec<String>| format!("[{}]", items.join(", "));
         match value {
             Toml::Raw(text) => text.clone(),
             Toml::Text(text) => quoted(text),
@@ -232,19 +296,16 @@ impl Translator<'_> {
                 self.with_references(&hidden)
             }
             Toml::Content(text) => self.with_references(&self.secrets.hide_known(text)),
-            Toml::Words(words) => list(
-                self.secrets
-                    .hide_in_words(owner, words)
-                    .iter()
-                    .map(|word| self.with_references(word))
-                    .collect(),
-            ),
-            Toml::List(items) => list(items.iter().map(|item| self.value(owner, item)).collect()),
-            Toml::Lines(lines) => list(lines.iter().map(|line| self.value(owner, &line.value)).collect()),
+            Toml::Words(words) => {
+                let hidden = self.secrets.hide_in_words(owner, words);
+                inline_list(hidden.iter().map(|word| self.with_references(word)))
+            }
+            Toml::List(items) => inline_list(items.iter().map(|item| self.value(owner, item))),
+            Toml::Lines(lines) => inline_list(lines.iter().map(|line| self.value(owner, &line.value))),
             Toml::Table(entries) => {
-                let entry =
-                    |(key, value): &(String, Toml)| format!("{} = {}", bare(key), self.value(owner, value));
-                format!("{{ {} }}", entries.iter().map(entry).collect::<Vec<_>>().join(", "))
+                let texts: Vec<String> =
+                    entries.iter().map(|(name, value)| self.entry(owner, name, value)).collect();
+                format!("{{ {} }}", texts.join(", "))
             }
         }
     }
@@ -261,11 +322,17 @@ impl Translator<'_> {
                     done.push_str(&literal[literal.trim_end_matches('$').len()..]);
                     done.push_str(&format!("${{{}}}", self.secrets.settled_reference(secret)));
                 }
-                address => done.extend(address.map(|address| self.address_text(address))),
+                Some(address) => done.push_str(&self.address_text(address)),
+                None => {}
             }
         }
         quoted(&done)
     }
+}
+
+fn inline_list(items: impl Iterator<Item = String>) -> String {
+    let items: Vec<String> = items.collect();
+    format!("[{}]", items.join(", "))
 }
 
 fn bare(key: &str) -> String {
@@ -287,11 +354,14 @@ fn quoted(text: &str) -> String {
 }
 
 fn one_line(text: &str) -> String {
-    let escape = |char: char| match char {
+    format!("\"{}\"", text.chars().map(escape).collect::<String>())
+}
+
+fn escape(char: char) -> String {
+    match char {
         '"' | '\\' => format!("\\{char}"),
         '\n' => "\\n".to_owned(),
         _ if char.is_control() => format!("\\u{:04x}", u32::from(char)),
         _ => char.to_string(),
-    };
-    format!("\"{}\"", text.chars().map(escape).collect::<String>())
+    }
 }

@@ -35,6 +35,14 @@ struct Item {
     is_read_only: bool,
 }
 
+/// A service whose `volumes` are mounted: one in `volumes_from`, or the service itself.
+struct MountOwner<'p> {
+    name: Name,
+    node: &'p Node,
+    /// Whether all of its mounts become read-only.
+    is_read_only: bool,
+}
+
 /// A file of the project's folder that is sent with the manifest.
 struct ProjectFile {
     path: String,
@@ -64,7 +72,10 @@ impl Extras {
     /// A later file replaces an earlier one.
     fn file(&mut self, at: &At, target: &str, content: (&str, Toml), is_executable: bool) {
         let mut table = vec![("path", Toml::text(target)), content];
-        table.extend(is_executable.then(|| ("executable", Toml::raw(true))));
+        if is_executable {
+            table.push(("executable", Toml::raw(true)));
+        }
+
         self.files.retain(|(path, _)| path != target);
         self.single_files.push((target.to_owned(), at.clone()));
         self.files.push((target.to_owned(), Key::new("", Toml::table(table), at)));
@@ -74,10 +85,12 @@ impl Extras {
 /// The rest of a path that is this directory or below it.
 pub(crate) fn below<'a>(path: &'a str, directory: &str) -> Option<&'a str> {
     let is_outside = path == ".." || path.starts_with("../");
-    let rest = if directory == "." && path != "." && !is_outside { Some(path) } else { None };
-    rest.or_else(|| {
-        path.strip_prefix(directory).and_then(|rest| rest.strip_prefix('/').or(rest.is_empty().then_some("")))
-    })
+    if directory == "." && path != "." && !is_outside {
+        return Some(path);
+    }
+
+    let rest = path.strip_prefix(directory)?;
+    if rest.is_empty() { Some("") } else { rest.strip_prefix('/') }
 }
 
 fn last_part(path: &str) -> &str {
@@ -94,8 +107,9 @@ fn absolute(path: &str) -> String {
 
 /// Whether a `mode` lets the owner run a file. An unquoted one has become a decimal number.
 fn is_executable(node: &Node) -> bool {
-    let parse = |mode: &str| u32::from_str_radix(mode, if mode.starts_with('0') { 8 } else { 10 }).ok();
-    node.text_of("mode").and_then(parse).is_some_and(|mode| mode & 0o100 != 0)
+    let Some(mode) = node.text_of("mode") else { return false };
+    let radix = if mode.starts_with('0') { 8 } else { 10 };
+    u32::from_str_radix(mode, radix).is_ok_and(|mode| mode & 0o100 != 0)
 }
 
 impl Translator<'_> {
@@ -107,57 +121,40 @@ impl Translator<'_> {
         context: Option<&str>,
         service: &mut Service,
     ) {
+        let mut items = self.volume_items(project, node, &service.name);
         let mut extras = Extras::default();
-        let mut items = Vec::<Item>::new();
-        let own = (service.name.clone(), node, false);
-        for (name, owner, is_read_only) in self.lenders(project, node).into_iter().chain([own]) {
-            if self.afford(&node.at, owner.get("volumes").map_or(0, |all| all.weight().0)).is_none() {
-                break;
-            }
-            for mut item in owner.items_of("volumes").iter().filter_map(|item| self.item(&name, item)) {
-                item.is_read_only |= is_read_only;
-                items.retain(|earlier| earlier.target != item.target);
-                items.push(item);
+        for item in &items {
+            if !item.is_read_only && item.node.text_of("type") != Some("tmpfs") {
+                extras.writable.push(item.target.clone());
             }
         }
-        let is_kept = |item: &&Item| !item.is_read_only && item.node.text_of("type") != Some("tmpfs");
-        extras.writable = items.iter().filter(is_kept).map(|item| item.target.clone()).collect();
+
         // As in Compose, a mount inside a folder replaces what the folder has there.
         items.sort_by_key(|item| item.target.matches('/').count());
         for item in items {
-            service.targets.extend((!item.is_read_only).then(|| (item.target.clone(), item.node.at.clone())));
-            let source = if item.node.text_of("type") == Some("tmpfs") {
-                let size = item.node.get("tmpfs").and_then(|it| it.get("size"));
-                let size = self.parsed(size, value_syntax::size).map(|size| size.to_string());
-                self.tmpfs(&item.node.at, &item.target, size, &mut extras);
-                None
-            } else {
-                self.source(project, &item, context, &mut extras)
-            };
-            let options = self.section(&item.node, "volumes.volume", "subpath");
-            let subdir = options.get("subpath").and_then(|it| self.plain(it));
-            let Item { node, target, is_read_only, .. } = item;
-            service.mounts.extend(source.map(|source| Mount {
-                at: node.at,
-                source,
-                subdir,
-                target,
-                is_read_only,
-            }));
+            if !item.is_read_only {
+                service.targets.insert(item.target.clone(), item.node.at.clone());
+            }
+            if let Some(mount) = self.mount(project, item, context, &mut extras) {
+                service.mounts.push(mount);
+            }
         }
+
         for item in node.items_of("tmpfs") {
             let text = self.plain(item).unwrap_or_default();
             let (path, options) = text.split_once(':').unwrap_or((&text, ""));
-            let size = options.split(',').find_map(|option| option.strip_prefix("size="));
-            let size = size.and_then(|size| self.accept(&item.at, value_syntax::size(size)));
+            let size_option = options.split(',').find_map(|option| option.strip_prefix("size="));
+            let size = size_option.and_then(|size| self.accept(&item.at, value_syntax::size(size)));
             self.tmpfs(&item.at, &absolute(path), size.map(|size| size.to_string()), &mut extras);
         }
+
         for kind in ["configs", "secrets"] {
             for item in node.items_of(kind) {
                 self.config(project, kind, item, &mut extras);
             }
         }
         self.refuse_files_in_volumes(&extras);
+
         if !extras.folders.is_empty() {
             service.set("folders", Toml::Lines(extras.folders), &node.at);
         }
@@ -165,49 +162,103 @@ impl Translator<'_> {
             service.set("tmpfs", Toml::Table(extras.tmpfs), &node.at);
         }
         if !extras.files.is_empty() {
-            service.set(
-                "files",
-                Toml::Lines(extras.files.into_iter().map(|(_, key)| key).collect()),
-                &node.at,
-            );
+            let files = extras.files.into_iter().map(|(_, key)| key).collect();
+            service.set("files", Toml::Lines(files), &node.at);
         }
     }
 
-    /// The services in `volumes_from`, each with whether its mounts become read-only.
-    fn lenders<'p>(&mut self, project: &'p Project, node: &Node) -> Vec<(Name, &'p Node, bool)> {
-        let lender = |item: &Node| {
-            let text = self.plain(item)?;
-            let (name, mode) = text.split_once(':').unwrap_or((&text, ""));
-            let found =
-                project.services.iter().find(|(other, it)| other == name && it.get("volumes_from").is_none());
-            let problem = || {
-                format!("expected an active service with its own volumes, not {name}; list the volumes here")
-            };
-            self.accept(&item.at, found.map(|(_, it)| (name_of(name), it, mode == "ro")).ok_or_else(problem))
+    /// The items of `volumes` of the services in `volumes_from`, and then the service's own. The last one for a target wins.
+    fn volume_items(&mut self, project: &Project, node: &Node, name: &Name) -> Vec<Item> {
+        let mut owners = Vec::new();
+        for entry in node.items_of("volumes_from") {
+            owners.extend(self.lender(project, entry));
+        }
+        owners.push(MountOwner { name: name.clone(), node, is_read_only: false });
+
+        let mut items = Vec::<Item>::new();
+        for owner in owners {
+            let bytes = owner.node.get("volumes").map_or(0, |volumes| volumes.weight().bytes);
+            if self.afford(&node.at, bytes).is_none() {
+                break;
+            }
+
+            for entry in owner.node.items_of("volumes") {
+                let Some(mut item) = self.item(&owner.name, entry) else { continue };
+                item.is_read_only |= owner.is_read_only;
+                items.retain(|earlier| earlier.target != item.target);
+                items.push(item);
+            }
+        }
+        items
+    }
+
+    /// The service that an entry of `volumes_from` names.
+    fn lender<'p>(&mut self, project: &'p Project, entry: &Node) -> Option<MountOwner<'p>> {
+        let text = self.plain(entry)?;
+        let (name, mode) = text.split_once(':').unwrap_or((&text, ""));
+
+        for (service_name, node) in &project.services {
+            if service_name == name && node.get("volumes_from").is_none() {
+                return Some(MountOwner { name: name_of(name), node, is_read_only: mode == "ro" });
+            }
+        }
+        self.refuse(
+            &entry.at,
+            format!("expected an active service with its own volumes, not {name}; list the volumes here"),
+        );
+        None
+    }
+
+    /// The mount of a volume that an item becomes. Any other item ends up in `extras`, is needless or is refused.
+    fn mount(
+        &mut self,
+        project: &Project,
+        item: Item,
+        context: Option<&str>,
+        extras: &mut Extras,
+    ) -> Option<Mount> {
+        let source = if item.node.text_of("type") == Some("tmpfs") {
+            let size_node = item.node.get("tmpfs").and_then(|options| options.get("size"));
+            let size = self.parsed(size_node, value_syntax::size).map(|size| size.to_string());
+            self.tmpfs(&item.node.at, &item.target, size, extras);
+            None
+        } else {
+            self.source(project, &item, context, extras)
         };
-        node.items_of("volumes_from").iter().filter_map(lender).collect()
+
+        let options = self.section(&item.node, "volumes.volume", "subpath");
+        let subdir = self.plain_of(&options, "subpath");
+
+        let source = source?;
+        Some(Mount { at: item.node.at, source, subdir, target: item.target, is_read_only: item.is_read_only })
     }
 
     fn item(&mut self, owner: &Name, node: &Node) -> Option<Item> {
-        let known = "type source target read_only volume tmpfs content mode is_directory isDirectory";
-        self.known_keys(node, "volumes", known);
+        let keys = "type source target read_only volume tmpfs content mode is_directory isDirectory";
+        self.known_keys(node, "volumes", keys);
+
         let (source, target, is_read_only) = if let Some(target) = node.get("target") {
-            let source = node.get("source").map_or(Some(String::new()), |it| self.plain(it))?;
-            (source, self.plain(target)?, node.get("read_only").is_some_and(Node::is_true))
+            let source = match node.get("source") {
+                Some(source) => self.plain(source)?,
+                None => String::new(),
+            };
+            let target = self.plain(target)?;
+            (source, target, node.get("read_only").is_some_and(Node::is_true))
         } else {
             let text = self.plain(node)?;
             match text.split(':').collect::<Vec<_>>()[..] {
                 [target] => (String::new(), target.to_owned(), false),
                 [source, target] => (source.to_owned(), target.to_owned(), false),
                 [source, target, options] => {
-                    (source.to_owned(), target.to_owned(), options.split(',').any(|it| it == "ro"))
+                    (source.to_owned(), target.to_owned(), options.split(',').any(|option| option == "ro"))
                 }
                 _ => {
-                    return self
-                        .accept(&node.at, Err("expected SOURCE:TARGET or SOURCE:TARGET:ro".to_owned()));
+                    self.refuse(&node.at, "expected SOURCE:TARGET or SOURCE:TARGET:ro");
+                    return None;
                 }
             }
         };
+
         Some(Item {
             node: node.clone(),
             owner: owner.clone(),
@@ -241,28 +292,41 @@ impl Translator<'_> {
     ) -> Option<Source> {
         let Item { node, source, target, .. } = item;
         let at = &node.at;
-        if let Some(content) = node.entry("content").filter(|_| !is_directory(node)) {
-            let text = content.text().unwrap_or_default();
-            extras.file(
-                at,
-                target,
-                ("content", Toml::Content(text.to_owned())),
-                text.starts_with("#!") || is_executable(node),
-            );
-        } else if node.text_of("type").is_some_and(|kind| !has_word("bind volume", kind)) {
-            self.refuse(at, "expected the type volume, bind or tmpfs");
-        } else if context.is_some() && source.is_empty() && target.ends_with("/node_modules") {
-            self.note(at, format!("{target} is not mounted: the image has it"));
-        } else if source.is_empty() {
-            return Some(Source::Anonymous(format!("{}{target}", item.owner)));
-        } else if !source.starts_with(['.', '/', '~'])
-            && !source.contains('/')
-            && node.text_of("type") != Some("bind")
+        let mount_type = node.text_of("type");
+
+        // In Coolify, a mount may bring the content of its file.
+        if let Some(content) = node.entry("content")
+            && !is_directory(node)
         {
+            let text = content.text().unwrap_or_default();
+            let can_run = text.starts_with("#!") || is_executable(node);
+            extras.file(at, target, ("content", Toml::Content(text.to_owned())), can_run);
+            return None;
+        }
+        if mount_type.is_some_and(|kind| !has_word("bind volume", kind)) {
+            self.refuse(at, "expected the type volume, bind or tmpfs");
+            return None;
+        }
+
+        if source.is_empty() {
+            if context.is_some() && target.ends_with("/node_modules") {
+                self.note(at, format!("{target} is not mounted: the image has it"));
+                return None;
+            }
+            return Some(Source::Anonymous(format!("{}{target}", item.owner)));
+        }
+
+        let is_path =
+            source.starts_with(['.', '/', '~']) || source.contains('/') || mount_type == Some("bind");
+        if !is_path {
             return Some(Source::Named(source.clone()));
-        } else if let Some(path) = inside(&at.directory, source) {
+        }
+        if let Some(path) = inside(&at.directory, source) {
             return self.bind(project, item, path, context, extras);
-        } else if has_word("/etc/localtime /etc/timezone", source) {
+        }
+
+        // What is left is a path outside the project's folder.
+        if has_word("/etc/localtime /etc/timezone", source) {
             self.note(at, "the host's time zone is not mounted; set the variable TZ");
         } else if has_word("/dev/urandom /dev/random /dev/shm", source) {
             self.note(at, format!("{source} is needless: instances have their own"));
@@ -275,8 +339,11 @@ impl Translator<'_> {
         } else if !source.starts_with(['/', '~']) {
             return self.bind(project, item, resolve(&at.directory, source), context, extras);
         } else {
-            let way = "use a named volume for data, or copy files into the project's folder";
-            self.refuse(at, format!("{source} is a path of the host, outside the project's folder; {way}"));
+            let advice = "use a named volume for data, or copy files into the project's folder";
+            self.refuse(
+                at,
+                format!("{source} is a path of the host, outside the project's folder; {advice}"),
+            );
         }
         None
     }
@@ -290,12 +357,11 @@ impl Translator<'_> {
         context: Option<&str>,
         extras: &mut Extras,
     ) -> Option<Source> {
-        let Item { node: Node { at, .. }, target, is_read_only, .. } = item;
+        let at = &item.node.at;
+        let target = &item.target;
+
         // In Coolify, another service may have the content.
-        let mut others = project.services.iter().flat_map(|(_, it)| it.items_of("volumes"));
-        if let Some(text) =
-            others.find_map(|it| it.text_of("content").filter(|_| it.text_of("source") == Some(&item.source)))
-        {
+        if let Some(text) = inline_content(project, &item.source) {
             self.afford(at, text.len())?;
             extras.file(at, target, ("content", Toml::Content(text.to_owned())), text.starts_with("#!"));
             return None;
@@ -303,27 +369,26 @@ impl Translator<'_> {
         if self.is_pasted {
             return self.pasted_directory(project, item, path, extras);
         }
-        match self.read(&path) {
-            Ok(Entry::Directory(_)) => {}
-            Ok(Entry::Missing) if is_directory(&item.node) || !has_ending(FILE_ENDINGS, &path) => {}
-            Ok(Entry::Missing) => {
-                return self
-                    .accept(at, Err(format!("there is no file {path}; create it, or remove this line")));
+
+        let entry = self.read(&path);
+        match self.accept(at, entry)? {
+            Entry::Missing if !is_directory(&item.node) && has_ending(FILE_ENDINGS, &path) => {
+                self.refuse(at, format!("there is no file {path}; create it, or remove this line"));
+                None
             }
-            Ok(Entry::File { bytes, is_executable }) => {
+            Entry::Directory(_) | Entry::Missing => self.directory(project, item, path, context, extras),
+            Entry::File { bytes, is_executable } => {
                 let text = self.accept(at, text_of(&path, bytes))?;
-                if !is_read_only {
+                if !item.is_read_only {
                     self.note(
                         at,
                         "a mounted file is read-only; if the app writes to it, mount its directory",
                     );
                 }
                 self.send(at, target, ProjectFile { path, text, is_executable }, extras);
-                return None;
+                None
             }
-            Err(problem) => return self.accept(at, Err(problem)),
         }
-        self.directory(project, item, path, context, extras)
     }
 
     /// A file of the folder is part of the release, unless it holds passwords.
@@ -332,11 +397,10 @@ impl Translator<'_> {
         let name = last_part(&path);
         let stem = name.split('.').next().unwrap_or(name);
         let is_secret = name.starts_with(".env") || has_ending("env key", name) || is_password_name(stem);
+
         let content = if is_secret || text.contains("PRIVATE KEY-----") || self.secrets.appear_in(&text) {
-            (
-                "content",
-                Toml::Template(self.secrets.hide(&format!("FILE_{}", name.trim_start_matches('.')), text)),
-            )
+            let secret = format!("FILE_{}", name.trim_start_matches('.'));
+            ("content", Toml::Template(self.secrets.hide(&secret, text)))
         } else if secret_reference::is_special(&text) {
             ("content", Toml::Content(text))
         } else {
@@ -354,27 +418,32 @@ impl Translator<'_> {
     ) -> Option<(String, &'p Node)> {
         self.known_keys(item, kind, "source target mode uid gid");
         let name = self.plain(item.get("source").unwrap_or(item))?;
-        let declared = project.root.get(kind).and_then(|all| all.get(&name));
-        let declared = self.accept(
-            &item.at,
-            declared.ok_or(format!("{name} is not declared; add it to `{kind}` at the top")),
-        )?;
+
+        let Some(declared) = project.root.get(kind).and_then(|declarations| declarations.get(&name)) else {
+            self.refuse(&item.at, format!("{name} is not declared; add it to `{kind}` at the top"));
+            return None;
+        };
         self.known_keys(declared, kind, "file environment content external name");
         Some((name, declared))
     }
 
     fn config(&mut self, project: &Project, kind: &str, item: &Node, extras: &mut Extras) -> Option<()> {
         let (name, declared) = self.declared(project, kind, item)?;
-        let target = item.get("target").map_or(Some(name.clone()), |it| self.plain(it))?;
         let is_secret = kind == "secrets";
-        let target = absolute(&if is_secret && !target.starts_with('/') {
-            format!("run/secrets/{target}")
-        } else {
-            target
-        });
-        if item.get("uid").or(item.get("gid")).is_some() {
+
+        let mut target = match item.get("target") {
+            Some(target) => self.plain(target)?,
+            None => name.clone(),
+        };
+        if is_secret && !target.starts_with('/') {
+            target = format!("run/secrets/{target}");
+        }
+        let target = absolute(&target);
+
+        if item.get("uid").is_some() || item.get("gid").is_some() {
             self.note(&item.at, "`uid` and `gid` are needless: the instance's user can read its files");
         }
+
         let text = if let Some(file) = declared.get("file") {
             let path = self.path(file)?;
             let text = self.read_text(&file.at, &path)?;
@@ -385,16 +454,7 @@ impl Translator<'_> {
             }
             text
         } else if let Some(variable) = declared.get("environment") {
-            let name = self.plain(variable)?;
-            let value = self.value_or_variable(&name, &Node::new(&variable.at, Value::Null));
-            let text = value.and_then(|it| it.text().map(str::to_owned));
-            if text.is_none() {
-                self.refuse_value(
-                    &variable.at,
-                    &ValueProblem::unset(&name, &format!("; add {name}=VALUE to .env")),
-                );
-            }
-            text?
+            self.required_variable(variable)?
         } else if let Some(content) = declared.get("content") {
             self.template(content)?
         } else {
@@ -406,11 +466,31 @@ impl Translator<'_> {
             reference(&format!("secrets.{name}"))
         };
         self.afford(&item.at, text.len())?;
-        let is_open = is_secret && !text.contains(MARK);
-        let text = if is_open { self.secrets.hide(&name, text) } else { text };
-        extras.file(&item.at, &target, ("content", Toml::Content(text)), is_executable(item));
+
+        let needs_hiding = is_secret && !text.contains(MARK);
+        let content = if needs_hiding { self.secrets.hide(&name, text) } else { text };
+        extras.file(&item.at, &target, ("content", Toml::Content(content)), is_executable(item));
         Some(())
     }
+
+    /// The value of the variable that a node names. A variable that is not set is refused.
+    fn required_variable(&mut self, variable: &Node) -> Option<String> {
+        let name = self.plain(variable)?;
+        let value = self.value_or_variable(&name, &Node::new(&variable.at, Value::Null));
+        if let Some(text) = value.as_ref().and_then(Node::text) {
+            return Some(text.to_owned());
+        }
+
+        let problem = ValueProblem::unset(&name, &format!("; add {name}=VALUE to .env"));
+        self.refuse_value(&variable.at, &problem);
+        None
+    }
+}
+
+/// The `content` that a mount of any service gives this source.
+fn inline_content<'p>(project: &'p Project, source: &str) -> Option<&'p str> {
+    let mounts = project.services.iter().flat_map(|(_, service)| service.items_of("volumes"));
+    mounts.filter(|mount| mount.text_of("source") == Some(source)).find_map(|mount| mount.text_of("content"))
 }
 
 /// Coolify's mark of a directory.

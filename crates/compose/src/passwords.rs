@@ -58,8 +58,32 @@ struct Candidates {
     qualified: BTreeSet<(u8, SecretKey)>,
 }
 
+impl Candidates {
+    /// The best qualified name that is not taken, or else the best one with a number.
+    fn free_name(&self, base: &SecretKey, taken: &BTreeSet<SecretKey>) -> Option<SecretKey> {
+        for (_, name) in &self.qualified {
+            if !taken.contains(name) {
+                return Some(name.clone());
+            }
+        }
+
+        let stem = self.qualified.first().map_or(base, |(_, name)| name);
+        (2..=2 * SECRETS_MAX).map(|number| numbered(stem, number)).find(|name| !taken.contains(name))
+    }
+}
+
+/// The key in a reference of the form `secrets.KEY`.
+fn referenced_secret(reference: &str) -> Option<SecretKey> {
+    reference.strip_prefix("secrets.")?.parse().ok()
+}
+
 pub(crate) fn reference(to: &str) -> String {
     format!("{MARK}{to}{MARK}")
+}
+
+/// The references in a text, without their marks.
+pub(crate) fn references_in(text: &str) -> impl Iterator<Item = &str> {
+    text.split(MARK).skip(1).step_by(2)
 }
 
 /// Changes the parts of a text that are outside of references.
@@ -70,31 +94,45 @@ fn map_literals(text: &str, mut change: impl FnMut(&str) -> String) -> String {
 
 /// The nearest valid name of a secret.
 pub(crate) fn secret_name(text: &str) -> SecretKey {
-    let letter = |char: char| if char.is_ascii_alphanumeric() { char.to_ascii_uppercase() } else { '_' };
-    let name: String = text.chars().map(letter).take(120).collect();
+    let letters =
+        text.chars().map(|char| if char.is_ascii_alphanumeric() { char.to_ascii_uppercase() } else { '_' });
+    let name: String = letters.take(120).collect();
     name.parse().or_else(|_| format!("_{name}").parse()).expect("letters, digits and underscores")
 }
 
 pub(crate) fn has_word(list: &str, word: &str) -> bool {
-    list.split_whitespace().any(|known| known == word)
+    list.split_whitespace().any(|listed| listed == word)
 }
 
 /// Whether a variable, a flag or a file of this name holds a password.
 pub(crate) fn is_password_name(name: &str) -> bool {
     let name = secret_name(name);
-    let kind = name.as_str().strip_prefix("SERVICE_").and_then(|rest| rest.split_once('_'));
-    if kind.is_some_and(|(kind, _)| has_word(COOLIFY_KINDS, kind)) {
+    if let Some(rest) = name.as_str().strip_prefix("SERVICE_")
+        && let Some((kind, _)) = rest.split_once('_')
+        && has_word(COOLIFY_KINDS, kind)
+    {
         return true;
     }
-    let is_suffix = |word: &&str| {
-        word.bytes().all(|byte| byte.is_ascii_digit()) || has_word("BASE HASH HEX B64 BASE64", word)
-    };
-    let words: Vec<&str> = name.as_str().split('_').filter(|word| !is_suffix(word)).collect();
-    let Some(last) = words.last().filter(|_| !words.contains(&"PUBLIC")) else { return false };
-    let has = |list| words.iter().any(|word| has_word(list, word));
-    ENDINGS.split(' ').any(|ending| last.ends_with(ending) && *last != "BYPASS")
-        || (words.len() > 1 && has_word("PWD PW AUTH", last))
-        || (has("PASSWORD SECRET") && !has(SETTINGS))
+
+    let words: Vec<&str> = name.as_str().split('_').filter(|word| !is_number_or_encoding(word)).collect();
+    let Some(&last) = words.last() else { return false };
+    if words.contains(&"PUBLIC") {
+        return false;
+    }
+
+    let has_ending = last != "BYPASS" && ENDINGS.split(' ').any(|ending| last.ends_with(ending));
+    let has_short_ending = words.len() > 1 && has_word("PWD PW AUTH", last);
+    let mentions_password = words.iter().any(|word| has_word("PASSWORD SECRET", word));
+    let is_setting = words.iter().any(|word| has_word(SETTINGS, word));
+    has_ending || has_short_ending || (mentions_password && !is_setting)
+}
+
+fn is_number_or_encoding(word: &str) -> bool {
+    word.bytes().all(|byte| byte.is_ascii_digit()) || has_word("BASE HASH HEX B64 BASE64", word)
+}
+
+fn numbered(stem: &SecretKey, number: usize) -> SecretKey {
+    format!("{stem}_{number}").parse().expect("a valid name")
 }
 
 /// Whether a value can be a password: it is no switch, path or reference.
@@ -114,24 +152,36 @@ impl Secrets {
     /// [`Self::settle_names`] replaces the numbers.
     pub fn hide(&mut self, name: &str, value: String) -> String {
         let base = secret_name(name);
-        let numbered =
-            (2..SECRETS_MAX).map(|number| format!("{base}_{number}").parse().expect("a valid name"));
-        let is_free = |name: &SecretKey| {
-            let is_unused = || !self.settled.values().any(|settled| settled == name);
-            !self.generated.contains_key(name)
-                && self.values.get(name).map_or_else(is_unused, |known| *known == value)
-        };
-        let name = std::iter::once(base.clone()).chain(numbered).find(is_free);
         // Without a value, the apply is refused.
-        let Some(name) =
-            name.filter(|name| self.values.len() < SECRETS_MAX || self.values.contains_key(name))
-        else {
+        let Some(name) = self.name_for_value(&base, &value) else {
             return reference("secrets.TOO_MANY_SECRETS");
         };
+
         let hidden = reference(&format!("secrets.{name}"));
         self.found_as.entry(name.clone()).or_insert(base);
         self.values.insert(name, value);
         hidden
+    }
+
+    /// The first of `BASE`, `BASE_2`, … that can stand for this value; none if there are too many secrets.
+    fn name_for_value(&self, base: &SecretKey, value: &str) -> Option<SecretKey> {
+        let with_numbers = (2..SECRETS_MAX).map(|number| numbered(base, number));
+        let mut names = std::iter::once(base.clone()).chain(with_numbers);
+        let name = names.find(|name| self.can_hold(name, value))?;
+
+        let has_room = self.values.len() < SECRETS_MAX || self.values.contains_key(&name);
+        has_room.then_some(name)
+    }
+
+    /// Whether a name has this value already, or is not in use.
+    fn can_hold(&self, name: &SecretKey, value: &str) -> bool {
+        if self.generated.contains_key(name) {
+            return false;
+        }
+        match self.values.get(name) {
+            Some(current) => current == value,
+            None => !self.settled.values().any(|settled| settled == name),
+        }
     }
 
     /// Chooses names that do not depend on the order of the file. A variable keeps the secret that it has in `deployed`.
@@ -141,56 +191,81 @@ impl Secrets {
         usages: &[Usage<'_>],
         deployed: &BTreeMap<(Name, String), BTreeSet<SecretKey>>,
     ) {
-        let mut all: BTreeMap<SecretKey, Candidates> = BTreeMap::new();
-        for Usage { service, variable, text } in usages {
-            let text = match variable {
-                Some(_) => self.hide_within(service.as_str(), text),
-                None => (*text).to_owned(),
-            };
-            let had = variable.and_then(|variable| deployed.get(&((*service).clone(), variable.to_owned())));
-            let references = text.split(MARK).skip(1).step_by(2);
-            for key in references.filter_map(|it| it.strip_prefix("secrets.")?.parse::<SecretKey>().ok()) {
-                let Some(base) = self.found_as.get(&key) else { continue };
-                let qualified = secret_name(&format!("{service}_{}", variable.unwrap_or(base.as_str())));
-                let rank = variable.map_or(2, |variable| u8::from(secret_name(variable) != *base));
-                let candidates = all.entry(key).or_default();
-                let own = had.into_iter().flatten().filter(|name| *name == base || **name == qualified);
-                candidates.deployed.extend(own.cloned());
-                candidates.qualified.insert((rank, qualified));
-            }
-        }
-        let unused = self.values.keys().filter(|key| !all.contains_key(*key));
+        let used = self.candidates(usages, deployed);
+        let unused = self.values.keys().filter(|key| !used.contains_key(*key));
         let mut taken: BTreeSet<SecretKey> = unused.chain(self.generated.keys()).cloned().collect();
-        let mut ordered: Vec<(&SecretKey, &Candidates)> = all.iter().collect();
-        ordered.sort_by(|(_, one), (_, other)| one.qualified.cmp(&other.qualified));
+
+        let mut ordered: Vec<(&SecretKey, &Candidates)> = used.iter().collect();
+        ordered.sort_by(|(_, left), (_, right)| left.qualified.cmp(&right.qualified));
+
+        // The deployed names are given out first, so that no other secret takes one of them.
         for &(key, candidates) in &ordered {
             if let Some(name) = candidates.deployed.iter().find(|name| !taken.contains(*name)) {
                 taken.insert(name.clone());
                 self.settled.insert(key.clone(), name.clone());
             }
         }
+
         for &(key, candidates) in &ordered {
             if self.settled.contains_key(key) {
                 continue;
             }
+
             let base = &self.found_as[key];
-            let is_alone = all.keys().all(|other| other == key || self.found_as[other] != *base);
-            let qualified = candidates.qualified.iter().map(|(_, name)| name.clone());
-            let stem = candidates.qualified.first().map_or(base, |(_, name)| name);
-            let numbered =
-                (2..=2 * SECRETS_MAX).map(|number| format!("{stem}_{number}").parse().expect("a valid name"));
-            let mut names = is_alone.then(|| base.clone()).into_iter().chain(qualified).chain(numbered);
-            let name = names.find(|name| !taken.contains(name)).unwrap_or_else(|| key.clone());
+            let is_alone = used.keys().all(|other| other == key || self.found_as[other] != *base);
+            let name = if is_alone && !taken.contains(base) {
+                base.clone()
+            } else {
+                candidates.free_name(base, &taken).unwrap_or_else(|| key.clone())
+            };
             taken.insert(name.clone());
             self.settled.insert(key.clone(), name);
         }
     }
 
+    /// The names that each secret in `usages` may get.
+    fn candidates(
+        &mut self,
+        usages: &[Usage<'_>],
+        deployed: &BTreeMap<(Name, String), BTreeSet<SecretKey>>,
+    ) -> BTreeMap<SecretKey, Candidates> {
+        let mut by_secret: BTreeMap<SecretKey, Candidates> = BTreeMap::new();
+        for &Usage { service, variable, text } in usages {
+            let text = match variable {
+                Some(_) => self.hide_within(service.as_str(), text),
+                None => text.to_owned(),
+            };
+            let deployed_names =
+                variable.and_then(|variable| deployed.get(&(service.clone(), variable.to_owned())));
+
+            for key in references_in(&text).filter_map(referenced_secret) {
+                let Some(base) = self.found_as.get(&key) else { continue };
+                let qualified = secret_name(&format!("{service}_{}", variable.unwrap_or(base.as_str())));
+                let rank = match variable {
+                    Some(variable) if secret_name(variable) == *base => 0,
+                    Some(_) => 1,
+                    None => 2,
+                };
+
+                let candidates = by_secret.entry(key).or_default();
+                if let Some(names) = deployed_names {
+                    let matching = names.iter().filter(|name| *name == base || **name == qualified);
+                    candidates.deployed.extend(matching.cloned());
+                }
+                candidates.qualified.insert((rank, qualified));
+            }
+        }
+        by_secret
+    }
+
     /// What a reference of the form `secrets.KEY` is in the manifest.
     pub fn settled_reference(&self, reference: &str) -> String {
-        let key = reference.strip_prefix("secrets.").and_then(|key| key.parse::<SecretKey>().ok());
-        let name = key.and_then(|key| self.settled.get(&key));
-        name.map_or_else(|| reference.to_owned(), |name| format!("secrets.{name}"))
+        if let Some(key) = referenced_secret(reference)
+            && let Some(name) = self.settled.get(&key)
+        {
+            return format!("secrets.{name}");
+        }
+        reference.to_owned()
     }
 
     /// The name in the manifest of a key of `values`.
@@ -240,11 +315,11 @@ impl Secrets {
     /// Hides the values of known secrets in a text.
     pub fn hide_known(&self, text: &str) -> String {
         let mut text = text.to_owned();
-        let mut known: Vec<_> =
-            self.values.iter().filter(|(_, it)| is_distinct(it) && text.contains(*it)).collect();
+        let mut present: Vec<_> =
+            self.values.iter().filter(|(_, value)| is_distinct(value) && text.contains(*value)).collect();
         // One value may contain another.
-        known.sort_by_key(|(_, value)| std::cmp::Reverse(value.len()));
-        for (name, value) in known {
+        present.sort_by_key(|(_, value)| std::cmp::Reverse(value.len()));
+        for (name, value) in present {
             text = map_literals(&text, |part| part.replace(value, &reference(&format!("secrets.{name}"))));
         }
         text
@@ -272,33 +347,42 @@ impl Secrets {
             let word = piece.trim_end_matches(is_end);
             match find(previous, word) {
                 Some(Range { start, end }) => {
-                    done.extend([&word[..start], &self.hide_found(owner, &word[start..end]), &word[end..]])
+                    let hidden = self.hide_found(owner, &word[start..end]);
+                    done.extend([&word[..start], &hidden, &word[end..]]);
                 }
                 None => done.push_str(word),
             }
             done.push_str(&piece[word.len()..]);
-            previous = if word.is_empty() && !piece.contains('\n') { previous } else { word };
+
+            // A flag still counts after several separators, but not after an empty line.
+            if !word.is_empty() || piece.contains('\n') {
+                previous = word;
+            }
         }
         done
     }
 
     /// The same for the words of a command.
     pub fn hide_in_words(&mut self, owner: &str, words: &[String]) -> Vec<String> {
-        let previous = std::iter::once("").chain(words.iter().map(String::as_str));
-        let hide = |(previous, word): (&str, &String)| {
+        let mut hidden_words = Vec::new();
+        let mut previous = "";
+        for word in words {
             if follows_flag(previous, word) {
-                self.hide_found(owner, word)
+                hidden_words.push(self.hide_found(owner, word));
             } else {
-                self.hide_within(owner, word)
+                hidden_words.push(self.hide_within(owner, word));
             }
-        };
-        previous.zip(words).map(hide).collect()
+            previous = word;
+        }
+        hidden_words
     }
 
     fn hide_found(&mut self, owner: &str, password: &str) -> String {
-        let known =
-            self.values.iter().find(|(_, value)| *value == password).map(|(name, _)| name.to_string());
-        self.hide(&known.unwrap_or_else(|| format!("{owner}_PASSWORD")), password.to_owned())
+        let name = match self.values.iter().find(|(_, value)| *value == password) {
+            Some((name, _)) => name.to_string(),
+            None => format!("{owner}_PASSWORD"),
+        };
+        self.hide(&name, password.to_owned())
     }
 }
 
@@ -311,7 +395,7 @@ fn is_password_option(name: &str) -> bool {
     let name = name.to_ascii_lowercase();
     ["password", "passwd", "pwd", "requirepass", "masterauth", "secret", "token"]
         .iter()
-        .any(|it| name.ends_with(it))
+        .any(|ending| name.ends_with(ending))
 }
 
 fn follows_flag(previous: &str, word: &str) -> bool {
@@ -320,20 +404,47 @@ fn follows_flag(previous: &str, word: &str) -> bool {
 
 /// The password in `scheme://user:password@host`, or in Go's `user:password@tcp(host)`.
 fn password_in_url(word: &str) -> Option<Range<usize>> {
-    let start = word.find("://").map(|index| index + 3).or(word.contains("@tcp(").then_some(0))?;
-    let user = &word[start..start + word[start..].split('/').next()?.rfind('@')?];
-    let range = start + user.find(':')? + 1..start + user.len();
-    is_literal(word[range.clone()].trim_start_matches(['%', '-'])).then_some(range)
+    let start = match word.find("://") {
+        Some(index) => index + 3,
+        None if word.contains("@tcp(") => 0,
+        None => return None,
+    };
+    let authority = word[start..].split('/').next()?;
+    let (credentials, _host) = authority.rsplit_once('@')?;
+    let (user, password) = credentials.split_once(':')?;
+
+    if !is_literal(password.trim_start_matches(['%', '-'])) {
+        return None;
+    }
+    Some(start + user.len() + 1..start + credentials.len())
 }
 
 /// The password in a word.
 fn password_in(previous: &str, word: &str) -> Option<Range<usize>> {
-    let assigned = || {
-        let is_option = |index: &usize| is_password_option(&word[index.saturating_sub(32)..*index]);
-        let mut signs = word.match_indices('=').map(|(index, _)| index).filter(|_| word.is_ascii());
-        Some(signs.find(is_option)? + 1..word.len())
+    if let Some(range) = password_in_url(word) {
+        return Some(range);
+    }
+
+    let start = match assigned_password_start(word) {
+        Some(start) => start,
+        None if follows_flag(previous, word) => 0,
+        None => return None,
     };
-    let flagged = || follows_flag(previous, word).then_some(0..word.len());
-    password_in_url(word)
-        .or_else(|| assigned().or_else(flagged).filter(|range| is_literal(&word[range.clone()])))
+    is_literal(&word[start..]).then_some(start..word.len())
+}
+
+/// The index after the sign in a word such as `password=…`.
+fn assigned_password_start(word: &str) -> Option<usize> {
+    // The name is cut out by bytes.
+    if !word.is_ascii() {
+        return None;
+    }
+
+    for (index, _) in word.match_indices('=') {
+        let name = &word[index.saturating_sub(32)..index];
+        if is_password_option(name) {
+            return Some(index + 1);
+        }
+    }
+    None
 }

@@ -69,10 +69,14 @@ pub(crate) fn no_mount(source: &str) -> String {
 impl Translator<'_> {
     /// Refuses what needs a folder, before the user fills in variables for nothing.
     pub(crate) fn refuse_folder_keys(&mut self, service: &Node) {
+        if !self.is_pasted {
+            return;
+        }
+
         for (key, instead) in
             [("build", "name an image"), ("env_file", "list the variables under `environment`")]
         {
-            if let Some(node) = service.get(key).filter(|_| self.is_pasted) {
+            if let Some(node) = service.get(key) {
                 self.refuse(
                     &node.at,
                     format!("`{key}` needs files, and pasted text has none; {instead}, or {USE_APPLY}"),

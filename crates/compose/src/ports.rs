@@ -2,7 +2,7 @@
 
 use crate::{
     Message, Port, Topic, Translator, add, name_of,
-    passwords::MARK,
+    passwords::references_in,
     toml_tree::{Key, Table, Toml},
     translated_service::{Service, ServicePort},
     yaml::{At, Node, Value},
@@ -30,8 +30,12 @@ pub(crate) struct Address {
 
 /// `WEB_8000` is the name `WEB` and a port.
 fn name_and_port(id: &str) -> (&str, Option<u16>) {
-    let split = id.rsplit_once('_').and_then(|(name, port)| Some((name, Some(port.parse().ok()?))));
-    split.unwrap_or((id, None))
+    if let Some((name, port)) = id.rsplit_once('_')
+        && let Ok(port) = port.parse()
+    {
+        return (name, Some(port));
+    }
+    (id, None)
 }
 
 fn range(text: &str) -> Result<RangeInclusive<u16>, String> {
@@ -50,41 +54,84 @@ fn has_declared_route(service: &Service, port: &ServicePort) -> bool {
         .any(|route| route.is_udp == port.is_udp && route.port == port.target && route.port.is_some())
 }
 
+/// Whether a port on this address is only for the host. An address that is not understood stays private too.
+fn is_local_address(address: &str) -> bool {
+    if address.is_empty() {
+        return false;
+    }
+    match address.parse::<IpAddr>() {
+        Ok(ip) => ip.to_canonical().is_loopback(),
+        Err(_) => true,
+    }
+}
+
+/// Sets the `ports` of a process, with the routed ones preferred, unless `x-holdfast` has set them.
+fn declare_ports(service: &mut Service, routed: Vec<u16>) {
+    if service.is_task || service.has("ports") {
+        return;
+    }
+
+    // Without a check, an instance is ready only when it listens on all of them, and a debugger's port may stay closed.
+    let is_checked =
+        service.keys.iter().any(|key| key.name == "health" && matches!(key.value, Toml::Table(_)));
+    let limit = if is_checked { PORTS_MAX } else { 1 };
+    let targets = service.ports.iter().filter_map(|port| port.target);
+    let ports: BTreeSet<u16> = routed.into_iter().chain(targets).take(limit).collect();
+
+    if let Some(first) = service.ports.first()
+        && !ports.is_empty()
+    {
+        let key = Key::new("ports", Toml::List(ports.into_iter().map(Toml::raw).collect()), &first.at);
+        service.keys.push(key);
+    }
+}
+
 impl Translator<'_> {
     /// Reads `ports` and `expose`.
     pub(crate) fn published(&mut self, node: &Node, service: &mut Service) {
         for item in node.items_of("ports") {
             self.port(item, service);
         }
+
         for item in node.items_of("expose") {
-            let text = self.plain(item).filter(|text| !text.ends_with("/udp"));
-            let ports = text.and_then(|text| self.accept(&item.at, range(text.trim_end_matches("/tcp"))));
-            service
-                .ports
-                .extend(ports.into_iter().flatten().take(1).map(|port| ServicePort::private(&item.at, port)));
+            let Some(text) = self.plain(item) else { continue };
+            if text.ends_with("/udp") {
+                continue;
+            }
+            if let Some(ports) = self.accept(&item.at, range(text.trim_end_matches("/tcp"))) {
+                service.ports.push(ServicePort::private(&item.at, *ports.start()));
+            }
         }
     }
 
     fn port(&mut self, item: &Node, service: &mut Service) -> Option<()> {
         self.known_keys(item, "ports", "target published host_ip protocol app_protocol");
-        let text = if item.entries().is_empty() {
+
+        // The long form is turned into the short one, `ADDRESS:PUBLIC:TARGET/PROTOCOL`.
+        let short_form = if item.entries().is_empty() {
             self.plain(item)?
         } else {
-            let [address, public, target, protocol] = ["host_ip", "published", "target", "protocol"]
-                .map(|key| item.get(key).and_then(|it| self.plain(it)).unwrap_or_default());
+            let address = self.plain_of(item, "host_ip").unwrap_or_default();
+            let public = self.plain_of(item, "published").unwrap_or_default();
+            let target = self.plain_of(item, "target").unwrap_or_default();
+            let protocol = self.plain_of(item, "protocol").unwrap_or_default();
             format!("{address}:{public}:{target}/{protocol}")
         };
-        let (text, protocol) = text.split_once('/').unwrap_or((&text, ""));
-        let mut parts = text.rsplitn(3, ':');
-        let [target, public, address] = std::array::from_fn(|_| parts.next().unwrap_or_default());
-        let public = if public.is_empty() || public == "0" { target } else { public };
+
+        let (mapping, protocol) = short_form.split_once('/').unwrap_or((&short_form, ""));
+        let mut parts = mapping.rsplitn(3, ':');
+        let target = parts.next().unwrap_or_default();
+        let public = match parts.next() {
+            None | Some("" | "0") => target,
+            Some(public) => public,
+        };
+        let address = parts.next().unwrap_or_default().trim_matches(['[', ']']);
+
         let targets = self.accept(&item.at, range(target))?;
         let publics = self.accept(&item.at, range(public))?;
         self.afford(&item.at, targets.len().min(PORTS_MAX) * PORT_BYTES)?;
-        // An address that is not understood stays private too.
-        let address = address.trim_matches(['[', ']']);
-        let is_local = !address.is_empty()
-            && !address.parse::<IpAddr>().is_ok_and(|it| !it.to_canonical().is_loopback());
+
+        let is_local = is_local_address(address);
         let is_udp = protocol.eq_ignore_ascii_case("udp");
         if !protocol.is_empty() && !protocol.eq_ignore_ascii_case("tcp") && !is_udp {
             self.note(
@@ -98,12 +145,10 @@ impl Translator<'_> {
         } else if is_udp && is_local {
             self.note(&item.at, format!("port {public}/udp is bound to {address} and stays private"));
         } else if is_udp {
-            let udp = |(target, public)| ServicePort {
-                public: Some(public),
-                is_udp,
-                ..ServicePort::private(&item.at, target)
-            };
-            service.udp_ports.extend(targets.zip(publics).map(udp));
+            for (target, public) in targets.zip(publics) {
+                let port = ServicePort::private(&item.at, target);
+                service.udp_ports.push(ServicePort { public: Some(public), is_udp, ..port });
+            }
         } else {
             if is_local {
                 let way =
@@ -114,9 +159,11 @@ impl Translator<'_> {
                 );
             }
             for (target, public) in targets.zip(publics) {
-                let is_http =
-                    item.text_of("app_protocol").map_or(!NOT_HTTP.contains(&target), |it| it == "http");
-                let public = Some(public).filter(|_| !is_local);
+                let is_http = match item.text_of("app_protocol") {
+                    Some(app_protocol) => app_protocol == "http",
+                    None => !NOT_HTTP.contains(&target),
+                };
+                let public = if is_local { None } else { Some(public) };
                 service.ports.push(ServicePort { public, is_http, ..ServicePort::private(&item.at, target) });
             }
         }
@@ -127,13 +174,18 @@ impl Translator<'_> {
     pub(crate) fn known_port(&self, port: Option<u16>, node: &Node, service: &mut Service) {
         let words = node.items_of("command").iter().filter_map(Node::text);
         let mut texts = words.chain(service.env.iter().map(|key| key.name.as_str()));
-        let may_differ = texts.any(|text| ["port", "PORT", "-p", ".conf"].iter().any(|it| text.contains(it)));
+        let may_differ =
+            texts.any(|text| ["port", "PORT", "-p", ".conf"].iter().any(|hint| text.contains(hint)));
         let is_plain = !may_differ && !service.has("command") && !service.is_task && service.ports.is_empty();
         // A service with a command may run a client or a script instead of the server.
         let is_server = node.get("command").is_none() || service.has("health");
-        service
-            .ports
-            .extend(port.filter(|_| is_plain && is_server).map(|port| ServicePort::private(&node.at, port)));
+
+        if is_plain
+            && is_server
+            && let Some(port) = port
+        {
+            service.ports.push(ServicePort::private(&node.at, port));
+        }
     }
 
     /// In Coolify, a variable `SERVICE_URL_WEB_8000` without a value, or with a path, asks for a route.
@@ -149,11 +201,8 @@ impl Translator<'_> {
     }
 
     fn ask_for_route(&self, id: &str, path: &str, at: &At, service: &mut Service) {
-        // A template names the port of its main service in a comment.
-        let header = self.input.files.iter().flat_map(|file| file.text.lines().take(20));
-        let main = || header.filter_map(|line| line.strip_prefix("# port:")?.trim().parse().ok()).next();
-        let target = name_and_port(id).1;
-        let public = Some(target.or_else(main).unwrap_or(80));
+        let (_, target) = name_and_port(id);
+        let public = Some(target.or_else(|| self.template_port()).unwrap_or(80));
         let coolify = Some((id.to_owned(), path.to_owned()));
         service.ports.push(ServicePort {
             at: at.clone(),
@@ -165,106 +214,133 @@ impl Translator<'_> {
         });
     }
 
+    /// The port of a template's main service, which a comment at its top names.
+    fn template_port(&self) -> Option<u16> {
+        let mut header = self.input.files.iter().flat_map(|file| file.text.lines().take(20));
+        header.find_map(|line| line.strip_prefix("# port:")?.trim().parse().ok())
+    }
+
     /// Gives a route to each of Coolify's names that is used and not declared: at the service of that name, else at the
     /// first that uses it.
     fn implied_routes(&self, services: &mut [Service]) {
         let mut used = Vec::new();
         for (index, service) in services.iter().enumerate() {
             for key in service.env.iter().chain(&service.keys) {
-                let references =
-                    key.value.templates().into_iter().flat_map(|text| text.split(MARK).skip(1).step_by(2));
-                let ids = references.filter_map(|it| it.strip_prefix("URL.").or(it.strip_prefix("FQDN.")));
-                used.extend(ids.map(|id| (id.to_owned(), key.at.clone(), index)));
+                for reference in key.value.templates().into_iter().flat_map(references_in) {
+                    if let Some(id) = reference.strip_prefix("URL.").or(reference.strip_prefix("FQDN.")) {
+                        used.push((id.to_owned(), key.at.clone(), index));
+                    }
+                }
             }
         }
-        for (id, at, user) in used {
-            let name = name_and_port(&id).0;
-            let mut declared = services.iter().flat_map(|it| &it.ports).filter_map(|it| it.coolify.as_ref());
-            if !declared.any(|(other, _)| name_and_port(other).0 == name) {
-                let index = services.iter().position(|it| it.name == name_of(name)).unwrap_or(user);
+
+        for (id, at, user_index) in used {
+            let (name, _) = name_and_port(&id);
+            let mut declared =
+                services.iter().flat_map(|service| &service.ports).filter_map(|port| port.coolify.as_ref());
+            if !declared.any(|(other_id, _)| name_and_port(other_id).0 == name) {
+                let index =
+                    services.iter().position(|service| service.name == name_of(name)).unwrap_or(user_index);
                 self.ask_for_route(&id, "", &at, &mut services[index]);
             }
         }
-        let mut asking = services.iter_mut().flat_map(|it| &mut it.ports).filter(|it| it.coolify.is_some());
-        if let (Some(only), None) = (asking.next(), asking.next()) {
-            only.target = only.target.or(only.public.filter(|port| *port != 80));
+
+        // With a single such route, the port from the template's comment is its target.
+        let mut coolify_ports =
+            services.iter_mut().flat_map(|service| &mut service.ports).filter(|port| port.coolify.is_some());
+        if let Some(only) = coolify_ports.next()
+            && coolify_ports.next().is_none()
+            && only.target.is_none()
+            && only.public != Some(80)
+        {
+            only.target = only.public;
         }
     }
 
     /// The routes of all services. Those that the user did not agree to are comments.
     pub(crate) fn routes(&mut self, services: &mut [Service]) -> Vec<Table> {
         self.implied_routes(services);
+
         let mut routes = Vec::new();
         for service in services.iter_mut() {
-            let mut seen = BTreeSet::new();
             routes.extend(service.routes.iter().map(|route| route.table.clone()));
-            let declared = service.routes.iter().filter(|route| !route.is_udp);
-            let mut routed: Vec<u16> = declared.filter_map(|route| route.port).collect();
-            let mut http = None;
-            for port in &service.ports {
-                if has_declared_route(service, port) {
-                    self.address(port, &service.name, port.is_http);
-                    continue;
-                }
-                let Some(public) = port.public.filter(|_| !service.is_task) else {
-                    self.address(port, &service.name, false);
-                    continue;
-                };
-                // A process has one generated host name. It goes to the first HTTP port, so no answer changes a question.
-                let is_http = port.is_http && http.is_none_or(|target| target == port.target);
-                let listen = (!is_http).then_some(public);
-                let is_agreed =
-                    self.input.publish.contains(&public) || self.is_deployed(&service.name, port, listen);
-                self.address(port, &service.name, is_agreed && is_http);
-                if !seen.insert(port.target) {
-                    continue;
-                }
-                if !is_http && (port.coolify.is_some() || [80, 443].contains(&public)) {
-                    let why = "edges serve HTTP and HTTPS themselves, with one generated name for a process";
-                    self.note(
-                        &port.at,
-                        format!(
-                            "port {public} stays private: {why}; `routes` under x-holdfast can give it a `host`"
-                        ),
-                    );
-                    continue;
-                }
-                http = http.or(Some(port.target).filter(|_| is_http));
-                routed.extend(port.target.filter(|_| is_agreed));
-                routes.push(self.route(&service.name, port, listen, is_agreed));
-            }
+            let routed = self.add_tcp_routes(service, &mut routes);
             routes.extend(self.udp_routes(service));
-            // Without a check, an instance is ready only when it listens on all of them, and a debugger's port may stay closed.
-            let all = service.ports.iter().filter_map(|port| port.target);
-            let is_checked =
-                service.keys.iter().any(|key| key.name == "health" && matches!(key.value, Toml::Table(_)));
-            let ports: BTreeSet<u16> =
-                routed.into_iter().chain(all).take(if is_checked { PORTS_MAX } else { 1 }).collect();
-            if let Some(first) = service
-                .ports
-                .first()
-                .filter(|_| !ports.is_empty() && !service.is_task && !service.has("ports"))
-            {
-                let key =
-                    Key::new("ports", Toml::List(ports.into_iter().map(Toml::raw).collect()), &first.at);
-                service.keys.push(key);
-            }
+            declare_ports(service, routed);
         }
         routes
+    }
+
+    /// Adds the HTTP and TCP routes for the published ports of a service. Returns the targets that have a route.
+    fn add_tcp_routes(&mut self, service: &Service, routes: &mut Vec<Table>) -> Vec<u16> {
+        let declared = service.routes.iter().filter(|route| !route.is_udp);
+        let mut routed: Vec<u16> = declared.filter_map(|route| route.port).collect();
+        let mut seen_targets = BTreeSet::new();
+        let mut http_port: Option<&ServicePort> = None;
+
+        for port in &service.ports {
+            if has_declared_route(service, port) {
+                self.address(port, &service.name, port.is_http);
+                continue;
+            }
+            let public = match port.public {
+                Some(public) if !service.is_task => public,
+                _ => {
+                    self.address(port, &service.name, false);
+                    continue;
+                }
+            };
+
+            // A process has one generated host name. It goes to the first HTTP port, so no answer changes a question.
+            let is_http = port.is_http && http_port.is_none_or(|first| first.target == port.target);
+            let listen = if is_http { None } else { Some(public) };
+            let is_agreed =
+                self.input.publish.contains(&public) || self.is_deployed(&service.name, port, listen);
+            self.address(port, &service.name, is_agreed && is_http);
+
+            if !seen_targets.insert(port.target) {
+                continue;
+            }
+            if !is_http && (port.coolify.is_some() || [80, 443].contains(&public)) {
+                let why = "edges serve HTTP and HTTPS themselves, with one generated name for a process";
+                self.note(
+                    &port.at,
+                    format!(
+                        "port {public} stays private: {why}; `routes` under x-holdfast can give it a `host`"
+                    ),
+                );
+                continue;
+            }
+
+            if is_http && http_port.is_none() {
+                http_port = Some(port);
+            }
+            if is_agreed && let Some(target) = port.target {
+                routed.push(target);
+            }
+            routes.push(self.route(&service.name, port, listen, is_agreed));
+        }
+        routed
     }
 
     fn udp_routes(&mut self, service: &Service) -> Vec<Table> {
         let mut seen = BTreeSet::new();
         let mut routes = Vec::new();
-        for port in
-            service.udp_ports.iter().filter(|port| !service.is_task && !has_declared_route(service, port))
-        {
-            let Some(public) = port.public.filter(|public| seen.insert(*public)) else { continue };
+        for port in &service.udp_ports {
+            if service.is_task || has_declared_route(service, port) {
+                continue;
+            }
+            let Some(public) = port.public else { continue };
+            if !seen.insert(public) {
+                continue;
+            }
+
             if HOLDFAST_UDP_PORTS.contains(&public) || [80, 443].contains(&public) {
                 let why = "Holdfast itself uses it; publish it under another number";
                 self.note(&port.at, format!("port {public}/udp stays private: {why}"));
                 continue;
             }
+
             let is_agreed =
                 self.input.publish.contains(&public) || self.is_deployed(&service.name, port, port.public);
             routes.push(self.route(&service.name, port, port.public, is_agreed));
@@ -276,8 +352,10 @@ impl Translator<'_> {
     fn is_deployed(&self, process: &Name, port: &ServicePort, listen: Option<u16>) -> bool {
         let deployed = &self.input.deployed;
         let routes = if port.is_udp { &deployed.udp_routes } else { &deployed.routes };
-        routes.iter().any(|route| {
-            route.0 == *process && port.target.is_none_or(|target| target == route.1) && route.2 == listen
+        routes.iter().any(|(route_process, route_target, route_listen)| {
+            route_process == process
+                && port.target.is_none_or(|target| target == *route_target)
+                && *route_listen == listen
         })
     }
 
@@ -295,26 +373,37 @@ impl Translator<'_> {
 
     /// An HTTP route or, with `listen`, a TCP or UDP route.
     fn route(&mut self, process: &Name, port: &ServicePort, listen: Option<u16>, is_agreed: bool) -> Table {
-        let number = port.public.unwrap_or_default();
         let mut keys = vec![("process", Toml::text(process))];
-        keys.extend(port.target.map(|target| ("port", Toml::raw(target))));
-        keys.extend(listen.map(|listen| ("listen", Toml::raw(listen))));
-        keys.extend(port.is_udp.then(|| ("mode", Toml::text("udp"))));
-        if let Some((_, path)) = port.coolify.as_ref().filter(|(_, path)| !path.is_empty()) {
+        if let Some(target) = port.target {
+            keys.push(("port", Toml::raw(target)));
+        }
+        if let Some(listen) = listen {
+            keys.push(("listen", Toml::raw(listen)));
+        }
+        if port.is_udp {
+            keys.push(("mode", Toml::text("udp")));
+        }
+        if let Some((_, path)) = &port.coolify
+            && !path.is_empty()
+        {
             keys.push(("path", Toml::text(path)));
             self.note(
                 &port.at,
                 "each process gets its own host name; to serve several under one, set `host` in a manifest",
             );
         }
-        let target = port.target.map_or(String::new(), |target| format!(":{target}"));
+
+        let number = port.public.unwrap_or_default();
+        let target = port.target.map(|target| format!(":{target}")).unwrap_or_default();
         let description = match listen {
             Some(_) if port.is_udp => format!("port {number} (UDP, to {process}{target})"),
             Some(_) => format!("port {number} (TCP, to {process}{target})"),
             None => format!("port {number} (the website of {process}{target})"),
         };
+
+        // Only on the usual ports is HTTP more than a guess.
         let is_guess =
-            listen.is_none() && port.target.is_some_and(|it| ![80, 3000, 8000, 8080].contains(&it));
+            listen.is_none() && port.target.is_some_and(|target| ![80, 3000, 8000, 8080].contains(&target));
         let is_deployed = self.is_deployed(process, port, listen);
         let topic = if is_deployed || is_agreed { Topic::Other } else { Topic::PrivatePort };
         let state = if is_deployed {
@@ -327,6 +416,7 @@ impl Translator<'_> {
             format!("stays private; to make it public: --publish {number}")
         };
         add(&mut self.notes, Message { topic, ..port.at.message(&format!("{description} {state}")) });
+
         self.ports.push(Port { number, description, is_public: is_agreed });
         Table { is_comment: !is_agreed, ..Table::new("[[routes]]", keys, &port.at) }
     }
@@ -338,7 +428,8 @@ impl Translator<'_> {
             (Some(Address { process, is_routed: true, .. }), "URL") => format!("${{routes.{process}.url}}"),
             (Some(Address { process, is_routed: true, .. }), _) => format!("${{routes.{process}.host}}"),
             (Some(Address { process, port, .. }), "URL") => format!("http://{process}:{port}"),
-            (address, _) => address.map_or_else(|| name_of(id), |it| it.process.clone()).to_string(),
+            (Some(Address { process, .. }), _) => process.to_string(),
+            (None, _) => name_of(id).to_string(),
         }
     }
 }

@@ -3,7 +3,7 @@
 use crate::yaml::ValueProblem;
 use crate::{
     Entry, Translator, name_of,
-    passwords::MARK,
+    passwords::{MARK, references_in},
     pasted,
     variables::Quoting,
     yaml::{self, At, Node, Value},
@@ -30,6 +30,10 @@ pub(crate) struct Project {
 
 /// A path without `.` and `..`; none if it leads out of the folder.
 pub(crate) fn inside(directory: &str, path: &str) -> Option<String> {
+    if path.starts_with(['/', '~']) {
+        return None;
+    }
+
     let mut parts = Vec::new();
     for part in directory.split('/').chain(path.split('/')) {
         match part {
@@ -38,8 +42,7 @@ pub(crate) fn inside(directory: &str, path: &str) -> Option<String> {
             _ => parts.push(part),
         }
     }
-    let path = Some(parts.join("/")).filter(|_| !path.starts_with(['/', '~']))?;
-    Some(if path.is_empty() { ".".to_owned() } else { path })
+    Some(if parts.is_empty() { ".".to_owned() } else { parts.join("/") })
 }
 
 impl Translator<'_> {
@@ -87,10 +90,11 @@ impl Translator<'_> {
     /// The paths in `COMPOSE_FILE`, relative to the folder.
     pub(crate) fn listed_files(&mut self) -> Result<Vec<String>, String> {
         self.load_variables();
-        let separator = self.variable("COMPOSE_PATH_SEPARATOR")?.filter(|it| !it.is_empty());
+        let separator = self.variable("COMPOSE_PATH_SEPARATOR")?.filter(|separator| !separator.is_empty());
         let listed = self.variable("COMPOSE_FILE")?.unwrap_or_default();
-        let paths = listed.split(separator.as_deref().unwrap_or(":")).filter(|path| !path.is_empty());
-        let paths: Vec<String> = paths.map(|path| resolve(&self.input.directory, path)).collect();
+
+        let names = listed.split(separator.as_deref().unwrap_or(":")).filter(|name| !name.is_empty());
+        let paths: Vec<String> = names.map(|name| resolve(&self.input.directory, name)).collect();
         if paths.len() > FILES_MAX || listed.contains(MARK) {
             return Err(format!("COMPOSE_FILE must list at most {FILES_MAX} paths, and no password"));
         }
@@ -138,11 +142,12 @@ impl Translator<'_> {
     /// A value that holds no secret.
     pub(crate) fn plain(&mut self, node: &Node) -> Option<String> {
         let text = match &node.value {
-            Value::Text(text) => text.split(MARK).nth(1).map_or(Ok(text.clone()), |name| {
-                Err(format!(
+            Value::Text(text) => match references_in(text).next() {
+                Some(name) => Err(format!(
                     "{name} can be used only in variables, commands and files; for a build use build.secrets"
-                ))
-            }),
+                )),
+                None => Ok(text.clone()),
+            },
             Value::Invalid(problems) => {
                 problems.iter().for_each(|problem| self.refuse_value(&node.at, problem));
                 return None;
@@ -152,6 +157,11 @@ impl Translator<'_> {
         self.accept(&node.at, text)
     }
 
+    /// The same for the value of a key; none if the mapping lacks it.
+    pub(crate) fn plain_of(&mut self, mapping: &Node, key: &str) -> Option<String> {
+        self.plain(mapping.get(key)?)
+    }
+
     /// One file, without what it includes or extends.
     fn parse(&mut self, text: &str, at: &At) -> Option<Node> {
         let mut root = yaml::parse(text, at).map_err(|(at, problem)| self.refuse(&at, problem)).ok()?;
@@ -159,7 +169,8 @@ impl Translator<'_> {
             self.refuse(at, format!("too many services (maximum {SERVICES_MAX})"));
             return None;
         }
-        self.afford(at, root.weight().0)?;
+
+        self.afford(at, root.weight().bytes)?;
         self.interpolate_file(&mut root, text);
         services_mut(&mut root).for_each(normalize);
         Some(root)
@@ -167,55 +178,73 @@ impl Translator<'_> {
 
     /// The text and the start of the file that a value names.
     fn open(&mut self, node: &Node, room: &mut usize) -> Option<(String, At)> {
-        let problem = || format!("more than {FILES_MAX} files are included or extended; is there a cycle?");
-        *room = self.accept(&node.at, room.checked_sub(1).ok_or_else(problem))?;
+        if *room == 0 {
+            self.refuse(
+                &node.at,
+                format!("more than {FILES_MAX} files are included or extended; is there a cycle?"),
+            );
+            return None;
+        }
+        *room -= 1;
+
         let path = self.path(node)?;
-        let at = At::new(&path, path.rsplit_once('/').map_or("", |(directory, _)| directory));
-        Some((self.read_text(&node.at, &path)?, at))
+        let directory = path.rsplit_once('/').map_or("", |(directory, _)| directory);
+        let text = self.read_text(&node.at, &path)?;
+        Some((text, At::new(&path, directory)))
     }
 
     fn load_file(&mut self, text: &str, at: &At, room: &mut usize) -> Option<Node> {
         let mut root = self.parse(text, at)?;
-        let own = root.clone();
+        let unextended = root.clone();
         for service in services_mut(&mut root) {
-            self.extend(service, &own, room)?;
+            self.extend(service, &unextended, room)?;
         }
-        let mut all = Node::default();
+
+        let mut merged = Node::default();
         for include in root.take("include").unwrap_or_default().items() {
             self.known_keys(include, "include", "path");
             for path in include.get("path").unwrap_or(include).items() {
                 let (text, at) = self.open(path, room)?;
+
                 // The file's own `.env` has defaults for this file only.
-                let outer = self.variables.of_files.clone();
+                let outer_variables = self.variables.of_files.clone();
                 self.read_dot_env(&at.directory);
-                self.variables.of_files.extend(outer.clone());
+                self.variables.of_files.extend(outer_variables.clone());
                 let mut included = self.load_file(&text, &at, room)?;
-                self.variables.of_files = outer;
+                self.variables.of_files = outer_variables;
+
                 included.take("name");
-                merge(&mut all, included, "");
+                merge(&mut merged, included, "");
             }
         }
-        merge(&mut all, root, "");
-        Some(Node { at: at.clone(), ..all })
+
+        merge(&mut merged, root, "");
+        Some(Node { at: at.clone(), ..merged })
     }
 
     fn extend(&mut self, service: &mut Node, root: &Node, room: &mut usize) -> Option<()> {
-        let mut other = None;
+        let mut other_file = None;
         for _ in 0..FILES_MAX {
             let Some(extends) = service.take("extends") else { return Some(()) };
             if let Some(file) = extends.get("file") {
                 let (text, at) = self.open(file, room)?;
-                other = Some(self.parse(&text, &at)?);
+                other_file = Some(self.parse(&text, &at)?);
             }
+
             let name = self.plain(extends.get("service").unwrap_or(&extends))?;
-            let base = other.as_ref().unwrap_or(root).get("services").and_then(|all| all.get(&name)).cloned();
-            let mut base =
-                self.accept(&extends.at, base.ok_or(format!("there is no service {name} to extend")))?;
-            self.afford(&extends.at, base.weight().0)?;
+            let base_file = other_file.as_ref().unwrap_or(root);
+            let Some(base) = base_file.get("services").and_then(|services| services.get(&name)) else {
+                self.refuse(&extends.at, format!("there is no service {name} to extend"));
+                return None;
+            };
+            self.afford(&extends.at, base.weight().bytes)?;
+
+            let mut base = base.clone();
             base.at = service.at.clone();
             merge(&mut base, std::mem::take(service), "");
             *service = base;
         }
+
         self.refuse(&service.at, "`extends` leads in a cycle; remove one");
         None
     }
@@ -233,14 +262,20 @@ impl Translator<'_> {
             let listed = self.variable("COMPOSE_PROFILES").ok().flatten().unwrap_or_default();
             profiles.extend(listed.split(',').map(|name| name.trim().to_owned()));
         }
+
         let mut services = Vec::new();
         for (name, service) in root.take("services").unwrap_or_default().entries() {
-            let own: Vec<String> =
-                service.items_of("profiles").iter().filter_map(|it| self.plain(it)).collect();
-            let replicas =
-                service.get("deploy").and_then(|it| it.text_of("replicas")).or(service.text_of("scale"));
-            if !own.is_empty() && !profiles.iter().any(|it| it == "*" || own.contains(it)) {
-                self.note(&service.at, format!("left out; to run it: --profile {}", own[0]));
+            let own_profiles: Vec<String> =
+                service.items_of("profiles").iter().filter_map(|profile| self.plain(profile)).collect();
+            let is_active = own_profiles.is_empty()
+                || profiles.iter().any(|profile| profile == "*" || own_profiles.contains(profile));
+            let replicas = service
+                .get("deploy")
+                .and_then(|deploy| deploy.text_of("replicas"))
+                .or(service.text_of("scale"));
+
+            if !is_active {
+                self.note(&service.at, format!("left out; to run it: --profile {}", own_profiles[0]));
             } else if replicas == Some("0") {
                 self.note(&service.at, "left out: it has no replicas");
             } else {
@@ -255,6 +290,7 @@ impl Translator<'_> {
             );
             self.refuse(&root.at, problem);
         }
+
         if let Some(version) = root.get("version") {
             self.note(&version.at, "`version` is needless, also for Compose");
         }
@@ -290,36 +326,43 @@ fn services_mut(root: &mut Node) -> impl Iterator<Item = &mut Node> {
 /// Gives each key of a service the one form in which it is merged and read.
 fn normalize(service: &mut Node) {
     for (key, node) in service.entries_mut() {
-        let single = || Node::new(&node.at, node.value.clone());
         match (key.as_str(), &node.value) {
-            ("build", Value::Text(_)) => node.value = Value::Map(vec![("context".to_owned(), single())]),
-            ("build", _) => normalize(node),
-            ("env_file" | "tmpfs", Value::Text(_)) => node.value = Value::List(vec![single()]),
-            (
-                "environment" | "args" | "sysctls" | "depends_on" | "networks" | "extra_hosts",
-                Value::List(items),
-            ) => {
-                let signs: &[char] = if key == "extra_hosts" { &['=', ':'] } else { &['='] };
-                let mut entries = Vec::new();
-                for item in items {
-                    let (name, value) = match item.text().map(|text| (text, text.split_once(signs))) {
-                        Some((_, Some((name, value)))) => (name.to_owned(), Value::Text(value.to_owned())),
-                        Some((name, None)) => (name.to_owned(), Value::Null),
-                        None if matches!(item.value, Value::Invalid(_)) => {
-                            (entries.len().to_string(), item.value.clone())
-                        }
-                        None => (
-                            entries.len().to_string(),
-                            Value::Invalid(ValueProblem::only("expected NAME or NAME=value")),
-                        ),
-                    };
-                    yaml::set(&mut entries, name, Node::new(&item.at, value));
-                }
-                node.value = Value::Map(entries);
+            ("build", Value::Text(_)) => {
+                let context = Node::new(&node.at, node.value.clone());
+                node.value = Value::Map(vec![("context".to_owned(), context)]);
             }
+            ("build", _) => normalize(node),
+            ("env_file" | "tmpfs", Value::Text(_)) => {
+                let item = Node::new(&node.at, node.value.clone());
+                node.value = Value::List(vec![item]);
+            }
+            ("environment" | "args" | "sysctls" | "depends_on" | "networks", Value::List(items)) => {
+                node.value = mapping_from_list(items, &['=']);
+            }
+            ("extra_hosts", Value::List(items)) => node.value = mapping_from_list(items, &['=', ':']),
             _ => {}
         }
     }
+}
+
+/// Turns items such as `NAME=value` into entries. An item that is no text gets a number as its name.
+fn mapping_from_list(items: &[Node], separators: &[char]) -> Value {
+    let mut entries = Vec::new();
+    for item in items {
+        let (name, value) = match &item.value {
+            Value::Text(text) => match text.split_once(separators) {
+                Some((name, value)) => (name.to_owned(), Value::Text(value.to_owned())),
+                None => (text.clone(), Value::Null),
+            },
+            Value::Invalid(_) => (entries.len().to_string(), item.value.clone()),
+            _ => {
+                let problems = ValueProblem::only("expected NAME or NAME=value");
+                (entries.len().to_string(), Value::Invalid(problems))
+            }
+        };
+        yaml::set(&mut entries, name, Node::new(&item.at, value));
+    }
+    Value::Map(entries)
 }
 
 /// Merges the value of a later file, which is at `key`, into that of an earlier one.
@@ -328,7 +371,7 @@ fn merge(base: &mut Node, over: Node, key: &str) {
     match (&mut base.value, over.value) {
         (Value::Map(entries), Value::Map(changes)) if !over.replaces => {
             for (name, value) in changes {
-                match entries.iter().position(|(known, _)| *known == name) {
+                match entries.iter().position(|(earlier, _)| *earlier == name) {
                     Some(index) if value.replaces && value.is_null() => drop(entries.remove(index)),
                     Some(index) if key == "environment" => entries[index].1 = value,
                     Some(index) => merge(&mut entries[index].1, value, &name),

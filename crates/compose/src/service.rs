@@ -75,12 +75,13 @@ impl Translator<'_> {
                 self.refuse(&node.at, format!("another service becomes {} too; rename one", name_of(name)));
             }
         }
-        names.extend(
-            project.services.iter().filter_map(|(_, it)| it.text_of("hostname")).map(str::to_lowercase),
-        );
+        let hostnames = project.services.iter().filter_map(|(_, node)| node.text_of("hostname"));
+        names.extend(hostnames.map(str::to_lowercase));
+
         for (_, network) in project.root.entries_of("networks") {
             self.note(&network.at, "networks are left out: all processes of an environment reach each other and the internet, and no other app");
         }
+
         // All passwords of variables are known before a file is searched for them.
         let services: Vec<Service> =
             project.services.iter().map(|(name, node)| self.with_variables(name, node)).collect();
@@ -89,8 +90,12 @@ impl Translator<'_> {
                 self.secrets.hide_within(service.name.as_str(), text);
             }
         }
-        let all = project.services.iter().zip(services);
-        all.map(|((name, node), service)| self.service(project, name, node, service, &mut names)).collect()
+
+        let mut translated = Vec::new();
+        for ((name, node), service) in project.services.iter().zip(services) {
+            translated.push(self.service(project, name, node, service, &mut names));
+        }
+        translated
     }
 
     fn service(
@@ -103,9 +108,11 @@ impl Translator<'_> {
     ) -> Service {
         self.known_keys(node, "", KEYS);
         self.check_sandbox(node);
+
         let context = self.image(project, node, &mut service);
         self.command(node, &mut service);
         self.published(node, &mut service);
+
         let is_awaited = is_awaited(project, name, COMPLETED);
         service.is_task = is_awaited || declares_task(node);
         if is_awaited {
@@ -116,6 +123,7 @@ impl Translator<'_> {
             service.set("when", Toml::text("deploy"), &node.at);
             service.set("blocks", Toml::text("dependents"), &node.at);
         }
+
         if service.is_task {
             if !service.ports.is_empty() || node.get("healthcheck").is_some() {
                 self.note(&node.at, "the ports and the health check of a task are left out");
@@ -125,72 +133,83 @@ impl Translator<'_> {
             self.aliases(project, name, node, &mut service, names);
             self.health(node, &mut service);
         }
+
         self.dependencies(project, node, &mut service);
         self.limits(node, &mut service);
         self.declared_routes(project, node, &mut service);
         self.restart(node, &mut service);
         self.surroundings(node, &mut service);
         self.mounts(project, node, context.as_deref(), &mut service);
+
+        // The keys of `x-holdfast` come last, because they replace the others.
         self.extend_service(node, &mut service);
         service
     }
 
     /// Returns the context of its build, if it has one.
     fn image(&mut self, project: &Project, node: &Node, service: &mut Service) -> Option<String> {
-        // One service may build the image that others name.
-        let builds_it =
-            |other: &&Node| other.get("build").is_some() && other.text_of("image") == node.text_of("image");
-        let mut all = std::iter::once(node)
-            .chain(project.services.iter().map(|(_, other)| other).filter(|_| node.get("image").is_some()));
-        let Some(builder) = all.find(builds_it) else {
-            let image =
-                self.accept(&node.at, node.get("image").ok_or("expected `image` or `build`".to_owned()))?;
-            service.set("image", Toml::Text(self.plain(image)?), &image.at);
+        let Some(builder) = builder_of(project, node) else {
+            let Some(image) = node.get("image") else {
+                self.refuse(&node.at, "expected `image` or `build`");
+                return None;
+            };
+            let name = self.plain(image)?;
+            service.set("image", Toml::Text(name), &image.at);
             return None;
         };
+
         let build =
             self.section(builder, "build", "context dockerfile dockerfile_inline target args secrets");
-        let here = Node::new(&build.at, Value::Text(".".to_owned()));
-        let context = build.get("context").unwrap_or(&here);
-        if context.text().is_some_and(|text| text.contains("://") || text.starts_with("git@")) {
+        let default_context = Node::new(&build.at, Value::Text(".".to_owned()));
+        let context_node = build.get("context").unwrap_or(&default_context);
+        if context_node.text().is_some_and(|text| text.contains("://") || text.starts_with("git@")) {
             self.refuse(
-                &context.at,
+                &context_node.at,
                 "a build from a URL is not supported; clone the repository into the folder",
             );
         }
-        let context = self.build_path(context)?;
+        let context = self.build_path(context_node)?;
+
+        // The path of a Dockerfile is relative to the context.
         if let Some(file) = build.get("dockerfile") {
-            self.build_path(&Node {
-                at: At { directory: context.as_str().into(), ..file.at.clone() },
-                ..file.clone()
-            });
+            let at = At { directory: context.as_str().into(), ..file.at.clone() };
+            self.build_path(&Node { at, ..file.clone() });
         }
-        let mut table = vec![("context".to_owned(), Toml::text(&context))];
-        for key in ["dockerfile", "dockerfile_inline", "target"] {
-            table.extend(
-                build.get(key).and_then(|it| self.plain(it)).map(|it| (key.to_owned(), Toml::Text(it))),
-            );
-        }
-        let mut args = Vec::new();
-        for (name, value) in self.mapping(&build, "build.args").entries() {
-            let Some(found) = self.value_or_variable(name, value) else { continue };
-            let hidden = self.secrets.hide_within(name, found.text().unwrap_or_default());
-            let value = self.plain(&Node::new(&found.at, Value::Text(hidden)));
-            args.extend(value.map(|value| (name.clone(), Toml::Text(value))));
-        }
-        let secrets =
-            build.items_of("secrets").iter().filter_map(|it| self.build_secret(project, it)).collect();
-        for (key, entries) in
-            [("args", args), ("secrets", secrets)].into_iter().filter(|(_, it)| !it.is_empty())
-        {
-            table.push((key.to_owned(), Toml::Table(entries)));
-        }
-        service.set(
-            "image.build",
-            if table.len() == 1 { Toml::text(&context) } else { Toml::Table(table) },
-            &build.at,
-        );
+
+        let table = self.build_table(project, &build, &context);
+        let value = if table.len() == 1 { Toml::text(&context) } else { Toml::Table(table) };
+        service.set("image.build", value, &build.at);
         Some(context)
+    }
+
+    /// The entries of `image.build`, of which `context` is always the first.
+    fn build_table(&mut self, project: &Project, build: &Node, context: &str) -> Vec<(String, Toml)> {
+        let mut table = vec![("context".to_owned(), Toml::text(context))];
+        for key in ["dockerfile", "dockerfile_inline", "target"] {
+            if let Some(text) = self.plain_of(build, key) {
+                table.push((key.to_owned(), Toml::Text(text)));
+            }
+        }
+
+        let mut args = Vec::new();
+        for (name, declared) in self.mapping(build, "build.args").entries() {
+            let Some(value) = self.value_or_variable(name, declared) else { continue };
+            // A password in the value becomes a reference, which `plain` refuses.
+            let hidden = self.secrets.hide_within(name, value.text().unwrap_or_default());
+            if let Some(text) = self.plain(&Node::new(&value.at, Value::Text(hidden))) {
+                args.push((name.clone(), Toml::Text(text)));
+            }
+        }
+        if !args.is_empty() {
+            table.push(("args".to_owned(), Toml::Table(args)));
+        }
+
+        let secrets: Vec<_> =
+            build.items_of("secrets").iter().filter_map(|item| self.build_secret(project, item)).collect();
+        if !secrets.is_empty() {
+            table.push(("secrets".to_owned(), Toml::Table(secrets)));
+        }
+        table
     }
 
     /// A path that the builder reads. The folder learns of it, so that it can ask for consent.
@@ -202,34 +221,37 @@ impl Translator<'_> {
 
     fn build_secret(&mut self, project: &Project, item: &Node) -> Option<(String, Toml)> {
         let (name, declared) = self.declared(project, "secrets", item)?;
-        let source = match declared.get("environment") {
+        let (kind, source) = match declared.get("environment") {
             Some(variable) => ("env", self.plain(variable)?),
             None => ("file", self.build_path(declared.get("file").unwrap_or(declared))?),
         };
-        Some((
-            item.text_of("target").map_or(name, str::to_owned),
-            Toml::table([(source.0, Toml::Text(source.1))]),
-        ))
+        let id = item.text_of("target").map_or(name, str::to_owned);
+        Some((id, Toml::table([(kind, Toml::Text(source))])))
     }
 
     /// Compose's `entrypoint` is our `command`, and its `command` our `args`.
     fn command(&mut self, node: &Node, service: &mut Service) {
         let mut key = "args";
         if let Some(entrypoint) = node.get("entrypoint") {
-            match self.words(entrypoint) {
-                words if words.iter().all(String::is_empty) => key = "command",
-                words => service.set("command", Toml::Words(words), &entrypoint.at),
+            let words = self.words(entrypoint);
+            if words.iter().all(String::is_empty) {
+                key = "command";
+            } else {
+                service.set("command", Toml::Words(words), &entrypoint.at);
             }
         }
-        match node.get("command").map(|command| (self.words(command), &command.at)) {
-            Some((words, at)) if !words.is_empty() => service.set(key, Toml::Words(words), at),
-            Some((_, at)) if !service.has("command") => {
-                self.note(at, "an empty `command` is left out: the image's own is used")
+
+        let Some(command) = node.get("command") else {
+            if key == "command" {
+                self.note(&node.at, "an empty `entrypoint` without a `command` is left out");
             }
-            None if key == "command" => {
-                self.note(&node.at, "an empty `entrypoint` without a `command` is left out")
-            }
-            _ => {}
+            return;
+        };
+        let words = self.words(command);
+        if !words.is_empty() {
+            service.set(key, Toml::Words(words), &command.at);
+        } else if !service.has("command") {
+            self.note(&command.at, "an empty `command` is left out: the image's own is used");
         }
     }
 
@@ -266,36 +288,13 @@ impl Translator<'_> {
 
     /// A new service with its variables.
     fn with_variables(&mut self, name: &str, node: &Node) -> Service {
-        let mut service = Service::new(name_of(name), &node.at);
-        let mut all = Vec::new();
-        let outer = self.variables.of_files.clone();
-        for item in node.items_of("env_file") {
-            self.known_keys(item, "env_file", "path required format");
-            let Some(path) = self.path(item.get("path").unwrap_or(item)) else { continue };
-            if item.get("required").is_some_and(|it| !it.is_true())
-                && matches!(self.read(&path), Ok(Entry::Missing))
-            {
-                continue;
-            }
-            if self.input.folder.is_commit() && matches!(self.read(&path), Ok(Entry::Missing)) {
-                let text = format!(
-                    "{path} is not in the repository, so {name} gets the values that you have set for it with \
-                     `holdfast secrets set --from {path}`; if the app has several images, add --process for each service"
-                );
-                add(&mut self.notes, Message { topic: Topic::MissingEnvFile, ..item.at.message(&text) });
-                continue;
-            }
-            let quoting = if item.text_of("format") == Some("raw") { Quoting::Raw } else { Quoting::Shell };
-            let text = self.read_text(&item.at, &path).unwrap_or_default();
-            for (name, value) in self.read_variables(&text, &At::new(&path, ""), quoting) {
-                yaml::set(&mut all, name, value);
-            }
-        }
-        self.variables.of_files = outer;
+        let mut variables = self.env_file_variables(name, node);
         for (name, value) in self.mapping(node, "environment").entries() {
-            yaml::set(&mut all, name.clone(), value.clone());
+            yaml::set(&mut variables, name.clone(), value.clone());
         }
-        for (name, mut value) in all {
+
+        let mut service = Service::new(name_of(name), &node.at);
+        for (name, mut value) in variables {
             if name.contains(MARK) {
                 self.refuse(&value.at, "the name of a variable cannot hold a secret");
             }
@@ -307,6 +306,40 @@ impl Translator<'_> {
         service
     }
 
+    /// The variables in the `env_file`s of the service `name`.
+    fn env_file_variables(&mut self, name: &str, node: &Node) -> Vec<(String, Node)> {
+        // What these files set must not reach other services, so the project's variables are restored at the end.
+        let project_variables = self.variables.of_files.clone();
+
+        let mut variables = Vec::new();
+        for item in node.items_of("env_file") {
+            self.known_keys(item, "env_file", "path required format");
+            let Some(path) = self.path(item.get("path").unwrap_or(item)) else { continue };
+
+            let is_optional = item.get("required").is_some_and(|required| !required.is_true());
+            if is_optional && matches!(self.read(&path), Ok(Entry::Missing)) {
+                continue;
+            }
+            if self.input.folder.is_commit() && matches!(self.read(&path), Ok(Entry::Missing)) {
+                let text = format!(
+                    "{path} is not in the repository, so {name} gets the values that you have set for it with \
+                     `holdfast secrets set --from {path}`; if the app has several images, add --process for each service"
+                );
+                add(&mut self.notes, Message { topic: Topic::MissingEnvFile, ..item.at.message(&text) });
+                continue;
+            }
+
+            let quoting = if item.text_of("format") == Some("raw") { Quoting::Raw } else { Quoting::Shell };
+            let text = self.read_text(&item.at, &path).unwrap_or_default();
+            for (name, value) in self.read_variables(&text, &At::new(&path, ""), quoting) {
+                yaml::set(&mut variables, name, value);
+            }
+        }
+
+        self.variables.of_files = project_variables;
+        variables
+    }
+
     fn aliases(
         &mut self,
         project: &Project,
@@ -316,25 +349,31 @@ impl Translator<'_> {
         taken: &mut BTreeSet<String>,
     ) {
         let mut names = vec![name.to_owned()];
-        names.extend(node.get("container_name").and_then(|it| self.plain(it)));
+        names.extend(self.plain_of(node, "container_name"));
         for (_, network) in self.mapping(node, "networks").entries() {
             self.known_keys(network, "networks", "aliases");
             names.extend(network.items_of("aliases").iter().filter_map(|alias| self.plain(alias)));
         }
-        let links = project.services.iter().flat_map(|(_, other)| other.items_of("links"));
-        let links =
-            links.filter_map(|link| link.text()?.split_once(':')).filter(|(target, _)| *target == name);
-        names.extend(links.map(|(_, alias)| alias.to_owned()));
+        for link in project.services.iter().flat_map(|(_, other)| other.items_of("links")) {
+            if let Some(text) = link.text()
+                && let Some((target, alias)) = text.split_once(':')
+                && target == name
+            {
+                names.push(alias.to_owned());
+            }
+        }
+
         let mut aliases = Vec::new();
         for alias in names.iter().map(|alias| alias.to_lowercase()).filter(|alias| !alias.is_empty()) {
             let is_own = alias == service.name.as_str()
-                || node.text_of("hostname").is_some_and(|it| it.eq_ignore_ascii_case(&alias));
+                || node.text_of("hostname").is_some_and(|hostname| hostname.eq_ignore_ascii_case(&alias));
             if taken.insert(alias.clone()) {
                 aliases.push(alias);
             } else if !is_own && !aliases.contains(&alias) {
                 self.note(&node.at, format!("the name {alias} is left out: another service has it"));
             }
         }
+
         if !aliases.is_empty() {
             service.set("aliases", Toml::List(aliases.into_iter().map(Toml::Text).collect()), &node.at);
         }
@@ -344,30 +383,42 @@ impl Translator<'_> {
     /// bound only if its condition says so: the other service may need it to become healthy.
     fn dependencies(&mut self, project: &Project, node: &Node, service: &mut Service) {
         let declared = self.mapping(node, "depends_on");
-        let links =
-            node.items_of("links").iter().filter_map(|link| Some((link.text()?.split(':').next()?, link)));
+        let mut dependencies: Vec<(&str, &Node)> =
+            declared.entries().iter().map(|(name, options)| (name.as_str(), options)).collect();
+        // A link, which is `SERVICE` or `SERVICE:ALIAS`, is a dependency too.
+        for link in node.items_of("links") {
+            if let Some(name) = link.text().and_then(|text| text.split(':').next()) {
+                dependencies.push((name, link));
+            }
+        }
+
         let mut names = BTreeSet::new();
         let mut only_started = BTreeSet::new();
-        for (name, how) in declared.entries().iter().map(|(name, how)| (name.as_str(), how)).chain(links) {
-            self.known_keys(how, "depends_on", "condition required restart");
-            if how.get("restart").is_some_and(Node::is_true) {
-                self.note(&how.at, "`depends_on.restart` is left out: a deploy replaces only what changed");
+        for (name, options) in dependencies {
+            self.known_keys(options, "depends_on", "condition required restart");
+            if options.get("restart").is_some_and(Node::is_true) {
+                self.note(
+                    &options.at,
+                    "`depends_on.restart` is left out: a deploy replaces only what changed",
+                );
             }
+
             if let Some((_, other)) = project.services.iter().find(|(other, _)| other == name) {
                 let is_new = names.insert(name_of(name).to_string());
                 let has_check = other.get("healthcheck").is_some_and(|check| check.get("test").is_some());
-                let is_strict = how.text_of("condition").is_some_and(|it| it == HEALTHY || it == COMPLETED);
+                let is_strict = matches!(options.text_of("condition"), Some(HEALTHY | COMPLETED));
                 if is_new && has_check && !is_strict {
                     only_started.insert(name_of(name).to_string());
                 }
-            } else if how.get("required").is_none_or(Node::is_true) {
+            } else if options.get("required").is_none_or(Node::is_true) {
                 self.refuse(
-                    &how.at,
+                    &options.at,
                     format!("there is no active service {name}; add its --profile, or `required: false`"),
                 );
             }
         }
-        let at = node.get("depends_on").map_or(&node.at, |it| &it.at);
+
+        let at = &node.get("depends_on").unwrap_or(node).at;
         for (key, names) in [("depends_on", names), ("needs_only_started", only_started)] {
             if !names.is_empty() {
                 service.set(key, Toml::List(names.into_iter().map(Toml::Text).collect()), at);
@@ -380,14 +431,16 @@ impl Translator<'_> {
         let deploy = node.get("deploy").cloned().unwrap_or_default();
         let policy = self.section(&deploy, "deploy.restart_policy", "condition max_attempts");
         let declared = node.get("restart").or(policy.get("condition"));
-        let at = declared.map_or(&node.at, |it| &it.at);
-        let text = declared.and_then(|it| self.plain(it)).unwrap_or_default();
+        let at = &declared.unwrap_or(node).at;
+        let text = declared.and_then(|declared| self.plain(declared)).unwrap_or_default();
+
         let (condition, count) = text.split_once(':').unwrap_or((&text, ""));
-        let max = match count {
+        let attempts = match count {
             "" => self.parsed(policy.get("max_attempts"), number),
             count => self.accept(at, number(count)),
         };
-        let max = max.filter(|max| *max > 0);
+        let max = attempts.filter(|attempts| *attempts > 0);
+
         let is_worker = service.ports.is_empty() && service.udp_ports.is_empty() && service.routes.is_empty();
         match condition {
             "on-failure" if service.is_task => {
@@ -402,7 +455,9 @@ impl Translator<'_> {
                 if condition == "on-failure" {
                     service.set("restart", Toml::text("on-failure"), at);
                 }
-                service.keys.extend(max.map(|max| Key::new("max_restarts", Toml::raw(max), at)));
+                if let Some(max) = max {
+                    service.set("max_restarts", Toml::raw(max), at);
+                }
             }
             "no" | "false" | "none" => service.set("restart", Toml::text("no"), at),
             _ => self.refuse(at, "expected \"no\", always, on-failure, on-failure:COUNT or unless-stopped"),
@@ -411,29 +466,34 @@ impl Translator<'_> {
 
     fn health(&mut self, node: &Node, service: &mut Service) {
         let check = self.section(node, "healthcheck", "test interval timeout retries start_period disable");
-        let words: Vec<String> = check.items_of("test").iter().filter_map(|it| self.template(it)).collect();
-        let shell = |script: String| vec!["/bin/sh".to_owned(), "-c".to_owned(), script];
-        let command = match words.split_first().map(|(kind, rest)| (kind.as_str(), rest)) {
-            _ if check.get("disable").is_some_and(Node::is_true) => None,
-            None if check.is_null() => return,
-            None => return self.note(&check.at, "a `healthcheck` without `test` is left out"),
-            Some((script, _)) if check.text_of("test").is_some() => Some(shell(script.to_owned())),
-            Some(("NONE", _)) => None,
-            Some(("CMD", rest)) => Some(rest.to_vec()),
-            Some(("CMD-SHELL", rest)) => Some(
-                [shell(rest.first().cloned().unwrap_or_default()), rest.iter().skip(1).cloned().collect()]
-                    .concat(),
-            ),
-            Some(_) => return self.refuse(&check.at, "expected CMD, CMD-SHELL or NONE first in `test`"),
+        let words: Vec<String> =
+            check.items_of("test").iter().filter_map(|word| self.template(word)).collect();
+
+        if check.get("disable").is_some_and(Node::is_true) {
+            return service.set("health", Toml::raw(false), &check.at);
+        }
+        let Some((first, rest)) = words.split_first() else {
+            if !check.is_null() {
+                self.note(&check.at, "a `healthcheck` without `test` is left out");
+            }
+            return;
         };
-        let Some(command) = command else { return service.set("health", Toml::raw(false), &check.at) };
-        let mut time =
-            |key: &str| self.parsed(check.get(key), value_syntax::duration).filter(|time| time.as_ms() > 0);
+
+        // A `test` that is a single text is a script. In a list, the first word says what the others are.
+        let command = match first.as_str() {
+            _ if check.text_of("test").is_some() => in_shell(&words),
+            "NONE" => return service.set("health", Toml::raw(false), &check.at),
+            "CMD" => rest.to_vec(),
+            "CMD-SHELL" => in_shell(rest),
+            _ => return self.refuse(&check.at, "expected CMD, CMD-SHELL or NONE first in `test`"),
+        };
+
         // Docker's defaults.
-        let [interval, timeout] =
-            ["interval", "timeout"].map(|key| time(key).unwrap_or(DurationMs::from_secs(30)));
-        let grace = time("start_period").map_or(GRACE_MIN, |period| period.max(GRACE_MIN));
+        let interval = self.positive_duration(&check, "interval").unwrap_or(DurationMs::from_secs(30));
+        let timeout = self.positive_duration(&check, "timeout").unwrap_or(DurationMs::from_secs(30));
+        let grace = self.positive_duration(&check, "start_period").unwrap_or(GRACE_MIN).max(GRACE_MIN);
         let retries = self.parsed(check.get("retries"), number).filter(|count| *count > 0).unwrap_or(3);
+
         let table = Toml::table([
             ("type", Toml::text("exec")),
             ("command", Toml::Words(command)),
@@ -445,13 +505,18 @@ impl Translator<'_> {
         service.set("health", table, &check.at);
     }
 
+    fn positive_duration(&mut self, check: &Node, key: &str) -> Option<DurationMs> {
+        self.parsed(check.get(key), value_syntax::duration).filter(|duration| duration.as_ms() > 0)
+    }
+
     pub(crate) fn parsed<T>(
         &mut self,
         node: Option<&Node>,
         parse: fn(&str) -> Result<T, String>,
     ) -> Option<T> {
-        let text = self.plain(node?).filter(|text| !text.is_empty())?;
-        self.accept(&node?.at, parse(&text))
+        let node = node?;
+        let text = self.plain(node).filter(|text| !text.is_empty())?;
+        self.accept(&node.at, parse(&text))
     }
 
     fn limits(&mut self, node: &Node, service: &mut Service) {
@@ -459,6 +524,7 @@ impl Translator<'_> {
         let resources = self.section(&deploy, "deploy.resources", "limits reservations");
         let caps = self.section(&resources, "deploy.resources.limits", "memory pids");
         let reserved = self.section(&resources, "deploy.resources.reservations", "cpus");
+
         let unknown = KnownImage { names: "", port: None, memory: "512Mi", volume_size: service.volume_size };
         let KnownImage { port, memory, volume_size, .. } = known_image(node).unwrap_or(unknown);
         if port == Some(holdfast_types::database::PORT) {
@@ -470,10 +536,10 @@ impl Translator<'_> {
         }
         service.volume_size = volume_size;
         self.known_port(port, node, service);
-        let at = |one: Option<&Node>| one.map_or(node.at.clone(), |it| it.at.clone());
+
         let cap = caps.get("memory").or(node.get("mem_limit"));
         match self.parsed(cap, value_syntax::size).filter(|size| size.bytes() > 0) {
-            Some(size) => service.set("memory", Toml::text(size), &at(cap)),
+            Some(size) => service.set("memory", Toml::text(size), &cap.unwrap_or(node).at),
             None => {
                 self.note(
                     &node.at,
@@ -486,23 +552,29 @@ impl Translator<'_> {
                 );
             }
         }
+
         let replicas = deploy.get("replicas").or(node.get("scale"));
-        if let Some(count) = self.parsed(replicas, number).filter(|count| *count != 1) {
-            service.set("replicas", Toml::raw(count), &at(replicas));
+        if let Some(count) = self.parsed(replicas, number)
+            && count != 1
+        {
+            service.set("replicas", Toml::raw(count), &replicas.unwrap_or(node).at);
         }
-        if let Some(cores) = self.parsed(reserved.get("cpus"), |text| {
-            text.parse::<f64>().map_err(|_| "expected a number".to_owned())
-        }) {
+        if let Some(cores) = self.parsed(reserved.get("cpus"), decimal) {
             service.set("cpu", Toml::raw(cores), &reserved.at);
         }
+
         let pids = caps.get("pids").or(node.get("pids_limit"));
-        // Large servers have a thread for everything.
-        let many = (!has_word("512Mi 1Gi", memory)).then_some(4096);
-        if let Some(count) =
-            self.parsed(pids, number).map(|count| if count > 0 { count } else { 4096 }).or(many)
-        {
-            service.set("pids_limit", Toml::raw(count), &at(pids));
+        let pids_limit = match self.parsed(pids, number) {
+            Some(count) if count > 0 => Some(count),
+            Some(_) => Some(4096),
+            // Large servers have a thread for everything.
+            None if !has_word("512Mi 1Gi", memory) => Some(4096),
+            None => None,
+        };
+        if let Some(count) = pids_limit {
+            service.set("pids_limit", Toml::raw(count), &pids.unwrap_or(node).at);
         }
+
         for (name, limit) in self.mapping(node, "ulimits").entries() {
             if name != "nofile" {
                 self.note(&limit.at, format!("the ulimit {name} is not applied"));
@@ -517,42 +589,68 @@ impl Translator<'_> {
     }
 
     fn surroundings(&mut self, node: &Node, service: &mut Service) {
-        type Parse = fn(&str) -> Result<Toml, String>;
-        let text: Parse = |text| Ok(Toml::text(text));
-        let keys: [(&str, &str, Parse); 6] = [
-            ("user", "user", text),
-            ("working_dir", "working_dir", text),
-            ("hostname", "hostname", text),
-            ("stop_signal", "stop_signal", text),
-            ("stop_grace_period", "stop_grace", |text| value_syntax::duration(text).map(Toml::text)),
-            ("shm_size", "shm", |text| value_syntax::size(text).map(Toml::text)),
-        ];
-        for (theirs, ours, parse) in keys {
-            if let Some((value, node)) = self.parsed(node.get(theirs), parse).zip(node.get(theirs)) {
-                service.set(ours, value, &node.at);
+        for key in ["user", "working_dir", "hostname", "stop_signal"] {
+            if let Some(value) = node.get(key)
+                && let Some(text) = self.plain(value)
+                && !text.is_empty()
+            {
+                service.set(key, Toml::Text(text), &value.at);
             }
         }
+        if let Some(value) = node.get("stop_grace_period")
+            && let Some(grace) = self.parsed(Some(value), value_syntax::duration)
+        {
+            service.set("stop_grace", Toml::text(grace), &value.at);
+        }
+        if let Some(value) = node.get("shm_size")
+            && let Some(size) = self.parsed(Some(value), value_syntax::size)
+        {
+            service.set("shm", Toml::text(size), &value.at);
+        }
+
         match node.get("init") {
             Some(init) if init.is_true() => self.note(&init.at, "`init` is needless: that is the default"),
             Some(init) => service.set("init", Toml::raw(false), &init.at),
             None => {}
         }
+
         let declared = self.mapping(node, "extra_hosts");
         let mut hosts = Vec::new();
         for (name, value) in declared.entries() {
-            match self.plain(value) {
-                Some(address) if address == "host-gateway" => {
-                    self.note(&value.at, format!("{name} is left out: instances cannot reach their host"));
-                }
-                address => {
-                    hosts.extend(address.map(|it| (name.clone(), Toml::text(it.trim_matches(['[', ']'])))))
-                }
+            let Some(address) = self.plain(value) else { continue };
+            if address == "host-gateway" {
+                self.note(&value.at, format!("{name} is left out: instances cannot reach their host"));
+            } else {
+                hosts.push((name.clone(), Toml::text(address.trim_matches(['[', ']']))));
             }
         }
         if !hosts.is_empty() {
             service.set("extra_hosts", Toml::Table(hosts), &declared.at);
         }
     }
+}
+
+/// The service whose `build` makes the image of this one. One service may build the image that others name.
+fn builder_of<'a>(project: &'a Project, node: &'a Node) -> Option<&'a Node> {
+    if node.get("build").is_some() {
+        return Some(node);
+    }
+
+    let image = node.get("image")?;
+    let mut services = project.services.iter().map(|(_, service)| service);
+    services.find(|service| service.get("build").is_some() && service.text_of("image") == image.text())
+}
+
+/// The command that gives the first word to a shell as its script, and the others as its arguments.
+fn in_shell(words: &[String]) -> Vec<String> {
+    let script = words.first().cloned().unwrap_or_default();
+    let mut command = vec!["/bin/sh".to_owned(), "-c".to_owned(), script];
+    command.extend(words.iter().skip(1).cloned());
+    command
+}
+
+fn decimal(text: &str) -> Result<f64, String> {
+    text.parse().map_err(|_| "expected a number".to_owned())
 }
 
 fn number(text: &str) -> Result<i64, String> {
@@ -568,6 +666,6 @@ fn known_image(node: &Node) -> Option<KnownImage> {
 
 /// Whether another service waits for this one with this condition.
 fn is_awaited(project: &Project, name: &str, condition: &str) -> bool {
-    let mut all = project.services.iter().filter_map(|(_, other)| other.get("depends_on")?.get(name));
-    all.any(|how| how.text_of("condition") == Some(condition))
+    let mut dependents = project.services.iter().filter_map(|(_, other)| other.get("depends_on")?.get(name));
+    dependents.any(|options| options.text_of("condition") == Some(condition))
 }

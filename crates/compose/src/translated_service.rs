@@ -28,17 +28,16 @@ pub(crate) struct Service {
 
 impl Service {
     pub fn new(name: Name, at: &At) -> Self {
-        let (keys, env, mounts, targets, ports, udp_ports) = Default::default();
         Self {
             name,
             at: at.clone(),
             is_task: false,
-            keys,
-            env,
-            mounts,
-            targets,
-            ports,
-            udp_ports,
+            keys: Vec::new(),
+            env: Vec::new(),
+            mounts: Vec::new(),
+            targets: BTreeMap::new(),
+            ports: Vec::new(),
+            udp_ports: Vec::new(),
             routes: Vec::new(),
             volume_size: "1Gi",
         }

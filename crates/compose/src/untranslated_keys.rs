@@ -79,18 +79,23 @@ const GRANTED: &str = "CHOWN DAC_OVERRIDE FSETID FOWNER SETGID SETUID SETFCAP SE
 /// Capabilities that programs ask for to tune themselves, and run without.
 const OPTIONAL: &str = "SYS_NICE IPC_LOCK SYS_RESOURCE NET_RAW MKNOD DAC_READ_SEARCH";
 
+/// The text that [`LEFT_OUT`] or [`REFUSED`] has for a key.
+fn reason(table: &[(&str, &'static str)], key: &str) -> Option<&'static str> {
+    table.iter().find(|(keys, _)| has_word(keys, key)).map(|(_, text)| *text)
+}
+
 impl Translator<'_> {
     /// Names or refuses each key of the mapping at `path` that is not in the list `known`.
     pub(crate) fn known_keys(&mut self, node: &Node, path: &str, known: &str) {
-        let others = node.entries().iter().filter(|(key, _)| !has_word(known, key) && !key.starts_with("x-"));
-        for (key, value) in others.filter(|(_, value)| !value.is_null()) {
+        for (key, value) in node.entries() {
+            if has_word(known, key) || key.starts_with("x-") || value.is_null() {
+                continue;
+            }
+
             let key = if path.is_empty() { key.clone() } else { format!("{path}.{key}") };
-            let find = |table: &[(&str, &'static str)]| {
-                table.iter().find(|(keys, _)| has_word(keys, &key)).map(|(_, text)| *text)
-            };
             let is_off = value.items().is_empty()
-                || value.text().is_some_and(|it| has_word("false private shareable runc", it));
-            match (find(&LEFT_OUT), find(&REFUSED)) {
+                || value.text().is_some_and(|text| has_word("false private shareable runc", text));
+            match (reason(&LEFT_OUT, &key), reason(&REFUSED, &key)) {
                 (Some(why), _) => self.note(&value.at, format!("`{key}` is {why}")),
                 (_, Some(_)) if is_off => {
                     self.note(&value.at, format!("`{key}` is needless: that is the default"))
@@ -135,6 +140,7 @@ impl Translator<'_> {
                 name => self.refuse(&item.at, format!("the capability {name} {POWER}")),
             }
         }
+
         for item in service.items_of("security_opt") {
             let option = self.plain(item).unwrap_or_default();
             if option.starts_with("no-new-privileges") || option.starts_with("label") {
@@ -146,6 +152,7 @@ impl Translator<'_> {
                 self.refuse(&item.at, format!("`security_opt: {option}` {POWER}"));
             }
         }
+
         for (name, value) in self.mapping(service, "sysctls").entries() {
             if name.ends_with("forward") || name.ends_with("forwarding") || name.ends_with("src_valid_mark") {
                 self.refuse(&value.at, format!("the sysctl {name} {POWER}"));
@@ -153,6 +160,7 @@ impl Translator<'_> {
                 self.note(&value.at, format!("the sysctl {name} is not applied"));
             }
         }
+
         let Some(node) = service.get("network_mode") else { return };
         match self.plain(node).unwrap_or_default().as_str() {
             "" | "bridge" | "default" => self.note(&node.at, "`network_mode` is needless: that is the default"),

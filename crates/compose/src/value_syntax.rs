@@ -2,31 +2,42 @@
 
 use holdfast_types::{ByteSize, DurationMs};
 
+const UNCLOSED: &str = "a quote or a parenthesis is not closed; write the command as a list";
+/// The units of a duration, each with its milliseconds.
+const UNITS: [(&str, f64); 7] =
+    [("ns", 1e-6), ("us", 1e-3), ("ms", 1.0), ("s", 1e3), ("m", 6e4), ("h", 36e5), ("d", 864e5)];
+
 /// Splits a command without a shell. Like Compose it ends at an unquoted operator, which it returns.
 pub(crate) fn split(text: &str) -> Result<(Vec<String>, Option<char>), String> {
-    let unclosed = || "a quote or a parenthesis is not closed; write the command as a list".to_owned();
     let mut words = Vec::new();
+    // An empty pair of quotes makes an empty word, which differs from no word.
     let mut word = None::<String>;
-    let mut chars = text.chars();
     // What ends the open quote or substitution.
     let mut closer = None;
+
+    let mut chars = text.chars();
     while let Some(char) = chars.next() {
-        let char = match (char, closer) {
-            ('\\', _) if closer != Some('\'') => match chars.next().ok_or_else(unclosed)? {
+        let literal = match (char, closer) {
+            ('\\', _) if closer != Some('\'') => match chars.next().ok_or(UNCLOSED)? {
                 'n' => '\n',
                 't' => '\t',
-                char => char,
+                escaped => escaped,
             },
-            ('"' | '\'', _) if closer.is_none_or(|closer| closer == char) => {
-                closer = closer.xor(Some(char));
+            ('"' | '\'', _) if closer.is_none() || closer == Some(char) => {
+                closer = if closer.is_none() { Some(char) } else { None };
                 word.get_or_insert_default();
                 continue;
             }
             (_, Some(end)) => {
-                closer = closer.filter(|_| char != end);
+                if char == end {
+                    closer = None;
+                }
                 char
             }
-            ('`', None) => *closer.insert('`'),
+            ('`', None) => {
+                closer = Some('`');
+                char
+            }
             ('(', None) if word.as_ref().is_some_and(|word| word.ends_with('$')) => {
                 closer = Some(')');
                 char
@@ -37,33 +48,51 @@ pub(crate) fn split(text: &str) -> Result<(Vec<String>, Option<char>), String> {
             }
             (';' | '&' | '|' | '<' | '>', None) => {
                 // The number in `2>` is no word.
-                words.extend(word.filter(|word| char != '>' || word.parse::<u8>().is_err()));
+                if let Some(word) = word
+                    && (char != '>' || word.parse::<u8>().is_err())
+                {
+                    words.push(word);
+                }
                 return Ok((words, Some(char)));
             }
             (_, None) => char,
         };
-        word.get_or_insert_default().push(char);
+        word.get_or_insert_default().push(literal);
+    }
+
+    if closer.is_some() {
+        return Err(UNCLOSED.to_owned());
     }
     words.extend(word);
-    if closer.is_some() { Err(unclosed()) } else { Ok((words, None)) }
+    Ok((words, None))
 }
 
 /// A duration like `1m30s`.
 pub(crate) fn duration(text: &str) -> Result<DurationMs, String> {
-    let invalid = || format!("{text:?} is not a duration; expected one like 30s or 1m30s");
-    let is_number = |char: char| char.is_ascii_digit() || char == '.';
+    let Some(total_ms) = milliseconds(text) else {
+        return Err(format!("{text:?} is not a duration; expected one like 30s or 1m30s"));
+    };
+    Ok(DurationMs::from_ms(u64::from(total_ms as u32)))
+}
+
+fn milliseconds(text: &str) -> Option<f64> {
     let mut rest = if text == "0" { "" } else { text };
     let mut total_ms = 0.0;
     while !rest.is_empty() {
-        let (number, after) = rest.split_at(rest.find(|char| !is_number(char)).ok_or_else(invalid)?);
-        let (unit, after) = after.split_at(after.find(is_number).unwrap_or(after.len()));
-        let units =
-            [("ns", 1e-6), ("us", 1e-3), ("ms", 1.0), ("s", 1e3), ("m", 6e4), ("h", 36e5), ("d", 864e5)];
-        let (_, unit_ms) = units.into_iter().find(|(name, _)| *name == unit).ok_or_else(invalid)?;
-        total_ms += number.parse::<f64>().map_err(|_| invalid())? * unit_ms;
-        rest = after;
+        let number_end = rest.find(|char| !is_number_char(char))?;
+        let (number, after_number) = rest.split_at(number_end);
+        let unit_end = after_number.find(is_number_char).unwrap_or(after_number.len());
+        let (unit, after_unit) = after_number.split_at(unit_end);
+
+        let (_, unit_ms) = UNITS.into_iter().find(|(name, _)| *name == unit)?;
+        total_ms += number.parse::<f64>().ok()? * unit_ms;
+        rest = after_unit;
     }
-    Ok(DurationMs::from_ms(u64::from(total_ms as u32)))
+    Some(total_ms)
+}
+
+const fn is_number_char(char: char) -> bool {
+    char.is_ascii_digit() || char == '.'
 }
 
 /// A size; without a unit it is in bytes.

@@ -28,17 +28,19 @@ pub(crate) struct Variables {
 impl Translator<'_> {
     /// Interpolates all values of a file.
     pub(crate) fn interpolate_file(&mut self, root: &mut Node, text: &str) {
-        let marks = ["SERVICE_URL_", "SERVICE_FQDN_", "SERVICE_PASSWORD_"];
-        let is_start = |index: usize| !text[..index].ends_with(is_name_char);
-        if marks.iter().any(|mark| text.match_indices(mark).any(|(index, _)| is_start(index))) {
+        // A first pass over a copy finds the values that a template gives its variables.
+        if is_coolify_template(text) {
             self.variables.is_template = true;
-            let mut first = root.clone();
-            self.interpolate_node(&mut first, "");
-            let lists = first.entries_of("services").iter().flat_map(|(_, it)| it.items_of("environment"));
+            let mut copy = root.clone();
+            self.interpolate_node(&mut copy, "");
+
+            let lists =
+                copy.entries_of("services").iter().flat_map(|(_, service)| service.items_of("environment"));
             for (name, value) in lists.filter_map(|item| item.text()?.split_once('=')) {
                 self.variables.of_template.entry(name.to_owned()).or_insert_with(|| value.to_owned());
             }
         }
+
         self.interpolate_node(root, "");
     }
 
@@ -77,7 +79,7 @@ impl Translator<'_> {
             };
             match self.evaluate(expression, depth) {
                 Ok(value) => done.push_str(&value),
-                Err(found) => problems.extend(found),
+                Err(new_problems) => problems.extend(new_problems),
             }
             rest = after;
         }
@@ -87,20 +89,25 @@ impl Translator<'_> {
     /// The value of what is between the braces.
     fn evaluate(&mut self, expression: &str, depth: usize) -> Result<String, BTreeSet<ValueProblem>> {
         let (name, rest) = expression.split_at(name_length(expression));
-        let (operator, needs_text) = rest.strip_prefix(':').map_or((rest, false), |rest| (rest, true));
+        // With a colon, an empty value counts as not set.
+        let needs_text = rest.starts_with(':');
+        let operator = rest.strip_prefix(':').unwrap_or(rest);
         let is_valid = rest.is_empty() || operator.starts_with(['-', '+', '?']);
         if name.is_empty() || !is_valid || depth > NESTING_MAX {
             return Err(ValueProblem::only(
                 "expected ${NAME} or ${NAME:-default}; for the text itself write $${",
             ));
         }
-        let implied = self.variables.project_name.clone().filter(|_| name == "COMPOSE_PROJECT_NAME");
-        let value = self
-            .variable(name)
-            .map_err(ValueProblem::only)?
-            .or(implied)
-            .filter(|value| !needs_text || !value.is_empty());
-        let value = match (operator.split_at_checked(1), value) {
+
+        let mut current = self.variable(name).map_err(ValueProblem::only)?;
+        if current.is_none() && name == "COMPOSE_PROJECT_NAME" {
+            current = self.variables.project_name.clone();
+        }
+        if needs_text && current.as_deref() == Some("") {
+            current = None;
+        }
+
+        let value = match (operator.split_at_checked(1), current) {
             (Some(("+", other)), Some(_)) => self.interpolate(other, depth + 1)?,
             (Some(("+", _)), None) => String::new(),
             (_, Some(value)) => value,
@@ -115,13 +122,15 @@ impl Translator<'_> {
                 let why = if why.is_empty() { String::new() } else { format!(" ({why})") };
                 return Err([ValueProblem::unset(name, &format!("{why}; add {name}=VALUE to .env"))].into());
             }
-            (None, None) => self.variables.of_template.get(name).cloned().ok_or_else(|| {
-                [ValueProblem::unset(
-                    name,
-                    &format!("; add {name}=VALUE to .env, or {name}= to leave it empty"),
-                )]
-            })?,
+            (None, None) => match self.variables.of_template.get(name) {
+                Some(value) => value.clone(),
+                None => {
+                    let advice = format!("; add {name}=VALUE to .env, or {name}= to leave it empty");
+                    return Err([ValueProblem::unset(name, &advice)].into());
+                }
+            },
         };
+
         self.spend(value.len()).map_err(ValueProblem::only)?;
         Ok(self.secrets.hide_variable(name, value))
     }
@@ -130,9 +139,12 @@ impl Translator<'_> {
     pub(crate) fn variable(&mut self, name: &str) -> Result<Option<String>, String> {
         let copied = self.variables.of_files.get(name).and_then(Node::text).map_or(0, str::len);
         self.spend(copied)?;
+
         // A stranger's file must not get the token of this very command.
-        let of_shell = self.input.folder.variable(name).filter(|_| !name.starts_with("HOLDFAST_"));
-        if let Some(value) = of_shell.filter(|value| !value.contains(MARK)) {
+        if let Some(value) = self.input.folder.variable(name)
+            && !name.starts_with("HOLDFAST_")
+            && !value.contains(MARK)
+        {
             // The same folder must give the same release wherever it is.
             if name == "PWD" {
                 return Ok(Some(".".to_owned()));
@@ -140,6 +152,7 @@ impl Translator<'_> {
             self.variables.of_shell.insert(name.to_owned());
             return Ok(Some(value));
         }
+
         match self.variables.of_files.get(name) {
             Some(Node { value: Value::Invalid(_), at, .. }) => Err(format!(
                 "the value of {name} at {}:{} needs a variable that is not set; if its $ is text, use single quotes",
@@ -152,8 +165,11 @@ impl Translator<'_> {
 
     /// `SERVICE_PASSWORD_DB`, `SERVICE_URL_WEB_8000` and their like.
     fn coolify_variable(&mut self, name: &str) -> Option<String> {
-        let (kind, id) =
-            name.strip_prefix("SERVICE_").filter(|_| self.variables.is_template)?.split_once('_')?;
+        if !self.variables.is_template {
+            return None;
+        }
+
+        let (kind, id) = name.strip_prefix("SERVICE_")?.split_once('_')?;
         let size = id.split_once('_').map(|(size, _)| size);
         let format = match (kind, size) {
             ("URL" | "FQDN", _) => return Some(reference(&format!("{kind}.{id}"))),
@@ -176,33 +192,40 @@ impl Translator<'_> {
     pub(crate) fn read_variables(&mut self, text: &str, start: &At, quoting: Quoting) -> Vec<(String, Node)> {
         let text = text.trim_start_matches('\u{feff}').replace("\r\n", "\n");
         let is_text = !text.contains(MARK);
-        let mut all = Vec::new();
+
+        let mut variables = Vec::new();
         let mut rest = text.as_str();
         let mut line = 1;
         while !rest.is_empty() {
             let at = start.on(line);
-            let found = assignment(rest, quoting).filter(|_| is_text && all.len() < ENTRIES_MAX);
-            let Some((assigned, after)) = found else {
+            let may_continue = is_text && variables.len() < ENTRIES_MAX;
+            let statement = if may_continue { next_statement(rest, quoting) } else { None };
+            let Some(statement) = statement else {
                 self.refuse(
                     &at,
                     format!("expected up to {ENTRIES_MAX} lines of NAME=value, with closed quotes"),
                 );
                 break;
             };
-            line += rest[..rest.len() - after.len()].matches('\n').count();
-            rest = after;
-            let Some((name, template)) = assigned else { continue };
-            let value = match template {
-                Some(template) => self.interpolate(&template, 0).map(Some),
-                None => self.variable(name).map_err(ValueProblem::only),
+
+            let consumed = &rest[..rest.len() - statement.rest.len()];
+            line += consumed.matches('\n').count();
+            rest = statement.rest;
+
+            let Some(name) = statement.name else { continue };
+            let value = match statement.template {
+                Some(template) => self.interpolate(&template, 0).map_or_else(Value::Invalid, Value::Text),
+                None => match self.variable(name) {
+                    Ok(Some(text)) => Value::Text(text),
+                    Ok(None) => continue,
+                    Err(problem) => Value::Invalid(ValueProblem::only(problem)),
+                },
             };
-            if let Some(value) = value.transpose() {
-                let node = Node::new(&at, value.map_or_else(Value::Invalid, Value::Text));
-                self.variables.of_files.insert(name.to_owned(), node.clone());
-                yaml::set(&mut all, name.to_owned(), node);
-            }
+            let node = Node::new(&at, value);
+            self.variables.of_files.insert(name.to_owned(), node.clone());
+            yaml::set(&mut variables, name.to_owned(), node);
         }
-        all
+        variables
     }
 }
 
@@ -213,29 +236,59 @@ pub(crate) enum Quoting {
     Raw,
 }
 
-/// A name, and the text to interpolate for it if it has one.
-type Assignment<'a> = (&'a str, Option<String>);
+/// One line of a file of variables, or several if a quoted value spans them.
+struct Statement<'a> {
+    /// None for a comment or an empty line.
+    name: Option<&'a str>,
+    /// The text to interpolate, if the name has a value.
+    template: Option<String>,
+    /// The text after the statement.
+    rest: &'a str,
+}
 
-/// The assignment that a text begins with, unless that is a comment or empty, and the text after it.
-fn assignment(text: &str, quoting: Quoting) -> Option<(Option<Assignment<'_>>, &str)> {
-    let (whole, next) = text.split_once('\n').unwrap_or((text, ""));
-    let line = whole.trim_start();
+/// The statement that a text begins with; none if it is invalid.
+fn next_statement(text: &str, quoting: Quoting) -> Option<Statement<'_>> {
+    let (whole_line, rest) = text.split_once('\n').unwrap_or((text, ""));
+    let line = whole_line.trim_start();
     if line.is_empty() || line.starts_with('#') {
-        return Some((None, next));
+        return Some(Statement { name: None, template: None, rest });
     }
-    let line = line.strip_prefix("export ").unwrap_or(line);
-    let (name, value) = line.split_once(['=', ':']).map_or((line, None), |(name, value)| (name, Some(value)));
-    let name = Some(name.trim()).filter(|name| !name.is_empty() && !name.contains(char::is_whitespace))?;
-    let Some(value) = value else { return Some((Some((name, None)), next)) };
-    if quoting == Quoting::Raw {
-        return Some((Some((name, Some(value.replace('$', "$$")))), next));
-    }
-    let value = value.trim_start();
-    let Some(quote) = value.chars().next().filter(|first| matches!(first, '"' | '\'')) else {
-        let value = value.split(" #").next().unwrap_or(value).trim_end();
-        return Some((Some((name, Some(value.to_owned()))), next));
+
+    let assignment = line.strip_prefix("export ").unwrap_or(line);
+    let (name, value) = match assignment.split_once(['=', ':']) {
+        Some((name, value)) => (name.trim(), Some(value)),
+        None => (assignment.trim(), None),
     };
-    let mut chars = text[whole.len() - value.len() + 1..].chars();
+    if name.is_empty() || name.contains(char::is_whitespace) {
+        return None;
+    }
+
+    let mut statement = Statement { name: Some(name), template: None, rest };
+    let Some(value) = value else { return Some(statement) };
+    if quoting == Quoting::Raw {
+        statement.template = Some(value.replace('$', "$$"));
+        return Some(statement);
+    }
+
+    let value = value.trim_start();
+    if value.starts_with(['"', '\'']) {
+        // The closing quote may be on a later line.
+        let value_start = whole_line.len() - value.len();
+        let (template, after_quote) = unquote(&text[value_start..])?;
+        statement.template = Some(template);
+        statement.rest = after_quote;
+    } else {
+        let without_comment = value.split(" #").next().unwrap_or(value);
+        statement.template = Some(without_comment.trim_end().to_owned());
+    }
+    Some(statement)
+}
+
+/// The template in the quotes that a text begins with, and the text after them; none if they are not closed.
+fn unquote(text: &str) -> Option<(String, &str)> {
+    let mut chars = text.chars();
+    let quote = chars.next()?;
+
     let mut value = String::new();
     loop {
         match (chars.next()?, quote) {
@@ -254,7 +307,20 @@ fn assignment(text: &str, quoting: Quoting) -> Option<(Option<Assignment<'_>>, &
             (char, _) => value.push(char),
         }
     }
-    Some((Some((name, Some(value))), chars.as_str()))
+    Some((value, chars.as_str()))
+}
+
+/// Whether a file uses one of the variables that Coolify makes up.
+fn is_coolify_template(text: &str) -> bool {
+    for prefix in ["SERVICE_URL_", "SERVICE_FQDN_", "SERVICE_PASSWORD_"] {
+        for (index, _) in text.match_indices(prefix) {
+            let begins_name = !text[..index].ends_with(is_name_char);
+            if begins_name {
+                return true;
+            }
+        }
+    }
+    false
 }
 
 pub(crate) const fn is_name_char(char: char) -> bool {
@@ -270,9 +336,15 @@ fn name_length(text: &str) -> usize {
 /// What is before and after the brace that closes an open one.
 fn braced(text: &str) -> Option<(&str, &str)> {
     let mut depth = 1;
-    let closes = |char| {
-        depth += i32::from(char == '{') - i32::from(char == '}');
-        depth == 0
-    };
-    text.split_once(closes).or_else(|| text.rsplit_once('}'))
+    for (index, char) in text.char_indices() {
+        match char {
+            '{' => depth += 1,
+            '}' => depth -= 1,
+            _ => {}
+        }
+        if depth == 0 {
+            return Some((&text[..index], &text[index + 1..]));
+        }
+    }
+    text.rsplit_once('}')
 }

@@ -143,25 +143,48 @@ impl Node {
         Some(entries.remove(entries.iter().position(|(name, _)| name == key)?).1)
     }
 
-    /// The node's approximate size in bytes, and its depth.
-    pub fn weight(&self) -> (usize, usize) {
-        let add = |(bytes, depth): (usize, usize), (key, child): (usize, &Self)| {
-            let (more, below) = child.weight();
-            (bytes + key + more, depth.max(below + 1))
-        };
+    pub fn weight(&self) -> Weight {
+        let mut weight = Weight { bytes: 64, depth: 0 };
         match &self.value {
-            Value::Text(text) => (64 + text.len(), 0),
-            Value::Invalid(problems) => (64 + problems.iter().map(|it| it.text.len()).sum::<usize>(), 0),
-            Value::List(items) => items.iter().map(|item| (0, item)).fold((64, 0), add),
-            _ => self.entries().iter().map(|(key, value)| (key.len(), value)).fold((64, 0), add),
+            Value::Null => {}
+            Value::Text(text) => weight.bytes += text.len(),
+            Value::Invalid(problems) => {
+                weight.bytes += problems.iter().map(|problem| problem.text.len()).sum::<usize>()
+            }
+            Value::List(items) => {
+                for item in items {
+                    weight.add_child(item);
+                }
+            }
+            Value::Map(entries) => {
+                for (key, value) in entries {
+                    weight.bytes += key.len();
+                    weight.add_child(value);
+                }
+            }
         }
+        weight
+    }
+}
+
+/// The approximate size of a node, and the levels below it.
+pub(crate) struct Weight {
+    pub bytes: usize,
+    depth: usize,
+}
+
+impl Weight {
+    fn add_child(&mut self, child: &Node) {
+        let child = child.weight();
+        self.bytes += child.bytes;
+        self.depth = self.depth.max(child.depth + 1);
     }
 }
 
 /// Sets a key, which keeps its place if it has one.
 pub(crate) fn set(entries: &mut Vec<(String, Node)>, key: String, value: Node) {
     match entries.iter_mut().find(|(name, _)| *name == key) {
-        Some((_, known)) => *known = value,
+        Some((_, earlier)) => *earlier = value,
         None => entries.push((key, value)),
     }
 }
@@ -169,15 +192,19 @@ pub(crate) fn set(entries: &mut Vec<(String, Node)>, key: String, value: Node) {
 /// Parses the file that begins at `start`.
 pub(crate) fn parse(text: &str, start: &At) -> Result<Node, (At, String)> {
     let mut builder = Builder::default();
-    let position = |marker: &Marker| At { column: marker.col() + 1, ..start.on(marker.line()) };
     for event in Parser::new_from_str(text.trim_start_matches('\u{feff}')) {
-        let (event, span) =
-            event.map_err(|error| (position(error.marker()), format!("invalid YAML: {}", error.info())))?;
-        let at = position(&span.start);
+        let (event, span) = event
+            .map_err(|error| (position(start, error.marker()), format!("invalid YAML: {}", error.info())))?;
+        let at = position(start, &span.start);
         builder.take(event, &at).map_err(|problem| (at, problem))?;
     }
+
     let root = builder.root.filter(|root| matches!(root.value, Value::Map(_)));
     root.ok_or_else(|| (start.clone(), "expected a mapping with `services`".to_owned()))
+}
+
+fn position(file: &At, marker: &Marker) -> At {
+    At { column: marker.col() + 1, ..file.on(marker.line()) }
 }
 
 #[derive(Default)]
@@ -196,56 +223,68 @@ struct Open {
     key: Option<Node>,
 }
 
+impl Open {
+    fn new(at: &At, value: Value, anchor: usize, tag: Option<&Tag>) -> Result<Self, String> {
+        let custom_tag = tag.map(ToString::to_string).filter(|name| !name.starts_with("tag:yaml.org,"));
+        if let Some(name) = &custom_tag
+            && name != "!reset"
+            && name != "!override"
+        {
+            return Err(format!("unknown tag {name}; put the value in quotes"));
+        }
+
+        let is_reset = custom_tag.as_deref() == Some("!reset");
+        let node = Node { at: at.clone(), value, replaces: custom_tag.is_some() };
+        Ok(Self { node, anchor, is_reset, key: None })
+    }
+
+    const fn expects_key(&self) -> bool {
+        self.key.is_none() && matches!(self.node.value, Value::Map(_))
+    }
+}
+
 impl Builder {
     fn take(&mut self, event: Event<'_>, at: &At) -> Result<(), String> {
-        let open = |value, anchor, tag: Option<&Tag>| {
-            let name = tag.map(ToString::to_string).filter(|name| !name.starts_with("tag:yaml.org,"));
-            let is_reset = name.as_deref() == Some("!reset");
-            let replaces = name.is_some();
-            match name.filter(|name| !is_reset && name != "!override") {
-                Some(name) => Err(format!("unknown tag {name}; put the value in quotes")),
-                None => {
-                    Ok(Open { node: Node { at: at.clone(), value, replaces }, anchor, is_reset, key: None })
-                }
-            }
-        };
         match event {
             Event::DocumentStart { .. } if self.root.is_some() => {
                 return Err("more than one document; put each into a file, and name them all with -f".into());
             }
             Event::Scalar { value, .. } if value.contains(MARK) => return Err("a NUL character".into()),
             Event::Scalar { value, style, anchor_id, tag, .. } => {
-                let is_key = self
-                    .open
-                    .last()
-                    .is_some_and(|it| it.key.is_none() && matches!(it.node.value, Value::Map(_)));
+                let is_key = self.open.last().is_some_and(Open::expects_key);
                 let is_text = is_key || tag.as_deref().and_then(Tag::core_suffix) == Some("str");
                 let is_plain = matches!(style, ScalarStyle::Plain { .. }) && !is_text;
                 let value = if is_plain { plain(&value) } else { Value::Text(value.into_owned()) };
-                self.close(open(value, anchor_id, tag.as_deref())?)?;
+
+                let scalar = Open::new(at, value, anchor_id, tag.as_deref())?;
+                self.close(scalar)?;
             }
             Event::SequenceStart { anchor_id, tag, .. } => {
-                self.open.push(open(Value::List(Vec::new()), anchor_id, tag.as_deref())?);
+                let list = Open::new(at, Value::List(Vec::new()), anchor_id, tag.as_deref())?;
+                self.open.push(list);
             }
             Event::MappingStart { anchor_id, tag, .. } => {
-                self.open.push(open(Value::Map(Vec::new()), anchor_id, tag.as_deref())?);
+                let mapping = Open::new(at, Value::Map(Vec::new()), anchor_id, tag.as_deref())?;
+                self.open.push(mapping);
             }
             Event::SequenceEnd { .. } | Event::MappingEnd { .. } => {
-                let done = self.open.pop().expect("what ends has begun");
-                self.close(done)?;
+                let finished = self.open.pop().expect("what ends has begun");
+                self.close(finished)?;
             }
             Event::Alias { anchor_id, .. } => {
-                let node = self
-                    .anchors
-                    .get(&anchor_id)
-                    .ok_or("an alias refers to a value that contains it")?
-                    .clone();
+                let Some(node) = self.anchors.get(&anchor_id).cloned() else {
+                    return Err("an alias refers to a value that contains it".into());
+                };
                 self.count(&node)?;
                 self.put(node)?;
             }
             _ => {}
         }
-        if self.open.len() > DEPTH_MAX { Err("nested too deeply".into()) } else { Ok(()) }
+
+        if self.open.len() > DEPTH_MAX {
+            return Err("nested too deeply".into());
+        }
+        Ok(())
     }
 
     fn close(&mut self, Open { mut node, anchor, is_reset, .. }: Open) -> Result<(), String> {
@@ -263,7 +302,7 @@ impl Builder {
     }
 
     fn count(&mut self, copy: &Node) -> Result<(), String> {
-        let (bytes, depth) = copy.weight();
+        let Weight { bytes, depth } = copy.weight();
         self.copied_bytes += bytes;
         let is_small = self.copied_bytes <= COPIED_BYTES_MAX && depth <= DEPTH_MAX;
         if is_small { Ok(()) } else { Err("too large once its aliases are expanded".into()) }

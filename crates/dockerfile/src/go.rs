@@ -11,23 +11,19 @@ const MINOR_MIN: u32 = 26;
 
 pub(super) fn generate(source: &Source<'_>) -> Result<Generated, String> {
     let module = source.text("go.mod")?;
-    let directive = |name| lines(&module).find_map(|line| line.strip_prefix(name));
-    let tool = tool_version(source, &["golang", "go"])?;
-    let declared = [directive("go "), directive("toolchain go"), tool.as_deref()];
-    let minor = declared.into_iter().filter_map(|it| numbers(it?).get(1).copied()).fold(MINOR_MIN, u32::max);
+    let minor = minor_version(source, &module)?;
+    let name = program_name(&module).ok_or("go.mod names no valid module; correct its `module` line")?;
 
-    // Go names a program after the last part of its import path that is not a major version.
-    let is_name = |part: &&str| part.strip_prefix('v').is_none_or(|rest| rest.parse::<u32>().is_err());
-    let name =
-        directive("module ").and_then(|path| path.split_whitespace().next()?.rsplit('/').find(is_name));
-    let name =
-        name.filter(|name| is_word(name)).ok_or("go.mod names no valid module; correct its `module` line")?;
-    let mut packages = [vec![".".to_owned(), "./cmd".to_owned()], source.children("./cmd", "")].concat();
+    let mut packages = vec![".".to_owned(), "./cmd".to_owned()];
+    packages.extend(source.children("./cmd", ""));
     packages.retain(|package| is_main(source, package));
+
+    // The package in the root is named after the module, and any other after its directory.
     let programs: Vec<&str> =
         packages.iter().map(|path| path.rsplit_once('/').map_or(name, |(_, last)| last)).collect();
-    let usual = [name, "server", "web", "api"].into_iter().find(|it| programs.contains(it));
-    let command = match (source.procfile_command.as_deref().or(usual), programs.as_slice()) {
+    let usual_program = [name, "server", "web", "api"].into_iter().find(|program| programs.contains(program));
+    let preferred_command = source.procfile_command.as_deref().or(usual_program);
+    let command = match (preferred_command, programs.as_slice()) {
         (_, []) => return Err("found no `package main` beside go.mod or in cmd; add a Dockerfile".into()),
         (Some(command), _) | (None, &[command]) => command,
         (None, [first, ..]) => {
@@ -41,9 +37,11 @@ pub(super) fn generate(source: &Source<'_>) -> Result<Generated, String> {
         "# The modules are downloaded again only when these files change.\nCOPY go.* ./\nRUN go mod download\n"
     };
     let cgo = u8::from(module.contains("github.com/mattn/go-sqlite3"));
-    let assets = source.present("templates views static public assets migrations");
-    let assets: String =
-        assets.into_iter().flat_map(|name| ["COPY --chown=app:app ", name, " ", name, "\n"]).collect();
+    let mut assets = String::new();
+    for name in source.present("templates views static public assets migrations") {
+        assets.push_str(&format!("COPY --chown=app:app {name} {name}\n"));
+    }
+
     let stages = format!(
         "FROM docker.io/library/golang:1.{minor}-trixie AS build
 WORKDIR /src
@@ -63,6 +61,37 @@ ENV PORT={PORT} PATH=/app/bin:$PATH
         start = start(command),
     );
     Ok(Generated::new(format!("a Go program, built with Go 1.{minor}"), &stages, Vec::new()))
+}
+
+/// The rest of the first line of `go.mod` that begins with `keyword`.
+fn directive<'a>(module: &'a str, keyword: &str) -> Option<&'a str> {
+    lines(module).find_map(|line| line.strip_prefix(keyword))
+}
+
+/// The newest Go 1.x that the project declares anywhere, and at least [`MINOR_MIN`].
+fn minor_version(source: &Source<'_>, module: &str) -> Result<u32, String> {
+    let tool = tool_version(source, &["golang", "go"])?;
+
+    let mut newest = MINOR_MIN;
+    for declared in [directive(module, "go "), directive(module, "toolchain go"), tool.as_deref()] {
+        if let Some(version) = declared
+            && let Some(&minor) = numbers(version).get(1)
+        {
+            newest = newest.max(minor);
+        }
+    }
+    Ok(newest)
+}
+
+/// Go names a program after the last part of its import path that is not a major version.
+fn program_name(module: &str) -> Option<&str> {
+    let import_path = directive(module, "module ")?.split_whitespace().next()?;
+    let name = import_path.rsplit('/').find(|part| !is_major_version(part))?;
+    is_word(name).then_some(name)
+}
+
+fn is_major_version(part: &str) -> bool {
+    part.strip_prefix('v').is_some_and(|number| number.parse::<u32>().is_ok())
 }
 
 fn is_main(source: &Source<'_>, package: &str) -> bool {

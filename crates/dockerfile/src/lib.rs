@@ -62,6 +62,7 @@ pub fn generate_dockerfile(folder: &dyn Folder, directory: &str) -> Result<Gener
             "Holdfast cannot generate a Dockerfile for a project with {file}; add a Dockerfile"
         ));
     }
+
     let mut generated = match PROJECT_FILES.iter().copied().find(|name| source.has(name)) {
         Some("package.json") => return node::generate(&source),
         Some("index.html") => nginx::static_folder(&source),
@@ -74,6 +75,7 @@ pub fn generate_dockerfile(folder: &dyn Folder, directory: &str) -> Result<Gener
             ));
         }
     };
+
     if source.has("package.json") {
         generated.notes.push(
             "package.json is not built; to add a stage for it, run `holdfast init --dockerfile`".into(),

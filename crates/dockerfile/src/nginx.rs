@@ -28,8 +28,11 @@ impl Site {
     /// `origin` stands before the site's directory in the `COPY` instruction.
     pub fn stage(&self, origin: &str) -> String {
         let Self { directory, hashed, fallback } = self;
-        let hashed =
-            hashed.map(|path| format!(r#" ~^{path} "max-age=31536000, immutable";"#)).unwrap_or_default();
+        let hashed = match hashed {
+            Some(path) => format!(r#" ~^{path} "max-age=31536000, immutable";"#),
+            None => String::new(),
+        };
+
         let config = format!(
             r"pid /tmp/nginx.pid;
 error_log stderr;
@@ -57,6 +60,7 @@ http {{
   }}
 }}"
         );
+
         format!(
             r#"FROM docker.io/library/nginx:1.30-alpine-slim
 # nginx runs without root, so it writes only to /tmp. The last location handles deep links.

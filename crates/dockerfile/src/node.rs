@@ -22,8 +22,11 @@ enum Output {
 }
 
 pub(super) fn generate(source: &Source<'_>) -> Result<Generated, String> {
-    let json = serde_json::from_str(&source.text("package.json")?);
-    let package = Package(json.map_err(|error| format!("package.json is not valid JSON: {error}"))?);
+    let text = source.text("package.json")?;
+    let json =
+        serde_json::from_str(&text).map_err(|error| format!("package.json is not valid JSON: {error}"))?;
+    let package = Package(json);
+
     let (framework, title) =
         FRAMEWORKS.into_iter().find(|(name, _)| package.has(name)).unwrap_or(("", "a Node.js"));
     let has_build = package.script("build").is_some();
@@ -39,9 +42,11 @@ pub(super) fn generate(source: &Source<'_>) -> Result<Generated, String> {
                 .into());
         }
     };
+
     let version = NODE.version(source, package.range("node"))?;
     let installer = Installer::detect(source, &package, &version)?;
     let program = installer.program;
+
     let mut notes = Vec::new();
     if installer.lock_file.is_none() {
         notes.push(format!(
@@ -57,6 +62,7 @@ pub(super) fn generate(source: &Source<'_>) -> Result<Generated, String> {
     if source.text(".npmrc")?.contains("_auth") {
         notes.push(".npmrc is part of the build, so its credentials can end up in the image".into());
     }
+
     let kind = if matches!(output, Output::Site(_)) { "site" } else { "app" };
     let stages = format!(
         "FROM {image} AS base\n{system}{setup}RUN install -d -o node -g node /app\nUSER node\nWORKDIR /app\n{rest}",
@@ -73,50 +79,85 @@ fn output(source: &Source<'_>, package: &Package, framework: &str) -> Result<Opt
     for extension in ["js", "mjs", "ts", "mts"] {
         config += &source.text(&format!("{framework}.config.{extension}"))?;
     }
-    let site = |default, hashed, fallback| {
-        let directory = quoted_after(&config, "outDir").unwrap_or(default);
-        if !is_word(directory) {
-            return Err(format!(
-                "`outDir` is {directory:?}, which is not a plain path; change it, or add a Dockerfile"
-            ));
-        }
-        Ok(Some(Output::Site(Site { directory: directory.into(), hashed, fallback })))
-    };
-    let server = |script: &str| Ok(Some(Output::Server(script.into())));
-    let has_adapter =
-        |prefix, names: &str| names.split(' ').any(|name| package.has(&format!("{prefix}{name}")));
-    match (framework, start_script(source, package)) {
-        ("next", _) if quoted_after(&config, "output") == Some("export") => {
-            site("out", Some("/_next/static/"), MANY_PAGES)
-        }
-        (_, Some(script)) => server(&script),
-        ("next", _) => server("next start"),
-        ("@sveltejs/kit", _) if package.has("@sveltejs/adapter-static") => {
-            site("build", Some("/_app/immutable/"), MANY_PAGES)
-        }
-        ("@sveltejs/kit", _) if has_adapter("@sveltejs/adapter-", "node auto") => server("node build"),
-        ("@sveltejs/kit", _) => {
-            Err("SvelteKit's adapter is for another platform; use @sveltejs/adapter-node".into())
-        }
-        ("astro", _) if package.has("@astrojs/node") => server("node dist/server/entry.mjs"),
-        ("astro", _) if has_adapter("@astrojs/", "vercel netlify cloudflare") => {
-            Err("Astro's adapter is for another platform; run `npx astro add node`".into())
-        }
-        ("astro", _) => site("dist", Some("/_astro/"), MANY_PAGES),
-        // Vite copies `public/assets` to the same directory as its hashed files.
-        ("vite", _) if source.has("index.html") => {
-            site("dist", (!source.has("public/assets")).then_some("/assets/"), SINGLE_PAGE)
-        }
-        _ if source.has("server.js") => server("node server.js"),
-        // Beside a page, a script with another name is probably for the browser.
-        _ if source.has("index.html") && !package.has("express") => Ok(None),
-        _ => {
-            let mut files = package.0["main"].as_str().into_iter().chain(["index.js", "app.js"]);
-            Ok(files
-                .find(|file| is_word(file) && source.has(file))
-                .map(|file| Output::Server(format!("node {file}"))))
-        }
+
+    let is_static_export = framework == "next" && quoted_after(&config, "output") == Some("export");
+    let declared_script = start_script(source, package);
+    if !is_static_export && let Some(script) = declared_script {
+        return Ok(Some(Output::Server(script)));
     }
+
+    let output = match framework {
+        "next" if is_static_export => site(&config, "out", Some("/_next/static/"), MANY_PAGES)?,
+        "next" => Output::Server("next start".into()),
+
+        "@sveltejs/kit" if package.has("@sveltejs/adapter-static") => {
+            site(&config, "build", Some("/_app/immutable/"), MANY_PAGES)?
+        }
+        "@sveltejs/kit" if has_adapter(package, "@sveltejs/adapter-", "node auto") => {
+            Output::Server("node build".into())
+        }
+        "@sveltejs/kit" => {
+            return Err("SvelteKit's adapter is for another platform; use @sveltejs/adapter-node".into());
+        }
+
+        "astro" if package.has("@astrojs/node") => Output::Server("node dist/server/entry.mjs".into()),
+        "astro" if has_adapter(package, "@astrojs/", "vercel netlify cloudflare") => {
+            return Err("Astro's adapter is for another platform; run `npx astro add node`".into());
+        }
+        "astro" => site(&config, "dist", Some("/_astro/"), MANY_PAGES)?,
+
+        "vite" if source.has("index.html") => {
+            // Vite copies `public/assets` to the same directory as its hashed files.
+            let hashed = if source.has("public/assets") { None } else { Some("/assets/") };
+            site(&config, "dist", hashed, SINGLE_PAGE)?
+        }
+
+        _ => match server_file(source, package) {
+            Some(file) => Output::Server(format!("node {file}")),
+            None => return Ok(None),
+        },
+    };
+    Ok(Some(output))
+}
+
+/// A site in the directory that the framework's `config` names, or else in the default one.
+fn site(
+    config: &str,
+    default_directory: &str,
+    hashed: Option<&'static str>,
+    fallback: &'static str,
+) -> Result<Output, String> {
+    let directory = quoted_after(config, "outDir").unwrap_or(default_directory);
+    if !is_word(directory) {
+        return Err(format!(
+            "`outDir` is {directory:?}, which is not a plain path; change it, or add a Dockerfile"
+        ));
+    }
+    Ok(Output::Site(Site { directory: directory.into(), hashed, fallback }))
+}
+
+fn has_adapter(package: &Package, prefix: &str, names: &str) -> bool {
+    names.split(' ').any(|name| package.has(&format!("{prefix}{name}")))
+}
+
+/// The file that starts the server of a project without a framework and without a `start` script.
+fn server_file<'a>(source: &Source<'_>, package: &'a Package) -> Option<&'a str> {
+    if source.has("server.js") {
+        return Some("server.js");
+    }
+
+    // Beside a page, a script with another name is probably for the browser.
+    if source.has("index.html") && !package.has("express") {
+        return None;
+    }
+
+    if let Some(main) = package.0["main"].as_str()
+        && is_word(main)
+        && source.has(main)
+    {
+        return Some(main);
+    }
+    ["index.js", "app.js"].into_iter().find(|file| source.has(file))
 }
 
 /// The declared way to start. It bypasses the package manager, whose shell does not pass signals on.
@@ -124,11 +165,19 @@ fn start_script(source: &Source<'_>, package: &Package) -> Option<String> {
     let command = source.procfile_command.as_deref().unwrap_or("npm start");
     let words: Vec<&str> = command.split_whitespace().filter(|word| *word != "run").collect();
     let ["npm" | "pnpm" | "yarn", name] = words[..] else { return Some(command.into()) };
+
     let script = package.script(name)?;
-    let before = package.script(&format!("pre{name}")).map(|it| format!("{it} && ")).unwrap_or_default();
-    let is_development =
-        DEVELOPMENT_SERVERS.iter().any(|it| script == *it || script.starts_with(&format!("{it} ")));
-    (!is_development).then(|| before + script)
+    let is_development = DEVELOPMENT_SERVERS
+        .iter()
+        .any(|server| script == *server || script.starts_with(&format!("{server} ")));
+    if is_development {
+        return None;
+    }
+
+    match package.script(&format!("pre{name}")) {
+        Some(before) => Some(format!("{before} && {script}")),
+        None => Some(script.to_owned()),
+    }
 }
 
 /// The instructions from the first `COPY` on.
@@ -140,44 +189,56 @@ fn stages(
 ) -> Result<String, String> {
     let Installer { install_all, install_production, .. } = installer;
     let needs_source = package.install_needs_source(source)?;
-    let mut files =
-        source.present("package.json .npmrc .yarnrc .yarnrc.yml pnpm-workspace.yaml .pnpmfile.cjs");
-    files.extend(installer.lock_file);
-    let mut inputs = copy_for_install("node", &files);
-    let directories = source.present("patches .yarn/releases .yarn/plugins .yarn/patches");
-    inputs.extend(directories.iter().map(|path| format!("COPY --chown=node:node {path} {path}\n")));
-    let (inputs, copy) = if needs_source { (COPY_SOURCE, "") } else { (inputs.as_str(), COPY_SOURCE) };
-    let build = |then| {
-        package
-            .script("build")
-            .map_or(copy.to_owned(), |_| build_step(package, installer, copy) + then + "\n")
-    };
+
+    // The source is copied after the installation, unless the installation reads it.
+    let inputs = if needs_source { COPY_SOURCE.to_owned() } else { copy_install_inputs(source, installer) };
+    let copy = if needs_source { "" } else { COPY_SOURCE };
+
+    let has_build = package.script("build").is_some();
+    let build = if has_build { build_step(package, installer, copy) + "\n" } else { copy.to_owned() };
+
     let script = match output {
         Output::Site(site) => {
-            return Ok(format!("{inputs}{install_all}{}\n{}", build(""), site.stage("--from=base /app/")));
+            let serve = site.stage("--from=base /app/");
+            return Ok(format!("{inputs}{install_all}{build}\n{serve}"));
         }
         Output::Server(script) => script,
     };
+
     // Without this header, SvelteKit assumes HTTPS and refuses forms that arrive over HTTP.
     let proxy = if package.has("@sveltejs/kit") { " PROTOCOL_HEADER=x-forwarded-proto" } else { "" };
     let run = format!(
         "ENV NODE_ENV=production HOST=0.0.0.0 PORT={PORT} PATH=/app/node_modules/.bin:$PATH{proxy}\n{}",
         start(script)
     );
-    Ok(if needs_source || runs_development_tool(source, package, script)? {
-        format!(
-            "{inputs}# The image keeps devDependencies, because the project's scripts use them.\n{install_all}{run}{}",
-            build("")
-        )
-    } else if package.script("build").is_some() {
-        format!(
-            "{inputs}\nFROM base AS build\n{install_all}{}\n# The final image has no devDependencies.\n\
-             FROM base\n{install_production}{run}COPY --from=build --chown=node:node /app ./\n",
-            build(" && rm -rf node_modules .next/cache"),
-        )
-    } else {
-        format!("{inputs}{install_production}{run}{copy}")
-    })
+
+    if needs_source || runs_development_tool(source, package, script)? {
+        return Ok(format!(
+            "{inputs}# The image keeps devDependencies, because the project's scripts use them.\n{install_all}{run}{build}"
+        ));
+    }
+    if !has_build {
+        return Ok(format!("{inputs}{install_production}{run}{copy}"));
+    }
+
+    let build_and_clean = build_step(package, installer, copy) + " && rm -rf node_modules .next/cache\n";
+    Ok(format!(
+        "{inputs}\nFROM base AS build\n{install_all}{build_and_clean}\n# The final image has no devDependencies.\n\
+         FROM base\n{install_production}{run}COPY --from=build --chown=node:node /app ./\n"
+    ))
+}
+
+/// The instructions that copy only what the package manager reads.
+fn copy_install_inputs(source: &Source<'_>, installer: &Installer) -> String {
+    let mut files =
+        source.present("package.json .npmrc .yarnrc .yarnrc.yml pnpm-workspace.yaml .pnpmfile.cjs");
+    files.extend(installer.lock_file);
+
+    let mut instructions = copy_for_install("node", &files);
+    for path in source.present("patches .yarn/releases .yarn/plugins .yarn/patches") {
+        instructions.push_str(&format!("COPY --chown=node:node {path} {path}\n"));
+    }
+    instructions
 }
 
 fn build_step(package: &Package, installer: &Installer, copy: &str) -> String {
@@ -197,12 +258,24 @@ fn build_step(package: &Package, installer: &Installer, copy: &str) -> String {
 fn runs_development_tool(source: &Source<'_>, package: &Package, script: &str) -> Result<bool, String> {
     let commands = format!("{script} {}", source.text("Procfile")?);
     let words: Vec<&str> = commands.split_whitespace().collect();
-    let calls = words.windows(2).filter(|pair| ["run", "pnpm", "yarn"].contains(&pair[0]));
-    let called = calls.filter_map(|pair| package.script(pair[1])).flat_map(str::split_whitespace);
-    let mut packages = words.iter().copied().chain(called).map(|word| match word {
+
+    let mut all_words = words.clone();
+    for pair in words.windows(2) {
+        if ["run", "pnpm", "yarn"].contains(&pair[0])
+            && let Some(called_script) = package.script(pair[1])
+        {
+            all_words.extend(called_script.split_whitespace());
+        }
+    }
+
+    let mut packages = all_words.into_iter().map(package_of_program);
+    Ok(packages.any(|name| package.0["devDependencies"][name].is_string()))
+}
+
+fn package_of_program(program: &str) -> &str {
+    match program {
         "tsc" => "typescript",
         "nest" => "@nestjs/cli",
-        word => word,
-    });
-    Ok(packages.any(|name| package.0["devDependencies"][name].is_string()))
+        other => other,
+    }
 }

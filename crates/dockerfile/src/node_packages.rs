@@ -19,10 +19,27 @@ impl Package {
 
     /// The versions that `engines` or `devEngines` allows for a runtime or a package manager.
     pub fn range(&self, name: &str) -> Option<&str> {
-        let kinds = self.0["devEngines"].as_object().into_iter().flat_map(|all| all.values());
-        let mut engines = kinds.flat_map(|it| it.as_array().map_or(std::slice::from_ref(it), Vec::as_slice));
-        let development = engines.find(|it| it["name"] == name).and_then(|it| it["version"].as_str());
-        development.or(self.0["engines"][name].as_str())
+        self.development_range(name).or(self.0["engines"][name].as_str())
+    }
+
+    fn development_range(&self, name: &str) -> Option<&str> {
+        for entry in self.0["devEngines"].as_object()?.values() {
+            // An entry is one engine, or a list of them.
+            let engines = match entry {
+                Value::Array(engines) => engines.as_slice(),
+                engine => std::slice::from_ref(engine),
+            };
+            if let Some(engine) = engines.iter().find(|engine| engine["name"] == name) {
+                return engine["version"].as_str();
+            }
+        }
+        None
+    }
+
+    /// The name and the version in `packageManager`, without the checksum that may follow them.
+    fn pinned_manager(&self) -> Option<(&str, &str)> {
+        let declared = self.0["packageManager"].as_str()?;
+        declared.split('+').next()?.split_once('@')
     }
 
     /// Whether the installation reads more of the project than its lists of dependencies.
@@ -50,19 +67,14 @@ const LOCK_FILES: [(&str, &str); 3] =
 
 impl Installer {
     pub fn detect(source: &Source<'_>, package: &Package, node: &str) -> Result<Self, String> {
-        let pinned =
-            package.0["packageManager"].as_str().and_then(|it| it.split('+').next()?.split_once('@'));
-        let name = pinned
-            .map(|(name, _)| name)
-            .or(package.0["devEngines"]["packageManager"]["name"].as_str())
-            .or(LOCK_FILES.iter().find(|(_, files)| !source.present(files).is_empty()).map(|(name, _)| *name))
-            .unwrap_or(if source.present("bun.lock bun.lockb").is_empty() { "npm" } else { "bun" });
-        let Some((program, lock_files)) = LOCK_FILES.into_iter().find(|(known, _)| *known == name) else {
+        let name = manager_name(source, package);
+        let Some((program, lock_files)) = LOCK_FILES.into_iter().find(|(program, _)| *program == name) else {
             return Err(format!(
                 "the package manager {name:?} is not supported; use npm, pnpm or Yarn, or add a Dockerfile"
             ));
         };
         let lock_file = source.present(lock_files).first().copied();
+
         // A lock file that is too large to read gives no hint about the version.
         let lock = lock_file.and_then(|name| source.text(name).ok()).unwrap_or_default();
         let majors = match program {
@@ -76,21 +88,22 @@ impl Installer {
             _ if source.text("pnpm-workspace.yaml")?.contains("BuiltDependencies") => "10",
             _ => "12 11 10",
         };
+
         let tool = tool_version(source, &[program])?;
-        let range =
-            pinned.map(|(_, version)| version).or(tool.as_deref()).or(package.range(program)).unwrap_or("*");
+        let pinned_version = package.pinned_manager().map(|(_, version)| version);
+        let range = pinned_version.or(tool.as_deref()).or(package.range(program)).unwrap_or("*");
         let version = choose(range, majors).ok_or_else(|| {
             format!("{range:?} is not a version of {program}; correct `packageManager` in package.json")
         })?;
         let major = numbers(&version)[0];
 
-        // `--force` replaces the Yarn that the image may have.
-        let global = |name| format!("RUN npm install --global --force {name}@{version} && rm -rf ~/.npm\n");
         let setup = match (program, major) {
             ("npm", ..12) if range.starts_with(['*', '>']) => String::new(),
-            ("pnpm", _) => global("pnpm") + PNPM_SETTINGS,
-            ("yarn", 2..) => global("@yarnpkg/cli-dist") + "ENV YARN_NODE_LINKER=node-modules\n",
-            _ => global(program),
+            ("pnpm", _) => install_globally("pnpm", &version) + PNPM_SETTINGS,
+            ("yarn", 2..) => {
+                install_globally("@yarnpkg/cli-dist", &version) + "ENV YARN_NODE_LINKER=node-modules\n"
+            }
+            _ => install_globally(program, &version),
         };
         let install = match (program, major) {
             _ if lock_file.is_none() => format!("{program} install"),
@@ -104,12 +117,46 @@ impl Installer {
             ("yarn", 2..) => install.clone(),
             _ => format!("{install} --prod"),
         };
-        // The `prepare` script usually installs Git hooks, with a tool that production does not have.
-        // Without `--force`, npm refuses a project whose `devEngines` names another package manager.
-        let prepare = package.script("prepare").map_or("", |_| "npm pkg delete --force scripts.prepare && ");
-        let run = |command| format!("RUN {prepare}{command} && rm -rf ~/.npm ~/.cache ~/.yarn\n");
-        Ok(Self { program, lock_file, setup, install_all: run(install), install_production: run(production) })
+
+        Ok(Self {
+            program,
+            lock_file,
+            setup,
+            install_all: run_install(package, &install),
+            install_production: run_install(package, &production),
+        })
     }
+}
+
+/// The package manager that the project declares, or else the one whose lock file it has.
+fn manager_name<'a>(source: &Source<'_>, package: &'a Package) -> &'a str {
+    if let Some((name, _)) = package.pinned_manager() {
+        return name;
+    }
+    if let Some(name) = package.0["devEngines"]["packageManager"]["name"].as_str() {
+        return name;
+    }
+
+    for (name, lock_files) in LOCK_FILES {
+        if !source.present(lock_files).is_empty() {
+            return name;
+        }
+    }
+    if source.present("bun.lock bun.lockb").is_empty() { "npm" } else { "bun" }
+}
+
+fn install_globally(name: &str, version: &str) -> String {
+    // `--force` replaces the Yarn that the image may have.
+    format!("RUN npm install --global --force {name}@{version} && rm -rf ~/.npm\n")
+}
+
+/// The instruction that runs a command which installs dependencies, and leaves no caches in the image.
+fn run_install(package: &Package, command: &str) -> String {
+    // The `prepare` script usually installs Git hooks, with a tool that production does not have.
+    // Without `--force`, npm refuses a project whose `devEngines` names another package manager.
+    let prepare =
+        if package.script("prepare").is_some() { "npm pkg delete --force scripts.prepare && " } else { "" };
+    format!("RUN {prepare}{command} && rm -rf ~/.npm ~/.cache ~/.yarn\n")
 }
 
 const PNPM_SETTINGS: &str = "\

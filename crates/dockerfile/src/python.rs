@@ -61,24 +61,15 @@ pub(super) fn generate(source: &Source<'_>) -> Result<Generated, String> {
     let pyproject: Value = toml::from_str(&source.text("pyproject.toml")?)
         .map_err(|error| format!("pyproject.toml is not valid TOML: {}", error.message()))?;
     let version = PYTHON.version(source, pyproject["project"]["requires-python"].as_str())?;
-    let Installer { program, setup, mut install, add, finish, listed } =
-        match source.present("uv.lock requirements.txt poetry.lock pdm.lock Pipfile").first().copied() {
-            Some("uv.lock") | None if pyproject["project"].is_object() => uv(source, &pyproject),
-            Some("requirements.txt") | None => pip(source)?,
-            Some(file) => {
-                return Err(format!(
-                    "Holdfast cannot install from {file}; export it to requirements.txt, or add a Dockerfile"
-                ));
-            }
-        };
-    let App { framework, command, mut packages, instructions, mut notes } = match &source.procfile_command {
-        _ if source.text("manage.py")?.contains("django") => django(source, &listed)?,
-        Some(command) => App { framework: "Python", command: command.clone(), ..App::default() },
-        None => find_app(source)?,
-    };
-    packages.extend(
-        ["gunicorn", "uvicorn"].into_iter().filter(|server| command.split(' ').any(|word| word == *server)),
-    );
+    let Installer { program, setup, mut install, add, finish, listed } = installer(source, &pyproject)?;
+    let App { framework, command, mut packages, instructions, mut notes } = app(source, &listed)?;
+
+    // The build adds what the command needs and the project does not list.
+    for server in ["gunicorn", "uvicorn"] {
+        if command.split(' ').any(|word| word == server) {
+            packages.push(server);
+        }
+    }
     packages.retain(|name| !listed.contains(*name));
     if !packages.is_empty() {
         install = format!("{install}RUN {add} {}\n", packages.join(" "));
@@ -87,6 +78,7 @@ pub(super) fn generate(source: &Source<'_>) -> Result<Generated, String> {
             packages.join(", ")
         ));
     }
+
     let stages = format!(
         "FROM {image} AS dependencies
 {system}{setup}RUN useradd --uid 1000 --create-home app && install -d -o app -g app /app /opt/venv /opt/python
@@ -105,14 +97,41 @@ ENV PORT={PORT} FORWARDED_ALLOW_IPS=* PYTHONUNBUFFERED=1
     Ok(Generated::new(format!("a {framework} app, built with {program} on Python {version}"), &stages, notes))
 }
 
+fn installer(source: &Source<'_>, pyproject: &Value) -> Result<Installer, String> {
+    let dependency_files = source.present("uv.lock requirements.txt poetry.lock pdm.lock Pipfile");
+    match dependency_files.first().copied() {
+        Some("uv.lock") | None if pyproject["project"].is_object() => Ok(uv(source, pyproject)),
+        Some("requirements.txt") | None => pip(source),
+        Some(file) => Err(format!(
+            "Holdfast cannot install from {file}; export it to requirements.txt, or add a Dockerfile"
+        )),
+    }
+}
+
+fn app(source: &Source<'_>, listed: &BTreeSet<String>) -> Result<App, String> {
+    if source.text("manage.py")?.contains("django") {
+        return django(source, listed);
+    }
+    match &source.procfile_command {
+        Some(command) => Ok(App { framework: "Python", command: command.clone(), ..App::default() }),
+        None => find_app(source),
+    }
+}
+
 fn uv(source: &Source<'_>, pyproject: &Value) -> Installer {
     let project = &pyproject["project"];
     let settings = &pyproject["tool"]["uv"];
     let needs_source =
-        [&project["dynamic"], &settings["workspace"], &settings["sources"]].iter().any(|it| !it.is_null());
+        !project["dynamic"].is_null() || !settings["workspace"].is_null() || !settings["sources"].is_null();
     let files = if needs_source { vec!["."] } else { source.present("pyproject.toml uv.lock uv.toml") };
     let sync = format!("RUN uv sync --no-dev{}", if source.has("uv.lock") { " --locked" } else { "" });
     let is_package = pyproject["build-system"].is_object() || settings["package"] == true;
+
+    let mut listed = BTreeSet::new();
+    if let Some(dependencies) = project["dependencies"].as_array() {
+        listed.extend(dependencies.iter().filter_map(Value::as_str).map(package_name));
+    }
+
     Installer {
         program: "uv",
         setup: "RUN pip install --no-cache-dir 'uv==0.13.*'\n\
@@ -123,33 +142,33 @@ fn uv(source: &Source<'_>, pyproject: &Value) -> Installer {
         ),
         add: "uv pip install --compile-bytecode",
         finish: if is_package { format!("{sync} --inexact\n") } else { String::new() },
-        listed: project["dependencies"]
-            .as_array()
-            .into_iter()
-            .flatten()
-            .filter_map(Value::as_str)
-            .map(package_name)
-            .collect(),
+        listed,
     }
 }
 
 fn pip(source: &Source<'_>) -> Result<Installer, String> {
     let mut text = source.text("requirements.txt")?;
-    let is_local = |line: &str| {
-        [".", "-r", "-c", "-e", "--requirement", "--constraint", "--editable"]
-            .iter()
-            .any(|it| line.starts_with(it))
+    let files = if lines(&text).any(refers_to_local_file) { "." } else { "requirements.txt" };
+
+    let included = match lines(&text).find_map(|line| line.strip_prefix("-r ")) {
+        Some(path) => source.text(path)?,
+        None => String::new(),
     };
-    let files = if lines(&text).any(is_local) { "." } else { "requirements.txt" };
-    let included = lines(&text).find_map(|line| line.strip_prefix("-r ")).map(|path| source.text(path));
-    text = format!("{text}\n{}", included.transpose()?.unwrap_or_default());
+    text = format!("{text}\n{included}");
+
     let add = "pip install --no-cache-dir";
     let mut install = "RUN python -m venv /opt/venv\n".to_owned();
     if source.has("requirements.txt") {
         install = format!("{install}{}RUN {add} -r requirements.txt\n", copy_for_install("app", &[files]));
     }
+
     let listed = lines(&text).map(package_name).collect();
     Ok(Installer { program: "pip", setup: "", install, add, finish: String::new(), listed })
+}
+
+fn refers_to_local_file(requirement: &str) -> bool {
+    let prefixes = [".", "-r", "-c", "-e", "--requirement", "--constraint", "--editable"];
+    prefixes.iter().any(|prefix| requirement.starts_with(prefix))
 }
 
 fn package_name(requirement: &str) -> String {
@@ -167,14 +186,15 @@ fn django(source: &Source<'_>, listed: &BTreeSet<String>) -> Result<App, String>
         .filter(|module| is_word(module))
         .ok_or("manage.py names no module in DJANGO_SETTINGS_MODULE; name one there, or add a Dockerfile")?;
     let settings = source.text(&format!("{}.py", module.replace('.', "/")))?;
+
     let package = module.split('.').next().unwrap_or(module);
     let mut command = source.procfile_command.clone().unwrap_or_else(|| format!("{GUNICORN} {package}.wsgi"));
     // Settings often need the app's secrets, which a build does not have.
-    if (listed.contains("whitenoise") || settings.contains("ManifestStatic"))
-        && !command.contains("collectstatic")
-    {
+    let needs_static_files = listed.contains("whitenoise") || settings.contains("ManifestStatic");
+    if needs_static_files && !command.contains("collectstatic") {
         command = format!("python manage.py collectstatic --noinput && {command}");
     }
+
     let hints = [
         (
             "ALLOWED_HOSTS = []",
@@ -186,11 +206,16 @@ fn django(source: &Source<'_>, listed: &BTreeSet<String>) -> Result<App, String>
         ),
         ("backends.sqlite3", "an SQLite database is lost with each deploy unless it is in a volume"),
     ];
-    let mut notes: Vec<String> =
-        hints.into_iter().filter(|(sign, _)| settings.contains(sign)).map(|(_, note)| note.into()).collect();
+    let mut notes = Vec::new();
+    for (sign, note) in hints {
+        if settings.contains(sign) {
+            notes.push(note.into());
+        }
+    }
     if !source.text("Procfile")?.contains("release:") {
         notes.push("to run migrations, add `release: python manage.py migrate` to a Procfile".into());
     }
+
     let instructions = format!(
         "# These settings add what production needs to those of the project.\n{}\
          ENV PYTHONPATH=/opt/python DJANGO_SETTINGS_MODULE=holdfast_settings\n",
@@ -206,33 +231,50 @@ fn django(source: &Source<'_>, listed: &BTreeSet<String>) -> Result<App, String>
 fn find_app(source: &Source<'_>) -> Result<App, String> {
     let mut packages = source.children(".", "");
     packages.retain(|path| !path.starts_with("./test") && source.has(&format!("{path}/__init__.py")));
-    let usual = [".", "./app", "./src"].map(str::to_owned);
-    for directory in usual.into_iter().chain(source.children("./src", "")).chain(packages) {
+
+    let mut directories = Vec::from([".", "./app", "./src"].map(str::to_owned));
+    directories.extend(source.children("./src", ""));
+    directories.extend(packages);
+
+    for directory in directories {
         for name in ["main", "app", "server", "api", "wsgi", "__init__"] {
             let path = format!("{directory}/{name}");
             let code = source.text(&format!("{path}.py"))?;
-            let Some(framework) =
-                ["FastAPI", "Flask"].into_iter().find(|class| code.contains(&format!("{class}(")))
-            else {
-                continue;
-            };
-            let in_src = path.strip_prefix("./src/").filter(|_| !source.has("src/__init__.py"));
-            let module = in_src.unwrap_or(&path[2..]).trim_end_matches("/__init__").replace('/', ".");
-            let uvicorn = "uvicorn --host 0.0.0.0 --port $PORT";
-            let command = match (framework, app_variable(&code, framework)) {
-                ("Flask", Some(variable)) => format!("{GUNICORN} {module}:{variable}"),
-                (_, Some(variable)) => format!("{uvicorn} {module}:{variable}"),
-                _ if !code.contains("def create_app(") => continue,
-                ("Flask", None) => format!("{GUNICORN} '{module}:create_app()'"),
-                (_, None) => format!("{uvicorn} --factory {module}:create_app"),
-            };
-            let instructions = in_src.map_or("", |_| "ENV PYTHONPATH=/app/src\n").to_owned();
-            return Ok(App { framework, command, instructions, ..App::default() });
+            if let Some(app) = app_in_module(source, &path, &code) {
+                return Ok(app);
+            }
         }
     }
+
     Err("found no manage.py, and no FastAPI or Flask app in a file such as main.py or app.py; \
          name the command in a Procfile, as in `web: python serve.py`"
         .into())
+}
+
+/// The FastAPI or Flask app that `code` defines. `path` begins with `./` and has no extension.
+fn app_in_module(source: &Source<'_>, path: &str, code: &str) -> Option<App> {
+    let framework = ["FastAPI", "Flask"].into_iter().find(|class| code.contains(&format!("{class}(")))?;
+
+    // Unless `src` is a package itself, imports begin below it.
+    let mut import_path = &path[2..];
+    let mut instructions = String::new();
+    if let Some(below_src) = path.strip_prefix("./src/")
+        && !source.has("src/__init__.py")
+    {
+        import_path = below_src;
+        instructions.push_str("ENV PYTHONPATH=/app/src\n");
+    }
+    let module = import_path.trim_end_matches("/__init__").replace('/', ".");
+
+    let uvicorn = "uvicorn --host 0.0.0.0 --port $PORT";
+    let command = match (framework, app_variable(code, framework)) {
+        ("Flask", Some(variable)) => format!("{GUNICORN} {module}:{variable}"),
+        (_, Some(variable)) => format!("{uvicorn} {module}:{variable}"),
+        _ if !code.contains("def create_app(") => return None,
+        ("Flask", None) => format!("{GUNICORN} '{module}:create_app()'"),
+        (_, None) => format!("{uvicorn} --factory {module}:create_app"),
+    };
+    Some(App { framework, command, instructions, ..App::default() })
 }
 
 /// The global variable that holds an object of the class, as in `app: FastAPI = FastAPI()`.

@@ -23,12 +23,11 @@ impl<'a> Source<'a> {
         let Entry::Directory(names) = folder.read(&path)? else {
             return Err(format!("there is no directory {path}"));
         };
-        let source = Self { folder, directory, names, procfile_command: None };
+        let mut source = Self { folder, directory, names, procfile_command: None };
+
         let procfile = source.text("Procfile")?;
-        let processes = lines(&procfile).filter_map(|line| line.split_once(':'));
-        let main =
-            processes.filter(|(name, _)| *name != "release").min_by_key(|(name, _)| name.trim() != "web");
-        Ok(Self { procfile_command: main.map(|(_, command)| command.trim().to_owned()), ..source })
+        source.procfile_command = main_command(&procfile).map(str::to_owned);
+        Ok(source)
     }
 
     pub fn has(&self, path: &str) -> bool {
@@ -70,6 +69,21 @@ impl<'a> Source<'a> {
             _ => Vec::new(),
         }
     }
+}
+
+/// The command of `web` or, without `web`, of the first process other than `release`.
+fn main_command(procfile: &str) -> Option<&str> {
+    let mut first_command = None;
+    for line in lines(procfile) {
+        let Some((name, command)) = line.split_once(':') else { continue };
+        if name.trim() == "web" {
+            return Some(command.trim());
+        }
+        if name != "release" && first_command.is_none() {
+            first_command = Some(command.trim());
+        }
+    }
+    first_command
 }
 
 /// The trimmed lines that are neither empty nor comments.

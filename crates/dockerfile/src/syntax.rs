@@ -36,20 +36,24 @@ pub fn declare_build_args<'a>(dockerfile: &str, names: impl IntoIterator<Item = 
 
 /// Whether the text needs no quotes in a Dockerfile or a shell, and cannot be taken for an option.
 pub(super) fn is_word(text: &str) -> bool {
-    let is_plain = |char: char| char.is_ascii_alphanumeric() || "._-/".contains(char);
-    !text.is_empty() && !text.starts_with('-') && text.chars().all(is_plain)
+    !text.is_empty()
+        && !text.starts_with('-')
+        && text.chars().all(|char| char.is_ascii_alphanumeric() || "._-/".contains(char))
 }
 
 /// Makes the shell replace itself with the last command of `a && b`, so that signals reach that command.
 /// A more complex script stays as it is.
 pub fn with_exec(script: &str) -> String {
-    let (before, last) = script.split_at(script.rfind("&& ").map_or(0, |index| index + 3));
+    let last_start = script.rfind("&& ").map_or(0, |index| index + 3);
+    let (before, last) = script.split_at(last_start);
     let is_complex = last.contains([';', '|', '&', '\n']) || before.contains(['"', '\'', '(', '`']);
+    if is_complex {
+        return script.to_owned();
+    }
+
     match last.split_whitespace().next() {
-        Some(first) if !is_complex && first.contains('=') && !last.contains(" exec ") => {
-            format!("{before}exec env {last}")
-        }
-        Some(first) if !is_complex && is_word(first) && first != "exec" => format!("{before}exec {last}"),
+        Some(first) if first.contains('=') && !last.contains(" exec ") => format!("{before}exec env {last}"),
+        Some(first) if is_word(first) && first != "exec" => format!("{before}exec {last}"),
         _ => script.to_owned(),
     }
 }

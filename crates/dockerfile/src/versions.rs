@@ -43,10 +43,13 @@ const ALIASES: [(&str, &str); 7] = [
 impl Runtime {
     /// The version to use. A version file wins over the `range` of the project's own manifest.
     pub fn version(&self, source: &Source<'_>, range: Option<&str>) -> Result<String, String> {
-        let file =
-            source.present(self.files).first().map(|name| source.text(name)).transpose()?.unwrap_or_default();
+        let file = match source.present(self.files).first() {
+            Some(name) => source.text(name)?,
+            None => String::new(),
+        };
         let tool = tool_version(source, self.tools)?;
         let declared = lines(&file).next().or(tool.as_deref()).or(range).unwrap_or("*");
+
         let range = ALIASES.iter().find(|(name, _)| *name == declared).map_or(declared, |(_, range)| range);
         choose(range.trim_start_matches("python-"), self.current).ok_or_else(|| {
             let file = self.files.split(' ').next().unwrap_or_default();
@@ -65,22 +68,43 @@ impl Runtime {
 }
 
 pub(super) fn tool_version(source: &Source<'_>, names: &[&str]) -> Result<Option<String>, String> {
-    Ok(lines(&source.text(".tool-versions")?).find_map(|line| {
+    let text = source.text(".tool-versions")?;
+    for line in lines(&text) {
         let mut words = line.split_whitespace();
-        words.next().filter(|name| names.contains(name)).and(words.next()).map(str::to_owned)
-    }))
+        if let Some(name) = words.next()
+            && names.contains(&name)
+            && let Some(version) = words.next()
+        {
+            return Ok(Some(version.to_owned()));
+        }
+    }
+    Ok(None)
 }
 
 /// The exact version that the range names, or else the first release line in it, or else the line at which it begins.
 pub(super) fn choose(range: &str, release_lines: &str) -> Option<String> {
-    let join = |numbers: &[u32]| numbers.iter().map(u32::to_string).collect::<Vec<_>>().join(".");
-    let named = numbers(range);
-    if named.len() == 3 && range.trim_start_matches(['=', 'v', ' ']) == join(&named) {
-        return Some(join(&named));
+    let version = numbers(range);
+    let is_exact = version.len() == 3 && range.trim_start_matches(['=', 'v', ' ']) == dotted(&version);
+    if is_exact {
+        return Some(dotted(&version));
     }
-    let lowest = named.get(..numbers(release_lines).len()).map(join);
-    let mut candidates = release_lines.split(' ').chain(lowest.as_deref());
-    candidates.find(|line| range.split("||").any(|part| allows(part, &numbers(line)))).map(str::to_owned)
+
+    // A release line of Node.js has one number, and one of Python has two.
+    let line_length = numbers(release_lines).len();
+    let lowest_line = version.get(..line_length).map(dotted);
+    let mut candidates: Vec<&str> = release_lines.split(' ').collect();
+    candidates.extend(lowest_line.as_deref());
+
+    for line in candidates {
+        if range.split("||").any(|comparisons| allows(comparisons, &numbers(line))) {
+            return Some(line.to_owned());
+        }
+    }
+    None
+}
+
+fn dotted(numbers: &[u32]) -> String {
+    numbers.iter().map(u32::to_string).collect::<Vec<_>>().join(".")
 }
 
 /// The numbers of the first version in the text: 3 and 12 for `>=3.12.*`.
@@ -100,19 +124,27 @@ fn allows(comparisons: &str, line: &[u32]) -> bool {
         Some((low, high)) => format!(">={} <={high}", low.trim()),
         None => comparisons.replace("= ", "=").replace("> ", ">").replace("< ", "<"),
     };
-    text.split([' ', ',']).filter(|word| !matches!(*word, "" | "*" | "x")).all(|word| {
-        let bound = numbers(word);
-        let order = line.iter().take(bound.len()).cmp(bound.iter().take(line.len()));
-        let is_finer = bound.len() > line.len();
-        match word.split(|char| char == 'v' || !is_operator(char)).next().unwrap_or_default() {
-            _ if bound.is_empty() => false,
-            ">=" => order.is_ge(),
-            "~=" if !is_finer => order.is_ge(),
-            ">" => order.is_gt() || (order.is_eq() && is_finer),
-            "<=" => order.is_le(),
-            "<" => order.is_lt(),
-            "!=" => order.is_ne() || is_finer,
-            _ => order.is_eq(),
-        }
-    })
+    let mut words = text.split([' ', ',']).filter(|word| !matches!(*word, "" | "*" | "x"));
+    words.all(|comparison| meets(line, comparison))
+}
+
+fn meets(line: &[u32], comparison: &str) -> bool {
+    let bound = numbers(comparison);
+    if bound.is_empty() {
+        return false;
+    }
+
+    // Only the numbers that both have are compared.
+    let order = line.iter().take(bound.len()).cmp(bound.iter().take(line.len()));
+    let is_finer = bound.len() > line.len();
+    let operator = comparison.split(|char| char == 'v' || !is_operator(char)).next().unwrap_or_default();
+    match operator {
+        ">=" => order.is_ge(),
+        "~=" if !is_finer => order.is_ge(),
+        ">" => order.is_gt() || (order.is_eq() && is_finer),
+        "<=" => order.is_le(),
+        "<" => order.is_lt(),
+        "!=" => order.is_ne() || is_finer,
+        _ => order.is_eq(),
+    }
 }

@@ -40,6 +40,10 @@ struct Listing {
 }
 
 impl Listing {
+    const fn is_empty(&self) -> bool {
+        self.files.is_empty() && self.empty_directories.is_empty()
+    }
+
     fn bytes(&self) -> usize {
         self.files.iter().map(|file| file.text.len()).sum()
     }
@@ -64,12 +68,14 @@ impl Translator<'_> {
             self.note(at, text);
             return None;
         }
+
         // All that mount a part of a volume bring the whole folder, because any of them may start first.
-        let whole = self.volume_folder(project, &path);
-        let root = whole.as_deref().unwrap_or(&path);
+        let volume_root = self.volume_folder(project, &path);
+        let root = volume_root.as_deref().unwrap_or(&path);
+
         let mut listing = Listing::default();
         let is_listed = self.list(root, 0, extras, &mut listing).is_some();
-        let is_empty = is_listed && listing.files.is_empty() && listing.empty_directories.is_empty();
+        let is_empty = is_listed && listing.is_empty();
         if is_listed {
             self.add_listed(item, root, listing, extras);
         } else {
@@ -81,7 +87,9 @@ impl Translator<'_> {
             let table = Toml::table([("path", Toml::text(&item.target)), ("source", Toml::text(root))]);
             extras.folders.push(Key::new("", table, at));
         }
-        let root = whole?;
+
+        // A folder that no service writes to is no volume.
+        let root = volume_root?;
         extras.filling.push(item.target.clone());
         if !is_empty {
             let text = format!(
@@ -133,29 +141,34 @@ impl Translator<'_> {
     fn add_listed(&mut self, item: &Item, root: &str, listing: Listing, extras: &mut Extras) {
         let at = &item.node.at;
         let target = &item.target;
-        let is_outer = |outer: &String| below(target, outer).is_some_and(|rest| !rest.is_empty());
-        let is_empty = listing.files.is_empty() && listing.empty_directories.is_empty();
+
         // An outer volume keeps what the app writes here.
-        if is_empty && !item.is_read_only && extras.writable.iter().any(is_outer) {
+        let is_in_writable_mount =
+            extras.writable.iter().any(|outer| below(target, outer).is_some_and(|rest| !rest.is_empty()));
+        if listing.is_empty() && !item.is_read_only && is_in_writable_mount {
             return;
         }
+
         // This folder hides what an outer folder has at its path.
         extras.files.retain(|(path, _)| below(path, target).is_none());
-        let mounted = |path: &str| format!("{target}/{}", below(path, root).unwrap_or_default());
+
         let mut table = vec![("path", Toml::text(target))];
         if !listing.empty_directories.is_empty() {
-            let paths = listing.empty_directories.iter().map(|path| Toml::Text(mounted(path)));
+            let paths =
+                listing.empty_directories.iter().map(|path| Toml::Text(mounted_path(path, root, target)));
             table.push(("directories", Toml::List(paths.collect())));
         }
         extras.folders.push(Key::new("", Toml::table(table), at));
         extras.listed_files += listing.files.len();
         extras.listed_bytes += listing.bytes();
-        let single_files = extras.single_files.len();
+
+        // `send` records each file as mounted by itself, which the files of a folder are not.
+        let single_file_count = extras.single_files.len();
         for file in listing.files {
-            let path = mounted(&file.path);
+            let path = mounted_path(&file.path, root, target);
             self.send(at, &path, file, extras);
         }
-        extras.single_files.truncate(single_files);
+        extras.single_files.truncate(single_file_count);
     }
 
     /// Adds what is at and below a path. Returns `None` if the manifest cannot list it.
@@ -168,7 +181,9 @@ impl Translator<'_> {
                 listing.files.push(ProjectFile { path: path.to_owned(), text, is_executable });
             }
             Entry::Directory(names) if names.iter().all(|name| has_word(PLACEHOLDERS, name)) => {
-                listing.empty_directories.extend((depth > 0).then(|| path.to_owned()));
+                if depth > 0 {
+                    listing.empty_directories.push(path.to_owned());
+                }
             }
             Entry::Directory(_) if depth == DEPTH_MAX => return None,
             Entry::Directory(names) => {
@@ -181,6 +196,7 @@ impl Translator<'_> {
                 }
             }
         }
+
         let fits = extras.listed_files + listing.files.len() <= FILES_MAX
             && extras.listed_bytes + listing.bytes() <= FILES_BYTES_MAX
             && listing.empty_directories.len() <= DIRECTORIES_MAX;
@@ -198,30 +214,35 @@ impl Translator<'_> {
 
     /// Finds the paths that a service writes to, and those through which another service reads what is written.
     fn find_volume_folders(&mut self, project: &Project) -> VolumeFolders {
+        // Both sets hold a path with the index of the service that mounts it.
         let mut written = BTreeSet::new();
         let mut read = BTreeSet::new();
         for (index, (name, service)) in project.services.iter().enumerate() {
             let context = service.get("build").map(build_context);
             for node in service.items_of("volumes") {
                 let Some(item) = self.item(&name_of(name), node) else { continue };
+
                 let is_path = item.source.starts_with('.')
                     || item.source.contains('/')
                     || node.text_of("type") == Some("bind");
                 let path = resolve(&node.at.directory, &item.source);
-                if !is_path || context.as_ref().is_some_and(|context| below(context, &path).is_some()) {
+                let is_build_source = context.as_ref().is_some_and(|context| below(context, &path).is_some());
+                if !is_path || is_build_source {
                     continue;
                 }
+
                 let paths = if item.is_read_only { &mut read } else { &mut written };
                 paths.insert((path, index));
             }
         }
+
         let mut folders: VolumeFolders = written.iter().map(|(path, _)| path.clone()).collect();
         for (path, reader) in read {
             let prefix = format!("{path}/");
-            let mut inner =
-                written.range((prefix.clone(), 0)..).take_while(|(it, _)| it.starts_with(&prefix));
+            let mut writes_below =
+                written.range((prefix.clone(), 0)..).take_while(|(inner, _)| inner.starts_with(&prefix));
             // A file that is mounted by itself is read-only, with or without `:ro`.
-            let is_written = inner.any(|(inner, writer)| {
+            let is_written = writes_below.any(|(inner, writer)| {
                 *writer != reader && !matches!(self.read(inner), Ok(Entry::File { .. }))
             });
             if is_written {
@@ -230,6 +251,11 @@ impl Translator<'_> {
         }
         folders
     }
+}
+
+/// The path in the instance of what is at `path` in the folder `root`, which is mounted at `target`.
+fn mounted_path(path: &str, root: &str, target: &str) -> String {
+    format!("{target}/{}", below(path, root).unwrap_or_default())
 }
 
 /// The context of a `build`, relative to the project's folder.
