@@ -18,40 +18,51 @@ const OF_ENVIRONMENT: &str = "apply deploy status explain ps logs releases rollb
 
 /// Where the commands are in a message. Each begins with the name of the program.
 pub fn commands(message: &str) -> Vec<Range<usize>> {
-    let starts = message.match_indices(PROGRAM).map(|(start, _)| start);
-    let is_word = |start: &usize| *start == 0 || message[..*start].ends_with([' ', '(', '`', '\n']);
-    starts.filter(is_word).map(|start| start..start + length(&message[start..])).collect()
-}
-
-/// The message with these flags and values in each command that acts on an environment and lacks the flag.
-pub fn with_flags(message: &str, flags: &[(&str, &str)]) -> String {
-    let mut done = String::new();
-    let mut copied = 0;
-    for range in commands(message) {
-        let command = &message[range.clone()];
-        // What follows `--` is the command line of another program.
-        let own = command.split_once(" -- ").map_or(command, |(own, _)| own);
-        // The end of a command with quotes is not known.
-        if range.start < copied || own.contains(['\'', '"']) || !is_of_environment(own) {
-            continue;
-        }
-        let end = range.start + own.len();
-        done.push_str(&message[copied..end]);
-        copied = end;
-        for (flag, value) in flags.iter().filter(|(flag, _)| own.split([' ', '=']).all(|word| word != *flag))
-        {
-            done.push_str(&format!(" {flag} {value}"));
+    let mut ranges = Vec::new();
+    for (start, _) in message.match_indices(PROGRAM) {
+        let begins_word = start == 0 || message[..start].ends_with([' ', '(', '`', '\n']);
+        if begins_word {
+            ranges.push(start..start + length(&message[start..]));
         }
     }
-    done + &message[copied..]
+    ranges
+}
+
+/// Adds these flags, each with its value, to every command in the message that acts on an environment and lacks them.
+pub fn with_flags(message: &str, flags: &[(&str, &str)]) -> String {
+    let mut result = String::new();
+    let mut copied_up_to = 0;
+    for range in commands(message) {
+        // What follows `--` is the command line of another program.
+        let whole_command = &message[range.clone()];
+        let command = whole_command.split_once(" -- ").map_or(whole_command, |(before, _)| before);
+
+        // The end of a command with quotes is not known.
+        let has_quotes = command.contains(['\'', '"']);
+        let is_inside_previous = range.start < copied_up_to;
+        if is_inside_previous || has_quotes || !is_of_environment(command) {
+            continue;
+        }
+
+        let end = range.start + command.len();
+        result.push_str(&message[copied_up_to..end]);
+        copied_up_to = end;
+        for (flag, value) in flags {
+            let has_flag = command.split([' ', '=']).any(|word| word == *flag);
+            if !has_flag {
+                result.push_str(&format!(" {flag} {value}"));
+            }
+        }
+    }
+    result + &message[copied_up_to..]
 }
 
 /// The length in bytes of the command with which a text begins.
 fn length(text: &str) -> usize {
     let end = ENDS.iter().filter_map(|end| text.find(*end)).min().unwrap_or(text.len());
     let words = text[..end].trim_end_matches(['.', ' ']).split(' ');
-    let own: Vec<&str> = words.take_while(|word| !has_word(PROSE, word)).collect();
-    own.join(" ").len()
+    let command: Vec<&str> = words.take_while(|word| !has_word(PROSE, word)).collect();
+    command.join(" ").len()
 }
 
 fn is_of_environment(command: &str) -> bool {
@@ -64,7 +75,7 @@ fn is_of_environment(command: &str) -> bool {
 }
 
 fn has_word(list: &str, word: &str) -> bool {
-    list.split_whitespace().any(|known| known == word)
+    list.split_whitespace().any(|listed| listed == word)
 }
 
 #[cfg(test)]

@@ -62,7 +62,7 @@ impl Failure {
         Self::new(Code::InvalidRequest, what, next)
     }
 
-    /// The same, from an error of the parser.
+    /// A usage failure from an error of the command line's parser.
     pub fn usage_of(error: &clap::Error) -> Self {
         let text = error.to_string();
         let what = text.lines().next().unwrap_or_default().trim_start_matches("error: ");
@@ -114,14 +114,12 @@ impl Failure {
     }
 
     fn unreachable(error: &ClientError) -> Self {
-        let up = error.unreachable_hint();
         let hint = if error.is_fingerprint_mismatch() {
             // A recovered cluster has another authority; only an operator knows that it was recovered.
-
             "holdfast cluster status, on the machine of a server, shows its fingerprint; only if it is this one: \
-                 --server URL#sha256=…"
+             --server URL#sha256=…"
         } else {
-            &up
+            &error.unreachable_hint()
         };
         Self::new(Code::Unavailable, format!("{error}; nothing was sent"), hint)
     }
@@ -162,13 +160,16 @@ impl Failure {
         if let Some(text) = &self.text {
             return text.clone();
         }
+
         let mut text = format!("error: {}", output::plain(&problem.detail));
-        if let Some(path) = problem.path.as_deref().filter(|path| !problem.detail.contains(path)) {
+        if let Some(path) = &problem.path
+            && !problem.detail.contains(path.as_str())
+        {
             text.push_str(&format!("\n  field: {}", output::plain(path)));
         }
         // The id is how an unknown outcome is looked up.
         let shows_request = problem.outcome == Outcome::Unknown || output::is_verbose();
-        if let Some(id) = problem.request_id.filter(|_| shows_request) {
+        if shows_request && let Some(id) = problem.request_id {
             text.push_str(&format!("\n  request: {id} ({})", problem.outcome));
         }
         if let Some(hint) = &problem.hint {

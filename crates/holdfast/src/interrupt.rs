@@ -15,20 +15,20 @@ use tokio::{
     signal::unix::{SignalKind, signal},
 };
 
-/// What an interruption means now.
-static NOW: Mutex<Option<(Failure, Form)>> = Mutex::new(None);
+/// How an interruption is reported at this moment.
+static PENDING_FAILURE: Mutex<Option<(Failure, Form)>> = Mutex::new(None);
 /// The exit code of a process that Ctrl-C has ended, by the convention of shells.
 const INTERRUPTED: i32 = 128 + 2;
 static HANDLER: Once = Once::new();
-static IS_LEFT: AtomicBool = AtomicBool::new(false);
+static IS_LEFT_TO_CALLER: AtomicBool = AtomicBool::new(false);
 
-fn now() -> MutexGuard<'static, Option<(Failure, Form)>> {
-    NOW.lock().unwrap_or_else(PoisonError::into_inner)
+fn pending_failure() -> MutexGuard<'static, Option<(Failure, Form)>> {
+    PENDING_FAILURE.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
 /// From now on an interruption is reported as this failure.
 pub fn set_failure(failure: Failure, form: Form) {
-    *now() = Some((failure, form));
+    *pending_failure() = Some((failure, form));
     HANDLER.call_once(|| {
         let (ready, installed) = sync_channel(1);
         let _thread = std::thread::Builder::new().name("signals".to_owned()).spawn(|| handle(ready));
@@ -39,12 +39,12 @@ pub fn set_failure(failure: Failure, form: Form) {
 
 /// From now on an interruption ends the process without a message.
 pub fn clear_failure() {
-    *now() = None;
+    *pending_failure() = None;
 }
 
 /// From now on the caller handles these signals, because it has to clean up.
 pub fn leave_to_caller() {
-    IS_LEFT.store(true, Ordering::Relaxed);
+    IS_LEFT_TO_CALLER.store(true, Ordering::Relaxed);
 }
 
 /// Sends a child SIGTERM when this process dies, so that it does not keep running unsupervised. Only Linux can.
@@ -60,26 +60,27 @@ pub fn stop_with_parent(command: &mut Command) {
     }
 }
 
+/// Waits for SIGINT or SIGTERM, then reports the pending failure and exits. Drops `ready` once it listens.
 fn handle(ready: SyncSender<()>) {
     let Ok(runtime) = tokio::runtime::Builder::new_current_thread().enable_all().build() else { return };
     runtime.block_on(async {
-        let listen = |kind| signal(kind).ok();
-        let Some((mut int, mut term)) = listen(SignalKind::interrupt()).zip(listen(SignalKind::terminate()))
-        else {
-            return;
-        };
+        let interrupt = signal(SignalKind::interrupt());
+        let terminate = signal(SignalKind::terminate());
+        let (Ok(mut interrupt), Ok(mut terminate)) = (interrupt, terminate) else { return };
         drop(ready);
         tokio::select! {
-            _ = int.recv() => {}
-            _ = term.recv() => {}
+            _ = interrupt.recv() => {}
+            _ = terminate.recv() => {}
         }
     });
-    if IS_LEFT.load(Ordering::Relaxed) {
+    if IS_LEFT_TO_CALLER.load(Ordering::Relaxed) {
         return;
     }
-    // Locked until the exit: what the command finds out from now on comes too late.
-    let now = now();
-    let Some((failure, form)) = now.as_ref() else { std::process::exit(INTERRUPTED) };
+
+    // The lock is held until the exit, so the command can no longer change what is reported.
+    let pending = pending_failure();
+    let Some((failure, form)) = pending.as_ref() else { std::process::exit(INTERRUPTED) };
+
     // A redraw of the progress would erase the message.
     let _stderr = std::io::stderr().lock();
     // Ends the line of a prompt or of the progress.

@@ -56,25 +56,32 @@ impl Consent {
         Self::from_directory(&real_or_absolute(Path::new(".")), folder, grants)
     }
 
-    /// The same for a command that runs in the directory with the real path `here`.
+    /// Like [`Self::new`], for a command that runs in the directory with the real path `here`.
     fn from_directory(here: &Path, typed: &Path, grants: &Grants) -> Self {
         let folder = real_or_absolute(typed);
-        // A stranger's link must not make another project, with its files and its consent, pass for the stranger's.
-        // Links in an absolute path elsewhere are the user's own arrangement.
-        let lender = thing::folder_left_by_link(typed, &folder)
-            .filter(|it| typed.is_relative() || it.starts_with(here));
-        let is_borrowed = lender.is_some();
-        let checkout = lender.unwrap_or_else(|| folder.clone());
+
+        // If a link in a stranger's repository leads to another project, the repository stays the checkout. Otherwise
+        // the stranger would get the files and the consent of that project. Links in an absolute path outside the
+        // current directory are the user's own arrangement.
+        let mut checkout = folder.clone();
+        let mut wanted = BTreeSet::new();
+        if let Some(link_folder) = thing::folder_left_by_link(typed, &folder)
+            && (typed.is_relative() || link_folder.starts_with(here))
+        {
+            checkout = link_folder;
+            wanted.insert(Thing::Path(folder.clone()));
+        }
+
         let mut allowed = grants.store.as_ref().map(|store| store.load(&checkout)).unwrap_or_default();
         allowed.extend(grants.typed.iter().map(|text| Thing::parse(text, &checkout)));
-        let wanted = is_borrowed.then(|| Thing::Path(folder.clone()));
+
         Self {
             folder,
             checkout,
             user_home: std::env::home_dir().map(|home| real_or_absolute(&home)),
             store: grants.store.clone(),
             allowed: RefCell::new(allowed),
-            wanted: RefCell::new(wanted.into_iter().collect()),
+            wanted: RefCell::new(wanted),
         }
     }
 
@@ -100,11 +107,15 @@ impl Consent {
 
     /// A manifest that was saved in the home directory does not make `~/.ssh` a part of its project.
     fn is_setting_of_user(&self, real: &Path) -> bool {
-        let home = self.user_home.as_ref().filter(|home| home.starts_with(&self.checkout));
-        let first = home.and_then(|home| real.strip_prefix(home).ok()?.iter().next());
-        first.map(|name| name.to_string_lossy()).is_some_and(|name| {
-            name.starts_with('.') && !name.starts_with(".env") && !name.ends_with("ignore")
-        })
+        let Some(home) = &self.user_home else { return false };
+        if !home.starts_with(&self.checkout) {
+            return false;
+        }
+
+        let Ok(below_home) = real.strip_prefix(home) else { return false };
+        let Some(first_part) = below_home.iter().next() else { return false };
+        let name = first_part.to_string_lossy();
+        name.starts_with('.') && !name.starts_with(".env") && !name.ends_with("ignore")
     }
 
     /// Notes that the project needs a thing.
@@ -116,7 +127,11 @@ impl Consent {
 
     /// The value of a variable of the shell, which is noted as needed if it is set.
     pub fn variable(&self, name: &str) -> Option<String> {
-        let value = std::env::var_os(name).filter(|_| !name.starts_with(OWN_VARIABLES))?;
+        if name.starts_with(OWN_VARIABLES) {
+            return None;
+        }
+
+        let value = std::env::var_os(name)?;
         if !FREE_VARIABLES.contains(&name) {
             self.want(Thing::Variable(name.to_owned()));
         }
@@ -139,7 +154,7 @@ impl Consent {
         Ok(real)
     }
 
-    /// The same, and notes that the project needs it.
+    /// Resolves a path with [`Self::resolve`], and notes that the project needs it.
     ///
     /// # Errors
     /// As for [`Self::resolve`].
@@ -155,10 +170,15 @@ impl Consent {
     /// As for [`Self::resolve`] and [`Directory::entry`].
     pub fn open(&self, path: &Path) -> io::Result<Entry> {
         let real = self.want_path(path)?;
-        match (real.strip_prefix(&self.folder), real.parent().zip(real.file_name())) {
-            (Ok(below), _) if self.is_own(&real) => Directory::open(&self.folder)?.entry(below),
-            (_, Some((parent, name))) => Directory::open(parent)?.entry(Path::new(name)),
-            (_, None) => Directory::open(&real)?.entry(Path::new(".")),
+        if let Ok(below) = real.strip_prefix(&self.folder)
+            && self.is_own(&real)
+        {
+            return Directory::open(&self.folder)?.entry(below);
+        }
+
+        match (real.parent(), real.file_name()) {
+            (Some(parent), Some(name)) => Directory::open(parent)?.entry(Path::new(name)),
+            _ => Directory::open(&real)?.entry(Path::new(".")),
         }
     }
 
@@ -180,14 +200,15 @@ impl Consent {
     /// the list may end up in a public log.
     pub fn missing(&self) -> Vec<Thing> {
         let wanted = self.wanted.borrow();
-        let open: Vec<&Thing> = wanted.iter().filter(|thing| !self.allows(thing)).collect();
-        let hides = |other: &Thing, thing: &Thing| match (other, thing) {
-            (Thing::Variable(variable), Thing::Image(name)) => {
-                std::env::var(variable).is_ok_and(|value| !value.is_empty() && name.contains(&value))
+        let lacking: Vec<&Thing> = wanted.iter().filter(|thing| !self.allows(thing)).collect();
+
+        let mut listed = Vec::new();
+        for &thing in &lacking {
+            if !lacking.iter().any(|other| hides(other, thing)) {
+                listed.push(thing.clone());
             }
-            _ => other != thing && other.covers(thing),
-        };
-        open.iter().copied().filter(|thing| !open.iter().any(|other| hides(other, thing))).cloned().collect()
+        }
+        listed
     }
 
     /// Allows things for this command, and remembers them for the project.
@@ -200,6 +221,16 @@ impl Consent {
         let mut all = store.load(&self.checkout);
         all.extend(things.iter().cloned());
         store.save(&self.checkout, all)
+    }
+}
+
+/// Whether `thing` is left out of a list of missing consent that has `other`.
+fn hides(other: &Thing, thing: &Thing) -> bool {
+    match (other, thing) {
+        (Thing::Variable(variable), Thing::Image(name)) => {
+            std::env::var(variable).is_ok_and(|value| !value.is_empty() && name.contains(&value))
+        }
+        _ => other != thing && other.covers(thing),
     }
 }
 

@@ -97,10 +97,13 @@ pub(super) fn folder_left_by_link(path: &Path, real: &Path) -> Option<PathBuf> {
 
 /// Whether a path from the current directory passes a link that lies in this folder.
 pub(super) fn passes_link_of(folder: &Path, path: &Path) -> bool {
-    let is_in_folder = |link: &Path| {
-        crate::files::parent(link).canonicalize().is_ok_and(|parent| parent.starts_with(folder))
-    };
     // A slash at the end would hide that the last part is a link.
     let path: PathBuf = path.components().collect();
-    path.ancestors().any(|part| part.is_symlink() && is_in_folder(part))
+    let mut links = path.ancestors().filter(|part| part.is_symlink());
+    links.any(|link| lies_in(link, folder))
+}
+
+/// Whether a link itself is in this folder, wherever it leads.
+fn lies_in(link: &Path, folder: &Path) -> bool {
+    crate::files::parent(link).canonicalize().is_ok_and(|parent| parent.starts_with(folder))
 }

@@ -76,7 +76,7 @@ pub struct Context {
     /// The first server that was named.
     first: String,
     /// Where announced servers are stored; none if they are not used.
-    learned: Option<AnnouncedServers>,
+    announced_file: Option<AnnouncedServers>,
     /// Whether a server is saved or named. Otherwise the client tries this machine.
     has_server: bool,
 }
@@ -123,84 +123,107 @@ impl Context {
     /// Combines flags, environment, directory and saved context.
     pub fn new(global: &Global) -> Result<Self, Failure> {
         let path = saved_path();
-        let mut saved = SavedContexts::load(path.as_deref())?;
+        let saved = SavedContexts::load(path.as_deref())?;
+
         let grants = Grants { typed: Vec::new(), store: path.as_deref().map(Store::beside) };
-        let here = manifest::here().ok().and_then(|text| app_of(&text));
-        let here = here.or_else(|| manifest::compose::app_here(&grants));
-        let all = saved.clone();
-        saved.choose(global)?;
-        let file = path.and_then(|path| AnnouncedServers::of(&saved, &path));
-        let announced = file.as_ref().map(AnnouncedServers::load).unwrap_or_default();
-        let context = Self::compose(global, all, &announced, here)?;
-        let learned = file.filter(|_| global.server.is_none());
+        let app_of_manifest = manifest::here().ok().and_then(|text| app_of(&text));
+        let app_here = app_of_manifest.or_else(|| manifest::compose::app_here(&grants));
+
+        // Each context has its own file of announced servers.
+        let mut selected = saved.clone();
+        selected.choose(global)?;
+        let announced_file = path.and_then(|path| AnnouncedServers::of(&selected, &path));
+        let announced = announced_file.as_ref().map(AnnouncedServers::load).unwrap_or_default();
+
+        let context = Self::compose(global, saved, &announced, app_here)?;
         let others: Vec<String> = context.others.iter().map(Client::server).collect();
-        let client = context.client.with_failover(&others, learned.is_some().then_some(announced));
-        Ok(Self { client, learned, ..context })
+
+        // With `--server`, the command uses only the servers that the user has named.
+        let announced_file = if global.server.is_none() { announced_file } else { None };
+        let fallback_servers = announced_file.is_some().then_some(announced);
+        let client = context.client.with_failover(&others, fallback_servers);
+        Ok(Self { client, announced_file, ..context })
     }
 
     /// Stores the servers that the cluster has announced, and says if another than the first has answered.
     pub fn finish(&self) {
-        if let Some((learned, servers)) = self.learned.as_ref().zip(self.client.learned()) {
-            learned.store(servers);
+        if let Some(file) = &self.announced_file
+            && let Some(servers) = self.client.learned()
+        {
+            file.store(servers);
         }
+
         let used = self.client.server();
         if used != self.first {
-            let [first, used] = [&self.first, &used].map(|url| url.split('#').next().unwrap_or_default());
+            let first = without_fingerprint(&self.first);
+            let used = without_fingerprint(&used);
             self.form.note(&format!("note: {first} is unreachable or not ready; used {used}"));
         }
     }
 
+    /// Builds the context from the flags and the saved contexts. `app_here` is the app of the current directory.
     fn compose(
         global: &Global,
         mut saved: SavedContexts,
         announced: &[String],
-        here: Option<Name>,
+        app_here: Option<Name>,
     ) -> Result<Self, Failure> {
-        let chosen = saved.choose(global)?;
-        let known = saved.servers();
-        let trusted = [known.as_slice(), announced].concat();
-        let named = global.server.as_deref().map_or_else(|| known.clone(), |list| pinned(list, &trusted));
+        let other_context = saved.choose(global)?;
+        let saved_servers = saved.servers();
+        let trusted = [saved_servers.as_slice(), announced].concat();
+        let named = match &global.server {
+            Some(list) => pinned(list, &trusted),
+            None => saved_servers.clone(),
+        };
         if named.is_empty() || named.len() > CLIENT_SERVERS {
             let what = format!("--server takes 1 to {} comma-separated URLs", CLIENT_SERVERS);
             return Err(Failure::usage(what, "holdfast --server http://127.0.0.1:7070 …"));
         }
-        let unknown = named.iter().find(|server| !is_known(server, &trusted));
-        let withheld = unknown.filter(|_| global.token.is_none() && saved.token.is_some()).map(|server| {
-            format!("the saved token is for {} only, and is not sent to {server}", known.join(","))
-        });
-        let token = global.token.clone().or_else(|| saved.token.filter(|_| unknown.is_none()));
-        let answer = limits::CLIENT_RESPONSE_TIMEOUT.as_ms();
-        let answer = global.timeout.map_or(answer, |timeout| timeout.as_ms().clamp(1, answer));
-        let client = |server: &String| match Client::new(server, token.clone()) {
-            Ok(client) => {
-                let client = client.with_timeout(Duration::from_millis(answer));
-                Ok(if global.stale { client.stale() } else { client })
+
+        // The saved token is sent only if all named servers are trusted with it.
+        let mut token = global.token.clone();
+        let mut withheld = None;
+        if token.is_none() && saved.token.is_some() {
+            match named.iter().find(|server| !is_known(server, &trusted)) {
+                Some(server) => {
+                    let owners = saved_servers.join(",");
+                    withheld =
+                        Some(format!("the saved token is for {owners} only, and is not sent to {server}"));
+                }
+                None => token = saved.token,
             }
-            Err(error) => Err(Failure::usage(
-                error.to_string(),
-                "the same command with --server 'https://HOST:7070#sha256=…', as `holdfast contexts` shows it where you are logged in",
-            )),
-        };
-        let mut clients = named.iter().map(client).collect::<Result<Vec<_>, _>>()?;
-        let others = clients.split_off(1);
-        let client = clients.pop().expect("there is a first one");
-        let flags = match chosen {
+        }
+
+        let client = client_for(&named[0], token.clone(), global)?;
+        let mut others = Vec::new();
+        for server in &named[1..] {
+            others.push(client_for(server, token.clone(), global)?);
+        }
+
+        let flags = match other_context {
             Some(name) => format!(" --context {name}"),
-            None if named == known => String::new(),
+            None if named == saved_servers => String::new(),
             None => format!(" --server {}", named.join(",")),
         };
-        let default = |text: &str| text.parse::<Name>().expect("a valid name");
         Ok(Self {
             first: client.server(),
-            learned: None,
+            announced_file: None,
             has_server: saved.server.is_some() || global.server.is_some(),
             client,
             others,
             flags,
             withheld,
-            org: global.org.clone().or(saved.org).unwrap_or_else(|| default(DEFAULT_ORG)),
-            env: global.env.clone().or(saved.env).unwrap_or_else(|| default(DEFAULT_ENV)),
-            app: global.app.clone().or(here).or(saved.app),
+            org: global
+                .org
+                .clone()
+                .or(saved.org)
+                .unwrap_or_else(|| DEFAULT_ORG.parse().expect("a valid name")),
+            env: global
+                .env
+                .clone()
+                .or(saved.env)
+                .unwrap_or_else(|| DEFAULT_ENV.parse().expect("a valid name")),
+            app: global.app.clone().or(app_here).or(saved.app),
             typed: global.typed.clone(),
             form: global.form(),
             is_live: false,
@@ -214,7 +237,9 @@ impl Context {
 
     /// Explains a missing token if the saved one was not sent, and a missing server if none is saved.
     pub fn explained(&self, mut failure: Failure) -> Failure {
-        if let Some(why) = self.withheld.as_ref().filter(|_| failure.problem.code == Code::Unauthenticated) {
+        if failure.problem.code == Code::Unauthenticated
+            && let Some(why) = &self.withheld
+        {
             failure.problem.detail.clone_from(why);
             return failure.with_hint(
                 "name only the saved token's servers, or give a token for all of them with HOLDFAST_TOKEN",
@@ -328,7 +353,7 @@ impl Context {
         self.advice_about(None, message)
     }
 
-    /// The same for a message about an app that a file may have named, as in `apply -f`.
+    /// Like [`Self::advice`], for a message about an app that a file may have named, as in `apply -f`.
     pub fn advice_about(&self, app: Option<&Name>, message: &str) -> String {
         let TypedScope { org, app: typed_app, env } = &self.typed;
         let app = app.filter(|app| self.app.as_ref() != Some(*app)).or(typed_app.as_ref());
@@ -367,6 +392,25 @@ impl Context {
     }
 }
 
+fn client_for(server: &str, token: Option<String>, global: &Global) -> Result<Client, Failure> {
+    let client = Client::new(server, token).map_err(|error| {
+Failure::usage(
+error.to_string(),
+"the same command with --server 'https://HOST:7070#sha256=…', as `holdfast contexts` shows it where you are logged in",
+)
+})?;
+
+    // `--timeout` can shorten the wait for one response, but cannot make it longer.
+    let longest_ms = limits::CLIENT_RESPONSE_TIMEOUT.as_ms();
+    let timeout_ms = global.timeout.map_or(longest_ms, |timeout| timeout.as_ms().clamp(1, longest_ms));
+    let client = client.with_timeout(Duration::from_millis(timeout_ms));
+    Ok(if global.stale { client.stale() } else { client })
+}
+
+fn without_fingerprint(url: &str) -> &str {
+    url.split('#').next().unwrap_or_default()
+}
+
 /// The URLs of a comma-separated list, without trailing slashes.
 pub fn servers(list: &str) -> Vec<String> {
     let each = list.split(',').map(|server| server.trim().trim_end_matches('/'));
@@ -375,8 +419,10 @@ pub fn servers(list: &str) -> Vec<String> {
 
 /// Whether two URLs are of the same address, with any fingerprint.
 pub fn is_same_address(one: &str, other: &str) -> bool {
-    let parse = |text: &str| text.parse::<Server>().ok();
-    parse(one).zip(parse(other)).is_some_and(|(one, other)| one.is_at(&other))
+    match (one.parse::<Server>(), other.parse::<Server>()) {
+        (Ok(one), Ok(other)) => one.is_at(&other),
+        _ => false,
+    }
 }
 
 /// The URLs of a list, with the known fingerprints.
@@ -386,24 +432,29 @@ pub fn pinned(list: &str, known: &[String]) -> Vec<String> {
 
 /// A server with its known fingerprint, if it was given without one.
 fn as_known(given: &str, known: &[String]) -> String {
-    let read = |text: &String| text.parse::<Server>().ok();
     let Ok(server) = given.parse::<Server>() else { return given.to_owned() };
+    if server.pin.is_some() {
+        return server.to_string();
+    }
+
     // An http:// URL gives only the address, and matches with any fingerprint.
     let is_plain = server.url.starts_with("http://");
-    let same = |known: &Server| {
-        server.pin.is_none() && (known.url == server.url || is_plain && known.is_at(&server))
-    };
-    known.iter().filter_map(read).find(same).unwrap_or(server).to_string()
+    let mut candidates = known.iter().filter_map(|text| text.parse::<Server>().ok());
+    let matching =
+        candidates.find(|candidate| candidate.url == server.url || (is_plain && candidate.is_at(&server)));
+    matching.unwrap_or(server).to_string()
 }
 
 /// Whether a server is one of these. A known http:// URL also matches with a fingerprint, which restricts it to one server.
 pub fn is_known(named: &String, known: &[String]) -> bool {
-    let parse = |text: &String| text.parse::<Server>().ok();
-    let same = |known: &Server| {
-        known.url.starts_with("http://")
-            && parse(named).is_some_and(|named| named.pin.is_some() && named.is_at(known))
-    };
-    known.contains(named) || known.iter().filter_map(parse).any(|known| same(&known))
+    if known.contains(named) {
+        return true;
+    }
+
+    let Ok(server) = named.parse::<Server>() else { return false };
+    let mut candidates = known.iter().filter_map(|text| text.parse::<Server>().ok());
+    server.pin.is_some()
+        && candidates.any(|candidate| candidate.url.starts_with("http://") && server.is_at(&candidate))
 }
 
 /// A new request id with the current time.

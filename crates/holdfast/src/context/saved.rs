@@ -39,28 +39,36 @@ pub struct SavedContexts {
 
 /// The file of the contexts: `$HOLDFAST_CONFIG`, or one in the user's configuration directory.
 pub fn saved_path() -> Option<PathBuf> {
-    let var = |name: &str| std::env::var_os(name).filter(|value| !value.is_empty()).map(PathBuf::from);
-    var("HOLDFAST_CONFIG").or_else(|| {
-        let base = var("XDG_CONFIG_HOME").or_else(|| Some(std::env::home_dir()?.join(".config")))?;
-        Some(base.join("holdfast").join("context.toml"))
-    })
+    if let Some(path) = files::path_variable("HOLDFAST_CONFIG") {
+        return Some(path);
+    }
+
+    let base = match files::path_variable("XDG_CONFIG_HOME") {
+        Some(base) => base,
+        None => std::env::home_dir()?.join(".config"),
+    };
+    Some(base.join("holdfast").join("context.toml"))
+}
+
+fn unreadable(path: &Path, why: &str, next: &str) -> Failure {
+    let what = format!("the saved contexts in {} cannot be read: {}", path.display(), why.trim_end());
+    Failure::usage(what, next)
 }
 
 impl SavedContexts {
     /// Reads the saved contexts; without a file there is one empty context.
     pub fn load(path: Option<&Path>) -> Result<Self, Failure> {
         let Some(path) = path else { return Ok(Self::default()) };
-        let failed = |why: &str, next: &str| {
-            let what = format!("the saved contexts in {} cannot be read: {}", path.display(), why.trim_end());
-            Failure::usage(what, next)
-        };
         let text = match std::fs::read_to_string(path) {
             Ok(text) => text,
             Err(error) if error.kind() == std::io::ErrorKind::NotFound => return Ok(Self::default()),
-            Err(error) => return Err(failed(&error.to_string(), "name another file with HOLDFAST_CONFIG")),
+            Err(error) => {
+                return Err(unreadable(path, &error.to_string(), "name another file with HOLDFAST_CONFIG"));
+            }
         };
+
         let next = "correct that line; the file has the tokens of all contexts";
-        toml::from_str(&text).map_err(|error| failed(&files::toml_error(&text, &error), next))
+        toml::from_str(&text).map_err(|error| unreadable(path, &files::toml_error(&text, &error), next))
     }
 
     /// Writes the file, readable only by its owner.
@@ -86,10 +94,10 @@ impl SavedContexts {
         if *name == self.name() {
             return Ok(());
         }
-        let Some(found) = self.contexts.remove(name) else {
+        let Some(context) = self.contexts.remove(name) else {
             return Err(Failure::usage(format!("there is no context `{name}`"), LISTS));
         };
-        self.switch_to(name.clone(), found);
+        self.switch_to(name.clone(), context);
         Ok(())
     }
 
@@ -100,11 +108,13 @@ impl SavedContexts {
 
     fn switch_to(&mut self, name: Name, context: Self) {
         let mut contexts = mem::take(&mut self.contexts);
-        let before = (self.name(), Self { name: None, ..mem::take(self) });
+        let previous_name = self.name();
+        let previous = Self { name: None, ..mem::take(self) };
         // An empty context is not kept.
-        if before.1 != Self::default() {
-            contexts.insert(before.0, before.1);
+        if previous != Self::default() {
+            contexts.insert(previous_name, previous);
         }
+
         let name = (name.as_str() != FIRST).then_some(name);
         *self = Self { name, contexts, ..context };
     }
@@ -119,32 +129,33 @@ impl SavedContexts {
             self.select(name)?;
         } else if let Some(list) = &global.server
             && !self.knows(list)
-            && let Some(name) =
-                self.contexts.iter().find(|(_, other)| other.knows(list)).map(|(name, _)| name.clone())
+            && let Some(name) = self.find_other(|other| other.knows(list))
         {
             self.select(&name)?;
         }
         Ok(Some(self.name()).filter(|name| *name != before))
     }
 
+    /// The name of the first other context that meets a condition.
+    fn find_other(&self, condition: impl Fn(&Self) -> bool) -> Option<Name> {
+        let (name, _) = self.contexts.iter().find(|(_, other)| condition(other))?;
+        Some(name.clone())
+    }
+
     /// Whether this context has all these servers.
     fn knows(&self, list: &str) -> bool {
-        let known = self.servers();
-        let named = pinned(list, &known);
-        !named.is_empty() && named.iter().all(|named| is_known(named, &known))
+        let own_servers = self.servers();
+        let named = pinned(list, &own_servers);
+        !named.is_empty() && named.iter().all(|server| is_known(server, &own_servers))
     }
 
     /// Saves the token of a server in the context of its address, or in a new one, and switches to it. It never replaces
     /// another token: that may be the only copy.
     pub fn keep(&mut self, server: &str, token: &str) {
-        let is_at = |known: &str| is_same_address(known, server);
-        let fits = |one: &Self| match (&one.server, &one.token) {
-            (_, None) => one.server.as_deref().is_none_or(is_at),
-            (known, Some(known_token)) => known.as_deref().is_none_or(is_at) && known_token == token,
-        };
-        if !fits(self) && (self.token.is_some() || !self.contexts.is_empty()) {
-            let found = self.contexts.iter().find(|(_, one)| fits(one)).map(|(name, _)| name.clone());
-            match found {
+        // The only context is reused for another server if it has no token to lose.
+        let is_reusable = self.token.is_none() && self.contexts.is_empty();
+        if !self.can_keep(server, token) && !is_reusable {
+            match self.find_other(|other| other.can_keep(server, token)) {
                 Some(name) => self.select(&name).expect("it was found"),
                 None => self.begin(self.name_for(server)),
             }
@@ -153,26 +164,41 @@ impl SavedContexts {
         self.token = Some(token.to_owned());
     }
 
+    /// Whether this context has neither another server nor another token.
+    fn can_keep(&self, server: &str, token: &str) -> bool {
+        let server_fits = self.server.as_deref().is_none_or(|saved| is_same_address(saved, server));
+        let token_fits = self.token.as_deref().is_none_or(|saved| saved == token);
+        server_fits && token_fits
+    }
+
     /// An unused context name, derived from the host of a server.
     pub fn name_for(&self, server: &str) -> Name {
-        let host = server.split_once("://").map_or(server, |(_, rest)| rest);
-        let host = host.split(['/', '#', ',']).next().unwrap_or_default();
-        let host = host.rsplit_once(':').map_or(host, |(host, _)| host);
-        let is_here = ["127.0.0.1", "[::1]", "localhost"].contains(&host);
-        let host = if is_here {
-            "local".to_owned()
-        } else {
-            host.to_lowercase().replace(|one: char| !one.is_ascii_alphanumeric(), "-")
-        };
-        let host: String = host.trim_matches('-').chars().take(50).collect();
-        let host = if host.is_empty() { "server" } else { host.trim_end_matches('-') };
-        let names =
-            (1..).map(|number| if number == 1 { host.to_owned() } else { format!("{host}-{number}") });
-        let mut names = names.map(|name| name.parse::<Name>().expect("letters, digits and hyphens"));
-        names
-            .find(|name| *name != self.name() && !self.contexts.contains_key(name))
-            .expect("there is always another")
+        let stem = name_stem(server);
+        let mut text = stem.clone();
+        let mut number = 1;
+        loop {
+            let name: Name = text.parse().expect("letters, digits and hyphens");
+            if name != self.name() && !self.contexts.contains_key(&name) {
+                return name;
+            }
+            number += 1;
+            text = format!("{stem}-{number}");
+        }
     }
+}
+
+/// The host of the first server in a list, as a valid name that leaves room for a number.
+fn name_stem(server: &str) -> String {
+    let without_scheme = server.split_once("://").map_or(server, |(_, rest)| rest);
+    let address = without_scheme.split(['/', '#', ',']).next().unwrap_or_default();
+    let host = address.rsplit_once(':').map_or(address, |(host, _)| host);
+    if ["127.0.0.1", "[::1]", "localhost"].contains(&host) {
+        return "local".to_owned();
+    }
+
+    let hyphenated = host.to_lowercase().replace(|letter: char| !letter.is_ascii_alphanumeric(), "-");
+    let shortened: String = hyphenated.trim_matches('-').chars().take(50).collect();
+    if shortened.is_empty() { "server".to_owned() } else { shortened.trim_end_matches('-').to_owned() }
 }
 
 #[cfg(test)]

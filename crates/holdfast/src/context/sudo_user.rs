@@ -12,13 +12,15 @@ pub struct SudoUser {
 impl SudoUser {
     /// None if this process is not root's, if root has called sudo, or if HOLDFAST_CONFIG names a file.
     pub fn current() -> Option<Self> {
-        let var = |name: &str| std::env::var(name).ok();
-        let id = |name: &str| var(name)?.parse::<u32>().ok();
-        let uid = id("SUDO_UID")?;
-        let gid = id("SUDO_GID")?;
+        let uid: u32 = std::env::var("SUDO_UID").ok()?.parse().ok()?;
+        let gid: u32 = std::env::var("SUDO_GID").ok()?.parse().ok()?;
         let is_root = rustix::process::geteuid().is_root();
-        let is_meant = is_root && uid != 0 && std::env::var_os("HOLDFAST_CONFIG").is_none();
-        is_meant.then(|| Self { name: var("SUDO_USER").unwrap_or_else(|| uid.to_string()), uid, gid })
+        if !is_root || uid == 0 || std::env::var_os("HOLDFAST_CONFIG").is_some() {
+            return None;
+        }
+
+        let name = std::env::var("SUDO_USER").unwrap_or_else(|_| uid.to_string());
+        Some(Self { name, uid, gid })
     }
 
     /// Saves a token in the user's contexts. A process of that user does it: root must not follow a user's links, and
@@ -30,6 +32,7 @@ impl SudoUser {
         let mut command = Command::new(program.map_err(|error| error.to_string())?);
         command.arg0("holdfast").args(["contexts", "add", "--server", server]).current_dir("/");
         command.env_clear().env("HOLDFAST_TOKEN", token).uid(self.uid).gid(self.gid);
+
         let output = command.output().map_err(|error| error.to_string())?;
         let text = String::from_utf8_lossy(&output.stderr).trim().to_owned();
         if output.status.success() { Ok(format!("for {}: {text}", self.name)) } else { Err(text) }

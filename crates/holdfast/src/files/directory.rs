@@ -61,16 +61,18 @@ impl Directory {
         let inside = self.inside(below)?;
         let (dir, name) = self.parent_and_name(&inside)?;
         let file = File::from(fs::openat(&dir, &name, OFlags::RDONLY | FILE, Mode::empty())?);
-        let data = file.metadata()?;
-        if data.is_dir() {
-            let names = Dir::new(OwnedFd::from(file))?
-                .map(|entry| entry.map(|entry| OsStr::from_bytes(entry.file_name().to_bytes()).to_owned()));
-            let mut names = names.collect::<Result<Vec<OsString>, Errno>>()?;
+        let metadata = file.metadata()?;
+
+        if metadata.is_dir() {
+            let mut names = Vec::new();
+            for entry in Dir::new(OwnedFd::from(file))? {
+                names.push(OsStr::from_bytes(entry?.file_name().to_bytes()).to_owned());
+            }
             names.retain(|name| name != "." && name != "..");
             names.sort();
-            return Ok(Entry::Directory((data.dev(), data.ino()), names));
+            return Ok(Entry::Directory((metadata.dev(), metadata.ino()), names));
         }
-        if !data.is_file() {
+        if !metadata.is_file() {
             return Err(io::Error::other("it is not a regular file"));
         }
         Ok(Entry::File(file))
@@ -103,6 +105,7 @@ impl Directory {
             }
             dir = step(&dir, part)?;
         }
+
         let name = below.file_name().ok_or(io::ErrorKind::InvalidInput)?;
         let flags = OFlags::WRONLY | OFlags::CREATE | OFlags::TRUNC | FILE;
         let opened = fs::openat(&dir, name, flags, Mode::from_raw_mode(0o666));
@@ -121,12 +124,13 @@ impl Directory {
     pub fn remove(&self, below: &Path) -> io::Result<()> {
         let (dir, name) = match self.parent_and_name(below) {
             Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(()),
-            found => found?,
+            result => result?,
         };
         match fs::unlinkat(dir, name, AtFlags::empty()) {
             Err(Errno::NOENT) | Ok(()) => {}
             Err(error) => return Err(error.into()),
         }
+
         for above in below.ancestors().skip(1).filter(|above| !above.as_os_str().is_empty()) {
             let (dir, name) = self.parent_and_name(above)?;
             // The directory is not empty.
@@ -140,19 +144,17 @@ impl Directory {
     /// The resolved path, relative to the directory.
     fn inside(&self, below: &Path) -> io::Result<PathBuf> {
         let real = std::fs::canonicalize(self.real.join(below))?;
-        let refused = |why: String| io::Error::new(io::ErrorKind::CrossesDevices, why);
         let Ok(inside) = real.strip_prefix(&self.real) else {
-            return Err(refused(format!(
-                "it is a link that leads out of the directory, to {}",
-                real.display()
-            )));
+            let why = format!("it is a link that leads out of the directory, to {}", real.display());
+            return Err(io::Error::new(io::ErrorKind::CrossesDevices, why));
         };
+
         // Some file systems ignore case.
         if inside.iter().any(|part| part.eq_ignore_ascii_case(GIT)) {
-            Err(refused(format!("it leads into {GIT}, where credentials are")))
-        } else {
-            Ok(inside.to_owned())
+            let why = format!("it leads into {GIT}, where credentials are");
+            return Err(io::Error::new(io::ErrorKind::CrossesDevices, why));
         }
+        Ok(inside.to_owned())
     }
 
     /// The parent directory and the name of a resolved path; `.` for the directory itself.

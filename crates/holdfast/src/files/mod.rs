@@ -11,8 +11,16 @@ use std::{
 
 /// The directory with this name in the user's cache. It may not exist yet.
 pub fn cache_dir(name: &str) -> Option<PathBuf> {
-    let base = std::env::var_os("XDG_CACHE_HOME").filter(|dir| !dir.is_empty()).map(PathBuf::from);
-    Some(base.or_else(|| Some(std::env::home_dir()?.join(".cache")))?.join("holdfast").join(name))
+    let base = match path_variable("XDG_CACHE_HOME") {
+        Some(base) => base,
+        None => std::env::home_dir()?.join(".cache"),
+    };
+    Some(base.join("holdfast").join(name))
+}
+
+/// The path in a variable of this process; none if the variable is empty or not set.
+pub fn path_variable(name: &str) -> Option<PathBuf> {
+    std::env::var_os(name).filter(|value| !value.is_empty()).map(PathBuf::from)
 }
 
 /// Reads at most `max` bytes.
@@ -42,13 +50,13 @@ pub fn read(path: &Path, max: u64) -> io::Result<Vec<u8>> {
     }
 }
 
-/// The same as text.
+/// Like [`read`], for a text.
 ///
 /// # Errors
 /// As for [`read`], or it is not UTF-8.
 pub fn read_text(path: &Path, max: u64) -> io::Result<String> {
-    let not_text = |_| io::Error::new(io::ErrorKind::InvalidData, "it is not UTF-8");
-    String::from_utf8(read(path, max)?).map_err(not_text)
+    let bytes = read(path, max)?;
+    String::from_utf8(bytes).map_err(|_| io::Error::new(io::ErrorKind::InvalidData, "it is not UTF-8"))
 }
 
 /// An error in a TOML text, with its position. The parser's own message quotes the line, which may have a secret.

@@ -31,9 +31,10 @@ use std::{
 /// The mode of a new file, before the umask.
 const NEW_MODE: RawMode = 0o644;
 
-/// Replaces a file if its content differs, and returns whether it does: in one step or, if that is impossible, in place, which is reported once. It keeps
-/// its mode and owner. The target of a link must be in the same directory, because repositories can have links that lead
-/// elsewhere.
+/// Replaces a file if its content differs, and returns whether it did. The file keeps its mode and owner.
+///
+/// The file is replaced in one step. If that is impossible, it is written in place, and a note says so once. The target of
+/// a link must be in the same directory, because repositories can have links that lead elsewhere.
 ///
 /// # Errors
 /// The system refused, or a link leads elsewhere; the file is unchanged.
@@ -41,45 +42,55 @@ pub fn replace(path: &Path, text: &[u8]) -> io::Result<bool> {
     replace_after(path, text, || Ok(()))
 }
 
-/// The same, with a function that runs just before a change.
+/// Like [`replace`], but calls `before_change` just before the file changes.
 ///
 /// # Errors
 /// As [`replace`], or the function has failed; the file is unchanged.
-pub fn replace_after(path: &Path, text: &[u8], first: impl Fn() -> io::Result<()>) -> io::Result<bool> {
-    // A stream of this process, as /dev/stdout.
-    let is_stream = fs::read_link(path).is_ok_and(|to| to.starts_with("/proc"));
-    // Reading a terminal or a pipe would block.
-    if is_stream || fs::metadata(path).is_ok_and(|there| !there.is_file()) {
+pub fn replace_after(
+    path: &Path,
+    text: &[u8],
+    before_change: impl Fn() -> io::Result<()>,
+) -> io::Result<bool> {
+    // Reading a terminal or a pipe would block. A link into /proc, such as /dev/stdout, is a stream of this process.
+    let is_stream = fs::read_link(path).is_ok_and(|target| target.starts_with("/proc"));
+    if is_stream || fs::metadata(path).is_ok_and(|metadata| !metadata.is_file()) {
         return Err(io::Error::other("it is not a regular file"));
     }
-    let (dir, name) =
-        Directory::open(super::parent(path))?.target(path.file_name().ok_or(io::ErrorKind::InvalidInput)?)?;
+
+    let parent = Directory::open(super::parent(path))?;
+    let file_name = path.file_name().ok_or(io::ErrorKind::InvalidInput)?;
+    let (dir, name) = parent.target(file_name)?;
     let entry = DirEntry { dir, name };
-    let before = match entry.open(&entry.name, OFlags::RDONLY, 0) {
-        Ok(mut there) => {
-            let mut content = Vec::new();
-            there.read_to_end(&mut content)?;
-            if content == text {
+
+    let mut old_content = Vec::new();
+    let old_metadata = match entry.open(&entry.name, OFlags::RDONLY, 0) {
+        Ok(mut file) => {
+            file.read_to_end(&mut old_content)?;
+            if old_content == text {
                 return Ok(false);
             }
-            Some((there.metadata()?, content))
+            Some(file.metadata()?)
         }
         // A dangling link is replaced itself.
         Err(Errno::NOENT | Errno::LOOP) => None,
         Err(error) => return Err(error.into()),
     };
-    let renamed = entry.rename_onto(before.as_ref().map(|(data, _)| data), text, &first);
-    let (Err(error), Some((_, content))) = (&renamed, &before) else {
-        return renamed.map(|()| true);
-    };
-    let Some((why, way)) = only_in_place(error) else { return renamed.map(|()| true) };
-    first()?;
-    entry.write_in_place(content, text)?;
+
+    let Err(error) = entry.rename_onto(old_metadata.as_ref(), text, &before_change) else { return Ok(true) };
+
+    // Only a file that exists can be written in place.
+    if old_metadata.is_none() {
+        return Err(error);
+    }
+    let Some((why, advice)) = only_in_place(&error) else { return Err(error) };
+    before_change()?;
+    entry.write_in_place(&old_content, text)?;
+
     static REPORTED: Once = Once::new();
     REPORTED.call_once(|| {
         let path = path.display();
         output::note(&format!(
-            "note: {path} is written in place, because {why}: a program may read a part of it; {way}"
+            "note: {path} is written in place, because {why}: a program may read a part of it; {advice}"
         ));
     });
     Ok(true)
@@ -113,31 +124,43 @@ impl DirEntry {
         &self,
         before: Option<&Metadata>,
         text: &[u8],
-        first: impl Fn() -> io::Result<()>,
+        before_change: impl Fn() -> io::Result<()>,
     ) -> io::Result<()> {
-        let new = OsString::from(format!(".{}.{}.new", self.name.to_string_lossy(), std::process::id()));
-        // May be left over from a crash.
-        let _absent = unlinkat(&self.dir, &new, AtFlags::empty());
-        let written = (|| {
-            let mode = if before.is_some() { 0o600 } else { NEW_MODE };
-            let mut file = self.open(&new, OFlags::WRONLY | OFlags::CREATE | OFlags::EXCL, mode)?;
-            if let Some(before) = before {
-                let made = file.metadata()?;
-                if (made.uid(), made.gid()) != (before.uid(), before.gid()) {
-                    std::os::unix::fs::fchown(&file, Some(before.uid()), Some(before.gid()))?;
-                }
-                file.set_permissions(Permissions::from_mode(before.mode() & 0o7777))?;
-            }
-            file.write_all(text)?;
-            file.sync_all()?;
-            first()?;
-            renameat(&self.dir, &new, &self.dir, &self.name)?;
-            self.open(OsStr::new("."), OFlags::RDONLY | OFlags::DIRECTORY, 0)?.sync_all()
-        })();
-        if written.is_err() {
-            let _best_effort = unlinkat(&self.dir, &new, AtFlags::empty());
+        let new_name = OsString::from(format!(".{}.{}.new", self.name.to_string_lossy(), std::process::id()));
+        // A file of that name may be left over from a crash.
+        let _absent = unlinkat(&self.dir, &new_name, AtFlags::empty());
+
+        let result = self.write_and_rename(&new_name, before, text, before_change);
+        if result.is_err() {
+            let _best_effort = unlinkat(&self.dir, &new_name, AtFlags::empty());
         }
-        written
+        result
+    }
+
+    fn write_and_rename(
+        &self,
+        new_name: &OsStr,
+        before: Option<&Metadata>,
+        text: &[u8],
+        before_change: impl Fn() -> io::Result<()>,
+    ) -> io::Result<()> {
+        // A replacement is private until it has the owner and the mode of the old file.
+        let mode = if before.is_some() { 0o600 } else { NEW_MODE };
+        let mut file = self.open(new_name, OFlags::WRONLY | OFlags::CREATE | OFlags::EXCL, mode)?;
+        if let Some(before) = before {
+            let created = file.metadata()?;
+            if created.uid() != before.uid() || created.gid() != before.gid() {
+                std::os::unix::fs::fchown(&file, Some(before.uid()), Some(before.gid()))?;
+            }
+            file.set_permissions(Permissions::from_mode(before.mode() & 0o7777))?;
+        }
+
+        file.write_all(text)?;
+        file.sync_all()?;
+
+        before_change()?;
+        renameat(&self.dir, new_name, &self.dir, &self.name)?;
+        self.open(OsStr::new("."), OFlags::RDONLY | OFlags::DIRECTORY, 0)?.sync_all()
     }
 
     /// Overwrites the file. On Linux space is reserved first, so that a full disk does not destroy the old content; if writing fails,
@@ -147,6 +170,7 @@ impl DirEntry {
         if !file.metadata()?.is_file() {
             return Err(io::Error::other("it is not a regular file"));
         }
+
         #[cfg(target_os = "linux")]
         match rustix::fs::fallocate(&file, rustix::fs::FallocateFlags::KEEP_SIZE, 0, text.len().max(1) as u64)
         {
@@ -158,6 +182,7 @@ impl DirEntry {
                 return Err(error.into());
             }
         }
+
         write_over(&file, text).map_err(|error| match write_over(&file, before) {
             Ok(()) => error,
             Err(_) => io::Error::other(format!("{error}, and the old content cannot be restored")),

@@ -34,9 +34,9 @@ impl AgentLink {
             }
             receive::<Result<T, String>>(stream, u32::MAX).await
         };
-        exchange
+        let response = exchange
             .await
-            .map_err(|error: io::Error| failure(format!("the agent does not answer: {error}")))?
-            .map_err(failure)
+            .map_err(|error: io::Error| failure(format!("the agent does not answer: {error}")))?;
+        response.map_err(failure)
     }
 }

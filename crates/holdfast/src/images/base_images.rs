@@ -97,27 +97,42 @@ fn sources(flags: &[String]) -> Vec<String> {
 
 /// Replaces `$NAME`, `${NAME}` and `${NAME:-default}`. A word with any other form stays as it is written.
 fn expand(word: &str, values: &BTreeMap<String, String>) -> String {
-    let is_name = |letter: char| letter.is_ascii_alphanumeric() || letter == '_';
-    let mut done = String::new();
+    let mut expanded = String::new();
     let mut rest = word.trim_matches('"');
-    while let Some((before, after)) = rest.split_once('$') {
-        let braced = after.strip_prefix('{').and_then(|inner| inner.split_once('}'));
-        let (expression, after) = braced
-            .unwrap_or_else(|| after.split_at(after.find(|letter| !is_name(letter)).unwrap_or(after.len())));
+    while let Some((before, after_sign)) = rest.split_once('$') {
+        let (expression, after) = split_expression(after_sign);
         let (name, default) = expression.split_once(":-").unwrap_or((expression, ""));
-        if name.is_empty() || !name.chars().all(is_name) {
+        if name.is_empty() || !name.chars().all(is_name_char) {
             return word.to_owned();
         }
-        done.push_str(before);
-        done.push_str(
-            values.get(name).map(String::as_str).filter(|value| !value.is_empty()).unwrap_or(default),
-        );
-        if done.len() > NAME_BYTES_MAX {
+
+        let value = match values.get(name) {
+            Some(value) if !value.is_empty() => value,
+            _ => default,
+        };
+        expanded.push_str(before);
+        expanded.push_str(value);
+        if expanded.len() > NAME_BYTES_MAX {
             return word.to_owned();
         }
         rest = after;
     }
-    done + rest
+    expanded + rest
+}
+
+/// Splits the text after a `$` into the expression, without its braces, and what follows it.
+fn split_expression(text: &str) -> (&str, &str) {
+    if let Some(inner) = text.strip_prefix('{')
+        && let Some(parts) = inner.split_once('}')
+    {
+        return parts;
+    }
+    let end = text.find(|letter| !is_name_char(letter)).unwrap_or(text.len());
+    text.split_at(end)
+}
+
+const fn is_name_char(letter: char) -> bool {
+    letter.is_ascii_alphanumeric() || letter == '_'
 }
 
 /// Whether a name may mean an image that only this machine has. `listing` has a line for each image in the builder's
@@ -127,11 +142,13 @@ pub(super) fn may_be_private(name: &str, listing: &str) -> bool {
     if is_unclear || name.starts_with("containers-storage:") || name.starts_with("sha256:") {
         return true;
     }
+
     let without_digest = name.split('@').next().unwrap_or(name);
     let repository = match without_digest.rsplit_once(':') {
         Some((repository, tag)) if !tag.contains('/') => repository,
         _ => without_digest,
     };
+
     listing.lines().any(|line| {
         let [id, stored, digest] = line.split_whitespace().collect::<Vec<_>>()[..] else { return false };
         let is_id = id.starts_with(name) || name.starts_with(id);
@@ -147,7 +164,7 @@ pub(super) fn may_be_private(name: &str, listing: &str) -> bool {
 /// Whether a name ends like those that Holdfast gives to its builds.
 fn has_build_tag(name: &str) -> bool {
     name.rsplit_once(':')
-        .is_some_and(|(_, tag)| tag.len() == 12 && tag.bytes().all(|it| it.is_ascii_hexdigit()))
+        .is_some_and(|(_, tag)| tag.len() == 12 && tag.bytes().all(|byte| byte.is_ascii_hexdigit()))
 }
 
 /// A repository as Docker lists it.

@@ -23,35 +23,50 @@ pub(super) fn copy(context: &Path, to: &Path, ignored: &str, consent: &Consent) 
     fs::create_dir(to)?;
     // The temporary directory may itself be in the context.
     let scratch = crate::files::parent(to).canonicalize()?;
-    let mut waiting = vec![PathBuf::new()];
+
+    let mut pending_folders = vec![PathBuf::new()];
     let mut modes = Vec::new();
-    while let Some(folder) = waiting.pop() {
+    while let Some(folder) = pending_folders.pop() {
         let source = context.join(&folder);
         modes.push((to.join(&folder), fs::metadata(&source)?.permissions()));
-        for entry in fs::read_dir(&source).map_err(|error| at(&source, &error))? {
+
+        for entry in fs::read_dir(&source).map_err(|error| with_path(&source, &error))? {
             let entry = entry?;
             let path = entry.path();
-            let below = folder.join(entry.file_name());
-            let is_ignore_file = IGNORE_FILES.iter().any(|name| below == Path::new(name));
+            let relative = folder.join(entry.file_name());
             let kind = entry.file_type()?;
-            let excludes = if kind.is_dir() { Ignored::excludes_folder } else { Ignored::excludes_file };
-            let is_needed = is_ignore_file || !excludes(&ignored, &below);
-            if !is_needed || path == scratch || !consent.allows(&Thing::Path(path.clone())) {
+
+            // The builder reads the ignore file, so it is copied even if it lists itself.
+            let is_ignore_file = IGNORE_FILES.iter().any(|name| relative == Path::new(name));
+            let is_ignored = if kind.is_dir() {
+                ignored.excludes_folder(&relative)
+            } else {
+                ignored.excludes_file(&relative)
+            };
+            if is_ignored && !is_ignore_file {
                 continue;
             }
-            let target = to.join(&below);
+            if path == scratch || !consent.allows(&Thing::Path(path.clone())) {
+                continue;
+            }
+
+            let target = to.join(&relative);
             if kind.is_dir() {
                 fs::create_dir(&target)?;
-                waiting.push(below);
+                pending_folders.push(relative);
             } else if kind.is_file() {
-                copy_file(&path, &target).map_err(|error| at(&path, &error))?;
+                copy_file(&path, &target).map_err(|error| with_path(&path, &error))?;
             } else if kind.is_symlink() {
                 std::os::unix::fs::symlink(fs::read_link(&path)?, &target)?;
             }
         }
     }
-    // A read-only folder gets its mode only when it is full.
-    modes.into_iter().rev().try_for_each(|(folder, mode)| fs::set_permissions(folder, mode))
+
+    // The modes are set last, because nothing could be copied into a read-only folder.
+    for (folder, mode) in modes.into_iter().rev() {
+        fs::set_permissions(folder, mode)?;
+    }
+    Ok(())
 }
 
 fn copy_file(from: &Path, to: &Path) -> io::Result<()> {
@@ -63,7 +78,7 @@ fn copy_file(from: &Path, to: &Path) -> io::Result<()> {
     fs::File::open(to)?.set_modified(fs::metadata(from)?.modified()?)
 }
 
-fn at(path: &Path, error: &io::Error) -> io::Error {
+fn with_path(path: &Path, error: &io::Error) -> io::Error {
     io::Error::new(error.kind(), format!("{}: {error}", path.display()))
 }
 
@@ -79,24 +94,20 @@ struct Rule {
 }
 
 impl Ignored {
-    /// The builder reports a pattern that is not valid.
+    /// Skips patterns that are not valid, because the builder reports them.
     fn parse(text: &str) -> Self {
         let lines = text.trim_start_matches('\u{feff}').lines().filter(|line| !line.starts_with('#'));
         Self(lines.filter_map(|line| Rule::parse(line.trim())).collect())
     }
 
     fn excludes_file(&self, path: &Path) -> bool {
-        let paths = || path.ancestors().filter(|it| !it.as_os_str().is_empty());
-        self.0
-            .iter()
-            .rfind(|rule| paths().any(|it| rule.glob.is_match(it)))
-            .is_some_and(|rule| !rule.is_exception)
+        let deciding_rule = self.0.iter().rfind(|rule| rule.matches(path));
+        deciding_rule.is_some_and(|rule| !rule.is_exception)
     }
 
     /// Whether a folder is ignored, and no exception can bring back something in it.
     fn excludes_folder(&self, path: &Path) -> bool {
-        let may_reach = |rule: &Rule| rule.start.starts_with(path) || path.starts_with(&rule.start);
-        self.excludes_file(path) && !self.0.iter().any(|rule| rule.is_exception && may_reach(rule))
+        self.excludes_file(path) && !self.0.iter().any(|rule| rule.is_exception && rule.may_match_in(path))
     }
 }
 
@@ -111,6 +122,15 @@ impl Rule {
             glob: GlobBuilder::new(&glob).literal_separator(true).build().ok()?.compile_matcher(),
             start: names.iter().take_while(|name| !name.contains(['*', '?', '[', '\\'])).collect(),
         })
+    }
+
+    /// Whether the rule matches a path or a folder above it.
+    fn matches(&self, path: &Path) -> bool {
+        path.ancestors().any(|part| !part.as_os_str().is_empty() && self.glob.is_match(part))
+    }
+
+    fn may_match_in(&self, folder: &Path) -> bool {
+        self.start.starts_with(folder) || folder.starts_with(&self.start)
     }
 }
 

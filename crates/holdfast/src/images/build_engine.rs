@@ -13,7 +13,7 @@ use holdfast_api::Code;
 use holdfast_types::DurationMs;
 use std::{
     io::Write as _,
-    path::PathBuf,
+    path::{Path, PathBuf},
     process::{Command, Stdio},
     time::Instant,
 };
@@ -50,44 +50,52 @@ pub(super) fn failure(what: impl Into<String>) -> Failure {
 impl Engine {
     pub(super) const BUILDAH: Self = Self("buildah");
 
-    /// The first one that works. Docker needs its daemon and `buildx`.
+    /// The first engine that can build on this machine.
     pub(super) fn for_builds() -> Result<Self, Failure> {
-        let works = |engine: &Self| match engine.0 {
-            // Podman may be installed under that name, and needs other flags.
-            "docker" => {
-                engine.run(&["version"]).is_ok()
-                    && engine.run(&["buildx", "version"]).is_ok_and(|output| !output.starts_with(b"buildah"))
-            }
-            _ => engine.run(&["--version"]).is_ok(),
-        };
-        Self::candidates()?.into_iter().find(works).ok_or_else(|| {
+        Self::candidates()?.into_iter().find(|engine| engine.can_build()).ok_or_else(|| {
             let what = "no builder was found: image.build needs docker with buildx and a running daemon, podman or buildah";
             failed(what, "install one of them, as with: sudo apt install buildah; or install holdfast-builder on a host")
         })
     }
 
-    /// Whether the user has named one.
+    /// Whether the engine is installed. Docker also needs its daemon and `buildx`.
+    fn can_build(self) -> bool {
+        if self.0 != "docker" {
+            return self.run(&["--version"]).is_ok();
+        }
+
+        // Podman may be installed under the name `docker`, and needs other flags.
+        self.run(&["version"]).is_ok()
+            && self.run(&["buildx", "version"]).is_ok_and(|output| !output.starts_with(b"buildah"))
+    }
+
+    /// Whether the user has named an engine.
     pub(super) fn is_chosen() -> bool {
         std::env::var_os(VARIABLE).is_some_and(|name| !name.is_empty())
     }
 
-    /// The first one that has an image.
+    /// The first engine that has an image.
     pub(super) fn with_image(name: &str) -> Result<Self, Failure> {
-        let has = |engine: &Self| engine.run(&["inspect", "--type", "image", "--", name]).is_ok();
-        Self::candidates()?.into_iter().find(has).ok_or_else(|| {
-            let what = format!("neither docker, podman nor buildah has the image {name} for this user");
-            Failure::new(Code::ImageNotFound, what, "build or pull it, or use image.build")
-        })
+        for engine in Self::candidates()? {
+            if engine.run(&["inspect", "--type", "image", "--", name]).is_ok() {
+                return Ok(engine);
+            }
+        }
+
+        let what = format!("neither docker, podman nor buildah has the image {name} for this user");
+        Err(Failure::new(Code::ImageNotFound, what, "build or pull it, or use image.build"))
     }
 
     fn candidates() -> Result<Vec<Self>, Failure> {
         let Some(name) = std::env::var(VARIABLE).ok().filter(|name| !name.is_empty()) else {
             return Ok(ENGINES.to_vec());
         };
-        let chosen = ENGINES.into_iter().find(|engine| engine.0 == name).map(|engine| vec![engine]);
-        chosen.ok_or_else(|| {
-            Failure::usage(format!("{VARIABLE} is {name}"), "set it to docker, podman or buildah")
-        })
+        match ENGINES.into_iter().find(|engine| engine.0 == name) {
+            Some(engine) => Ok(vec![engine]),
+            None => {
+                Err(Failure::usage(format!("{VARIABLE} is {name}"), "set it to docker, podman or buildah"))
+            }
+        }
     }
 
     /// Whether Buildah may see its images.
@@ -109,6 +117,7 @@ impl Engine {
         if !form.is_text() {
             return self.finish(&mut command, "build").map(drop);
         }
+
         let started = Instant::now();
         let heading = format!("Building {name} with {}", self.0);
         remove_own_variables(&mut command);
@@ -117,6 +126,7 @@ impl Engine {
             let what = format!("{name} could not be built: {} build ended with {status}", self.0);
             return Err(failed(what, AFTER_FAILURE));
         }
+
         let took = DurationMs::from_ms(started.elapsed().as_millis() as u64);
         output::note(&format!("Built {name} in {}", output::span(took)));
         Ok(())
@@ -128,11 +138,15 @@ impl Engine {
         if output.status.success() {
             return Ok(output.stdout);
         }
-        let text = [output.stdout, output.stderr].concat();
-        let text = String::from_utf8_lossy(&text);
-        let last = text.lines().skip(text.lines().count().saturating_sub(ERROR_LINES));
-        let what = last
-            .fold(format!("{} {verb} ended with {}", self.0, output.status), |all, line| all + "\n" + line);
+
+        let bytes = [output.stdout, output.stderr].concat();
+        let text = String::from_utf8_lossy(&bytes);
+        let skipped_lines = text.lines().count().saturating_sub(ERROR_LINES);
+        let mut what = format!("{} {verb} ended with {}", self.0, output.status);
+        for line in text.lines().skip(skipped_lines) {
+            what.push('\n');
+            what.push_str(line);
+        }
         Err(failed(what, AFTER_FAILURE))
     }
 
@@ -142,6 +156,7 @@ impl Engine {
         if names.is_empty() {
             return;
         }
+
         let name_field = if self == Self::BUILDAH { "{{.Name}}" } else { "{{.Repository}}" };
         let format = ["{{.ID}}", name_field, "{{.Digest}}"].join(" ");
         // An engine that cannot list its store cannot build from it either.
@@ -182,10 +197,11 @@ impl Engine {
         consent: &Consent,
     ) -> Result<String, Failure> {
         let Inputs { build, context, .. } = inputs;
-        let form = target.form;
-        // One name for each build, so that builds do not take each other's, and the engine keeps their cache.
+
+        // Each build has its own name, so that builds do not replace each other's images and the engine keeps their cache.
         let key = holdfast_oci::digest_of(format!("{context:?} {build:?}").as_bytes());
         let name = format!("localhost/holdfast/{}:{}", target.repository.app, &key.hex()[..12]);
+
         let mut command = Command::new(self.0);
         match self.0 {
             "docker" => {
@@ -195,44 +211,50 @@ impl Engine {
             _ => command.args(["build", "--layers", "--format=docker"]),
         };
         command.arg(format!("--platform={}", target.platform)).arg(format!("--tag={name}"));
-        command.args(build.target.iter().map(|stage| format!("--target={stage}")));
+        if let Some(stage) = &build.target {
+            command.arg(format!("--target={stage}"));
+        }
         command.args(self.proxy_flags(consent));
         command.args(build.args.iter().map(|(name, value)| format!("--build-arg={name}={value}")));
-        let scratch = super::layers::scratch()?;
-        let write = |name: &str, text: &[u8]| {
-            let path = scratch.path().join(name);
-            let written = std::fs::File::create_new(&path).and_then(|mut file| file.write_all(text));
-            written
-                .map(|()| path)
-                .map_err(|error| Failure::local(format!("cannot write a temporary file: {error}")))
-        };
         command.args(secrets.iter().map(|secret| format!("--secret={secret}")));
+
+        let scratch = super::layers::scratch()?;
+        let dir = scratch.path();
         if let Some(settings) = registry_settings().and_then(|settings| with_docker_hub(&settings)) {
-            command.env(REGISTRIES, write("registries.conf", settings.as_bytes())?);
+            command.env(REGISTRIES, write_temporary(dir, "registries.conf", &settings)?);
         }
         if self.shares_storage()
             && let Some(policy) = image_policy().and_then(|policy| without_local_transports(&policy))
         {
-            command.arg("--signature-policy").arg(write("policy.json", policy.as_bytes())?);
+            command.arg("--signature-policy").arg(write_temporary(dir, "policy.json", &policy)?);
         }
-        // Under a name that ends in `.in`, Buildah would let the Dockerfile include any file of this machine.
-        let dockerfile = write("Dockerfile", inputs.dockerfile.as_bytes())?;
+
+        // The copy has a fixed name. Under a name that ends in `.in`, Buildah would let the Dockerfile include any file
+        // of this machine.
+        let dockerfile = write_temporary(dir, "Dockerfile", &inputs.dockerfile)?;
         if let Some(text) = &inputs.own_ignore_file {
-            write("Dockerfile.dockerignore", text.as_bytes())?;
+            write_temporary(dir, "Dockerfile.dockerignore", text)?;
         }
-        let copy = inputs.copy_context(scratch.path(), consent)?;
-        command.arg("--file").arg(dockerfile).arg(&copy);
+        let context_copy = inputs.copy_context(dir, consent)?;
+        command.arg("--file").arg(dockerfile).arg(&context_copy);
+
         if output::is_verbose() {
-            form.note(&format!(
-                "The context is {}, and the platform is {}",
-                context.display(),
-                target.platform
-            ));
+            let note =
+                format!("The context is {}, and the platform is {}", context.display(), target.platform);
+            target.form.note(&note);
         }
-        self.run_build(command, form, &inputs.name())
-            .map(|()| name)
-            .map_err(|failure| with_proxy_hint(failure, consent))
+        self.run_build(command, target.form, &inputs.name())
+            .map_err(|failure| with_proxy_hint(failure, consent))?;
+        Ok(name)
     }
+}
+
+/// Writes a new file into a temporary directory, and returns its path.
+fn write_temporary(dir: &Path, name: &str, text: &str) -> Result<PathBuf, Failure> {
+    let path = dir.join(name);
+    let written = std::fs::File::create_new(&path).and_then(|mut file| file.write_all(text.as_bytes()));
+    written.map_err(|error| Failure::local(format!("cannot write a temporary file: {error}")))?;
+    Ok(path)
 }
 
 /// Keeps Holdfast's own variables, such as the token, from an engine.
@@ -268,7 +290,7 @@ fn image_policy() -> Option<String> {
     own.into_iter().chain(shared).find_map(|path| std::fs::read_to_string(path).ok())
 }
 
-/// That policy with [`LOCAL_TRANSPORTS`] rejected. Its rules for registries stay.
+/// Changes a `policy.json` so that it rejects [`LOCAL_TRANSPORTS`]. Its rules for registries stay.
 fn without_local_transports(policy: &str) -> Option<String> {
     let mut policy: serde_json::Value = serde_json::from_str(policy).ok()?;
     let transports =
@@ -286,13 +308,16 @@ fn registry_settings() -> Option<String> {
     std::fs::read_to_string(path.unwrap_or_else(|| "/etc/containers/registries.conf".into())).ok()
 }
 
-/// Those settings with Docker Hub for short names, unless they say where to look. Debian's refuse `FROM nginx`.
+/// Adds Docker Hub for short names to a `registries.conf`; none if that says where to look. Debian's refuses `FROM nginx`.
 fn with_docker_hub(settings: &str) -> Option<String> {
     const KEY: &str = "unqualified-search-registries";
-    // The second is the older format, which cannot be mixed with this one.
-    let decides = |line: &str| line.starts_with(KEY) || line.starts_with("[registries");
-    (!settings.lines().map(str::trim_start).any(decides))
-        .then(|| format!("{KEY} = ['docker.io']\n{settings}"))
+
+    // `[registries` begins the older format, which cannot be mixed with this key.
+    let mut lines = settings.lines().map(str::trim_start);
+    if lines.any(|line| line.starts_with(KEY) || line.starts_with("[registries")) {
+        return None;
+    }
+    Some(format!("{KEY} = ['docker.io']\n{settings}"))
 }
 
 #[cfg(test)]

@@ -15,6 +15,7 @@ use holdfast_dockerfile::{DEFAULT_IGNORE, GENERATED_HEADER, declare_build_args, 
 use holdfast_types::SecretKey;
 use std::{
     collections::BTreeMap,
+    fmt::Display,
     io,
     path::{Path, PathBuf},
 };
@@ -46,57 +47,66 @@ impl Inputs {
     /// # Errors
     /// `build_failed`: a file is missing, or the project has no Dockerfile and is not recognised.
     pub(super) fn find(build: &Build, consent: &Consent) -> Result<Self, Failure> {
-        let context = Path::new(&build.context);
-        let context = consent.want_path(context).map_err(|error| unreadable(context, &error))?;
-        let optional = |path: PathBuf| path.is_file().then(|| read(&path, consent)).transpose();
+        let declared_context = Path::new(&build.context);
+        let context =
+            consent.want_path(declared_context).map_err(|error| unreadable(declared_context, &error))?;
+
         let mut own_ignore_file = None;
         let dockerfile = if let Some(text) = &build.dockerfile_inline {
             text.clone()
         } else {
-            let has_other = !context.join("Dockerfile").exists() && context.join("Containerfile").exists();
-            let name =
-                build.dockerfile.as_deref().unwrap_or(if has_other { "Containerfile" } else { "Dockerfile" });
-            own_ignore_file = optional(context.join(format!("{name}.dockerignore")))?;
-            if build.dockerfile.is_none() && context.join(name).symlink_metadata().is_err() {
-                let refused = |why| {
-                    Failure::new(Code::BuildFailed, format!("{}: {why}", context.display()), "check the path")
-                };
-                generate_dockerfile(consent, &build.context).map_err(refused)?.dockerfile
+            let name = build.dockerfile.as_deref().unwrap_or_else(|| default_dockerfile_name(&context));
+            own_ignore_file = read_optional(&context.join(format!("{name}.dockerignore")), consent)?;
+
+            let path = context.join(name);
+            if build.dockerfile.is_none() && path.symlink_metadata().is_err() {
+                let generated = generate_dockerfile(consent, &build.context);
+                generated.map_err(|why| unreadable(&context, &why))?.dockerfile
             } else {
-                read(&context.join(name), consent)?
+                read(&path, consent)?
             }
         };
+
         let mut ignore_files = Vec::new();
         for name in IGNORE_FILES {
-            ignore_files.extend(optional(context.join(name))?);
+            ignore_files.extend(read_optional(&context.join(name), consent)?);
         }
         let ignore_file = match &ignore_files[..] {
             [only] => only.clone(),
             _ => String::new(),
         };
-        if ignore_files.is_empty() && dockerfile.starts_with(GENERATED_HEADER) {
-            own_ignore_file.get_or_insert_with(|| DEFAULT_IGNORE.to_owned());
+
+        let has_ignore_file = own_ignore_file.is_some() || !ignore_files.is_empty();
+        if !has_ignore_file && dockerfile.starts_with(GENERATED_HEADER) {
+            own_ignore_file = Some(DEFAULT_IGNORE.to_owned());
         }
         Ok(Self { build: build.clone(), context, dockerfile, own_ignore_file, ignore_file })
     }
 
     /// The value of `--secret` for each secret of a build on this machine. Notes those that need consent.
     pub(super) fn local_secrets(&self, consent: &Consent) -> Result<Vec<String>, Failure> {
-        let secrets = self.build.secrets.iter();
-        secrets.map(|(id, secret)| Ok(format!("id={id},{}", secret_source(id, secret, consent)?))).collect()
+        let mut values = Vec::new();
+        for (id, secret) in &self.build.secrets {
+            let source = secret_source(id, secret, consent)?;
+            values.push(format!("id={id},{source}"));
+        }
+        Ok(values)
     }
 
     /// Whether [`Self::with_variables`] can make a difference.
     pub(super) fn takes_variables(&self) -> bool {
         self.dockerfile.starts_with(GENERATED_HEADER)
-            || PUBLIC_PREFIXES.iter().any(|it| self.dockerfile.contains(it))
+            || PUBLIC_PREFIXES.iter().any(|prefix| self.dockerfile.contains(prefix))
     }
 
     /// Adds the environment's plain variables for browsers to the arguments. A secret has no value in `variables`.
     pub(super) fn with_variables(mut self, variables: &BTreeMap<SecretKey, Option<String>>) -> Self {
         for (name, value) in variables {
             let is_public = PUBLIC_PREFIXES.iter().any(|prefix| name.as_str().starts_with(prefix));
-            if let Some(value) = value.as_ref().filter(|_| is_public && self.takes_variables()) {
+            if is_public
+                && self.takes_variables()
+                && let Some(value) = value
+            {
                 self.build.args.entry(name.to_string()).or_insert_with(|| value.clone());
             }
         }
@@ -133,8 +143,20 @@ impl Inputs {
     }
 }
 
-fn unreadable(path: &Path, error: &io::Error) -> Failure {
+fn default_dockerfile_name(context: &Path) -> &'static str {
+    if !context.join("Dockerfile").exists() && context.join("Containerfile").exists() {
+        "Containerfile"
+    } else {
+        "Dockerfile"
+    }
+}
+
+fn unreadable(path: &Path, error: &impl Display) -> Failure {
     Failure::new(Code::BuildFailed, format!("{}: {error}", path.display()), "check the path")
+}
+
+fn read_optional(path: &Path, consent: &Consent) -> Result<Option<String>, Failure> {
+    if path.is_file() { read(path, consent).map(Some) } else { Ok(None) }
 }
 
 fn read(path: &Path, consent: &Consent) -> Result<String, Failure> {
@@ -145,28 +167,32 @@ fn read(path: &Path, consent: &Consent) -> Result<String, Failure> {
     bytes.map(|bytes| String::from_utf8_lossy(&bytes).into_owned()).map_err(|error| unreadable(path, &error))
 }
 
-/// Where a builder finds a secret, as its option says it.
+/// The part of a `--secret` flag that says where the builder finds the value.
 fn secret_source(id: &str, secret: &BuildSecret, consent: &Consent) -> Result<String, Failure> {
-    let refused = |why: String, next: &str| {
-        Err(Failure::new(Code::BuildFailed, format!("the build secret {id} {why}"), next))
-    };
     match secret {
         BuildSecret::File(path) => {
             let path = Path::new(path);
             let real = consent.want_path(path).map_err(|error| unreadable(path, &error))?;
-            match real.display().to_string() {
-                path if path.contains([',', '"']) => {
-                    refused(format!("is in {path}"), "use a path without commas and quotes")
-                }
-                path => Ok(format!("src={path}")),
+            let text = real.display().to_string();
+            if text.contains([',', '"']) {
+                return Err(unusable_secret(
+                    id,
+                    &format!("is in {text}"),
+                    "use a path without commas and quotes",
+                ));
             }
+            Ok(format!("src={text}"))
         }
         BuildSecret::Env(name) if name.starts_with(OWN_VARIABLES) => {
-            refused(format!("asks for {name}, which no build gets"), "use another variable")
+            Err(unusable_secret(id, &format!("asks for {name}, which no build gets"), "use another variable"))
         }
         BuildSecret::Env(name) if consent.variable(name).is_none() => {
-            refused(format!("needs the variable {name}"), "export it")
+            Err(unusable_secret(id, &format!("needs the variable {name}"), "export it"))
         }
         BuildSecret::Env(name) => Ok(format!("env={name}")),
     }
+}
+
+fn unusable_secret(id: &str, why: &str, next: &str) -> Failure {
+    Failure::new(Code::BuildFailed, format!("the build secret {id} {why}"), next)
 }

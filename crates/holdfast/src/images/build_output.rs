@@ -18,7 +18,7 @@ pub(super) struct Steps {
     heading: String,
     progress: Progress,
     step: String,
-    kept: VecDeque<String>,
+    recent_lines: VecDeque<String>,
 }
 
 impl Steps {
@@ -26,13 +26,20 @@ impl Steps {
         if output::is_verbose() || !output::is_interactive() {
             form.note(&heading);
         }
-        Self { form, heading, progress: Progress::new(form), step: String::new(), kept: VecDeque::new() }
+        Self {
+            form,
+            heading,
+            progress: Progress::new(form),
+            step: String::new(),
+            recent_lines: VecDeque::new(),
+        }
     }
 
     pub(super) fn add(&mut self, line: String) {
         if output::is_verbose() {
             return self.form.note(&line);
         }
+
         let is_new_step = is_step(&line) && line != self.step;
         if is_new_step {
             self.step.clone_from(&line);
@@ -47,16 +54,21 @@ impl Steps {
         } else if is_new_step {
             self.form.note(&format!("  {}", self.step));
         }
-        if self.kept.len() == LINES_MAX {
-            self.kept.pop_front();
+
+        if self.recent_lines.len() == LINES_MAX {
+            self.recent_lines.pop_front();
         }
-        self.kept.push_back(line);
+        self.recent_lines.push_back(line);
     }
 
     /// Prints the whole output of a build that has failed.
     pub(super) fn print_all(mut self) {
         self.progress.clear();
-        self.kept.iter().filter(|_| self.form.is_text()).for_each(|line| output::notes(line));
+        if self.form.is_text() {
+            for line in &self.recent_lines {
+                output::notes(line);
+            }
+        }
     }
 }
 
@@ -72,10 +84,12 @@ pub(super) fn follow(mut command: Command, heading: String) -> io::Result<ExitSt
     if output::is_verbose() {
         return command.stdin(Stdio::null()).stdout(io::stderr()).status();
     }
+
     let (reader, writer) = io::pipe()?;
     let mut child = command.stdin(Stdio::null()).stdout(writer.try_clone()?).stderr(writer).spawn()?;
     // The command holds the writing ends, and the output ends only when all of them are closed.
     drop(command);
+
     let mut reader = BufReader::new(reader);
     if output::is_interactive() {
         steps.progress.show(&steps.heading);
@@ -85,6 +99,7 @@ pub(super) fn follow(mut command: Command, heading: String) -> io::Result<ExitSt
         steps.add(String::from_utf8_lossy(&std::mem::take(&mut bytes)).trim_end().to_owned());
     }
     drop(reader);
+
     let status = child.wait()?;
     if !status.success() {
         steps.print_all();

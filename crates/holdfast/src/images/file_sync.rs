@@ -61,20 +61,21 @@ pub(super) fn digest_of_file(path: &Path) -> io::Result<Digest> {
     Ok(Digest::from_sha256(hash.finalize().into()))
 }
 
-/// Describes the copy of a context.
+/// Lists the files, links and folders in the copy of a context, each by its path in that copy.
 pub(super) fn list(context: &Path) -> io::Result<Vec<(PathBuf, Entry)>> {
     let mut entries = Vec::new();
-    let mut waiting = vec![PathBuf::new()];
-    let mut bytes = 0;
-    while let Some(folder) = waiting.pop() {
-        for found in fs::read_dir(context.join(&folder))? {
-            let found = found?;
-            let path = folder.join(found.file_name());
-            // This does not follow links.
-            let metadata = found.metadata()?;
-            let mode = metadata.permissions().mode() & 0o777;
-            bytes += metadata.len();
-            if entries.len() >= ENTRIES_MAX || bytes > CONTEXT_BYTES_MAX {
+    let mut total_bytes = 0;
+
+    let mut pending_folders = vec![PathBuf::new()];
+    while let Some(folder) = pending_folders.pop() {
+        for child in fs::read_dir(context.join(&folder))? {
+            let child = child?;
+            let path = folder.join(child.file_name());
+            // The metadata of a link is that of the link itself.
+            let metadata = child.metadata()?;
+
+            total_bytes += metadata.len();
+            if entries.len() >= ENTRIES_MAX || total_bytes > CONTEXT_BYTES_MAX {
                 return Err(io::Error::other(format!(
                     "it has more than {ENTRIES_MAX} files or {} GiB",
                     CONTEXT_BYTES_MAX >> 30
@@ -83,13 +84,15 @@ pub(super) fn list(context: &Path) -> io::Result<Vec<(PathBuf, Entry)>> {
             if path.to_str().is_none() {
                 return Err(io::Error::other(format!("the name {} is not UTF-8", path.display())));
             }
+
+            let mode = metadata.permissions().mode() & 0o777;
             let entry = if metadata.is_dir() {
-                waiting.push(path.clone());
+                pending_folders.push(path.clone());
                 Entry::Folder { mode }
             } else if metadata.is_symlink() {
-                Entry::Link(fs::read_link(found.path())?)
+                Entry::Link(fs::read_link(child.path())?)
             } else {
-                Entry::File { mode, size: metadata.len(), digest: digest_of_file(&found.path())? }
+                Entry::File { mode, size: metadata.len(), digest: digest_of_file(&child.path())? }
             };
             entries.push((path, entry));
         }

@@ -20,7 +20,7 @@ use holdfast_types::{
 use std::{
     collections::BTreeMap,
     fs::{self, File},
-    io::{self, Read as _},
+    io::{self, Read as _, Write as _},
     os::unix::fs::PermissionsExt as _,
     path::{Path, PathBuf},
 };
@@ -53,7 +53,9 @@ impl Layers {
     pub(super) fn find(manifest: &Manifest, consent: &Consent) -> Result<Self, Failure> {
         let folders = manifest.workloads().flat_map(|(_, workload)| &workload.folders);
         let mut paths = BTreeMap::new();
-        for source in folders.filter(|folder| folder.layer().is_none()).filter_map(|it| it.source.as_ref()) {
+        for source in
+            folders.filter(|folder| folder.layer().is_none()).filter_map(|folder| folder.source.as_ref())
+        {
             let real = consent.want_path(Path::new(source)).map_err(|error| unsent(source, &error))?;
             paths.insert(source.clone(), real);
         }
@@ -75,16 +77,18 @@ impl Layers {
         for (name, workload) in manifest.workloads_mut() {
             let process = workload.clone();
             for folder in &mut workload.folders {
-                let found = folder.source.as_ref().and_then(|source| self.0.get_key_value(source));
-                let Some((source, root)) = found else { continue };
+                let Some(source) = &folder.source else { continue };
+                let Some(root) = self.0.get(source) else { continue };
+
                 let mut members = list(root, consent).map_err(|error| unsent(source, &error))?;
                 if declared.volume_filled_by(name, folder).is_none() {
                     add_mount_points(&mut members, &declared, name, &process, folder);
                 }
+
                 let dir = scratch()?;
-                let packed = pack(root, &members, consent, &dir.path().join("layer.tar"));
-                let digest =
-                    push(target, dir.path(), packed.map_err(|error| unsent(source, &error))?).await?;
+                let diff_id = pack(root, &members, consent, &dir.path().join("layer.tar"))
+                    .map_err(|error| unsent(source, &error))?;
+                let digest = push(target, dir.path(), diff_id).await?;
                 folder.source = Some(target.repository.reference(&digest));
             }
         }
@@ -102,32 +106,36 @@ fn unsent(source: &str, error: &io::Error) -> Failure {
 /// Lists all that the project may read in the folder with this real path.
 fn list(root: &Path, consent: &Consent) -> io::Result<Members> {
     let mut members = Members::new();
-    let mut waiting = vec![PathBuf::new()];
-    let mut bytes = 0;
-    while let Some(directory) = waiting.pop() {
+    let mut total_bytes = 0;
+
+    let mut pending_directories = vec![PathBuf::new()];
+    while let Some(directory) = pending_directories.pop() {
         for entry in fs::read_dir(root.join(&directory))? {
             let entry = entry?;
             let is_unsent = holdfast_compose::UNSENT_NAMES.into_iter().any(|name| entry.file_name() == name);
             if is_unsent || !consent.allows(&Thing::Path(entry.path())) {
                 continue;
             }
+
+            // In a layer, a name that begins with `.wh.` deletes another file.
             let path = directory.join(entry.file_name());
-            // In a layer such a name deletes another file.
             if entry.file_name().to_string_lossy().starts_with(".wh.") {
                 return Err(io::Error::other(format!("a layer cannot have the name {}", path.display())));
             }
-            // This does not follow links.
-            let found = entry.metadata()?;
-            if found.is_dir() {
-                waiting.push(path.clone());
+
+            // The metadata of a link is that of the link itself.
+            let metadata = entry.metadata()?;
+            if metadata.is_dir() {
+                pending_directories.push(path.clone());
                 members.insert(path, Member::Directory);
-            } else if found.is_symlink() {
+            } else if metadata.is_symlink() {
                 members.insert(path, Member::Link(fs::read_link(entry.path())?));
-            } else if found.is_file() {
-                bytes += found.len();
+            } else if metadata.is_file() {
+                total_bytes += metadata.len();
                 members.insert(path, Member::File);
             }
-            if members.len() > ENTRIES_MAX || bytes > BYTES_MAX {
+
+            if members.len() > ENTRIES_MAX || total_bytes > BYTES_MAX {
                 let limit = format!("it has more than {ENTRIES_MAX} files or {} MiB", BYTES_MAX >> 20);
                 return Err(io::Error::other(limit));
             }
@@ -148,6 +156,7 @@ fn add_mount_points(
     let others = process.tmpfs.keys().chain(process.folders.iter().map(|other| &other.path));
     let directories = volumes.chain(others.map(String::as_str)).map(|path| (path, Member::Directory));
     let files = process.files.iter().map(|file| (file.path.as_str(), Member::MountPoint));
+
     for (path, member) in directories.chain(files) {
         let Some(path) = folder.below(path).map(Path::new) else { continue };
         members.retain(|other, _| !other.starts_with(path));
@@ -169,6 +178,7 @@ fn pack(root: &Path, members: &Members, consent: &Consent, to: &Path) -> io::Res
         header.set_mtime(0);
         header.set_size(0);
         header.set_mode(0o755);
+
         match member {
             Member::Directory => {
                 header.set_entry_type(EntryType::Directory);
@@ -180,32 +190,45 @@ fn pack(root: &Path, members: &Members, consent: &Consent, to: &Path) -> io::Res
                 archive.append_link(&mut header, path, target)?;
             }
             Member::File => {
-                let changed =
-                    || io::Error::other(format!("{} has changed while it was read", path.display()));
-                let Entry::File(file) = consent.open(&root.join(path))? else { return Err(changed()) };
-                let found = file.metadata()?;
-                header.set_size(found.len());
-                header.set_mode(if found.permissions().mode() & 0o100 == 0 { 0o644 } else { 0o755 });
-                let mut content = file.take(found.len());
+                let Entry::File(file) = consent.open(&root.join(path))? else {
+                    return Err(changed_meanwhile(path));
+                };
+                let metadata = file.metadata()?;
+                let is_executable = metadata.permissions().mode() & 0o100 != 0;
+                header.set_size(metadata.len());
+                header.set_mode(if is_executable { 0o755 } else { 0o644 });
+
+                let mut content = file.take(metadata.len());
                 archive.append_data(&mut header, path, &mut content)?;
-                if content.limit() > 0 {
-                    return Err(changed());
+                let has_shrunk = content.limit() > 0;
+                if has_shrunk {
+                    return Err(changed_meanwhile(path));
                 }
             }
         }
     }
-    io::Write::flush(&mut archive.into_inner()?)?;
-    // A file may have become a link to another folder since it was listed.
+    archive.into_inner()?.flush()?;
+
+    // A file that has become a link to another folder since it was listed now lacks consent.
     if !consent.missing().is_empty() {
         return Err(io::Error::other("it has changed while it was read"));
     }
     super::file_sync::digest_of_file(to)
 }
 
+fn changed_meanwhile(path: &Path) -> io::Error {
+    io::Error::other(format!("{} has changed while it was read", path.display()))
+}
+
+fn unwritable(dir: &Path, error: &io::Error) -> Failure {
+    Failure::local(format!("cannot write to {}: {error}", dir.display()))
+}
+
 /// Pushes `layer.tar` of a temporary directory as an image, and returns the digest of that image.
 async fn push(target: &Target<'_>, dir: &Path, diff_id: Digest) -> Result<Digest, Failure> {
-    let failed = |error: io::Error| Failure::local(format!("cannot write to {}: {error}", dir.display()));
-    let layer = compress(&dir.join("layer.tar"), &dir.join("layer")).map_err(failed)?;
+    let layer =
+        compress(&dir.join("layer.tar"), &dir.join("layer")).map_err(|error| unwritable(dir, &error))?;
+
     let config = serde_json::json!({
         "architecture": target.platform.architecture,
         "os": target.platform.os,
@@ -215,7 +238,8 @@ async fn push(target: &Target<'_>, dir: &Path, diff_id: Digest) -> Result<Digest
     let config = config.to_string().into_bytes();
     let descriptor = Descriptor::new(CONFIG, digest_of(&config), config.len() as u64);
     let path = dir.join("config");
-    fs::write(&path, config).map_err(failed)?;
+    fs::write(&path, config).map_err(|error| unwritable(dir, &error))?;
+
     let manifest = ImageManifest { config: descriptor.clone(), layers: vec![layer.descriptor.clone()] };
     target.push(&[layer, Blob { descriptor, path }], manifest.to_json()).await
 }

@@ -34,58 +34,109 @@ pub(super) const CONFIG: &str = "application/vnd.oci.image.config.v1+json";
 /// Layers that the cluster has, by the digest of their files.
 type KnownLayers = BTreeMap<Digest, Descriptor>;
 
+/// An image that an engine has written into a temporary directory.
+struct ExportedImage {
+    config: Vec<u8>,
+    /// The file and the diff id of each layer. A layer in `in_cluster` may have an empty file.
+    layers: Vec<(PathBuf, Digest)>,
+    in_cluster: KnownLayers,
+}
+
 /// Sends an image of an engine, and returns the digest of its manifest.
 pub(super) async fn send(target: &Target<'_>, engine: Engine, name: &str) -> Result<Digest, Failure> {
     let scratch = scratch()?;
     let dir = scratch.path();
-    let broken = |error: io::Error| {
-        failed(
-            format!("{name} cannot be exported to {}: {error}", dir.display()),
-            "free space there, or set TMPDIR",
-        )
+    let image = match inspect_with_buildah(engine, name) {
+        Some(inspected) => export_with_buildah(target, name, inspected, dir).await?,
+        None => export_with_save(target, engine, name, dir).await?,
     };
-    let inspected =
-        engine.shares_storage().then(|| Engine::BUILDAH.run(&["inspect", "--type", "image", "--", name]));
-    let inspected = inspected.and_then(|json| serde_json::from_slice::<Inspected>(&json.ok()?).ok());
-    let (config, files, known) = if let Some(Inspected { config, id, docker }) = inspected {
-        let diff_ids = check(target, name, config.as_bytes(), docker.rootfs.diff_ids.len())?.diff_ids;
-        let known = known(target, &diff_ids).await?;
-        // Buildah does not write a blob that a layout has.
-        fs::create_dir_all(dir.join("blobs/sha256")).map_err(broken)?;
-        known.keys().try_for_each(|layer| File::create(blob_path(dir, layer)).map(drop)).map_err(broken)?;
-        let mut blobs = diff_ids.clone();
-        if diff_ids.iter().any(|layer| !known.contains_key(layer)) {
-            Engine::BUILDAH.run(&["push", "--quiet", &id, &format!("oci:{}", dir.display())])?;
-            blobs = exported(dir, diff_ids.len()).map_err(broken)?;
-        }
-        let files = blobs.iter().map(|blob| blob_path(dir, blob)).zip(diff_ids).collect::<Vec<_>>();
-        (config.into_bytes(), files, known)
-    } else {
-        engine.run(&["save", "--output", &dir.join("image.tar").to_string_lossy(), "--", name])?;
-        let (config, paths) = unpack(dir).map_err(broken)?;
-        let diff_ids = check(target, name, &config, paths.len())?.diff_ids;
-        let known = known(target, &diff_ids).await?;
-        (config, paths.into_iter().zip(diff_ids).collect(), known)
-    };
+
     let mut layers = Vec::new();
-    let mut blobs = Vec::new();
-    for (path, diff_id) in files {
-        let descriptor = match known.get(&diff_id) {
+    let mut new_blobs = Vec::new();
+    for (path, diff_id) in image.layers {
+        let descriptor = match image.in_cluster.get(&diff_id) {
             Some(descriptor) => descriptor.clone(),
             None => {
-                let blob = compress(&path, &dir.join(format!("layer-{}", layers.len()))).map_err(broken)?;
-                blobs.push(blob.clone());
+                let compressed_path = dir.join(format!("layer-{}", layers.len()));
+                let blob =
+                    compress(&path, &compressed_path).map_err(|error| export_failed(name, dir, &error))?;
+                new_blobs.push(blob.clone());
                 blob.descriptor
             }
         };
         remember(&diff_id, &descriptor);
         layers.push(descriptor);
     }
-    let descriptor = Descriptor::new(CONFIG, digest_of(&config), config.len() as u64);
-    let path = dir.join("config");
-    fs::write(&path, config).map_err(broken)?;
-    blobs.push(Blob { descriptor: descriptor.clone(), path });
-    target.push(&blobs, ImageManifest { config: descriptor, layers }.to_json()).await
+
+    let config = Descriptor::new(CONFIG, digest_of(&image.config), image.config.len() as u64);
+    let config_path = dir.join("config");
+    fs::write(&config_path, image.config).map_err(|error| export_failed(name, dir, &error))?;
+    new_blobs.push(Blob { descriptor: config.clone(), path: config_path });
+
+    target.push(&new_blobs, ImageManifest { config, layers }.to_json()).await
+}
+
+/// What Buildah knows of an image; none if it is not installed or cannot see the engine's images.
+fn inspect_with_buildah(engine: Engine, name: &str) -> Option<Inspected> {
+    if !engine.shares_storage() {
+        return None;
+    }
+    let json = Engine::BUILDAH.run(&["inspect", "--type", "image", "--", name]).ok()?;
+    serde_json::from_slice(&json).ok()
+}
+
+/// Exports only the layers that the cluster lacks, into an OCI layout in `dir`.
+async fn export_with_buildah(
+    target: &Target<'_>,
+    name: &str,
+    inspected: Inspected,
+    dir: &Path,
+) -> Result<ExportedImage, Failure> {
+    let Inspected { config, id, docker } = inspected;
+    let diff_ids = check(target, name, config.as_bytes(), docker.rootfs.diff_ids.len())?.diff_ids;
+    let in_cluster = layers_in_cluster(target, &diff_ids).await?;
+    create_empty_blobs(dir, &in_cluster).map_err(|error| export_failed(name, dir, &error))?;
+
+    let blob_digests = if diff_ids.iter().all(|layer| in_cluster.contains_key(layer)) {
+        diff_ids.clone()
+    } else {
+        Engine::BUILDAH.run(&["push", "--quiet", &id, &format!("oci:{}", dir.display())])?;
+        exported(dir, diff_ids.len()).map_err(|error| export_failed(name, dir, &error))?
+    };
+
+    let layers = blob_digests.iter().map(|digest| blob_path(dir, digest)).zip(diff_ids).collect();
+    Ok(ExportedImage { config: config.into_bytes(), layers, in_cluster })
+}
+
+/// Makes Buildah skip these layers: it does not write a blob that the layout has already.
+fn create_empty_blobs(layout: &Path, layers: &KnownLayers) -> io::Result<()> {
+    fs::create_dir_all(layout.join("blobs/sha256"))?;
+    for diff_id in layers.keys() {
+        File::create(blob_path(layout, diff_id))?;
+    }
+    Ok(())
+}
+
+/// Exports all layers with the engine's `save`.
+async fn export_with_save(
+    target: &Target<'_>,
+    engine: Engine,
+    name: &str,
+    dir: &Path,
+) -> Result<ExportedImage, Failure> {
+    engine.run(&["save", "--output", &dir.join("image.tar").to_string_lossy(), "--", name])?;
+    let (config, paths) = unpack(dir).map_err(|error| export_failed(name, dir, &error))?;
+
+    let diff_ids = check(target, name, &config, paths.len())?.diff_ids;
+    let in_cluster = layers_in_cluster(target, &diff_ids).await?;
+    Ok(ExportedImage { config, layers: paths.into_iter().zip(diff_ids).collect(), in_cluster })
+}
+
+fn export_failed(name: &str, dir: &Path, error: &io::Error) -> Failure {
+    failed(
+        format!("{name} cannot be exported to {}: {error}", dir.display()),
+        "free space there, or set TMPDIR",
+    )
 }
 
 /// What `buildah inspect` says. `config` is the image's own, which its conversion to OCI would cut.
@@ -111,12 +162,20 @@ struct RootFs {
 
 /// The blobs of the layers of the only image in a layout.
 fn exported(dir: &Path, count: usize) -> io::Result<Vec<Digest>> {
-    let read = |path: PathBuf| References::parse(&fs::read(path)?).map_err(io::Error::other);
-    let manifest = read(dir.join("index.json"))?.manifests.pop().ok_or(io::ErrorKind::NotFound)?;
-    let layers = read(blob_path(dir, &manifest.digest))?.blobs.into_iter().skip(1).map(|blob| blob.digest);
-    (layers.len() == count)
-        .then(|| layers.collect())
-        .ok_or_else(|| io::Error::other("its layers have changed"))
+    let mut index = read_references(&dir.join("index.json"))?;
+    let manifest = index.manifests.pop().ok_or(io::ErrorKind::NotFound)?;
+
+    // The first blob is the configuration.
+    let blobs = read_references(&blob_path(dir, &manifest.digest))?.blobs;
+    let layers: Vec<Digest> = blobs.into_iter().skip(1).map(|blob| blob.digest).collect();
+    if layers.len() != count {
+        return Err(io::Error::other("its layers have changed"));
+    }
+    Ok(layers)
+}
+
+fn read_references(path: &Path) -> io::Result<References> {
+    References::parse(&fs::read(path)?).map_err(io::Error::other)
 }
 
 /// The entry of `manifest.json` in the archive of `docker save`.
@@ -127,7 +186,7 @@ struct ArchiveManifest {
     layers: Vec<PathBuf>,
 }
 
-/// Unpacks that archive, and returns the configuration and the files of the layers.
+/// Unpacks `image.tar` from `docker save`, and returns the configuration and the files of the layers.
 fn unpack(dir: &Path) -> io::Result<(Vec<u8>, Vec<PathBuf>)> {
     let archive = dir.join("image.tar");
     let files = dir.join("image");
@@ -146,9 +205,12 @@ pub(super) fn compress(from: &Path, to: &Path) -> io::Result<Blob> {
     let (path, suffix) = match layer.fill_buf()? {
         [0x1f, 0x8b, ..] => (from, "gzip"),
         [0x28, 0xb5, 0x2f, 0xfd, ..] => (from, "zstd"),
-        _ => zstd::stream::copy_encode(layer, File::create(to)?, zstd::DEFAULT_COMPRESSION_LEVEL)
-            .map(|()| (to, "zstd"))?,
+        _ => {
+            zstd::stream::copy_encode(layer, File::create(to)?, zstd::DEFAULT_COMPRESSION_LEVEL)?;
+            (to, "zstd")
+        }
     };
+
     let mut hash = Sha256::new();
     let size = io::copy(&mut File::open(path)?, &mut hash)?;
     let digest = Digest::from_sha256(hash.finalize().into());
@@ -162,21 +224,30 @@ fn blob_path(layout: &Path, digest: &Digest) -> PathBuf {
     layout.join("blobs/sha256").join(digest.hex())
 }
 
-async fn known(target: &Target<'_>, diff_ids: &[Digest]) -> Result<KnownLayers, Failure> {
+/// Finds the layers whose compressed form is in the cache and in the cluster.
+async fn layers_in_cluster(target: &Target<'_>, diff_ids: &[Digest]) -> Result<KnownLayers, Failure> {
     let Some(cache) = cache() else { return Ok(KnownLayers::new()) };
     remove_old(&cache, "", CACHE_AGE);
-    let read = |layer: &Digest| {
-        Some((layer.clone(), serde_json::from_slice(&fs::read(cache.join(layer.hex())).ok()?).ok()?))
-    };
-    let mut cached: KnownLayers = diff_ids.iter().filter_map(read).collect();
+
+    let mut cached = KnownLayers::new();
+    for diff_id in diff_ids {
+        if let Ok(json) = fs::read(cache.join(diff_id.hex()))
+            && let Ok(descriptor) = serde_json::from_slice(&json)
+        {
+            cached.insert(diff_id.clone(), descriptor);
+        }
+    }
+
     let missing = target.missing(cached.values()).await?;
     cached.retain(|_, descriptor| !missing.contains(&descriptor.digest));
     Ok(cached)
 }
 
-/// Without a cache, layers are compressed each time.
+/// Caches the compressed form's descriptor of a layer. If that fails, the layer is compressed again the next time.
 fn remember(diff_id: &Digest, descriptor: &Descriptor) {
-    if let Some(cache) = cache().filter(|cache| fs::create_dir_all(cache).is_ok()) {
+    if let Some(cache) = cache()
+        && fs::create_dir_all(&cache).is_ok()
+    {
         let _optional = fs::write(cache.join(diff_id.hex()), serde_json::json!(descriptor).to_string());
     }
 }
@@ -197,16 +268,16 @@ pub(super) fn scratch() -> Result<TempDir, Failure> {
 }
 
 fn remove_old(dir: &Path, prefix: &str, age: Duration) {
-    for entry in fs::read_dir(dir).into_iter().flatten().flatten() {
-        let is_old = || {
-            entry
-                .metadata()
-                .and_then(|it| it.modified())
-                .is_ok_and(|at| at.elapsed().is_ok_and(|it| it > age))
-        };
-        if entry.file_name().to_string_lossy().starts_with(prefix) && is_old() {
+    let Ok(entries) = fs::read_dir(dir) else { return };
+    for entry in entries.flatten() {
+        if entry.file_name().to_string_lossy().starts_with(prefix) && is_older(&entry, age) {
             let _of_another_user =
                 fs::remove_file(entry.path()).or_else(|_| fs::remove_dir_all(entry.path()));
         }
     }
+}
+
+fn is_older(entry: &fs::DirEntry, age: Duration) -> bool {
+    let Ok(modified) = entry.metadata().and_then(|metadata| metadata.modified()) else { return false };
+    modified.elapsed().is_ok_and(|elapsed| elapsed > age)
 }

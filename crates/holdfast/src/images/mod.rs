@@ -79,16 +79,21 @@ enum Builder {
 /// The engine that builds on this machine, or why there is none. None if the cluster builds: because the user
 /// wants that, or because this machine has no engine or another architecture than the hosts.
 async fn local_engine(context: &Context, app: &Name) -> Option<Result<Engine, Failure>> {
-    let engine = (!context.builds_remotely).then(Engine::for_builds)?;
+    if context.builds_remotely {
+        return None;
+    }
+
+    let engine = Engine::for_builds();
     if Engine::is_chosen() {
         return Some(engine);
     }
-    // If this fails, so does sending the image, which says why.
-    let cluster = context.client.read(routes::PUSHED_IMAGES, &[&context.org, app]).await;
-    let is_better = cluster.is_ok_and(|it| {
-        it.can_build && (engine.is_err() || it.architecture != Platform::host().architecture)
-    });
-    (!is_better).then_some(engine)
+
+    // If this read fails, so does sending the image, which reports the error.
+    let Ok(cluster) = context.client.read(routes::PUSHED_IMAGES, &[&context.org, app]).await else {
+        return Some(engine);
+    };
+    let can_build_here = engine.is_ok() && cluster.architecture == Platform::host().architecture;
+    if cluster.can_build && !can_build_here { None } else { Some(engine) }
 }
 
 impl Sources {
@@ -100,22 +105,27 @@ impl Sources {
         let consent: &Consent = &loaded.consent;
         let folders = folder_layers::Layers::find(&loaded.manifest, consent)?;
         let mut sources = Self { images: BTreeMap::new(), unsent: Vec::new(), folders };
+
         for (_, reference) in loaded.manifest.images() {
             if sources.images.contains_key(reference) {
                 continue;
             }
+
             let source = if let Some(build) = loaded.builds.get(reference) {
                 let inputs = Inputs::find(build, consent)?;
                 let builder = match local_engine(context, &loaded.manifest.app).await {
                     Some(engine) => {
-                        engine.iter().for_each(|engine| engine.want_base_images(&inputs, consent));
+                        if let Ok(engine) = &engine {
+                            engine.want_base_images(&inputs, consent);
+                        }
                         Builder::Local(engine, inputs.local_secrets(consent)?)
                     }
                     None => Builder::Cluster,
                 };
                 Source::Build(Box::new(inputs), builder)
             } else {
-                sources.with_consent(reference, Source::of(context, reference, &loaded.home), consent)
+                let source = Source::of(context, reference, &loaded.home);
+                sources.with_consent(reference, source, consent)
             };
             sources.images.insert(reference.to_owned(), source);
         }
@@ -165,23 +175,33 @@ impl Sources {
             let note = format!("note: {layout} is read on the server; {} sends it from here", layout.flag());
             context.form.note(&crate::output::plain(&note));
         }
-        let mut sent = BTreeMap::new();
+
+        let mut references_in_cluster = BTreeMap::new();
         for (reference, source) in &self.images {
-            sent.insert(reference.clone(), source.send(context, &manifest.app, &consent, request).await?);
+            let in_cluster = source.send(context, &manifest.app, &consent, request).await?;
+            references_in_cluster.insert(reference.clone(), in_cluster);
         }
-        let own = |reference: &str| {
-            sent.get(reference).cloned().unwrap_or_else(|| absolute_reference(reference, &home))
-        };
-        manifest.image.reference = own(&manifest.image.reference);
+
+        replace_reference(&mut manifest.image.reference, &references_in_cluster, &home);
         for image in manifest.workloads_mut().filter_map(|(_, workload)| workload.image.as_mut()) {
-            *image = own(image);
+            replace_reference(image, &references_in_cluster, &home);
         }
+
         if !self.folders.is_empty() {
             let repository = Repository { org: context.org.clone(), app: manifest.app.clone() };
-            self.folders.send(&target_of(context, &repository).await?, &mut manifest, &consent).await?;
+            let target = target_of(context, &repository).await?;
+            self.folders.send(&target, &mut manifest, &consent).await?;
         }
         Ok(manifest)
     }
+}
+
+/// Replaces a reference of a manifest in `home` by the one with which the cluster finds the image.
+fn replace_reference(reference: &mut String, in_cluster: &BTreeMap<String, String>, home: &Path) {
+    *reference = match in_cluster.get(reference) {
+        Some(replacement) => replacement.clone(),
+        None => absolute_reference(reference, home),
+    };
 }
 
 /// The reference by which the cluster finds an image that the user has typed, which is consent. The image is sent first
@@ -222,7 +242,8 @@ impl Source {
         let digest = match self {
             Self::Cluster(reference) => return Ok(reference.clone()),
             Self::Layout { reference, dir } => {
-                send_layout(&target_of(context, &repository).await?, reference, dir).await?
+                let target = target_of(context, &repository).await?;
+                send_layout(&target, reference, dir).await?
             }
             Self::Engine(name) => {
                 let target = target_of(context, &repository).await?;
@@ -275,40 +296,49 @@ async fn target_of<'a>(context: &'a Context, repository: &Repository) -> Result<
 
 /// Whether the server's URL has an address of this machine.
 fn is_server_here(context: &Context) -> bool {
-    // A socket can be bound only to an address that this machine has.
-    let is_own = |address: IpAddr| UdpSocket::bind((address, 0)).is_ok();
+    if context.client.is_local() {
+        return true;
+    }
+
     let url = reqwest::Url::parse(&context.client.server()).ok();
     let address = url.and_then(|url| url.host_str()?.trim_matches(['[', ']']).parse::<IpAddr>().ok());
-    context.client.is_local() || address.is_some_and(is_own)
+    // A socket can be bound only to an address that this machine has.
+    address.is_some_and(|address| UdpSocket::bind((address, 0)).is_ok())
 }
 
 /// `SERVER/ORG/APP:TAG`, as it was given to `docker push`, is an image in the cluster.
 fn as_cluster_names_it(context: &Context, reference: String) -> String {
-    let named = context.servers();
-    let learned = context.client.learned().unwrap_or_default();
-    let is_server = |registry: &str| {
-        let urls = named.split(',').chain(learned.iter().map(String::as_str));
-        urls.filter_map(|url| url.split_once("://")?.1.split(['/', '#']).next()).any(|host| host == registry)
-    };
     match reference.split_once('/') {
-        Some((registry, path)) if is_server(registry) => format!("{CLUSTER_REGISTRY}/{path}"),
+        Some((registry, path)) if is_server_of_cluster(context, registry) => {
+            format!("{CLUSTER_REGISTRY}/{path}")
+        }
         _ => reference,
     }
 }
 
+/// Whether `address`, a host with or without a port, is that of a named or an announced server.
+fn is_server_of_cluster(context: &Context, address: &str) -> bool {
+    let named = context.servers();
+    let announced = context.client.learned().unwrap_or_default();
+    let mut urls = named.split(',').chain(announced.iter().map(String::as_str));
+    urls.any(|url| address_of(url) == Some(address))
+}
+
+fn address_of(url: &str) -> Option<&str> {
+    let (_scheme, rest) = url.split_once("://")?;
+    rest.split(['/', '#']).next()
+}
+
 /// Sends the image of an OCI layout as it is, so it keeps its digest.
 async fn send_layout(target: &Target<'_>, reference: &str, dir: &Path) -> Result<Digest, Failure> {
-    let failed = |error: FetchError| {
-        let is_missing = matches!(error, FetchError::NotFound { .. });
-        let code = if is_missing { Code::ImageNotFound } else { Code::ImageInvalid };
-        Failure::from(holdfast_api::Problem::new(code, error.to_string()))
-    };
     let registries = holdfast_egress::Policy::default().into();
     let access = RegistryAccess { registries: &registries, trust: Trust::Trusted, login: Login::None };
-    let found = holdfast_oci::resolve(reference, None, &target.platform, access).await.map_err(failed)?;
-    let (manifest, bytes) = found.source.manifest(&found.pinned.digest).await.map_err(failed)?;
-    let config = found.source.document(&manifest.config).await.map_err(failed)?;
+    let image =
+        holdfast_oci::resolve(reference, None, &target.platform, access).await.map_err(unreadable_layout)?;
+    let (manifest, bytes) = image.source.manifest(&image.pinned.digest).await.map_err(unreadable_layout)?;
+    let config = image.source.document(&manifest.config).await.map_err(unreadable_layout)?;
     check(target, reference, &config, manifest.layers.len())?;
+
     let mut blobs = Vec::new();
     for descriptor in manifest.layers.into_iter().chain([manifest.config]) {
         let path = blob_in(dir, &descriptor.digest)?;
@@ -317,20 +347,28 @@ async fn send_layout(target: &Target<'_>, reference: &str, dir: &Path) -> Result
     target.push(&blobs, bytes).await
 }
 
+fn unreadable_layout(error: FetchError) -> Failure {
+    let is_missing = matches!(error, FetchError::NotFound { .. });
+    let code = if is_missing { Code::ImageNotFound } else { Code::ImageInvalid };
+    Failure::from(holdfast_api::Problem::new(code, error.to_string()))
+}
+
 /// The real path of a blob. A link in a stranger's layout must not send other files of this machine.
 fn blob_in(layout: &Path, digest: &Digest) -> Result<PathBuf, Failure> {
     let path = layout.join("blobs/sha256").join(digest.hex());
-    let invalid = |why: String| {
-        Failure::new(Code::ImageInvalid, format!("{}: {why}", path.display()), "copy the layout with cp -rL")
-    };
-    let real_layout = layout.canonicalize().map_err(|error| invalid(error.to_string()))?;
-    let real = path.canonicalize().map_err(|error| invalid(error.to_string()))?;
+    let real_layout = layout.canonicalize().map_err(|error| invalid_blob(&path, error))?;
+    let real = path.canonicalize().map_err(|error| invalid_blob(&path, error))?;
+
     // A layout may be the project's own folder, so a blob must be among the blobs.
-    if real.starts_with(real_layout.join("blobs")) {
-        Ok(real)
-    } else {
-        Err(invalid(format!("it is a link that leads out of the layout's blobs, to {}", real.display())))
+    if !real.starts_with(real_layout.join("blobs")) {
+        let why = format!("it is a link that leads out of the layout's blobs, to {}", real.display());
+        return Err(invalid_blob(&path, why));
     }
+    Ok(real)
+}
+
+fn invalid_blob(path: &Path, why: impl std::fmt::Display) -> Failure {
+    Failure::new(Code::ImageInvalid, format!("{}: {why}", path.display()), "copy the layout with cp -rL")
 }
 
 /// Refuses an image that the hosts cannot run, before it is sent.

@@ -12,6 +12,7 @@ use holdfast_oci::{Descriptor, Platform, digest_of};
 use holdfast_types::{Digest, registry::Repository};
 use std::{
     collections::BTreeSet,
+    convert::Infallible,
     io::{self, SeekFrom},
     path::PathBuf,
     sync::{
@@ -20,7 +21,10 @@ use std::{
     },
     time::Duration,
 };
-use tokio::io::{AsyncReadExt as _, AsyncSeekExt as _};
+use tokio::{
+    fs::File,
+    io::{AsyncReadExt as _, AsyncSeekExt as _},
+};
 use tokio_util::io::ReaderStream;
 
 /// Blobs that are asked for at a time.
@@ -63,121 +67,179 @@ pub(super) struct Target<'a> {
 }
 
 impl Target<'_> {
-    /// Those of some blobs that the server lacks.
+    /// Returns the digests of those blobs that the server lacks.
     pub(super) async fn missing(
         &self,
         blobs: impl Iterator<Item = &Descriptor>,
     ) -> Result<BTreeSet<Digest>, Failure> {
-        let ask = async |blob: &Descriptor| {
-            let has = match self.registry {
-                Registry::Server(client) => {
-                    client.has_blob(&self.repository, &blob.digest).await.map_err(Failure::of_read)
-                }
-                Registry::Agent(agent) => agent.call(AgentCall::HasBlob(blob.digest.clone())).await,
-            };
-            has.map(|has| (!has).then(|| blob.digest.clone()))
-        };
-        let answers: Vec<_> = stream::iter(blobs.map(ask)).buffered(QUERIES).try_collect().await?;
-        Ok(answers.into_iter().flatten().collect())
+        let queries = blobs.map(|blob| self.digest_if_missing(blob));
+        let digests: Vec<Option<Digest>> = stream::iter(queries).buffered(QUERIES).try_collect().await?;
+        Ok(digests.into_iter().flatten().collect())
     }
 
-    /// Pushes an image, and returns its digest. The server has the blobs that are not in `blobs`.
+    async fn digest_if_missing(&self, blob: &Descriptor) -> Result<Option<Digest>, Failure> {
+        let has_blob = match self.registry {
+            Registry::Server(client) => {
+                client.has_blob(&self.repository, &blob.digest).await.map_err(Failure::of_read)?
+            }
+            Registry::Agent(agent) => agent.call(AgentCall::HasBlob(blob.digest.clone())).await?,
+        };
+        Ok(if has_blob { None } else { Some(blob.digest.clone()) })
+    }
+
+    /// Pushes an image, and returns its digest. `blobs` may leave out blobs that the server has.
     pub(super) async fn push(&self, blobs: &[Blob], manifest: Vec<u8>) -> Result<Digest, Failure> {
         let mut missing = self.missing(blobs.iter().map(|blob| &blob.descriptor)).await?;
-        let uploads: Vec<(&Blob, Arc<AtomicU64>)> = blobs
-            .iter()
-            .filter(|blob| missing.remove(&blob.descriptor.digest))
-            .map(|blob| (blob, Arc::default()))
-            .collect();
-        let total: u64 = uploads.iter().map(|(blob, _)| blob.descriptor.size).sum();
+        let mut uploads = Vec::new();
+        for blob in blobs {
+            // The digest is removed, so that a blob which the image has twice is sent once.
+            if missing.remove(&blob.descriptor.digest) {
+                uploads.push(Upload { blob, sent_bytes: Arc::default() });
+            }
+        }
+        let total_bytes: u64 = uploads.iter().map(|upload| upload.blob.descriptor.size).sum();
         let digest = digest_of(&manifest);
+
         let mut progress = Progress::new(self.form);
-        let work = async {
-            let all = stream::iter(uploads.iter().map(|(blob, sent)| self.upload(blob, sent)));
-            // The connection to an agent must not be left in the middle of a call.
-            let at_once = if let Registry::Agent(_) = self.registry { 1 } else { UPLOADS };
-            all.buffer_unordered(at_once).try_collect::<()>().await?;
-            match self.registry {
-                Registry::Server(client) => {
-                    let pushed = client.push_manifest(&self.repository, &digest, manifest).await;
-                    pushed.map_err(
-                        |error| if error.code().is_none() { cut(&error) } else { Failure::of_read(error) },
-                    )
-                }
-                Registry::Agent(agent) => {
-                    agent
-                        .call(AgentCall::Manifest(digest.clone(), String::from_utf8_lossy(&manifest).into()))
-                        .await
-                }
-            }
+        let result = tokio::select! {
+            result = self.upload_image(&uploads, &digest, manifest) => result,
+            never = show_progress(&mut progress, &uploads, total_bytes) => match never {},
         };
-        let show = async {
-            loop {
-                tokio::time::sleep(REDRAW).await;
-                progress.show(&bar(uploads.iter().map(|(_, sent)| sent.load(Relaxed)).sum(), total));
-            }
-        };
-        let pushed = tokio::select! { pushed = work => pushed, never = show => never };
         progress.clear();
-        pushed?;
-        if total > 0 {
-            self.form.note(&format!("Sent image {} ({} were new)", output::id(&digest), size(total)));
+        result?;
+
+        if total_bytes > 0 {
+            self.form.note(&format!("Sent image {} ({} were new)", output::id(&digest), size(total_bytes)));
         }
         Ok(digest)
     }
 
-    /// `sent`: the bytes that are under way, or have arrived.
-    async fn upload(&self, blob: &Blob, sent: &Arc<AtomicU64>) -> Result<(), Failure> {
-        let Descriptor { digest, size, .. } = &blob.descriptor;
+    /// Uploads the blobs, and then the manifest.
+    async fn upload_image(
+        &self,
+        uploads: &[Upload<'_>],
+        digest: &Digest,
+        manifest: Vec<u8>,
+    ) -> Result<(), Failure> {
+        // The connection to an agent must not be left in the middle of a call.
+        let at_once = if let Registry::Agent(_) = self.registry { 1 } else { UPLOADS };
+        let transfers = stream::iter(uploads.iter().map(|upload| self.upload(upload)));
+        transfers.buffer_unordered(at_once).try_collect::<()>().await?;
+
+        match self.registry {
+            Registry::Server(client) => {
+                match client.push_manifest(&self.repository, digest, manifest).await {
+                    Ok(()) => Ok(()),
+                    Err(error) if error.code().is_none() => Err(cut(&error)),
+                    Err(error) => Err(Failure::of_read(error)),
+                }
+            }
+            Registry::Agent(agent) => {
+                let text = String::from_utf8_lossy(&manifest).into();
+                agent.call(AgentCall::Manifest(digest.clone(), text)).await
+            }
+        }
+    }
+
+    /// Uploads one blob. An upload to a server is resumed after a break.
+    async fn upload(&self, upload: &Upload<'_>) -> Result<(), Failure> {
+        let Descriptor { digest, size, .. } = &upload.blob.descriptor;
         let client = match self.registry {
             Registry::Server(client) => client,
             Registry::Agent(agent) => {
-                return agent.call_with(AgentCall::Blob(digest.clone(), *size), Some(&blob.path)).await;
+                return agent
+                    .call_with(AgentCall::Blob(digest.clone(), *size), Some(&upload.blob.path))
+                    .await;
             }
         };
-        let unreadable =
-            |error: io::Error| Failure::local(format!("cannot read {}: {error}", blob.path.display()));
+
         let mut failures = 0;
-        let mut furthest = 0;
+        let mut furthest_offset = 0;
         loop {
             let error = match client.start_upload(&self.repository, digest, *size).await {
                 Ok((path, offset)) => {
-                    if offset > furthest {
+                    // Only failures without progress count towards the limit.
+                    if offset > furthest_offset {
                         failures = 0;
-                        furthest = offset;
+                        furthest_offset = offset;
                     }
-                    let mut file = tokio::fs::File::open(&blob.path).await.map_err(unreadable)?;
-                    file.seek(SeekFrom::Start(offset)).await.map_err(unreadable)?;
-                    sent.store(offset, Relaxed);
-                    let counter = Arc::clone(sent);
-                    let bytes = ReaderStream::with_capacity(file.take(size.saturating_sub(offset)), 64 << 10)
-                        .inspect_ok(move |chunk| _ = counter.fetch_add(chunk.len() as u64, Relaxed));
-                    tokio::select! {
-                        ended = client.finish_upload(&path, digest, offset..*size, bytes) => match ended {
-                            Ok(()) => return Ok(()),
-                            Err(error) => error,
-                        },
-                        () = stalled(sent, *size) => {
-                            ClientError::Unknown { server: client.server(), why: "the upload has stalled".to_owned() }
-                        }
+
+                    let file = upload.open_at(offset).await?;
+                    match upload.transfer(client, &path, file, offset).await {
+                        Ok(()) => return Ok(()),
+                        Err(error) => error,
                     }
                 }
                 Err(error) => error,
             };
-            failures += 1;
+
             // Another command of the same user may have moved or ended the upload.
-            let may_pass = matches!(
+            let is_transient = matches!(
                 error.code(),
                 None | Some(Code::Unavailable | Code::NotFound | Code::InvalidRequest)
             );
-            if !may_pass {
+            if !is_transient {
                 return Err(Failure::of_read(error));
             }
+
+            failures += 1;
             if failures >= FAILURES_MAX {
                 return Err(cut(&error));
             }
             tokio::time::sleep(PAUSE * failures).await;
         }
+    }
+}
+
+/// A blob that the server lacks.
+struct Upload<'a> {
+    blob: &'a Blob,
+    /// The bytes that are under way, or have arrived.
+    sent_bytes: Arc<AtomicU64>,
+}
+
+impl Upload<'_> {
+    async fn open_at(&self, offset: u64) -> Result<File, Failure> {
+        let mut file = File::open(&self.blob.path).await.map_err(|error| self.unreadable(&error))?;
+        file.seek(SeekFrom::Start(offset)).await.map_err(|error| self.unreadable(&error))?;
+        Ok(file)
+    }
+
+    fn unreadable(&self, error: &io::Error) -> Failure {
+        Failure::local(format!("cannot read {}: {error}", self.blob.path.display()))
+    }
+
+    /// Sends the rest of the blob to `upload_path` on the server. `file` is positioned at `offset`.
+    async fn transfer(
+        &self,
+        client: &Client,
+        upload_path: &str,
+        file: File,
+        offset: u64,
+    ) -> Result<(), ClientError> {
+        let Descriptor { digest, size, .. } = &self.blob.descriptor;
+        self.sent_bytes.store(offset, Relaxed);
+
+        let counter = Arc::clone(&self.sent_bytes);
+        let rest = file.take(size.saturating_sub(offset));
+        let chunks = ReaderStream::with_capacity(rest, 64 << 10).inspect_ok(move |chunk| {
+            counter.fetch_add(chunk.len() as u64, Relaxed);
+        });
+
+        tokio::select! {
+            result = client.finish_upload(upload_path, digest, offset..*size, chunks) => result,
+            () = stalled(&self.sent_bytes, *size) => {
+                Err(ClientError::Unknown { server: client.server(), why: "the upload has stalled".to_owned() })
+            }
+        }
+    }
+}
+
+async fn show_progress(progress: &mut Progress, uploads: &[Upload<'_>], total_bytes: u64) -> Infallible {
+    loop {
+        tokio::time::sleep(REDRAW).await;
+        let sent_bytes = uploads.iter().map(|upload| upload.sent_bytes.load(Relaxed)).sum();
+        progress.show(&bar(sent_bytes, total_bytes));
     }
 }
 

@@ -37,7 +37,7 @@ const NOT_STARTED: &str =
     "the builder did not start, and nothing was deployed; to check the hosts, run: holdfast doctor";
 
 /// A build that has been started.
-struct Started<'a> {
+struct RunningBuild<'a> {
     context: &'a Context,
     env: &'a EnvironmentName,
     run: InstanceId,
@@ -59,39 +59,55 @@ pub(super) async fn build(
         failed(what, "name what the build does not need in .dockerignore")
     })?;
     let order = Order { recipe: inputs.recipe(), entries };
-    // A request id that the user has named is for the apply.
-    let receipt = context.client.write(routes::BUILD_START, &env.names(), fresh_request_id(), request).await;
-    let run = receipt.map_err(Failure::of_read)?.result.run;
-    let run =
-        run.ok_or_else(|| failed("the id of the build could not be read", "run the same command again"))?;
-    let started = Started { context, env, run };
+
+    let build = RunningBuild::start(context, env, request).await?;
     let name = inputs.name();
     let mut steps = Steps::new(context.form, format!("Building {name} on the cluster"));
-    let session = started.connect().await?;
+
+    let session = build.connect().await?;
     let hint = if session.is_some() { AFTER_FAILURE } else { NOT_STARTED };
-    let built = match session {
+    let result = match session {
         Some(session) => {
-            over(session, async |stream| exchange(stream, &order, &copy, context.form, &mut steps).await)
-                .await
+            with_stream(session, async |stream| {
+                exchange(stream, &order, &copy, context.form, &mut steps).await
+            })
+            .await
         }
         None => Err(io::ErrorKind::NotConnected.into()),
     };
-    let error = match built {
+
+    match result {
         Ok(digest) => {
+            // Dropping the steps removes them from the terminal.
             drop(steps);
             let took = DurationMs::from_ms(began.elapsed().as_millis() as u64);
             context.form.note(&format!("Built {name} in {}", output::span(took)));
-            return Ok(digest);
+            Ok(digest)
         }
-        Err(error) => error,
-    };
-    steps.print_all();
-    let why =
-        started.end().await.unwrap_or_else(|| format!("the connection to the builder was lost: {error}"));
-    Err(failed(format!("{name} could not be built: {why}"), hint))
+        Err(error) => {
+            steps.print_all();
+            let reported = build.failure_reason().await;
+            let why = reported.unwrap_or_else(|| format!("the connection to the builder was lost: {error}"));
+            Err(failed(format!("{name} could not be built: {why}"), hint))
+        }
+    }
 }
 
-impl Started<'_> {
+impl<'a> RunningBuild<'a> {
+    async fn start(
+        context: &'a Context,
+        env: &'a EnvironmentName,
+        request: &BuildRequest,
+    ) -> Result<Self, Failure> {
+        // The build gets a new request id, because one that the user has named is for the apply.
+        let receipt =
+            context.client.write(routes::BUILD_START, &env.names(), fresh_request_id(), request).await;
+        let Some(run) = receipt.map_err(Failure::of_read)?.result.run else {
+            return Err(failed("the id of the build could not be read", "run the same command again"));
+        };
+        Ok(Self { context, env, run })
+    }
+
     async fn row(&self) -> Result<RunRow, Failure> {
         let Self { context, env, run } = self;
         context.client.read(routes::RUN, &[&env.org, &env.app, &env.env, run]).await.map_err(Failure::of_read)
@@ -101,51 +117,63 @@ impl Started<'_> {
     async fn connect(&self) -> Result<Option<Session>, Failure> {
         let began = Instant::now();
         let mut running_since = None;
-        let mut noted = None;
+        let mut last_detail = None;
         loop {
             let row = self.row().await?;
             if row.state.has_ended() {
                 return Ok(None);
             }
+
             let is_slow = began.elapsed() > NOTE_DELAY;
             if row.state == RunState::Running {
-                let action = Action::Port(FILES_PORT);
-                let request = Request {
-                    process: None,
-                    instance: Some(self.run),
-                    action,
-                    terminal: None,
-                    dry_run: false,
-                };
-                let mut session = match self.context.client.exec(&self.env.names(), request).await {
+                let mut session = match self.context.client.exec(&self.env.names(), self.port_request()).await
+                {
+                    Ok(session) => session,
                     Err(_) if self.row().await?.state.has_ended() => return Ok(None),
-                    session => session.map_err(Failure::of_read)?,
+                    Err(error) => return Err(Failure::of_read(error)),
                 };
                 if let Some(Frame::Started) = session.receiver.next().await {
                     return Ok(Some(session));
                 }
-                if running_since.get_or_insert_with(Instant::now).elapsed() > SETTLE_TIMEOUT {
+
+                // The builder runs, but does not listen yet.
+                let first_attempt = *running_since.get_or_insert_with(Instant::now);
+                if first_attempt.elapsed() > SETTLE_TIMEOUT {
                     return Err(Failure::new(
                         Code::Unavailable,
                         "the builder does not answer",
                         "holdfast tasks runs",
                     ));
                 }
-            } else if is_slow && row.detail != noted {
-                noted = row.detail;
-                noted.iter().for_each(|why| self.context.form.note(&format!("The build waits: {why}")));
+            } else if is_slow && row.detail != last_detail {
+                if let Some(why) = &row.detail {
+                    self.context.form.note(&format!("The build waits: {why}"));
+                }
+                last_detail = row.detail;
             }
+
             tokio::time::sleep(if is_slow { 5 * POLL_INTERVAL } else { POLL_INTERVAL }).await;
         }
     }
 
+    /// The request for a connection to the port on which the builder receives files.
+    fn port_request(&self) -> Request {
+        Request {
+            process: None,
+            instance: Some(self.run),
+            action: Action::Port(FILES_PORT),
+            terminal: None,
+            dry_run: false,
+        }
+    }
+
     /// Why the build has failed, if its host reports that soon.
-    async fn end(&self) -> Option<String> {
+    async fn failure_reason(&self) -> Option<String> {
         let began = Instant::now();
         while began.elapsed() < SETTLE_TIMEOUT {
             let row = self.row().await.ok()?;
             if row.state.has_ended() {
-                return row.detail.filter(|_| row.state != RunState::Succeeded);
+                return if row.state == RunState::Succeeded { None } else { row.detail };
             }
             tokio::time::sleep(POLL_INTERVAL).await;
         }
@@ -154,7 +182,7 @@ impl Started<'_> {
 }
 
 /// Lets `talk` use a session as a stream of bytes.
-async fn over<T>(
+async fn with_stream<T>(
     Session { sender, mut receiver, .. }: Session,
     talk: impl AsyncFnOnce(DuplexStream) -> T,
 ) -> T {
@@ -187,13 +215,15 @@ async fn exchange(
                 let mut bytes = 0;
                 for index in &indices {
                     let Some((path, Entry::File { size, .. })) = order.entries.get(*index) else { continue };
-                    // If the file has changed meanwhile, the builder notices that by its digest.
+                    // Exactly `size` bytes are sent. If the file has changed, the builder notices that by its digest.
                     let file = tokio::fs::File::open(copy.join(path)).await?;
-                    bytes += tokio::io::copy(&mut file.chain(tokio::io::repeat(0)).take(*size), &mut builder)
-                        .await?;
+                    let mut content = file.chain(tokio::io::repeat(0)).take(*size);
+                    bytes += tokio::io::copy(&mut content, &mut builder).await?;
                 }
-                let all = order.entries.iter().filter(|(_, it)| matches!(it, Entry::File { .. })).count();
-                form.note(&format!("Sent {} of {all} files ({})", indices.len(), push::size(bytes)));
+
+                let file_count =
+                    order.entries.iter().filter(|(_, entry)| matches!(entry, Entry::File { .. })).count();
+                form.note(&format!("Sent {} of {file_count} files ({})", indices.len(), push::size(bytes)));
             }
             Update::Line(line) => steps.add(line),
             Update::Built(digest) => return Ok(digest),

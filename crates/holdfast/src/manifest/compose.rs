@@ -11,10 +11,11 @@ use holdfast_compose::{Entry, FILE_BYTES, FILE_NAMES, File, Folder, Input};
 use holdfast_dockerfile::PROJECT_FILES;
 use holdfast_types::Name;
 use std::{
-    io::{self, ErrorKind},
+    io::ErrorKind,
     os::unix::fs::PermissionsExt as _,
     path::{Path, PathBuf},
     rc::Rc,
+    time::SystemTime,
 };
 
 /// What describes an app in a folder without a Compose file.
@@ -42,19 +43,28 @@ pub struct Project {
     files: Vec<File>,
     /// The files with variables, if they are not just the `.env` beside the first file.
     env_files: Vec<File>,
-    /// The directory of the first file: its path in the folder, and its name.
-    directory: (String, String),
+    /// The directory of the first file, relative to the folder.
+    directory: String,
+    directory_name: String,
 }
 
 /// Whether `apply` translates these files, or without any the current directory, instead of reading a manifest.
 pub fn is_wanted(named: &[PathBuf]) -> bool {
-    let is_yaml = |path: &PathBuf| path.extension().is_some_and(|ending| ending == "yaml" || ending == "yml");
-    let exists = |name: &&str| Path::new(name).symlink_metadata().is_ok();
-    if named.is_empty() {
-        !exists(&HERE) && (FILE_NAMES.iter().chain(plain_names()).any(exists) || lists_files_here())
-    } else {
-        named.iter().any(is_yaml)
+    if !named.is_empty() {
+        return named.iter().any(|path| is_yaml(path));
     }
+    if exists(HERE) {
+        return false;
+    }
+    FILE_NAMES.iter().chain(plain_names()).any(|name| exists(name)) || lists_files_here()
+}
+
+fn is_yaml(path: &Path) -> bool {
+    path.extension().is_some_and(|ending| ending == "yaml" || ending == "yml")
+}
+
+fn exists(name: &str) -> bool {
+    Path::new(name).symlink_metadata().is_ok()
 }
 
 /// Whether a folder has files from which an app could get the name of that folder.
@@ -76,18 +86,23 @@ fn lists_files_here() -> bool {
 
 /// The name of a Compose file in a directory that was changed after the manifest there.
 pub fn newer_than_manifest(directory: &Path) -> Option<String> {
-    let changed = |name: &str| directory.join(name).metadata().and_then(|found| found.modified()).ok();
-    let manifest = changed(HERE)?;
+    let manifest_time = modified(&directory.join(HERE))?;
     let overrides = FILE_NAMES.map(|name| name.replace(".y", ".override.y"));
     let mut names = FILE_NAMES.map(str::to_owned).into_iter().chain(overrides);
-    names.find(|name| changed(name).is_some_and(|time| time > manifest))
+    names.find(|name| modified(&directory.join(name)).is_some_and(|time| time > manifest_time))
+}
+
+fn modified(path: &Path) -> Option<SystemTime> {
+    path.metadata().ok()?.modified().ok()
 }
 
 /// The app of the current directory, if that has no manifest. Every command sends this name, so there is none if it
 /// depends on something that the project has no consent for.
 pub fn app_here(grants: &Grants) -> Option<Name> {
-    let project = is_wanted(&[]).then(|| Project::open(&[], None, grants))?.ok()?;
-    project.allowed_app()
+    if !is_wanted(&[]) {
+        return None;
+    }
+    Project::open(&[], None, grants).ok()?.allowed_app()
 }
 
 /// A project that finds nothing where it has no consent.
@@ -124,12 +139,18 @@ pub(super) fn read_env_files(
         let listed = shell("COMPOSE_ENV_FILES").unwrap_or_default();
         paths.extend(listed.split(',').filter(|path| !path.is_empty()).map(PathBuf::from));
     }
+
     let disabled = shell("COMPOSE_DISABLE_ENV_FILE").unwrap_or_default().to_lowercase();
     if paths.is_empty() && ["1", "t", "true"].contains(&disabled.as_str()) {
         return Ok(vec![File { name: ".env".to_owned(), text: String::new() }]);
     }
+
     paths.iter().for_each(|path| consent.want_named(path));
     paths.iter().map(|path| named_file(path)).collect()
+}
+
+fn real_path(path: &Path, shown_as: &Path) -> Result<PathBuf, String> {
+    path.canonicalize().map_err(|error| format!("{}: {error}", shown_as.display()))
 }
 
 impl Project {
@@ -138,30 +159,42 @@ impl Project {
         Self::open_with(named, home, &[], grants)
     }
 
-    /// The same with files of variables that the user has named instead of `.env`.
+    /// Like [`Self::open`], with files of variables that the user has named instead of `.env`.
     pub fn open_with(
         named: &[PathBuf],
         home: Option<&Path>,
         env_files: &[PathBuf],
         grants: &Grants,
     ) -> Result<Self, String> {
-        let first = named.first().map_or(Path::new("."), |path| files::parent(path));
-        let home = home.unwrap_or(first);
+        let first_directory = named.first().map_or(Path::new("."), |path| files::parent(path));
+        let home = home.unwrap_or(first_directory);
         let files = named.iter().map(|path| named_file(path)).collect::<Result<_, _>>()?;
-        let failed = |error: io::Error| format!("{}: {error}", home.display());
-        let real = first.canonicalize().map_err(failed)?;
-        let real_home = home.canonicalize().map_err(failed)?;
-        let below =
-            real.strip_prefix(real_home).map_err(|_| format!("{} is not in --folder", first.display()))?;
-        let name = real.file_name().unwrap_or_default().to_string_lossy().into_owned();
-        let directory = (below.display().to_string(), name);
+
+        let real_directory = real_path(first_directory, home)?;
+        let real_home = real_path(home, home)?;
+        let Ok(relative) = real_directory.strip_prefix(real_home) else {
+            return Err(format!("{} is not in --folder", first_directory.display()));
+        };
+        let directory = relative.display().to_string();
+        let directory_name = real_directory.file_name().unwrap_or_default().to_string_lossy().into_owned();
+
         let consent = Rc::new(Consent::new(home, grants));
-        named.iter().for_each(|path| consent.want_named(path));
+        for path in named {
+            consent.want_named(path);
+        }
         let env_files = read_env_files(env_files, &consent, |name| std::env::var(name).ok())?;
-        let mut project = Self { home: home.to_owned(), consent, problem: None, files, env_files, directory };
-        if named.is_empty()
-            && (lists_files_here() || project.env_files.iter().any(|it| lists_files(&it.text)))
-        {
+        let mut project = Self {
+            home: home.to_owned(),
+            consent,
+            problem: None,
+            files,
+            env_files,
+            directory,
+            directory_name,
+        };
+
+        // Without named files, those in `COMPOSE_FILE` come before those with the usual names.
+        if named.is_empty() && project.sets_compose_file() {
             project.problem = project.take_listed_files().err();
         }
         if project.files.is_empty() && project.problem.is_none() {
@@ -170,19 +203,26 @@ impl Project {
         Ok(project)
     }
 
+    fn sets_compose_file(&self) -> bool {
+        lists_files_here() || self.env_files.iter().any(|file| lists_files(&file.text))
+    }
+
     /// The name of the app, unless it depends on something that has no consent.
     pub(super) fn allowed_app(&self) -> Option<Name> {
         // The Compose file itself is a link to another folder.
         if !self.consent.missing().is_empty() || self.problem.is_some() {
             return None;
         }
+
         let name = holdfast_compose::app_name(&self.input());
         if self.consent.missing().is_empty() {
             return Some(name);
         }
-        let allowed = OnlyAllowed(self);
-        let other = holdfast_compose::app_name(&Input { folder: &allowed, ..self.input() });
-        (other == name).then_some(name)
+
+        // The translation has read something without consent. The name counts if it is the same without that.
+        let only_allowed = OnlyAllowed(self);
+        let name_without = holdfast_compose::app_name(&Input { folder: &only_allowed, ..self.input() });
+        (name_without == name).then_some(name)
     }
 
     /// Takes the files that `COMPOSE_FILE` lists. As in Compose, paths then begin at the directory of the first.
@@ -194,27 +234,32 @@ impl Project {
                 "the first file in COMPOSE_FILE, {first}, is not a path in the project's folder"
             ));
         }
+
         for path in &paths {
-            let missing = || format!("COMPOSE_FILE lists {path}, and there is no such file");
-            let file = self.text_file(path)?.ok_or_else(missing)?;
+            let Some(file) = self.text_file(path)? else {
+                return Err(format!("COMPOSE_FILE lists {path}, and there is no such file"));
+            };
             self.files.push(file);
         }
-        let inner = first.rsplit_once('/').map_or("", |(inner, _)| inner);
-        if inner == self.directory.0 {
+
+        let new_directory = first.rsplit_once('/').map_or("", |(directory, _)| directory);
+        if new_directory == self.directory {
             return Ok(());
         }
+
         if self.env_files.is_empty() {
             // The `.env` of the current directory comes last, so its values count.
-            let paths =
-                [inner, self.directory.0.as_str()].map(|it| Path::new(it).join(".env").display().to_string());
-            for path in paths {
-                let file = self.text_file(&path)?;
-                self.env_files.extend(file);
+            for directory in [new_directory, &self.directory] {
+                let path = Path::new(directory).join(".env").display().to_string();
+                if let Some(file) = self.text_file(&path)? {
+                    self.env_files.push(file);
+                }
             }
         }
-        let real = self.home.join(inner).canonicalize().map_err(|error| format!("{inner}: {error}"))?;
-        let name = real.file_name().unwrap_or_default().to_string_lossy().into_owned();
-        self.directory = (inner.to_owned(), name);
+
+        let real = real_path(&self.home.join(new_directory), Path::new(new_directory))?;
+        self.directory = new_directory.to_owned();
+        self.directory_name = real.file_name().unwrap_or_default().to_string_lossy().into_owned();
         Ok(())
     }
 
@@ -231,17 +276,20 @@ impl Project {
     /// Takes the first Compose file that exists, and its override file.
     fn find_files(&mut self) -> Result<(), String> {
         let Some(main) = self.first_of(&FILE_NAMES)? else {
-            return if can_name_app(&self.home.join(&self.directory.0)) { Ok(()) } else { Err(no_project()) };
+            return if can_name_app(&self.home.join(&self.directory)) { Ok(()) } else { Err(no_project()) };
         };
+
         let stem = main.name.split('.').next().unwrap_or_default();
-        let second = self.first_of(&[&format!("{stem}.override.yaml"), &format!("{stem}.override.yml")])?;
-        self.files.extend([main].into_iter().chain(second));
+        let override_file =
+            self.first_of(&[&format!("{stem}.override.yaml"), &format!("{stem}.override.yml")])?;
+        self.files.push(main);
+        self.files.extend(override_file);
         Ok(())
     }
 
     fn first_of(&self, names: &[&str]) -> Result<Option<File>, String> {
         for name in names {
-            let path = Path::new(&self.directory.0).join(name).display().to_string();
+            let path = Path::new(&self.directory).join(name).display().to_string();
             if let Entry::File { bytes, .. } =
                 self.consent.read(&path).map_err(|why| format!("{name}: {why}"))?
             {
@@ -254,18 +302,16 @@ impl Project {
 
     /// What is translated, before the user's options.
     pub fn input(&self) -> Input<'_> {
-        let (directory, directory_name) = self.directory.clone();
-        let (profiles, publish, deployed) = Default::default();
         Input {
             folder: &*self.consent,
             files: self.files.clone(),
-            directory,
-            directory_name,
+            directory: self.directory.clone(),
+            directory_name: self.directory_name.clone(),
             app: None,
             env_files: self.env_files.clone(),
-            profiles,
-            publish,
-            deployed,
+            profiles: Vec::new(),
+            publish: Default::default(),
+            deployed: Default::default(),
         }
     }
 }
@@ -281,6 +327,7 @@ impl Folder for Consent {
                 Ok(Entry::File { bytes: files::read_to_limit(file, FILE_BYTES as u64)?, is_executable })
             }
         });
+
         match entry {
             Err(error) if error.kind() == ErrorKind::NotFound => Ok(Entry::Missing),
             // A database that ran under Docker owns its directory.

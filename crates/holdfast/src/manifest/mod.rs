@@ -62,27 +62,27 @@ pub fn build_secrets(manifest: &Manifest, builds: &Builds) -> BTreeSet<SecretKey
 /// Its errors, with their positions.
 pub fn read(path: &Path, env: Target<'_>, consent: &Rc<Consent>) -> Result<Loaded, ManifestErrors> {
     consent.want_named(path);
-    let content = read_file(path);
     let name = if path == Path::new("-") { "standard input".to_owned() } else { path.display().to_string() };
-    let not_utf8 = |error| io::Error::new(ErrorKind::InvalidData, error);
-    let text = content.and_then(|bytes| String::from_utf8(bytes).map_err(not_utf8)).map_err(|error| {
-        let (what, next) = match error.kind() {
-            ErrorKind::InvalidInput => {
-                ("it is not a file".into(), "name a file, or use standard input: -f -")
-            }
-            ErrorKind::NotFound => {
-                ("there is no such file".into(), "holdfast apply -f PATH/TO/holdfast.toml")
-            }
-            ErrorKind::FileTooLarge => (error.to_string(), "is this the right file?"),
-            ErrorKind::InvalidData => (error.to_string(), "save it as UTF-8"),
-            _ => (format!("it cannot be read: {error}"), "check its permissions"),
-        };
-        ManifestErrors::of_file(&name, what, next)
-    })?;
+    let text = read_text(path).map_err(|error| unreadable(&name, &error))?;
     load(&name, &text, files::parent(path), env, consent)
 }
 
-/// The same for a text whose paths begin in `home`; `name` is its file name in errors.
+fn read_text(path: &Path) -> io::Result<String> {
+    String::from_utf8(read_file(path)?).map_err(|error| io::Error::new(ErrorKind::InvalidData, error))
+}
+
+fn unreadable(name: &str, error: &io::Error) -> ManifestErrors {
+    let (what, next) = match error.kind() {
+        ErrorKind::InvalidInput => ("it is not a file".into(), "name a file, or use standard input: -f -"),
+        ErrorKind::NotFound => ("there is no such file".into(), "holdfast apply -f PATH/TO/holdfast.toml"),
+        ErrorKind::FileTooLarge => (error.to_string(), "is this the right file?"),
+        ErrorKind::InvalidData => (error.to_string(), "save it as UTF-8"),
+        _ => (format!("it cannot be read: {error}"), "check its permissions"),
+    };
+    ManifestErrors::of_file(name, what, next)
+}
+
+/// Checks the text of a manifest whose paths begin in `home`. `name` is its file name in errors.
 ///
 /// # Errors
 /// As [`read`].

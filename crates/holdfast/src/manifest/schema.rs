@@ -17,43 +17,55 @@ pub fn file_schema() -> Value {
     schema["description"] = json!("The manifest of a Holdfast app.");
     // An environment may supply all but the name.
     schema["required"] = json!(["app"]);
+
     let keys = &mut schema["properties"];
     keys["image"]["properties"]["build"] = build_schema();
     keys["image"]["required"] = json!([]);
     allow(&mut keys["image"], json!({ "type": "string" }), "A string is its `ref`.");
     allow(&mut keys["sleep_after"], json!({ "const": false }), "`false` keeps it awake.");
+
     for kind in ["processes", "tasks"] {
         add_short_forms(&mut keys[kind]["additionalProperties"]["properties"]);
     }
     if let Some(task) = keys["tasks"]["additionalProperties"]["properties"].as_object_mut() {
-        task.retain(|key, _| {
-            !["replicas", "ports", "health", "unique", "aliases", "database"].contains(&key.as_str())
-        });
+        let process_only = ["replicas", "ports", "health", "unique", "aliases", "database"];
+        task.retain(|key, _| !process_only.contains(&key.as_str()));
+
         let description = "The process whose volumes each run gets; that process is stopped meanwhile. Absent means the \
                            process that the task is `like`, and `false` means none.";
         let forms = json!([{ "type": "string" }, { "const": false }]);
         task.insert("volumes_from".to_owned(), json!({ "description": description, "anyOf": forms }));
     }
+
     keys["databases"] = databases_schema(keys);
-    let changeable = keys.as_object().into_iter().flat_map(Map::keys);
-    let changeable = changeable.filter(|key| !NOT_PER_ENVIRONMENT.contains(&key.as_str()));
-    let overlay: Map<String, Value> =
-        changeable.map(|key| (key.clone(), json!({ "$ref": format!("#/properties/{key}") }))).collect();
-    keys["environments"] = json!({
-        "description": "What differs in each environment. Tables are merged key by key; lists are replaced.",
-        "type": "object",
-        "additionalProperties": { "type": "object", "properties": overlay, "additionalProperties": false },
-    });
+    keys["environments"] = environments_schema(keys);
     schema
 }
 
-/// The short form of databases, from the keys of the manifest. The long form is left out of those.
+/// The schema of `environments`, in which each environment may repeat most `keys` of the manifest.
+fn environments_schema(keys: &Value) -> Value {
+    let mut overlay = Map::new();
+    for key in keys.as_object().into_iter().flat_map(Map::keys) {
+        if !NOT_PER_ENVIRONMENT.contains(&key.as_str()) {
+            overlay.insert(key.clone(), json!({ "$ref": format!("#/properties/{key}") }));
+        }
+    }
+
+    json!({
+        "description": "What differs in each environment. Tables are merged key by key; lists are replaced.",
+        "type": "object",
+        "additionalProperties": { "type": "object", "properties": overlay, "additionalProperties": false },
+    })
+}
+
+/// Builds the schema of `databases` from the `keys` of the manifest, and removes the key `database` of processes.
 fn databases_schema(keys: &mut Value) -> Value {
     let process = keys["processes"]["additionalProperties"]["properties"].as_object_mut();
     let mut database = process.and_then(|keys| keys.remove("database")).unwrap_or_default();
     // An environment may change one key of it.
     database["required"] = json!([]);
     database["description"] = json!("A database.");
+
     let own = &mut database["properties"];
     for key in DATABASE_PROCESS_KEYS {
         own[key] = keys["processes"]["additionalProperties"]["properties"][key].clone();
@@ -61,7 +73,10 @@ fn databases_schema(keys: &mut Value) -> Value {
     for key in DATABASE_VOLUME_KEYS {
         own[key] = keys["volumes"]["items"]["properties"][key].clone();
     }
-    own["backup"]["properties"].as_object_mut().and_then(|keys| keys.remove("verify"));
+    if let Some(backup_keys) = own["backup"]["properties"].as_object_mut() {
+        backup_keys.remove("verify");
+    }
+
     own["image"]["description"] =
         json!("An image with that version of PostgreSQL; absent means the official one.");
     own["memory"]["description"] =
@@ -78,9 +93,6 @@ fn databases_schema(keys: &mut Value) -> Value {
 const BUILD: &str = "#/properties/image/anyOf/0/properties/build";
 
 fn build_schema() -> Value {
-    let text = |description: &str| json!({ "type": "string", "description": description });
-    let table = |description: &str, keys: Value| json!({ "type": "object", "description": description, "properties": keys, "additionalProperties": false });
-    let map = |description: &str, of: Value| json!({ "type": "object", "description": description, "additionalProperties": of });
     let secret =
         json!({ "file": text("The file with its value."), "env": text("The variable with its value.") });
     let keys = json!({
@@ -91,10 +103,23 @@ fn build_schema() -> Value {
         "args": map("Values for `ARG`.", json!({ "type": ["string", "number", "boolean"] })),
         "secrets": map("Values for `RUN --mount=type=secret`, by id. They stay on this machine.", table("", secret)),
     });
+
     let mut build =
         table("Instead of `ref`: builds the image on this machine, and sends it to the cluster.", keys);
     allow(&mut build, json!({ "type": "string" }), "A string is its `context`.");
     build
+}
+
+fn text(description: &str) -> Value {
+    json!({ "type": "string", "description": description })
+}
+
+fn table(description: &str, keys: Value) -> Value {
+    json!({ "type": "object", "description": description, "properties": keys, "additionalProperties": false })
+}
+
+fn map(description: &str, values: Value) -> Value {
+    json!({ "type": "object", "description": description, "additionalProperties": values })
 }
 
 fn add_short_forms(keys: &mut Value) {
@@ -132,15 +157,19 @@ fn allow(schema: &mut Value, form: Value, note: &str) {
     *schema = json!({ "description": description, "anyOf": [schema.take(), form] });
 }
 
-/// TOML has no null.
+/// Removes `null` from a schema and from all schemas in it, because TOML has no null.
 fn remove_nulls(schema: &mut Value) {
-    let Some(object) = schema.as_object_mut() else {
-        return schema.as_array_mut().into_iter().flatten().for_each(remove_nulls);
-    };
+    if let Value::Array(items) = schema {
+        items.iter_mut().for_each(remove_nulls);
+    }
+    let Some(object) = schema.as_object_mut() else { return };
+
     object.retain(|_, value| !value.is_null());
     if let Some(Value::Array(types)) = object.get_mut("type") {
         types.retain(|name| name != "null");
     }
+
+    // A choice between one form and null becomes that form.
     if let Some([Value::Object(form), null]) =
         object.get("anyOf").and_then(Value::as_array).map(Vec::as_slice)
         && null["type"] == "null"

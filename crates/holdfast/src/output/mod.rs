@@ -72,8 +72,16 @@ fn escape(text: &str, escaped: impl Fn(char) -> String) -> Cow<'_, str> {
     if !text.contains(is_control) {
         return Cow::Borrowed(text);
     }
-    let shown = |letter| if is_control(letter) { escaped(letter) } else { letter.to_string() };
-    Cow::Owned(text.chars().map(shown).collect())
+
+    let mut shown = String::new();
+    for letter in text.chars() {
+        if is_control(letter) {
+            shown.push_str(&escaped(letter));
+        } else {
+            shown.push(letter);
+        }
+    }
+    Cow::Owned(shown)
 }
 
 /// Writes the outcome of an operation. The exit code is that outcome's even if this cannot be written.
@@ -83,7 +91,7 @@ pub fn outcome(text: &str) {
     }
 }
 
-/// The same as one line of JSON.
+/// Writes the outcome of an operation as one line of JSON.
 pub fn outcome_json(value: &impl Serialize) {
     outcome(&format!("{}\n", json_text(value)));
 }
@@ -133,7 +141,9 @@ impl Log {
 impl Drop for Log {
     fn drop(&mut self) {
         // What is left is an incomplete character.
-        let _ = self.0.as_mut().map(|sanitizer| write_stdout(&sanitizer.finish()));
+        if let Some(sanitizer) = &mut self.0 {
+            let _ = write_stdout(&sanitizer.finish());
+        }
     }
 }
 
@@ -170,7 +180,7 @@ pub fn note(text: &str) {
     notes(&plain(text));
 }
 
-/// The same with several lines.
+/// Writes a message of several lines to standard error.
 pub fn notes(text: &str) {
     let mut text = Sanitizer::text(Colours::Escape, text.as_bytes());
     text.push(b'\n');

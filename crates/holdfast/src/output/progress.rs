@@ -86,12 +86,16 @@ impl Drop for Progress {
 
 /// The escaped text within some columns. Terminals disagree on the width of other letters than ASCII; none takes over two.
 fn cut(text: &str, columns: usize) -> String {
-    let mut used = 0;
-    let fits = |letter: &char| {
-        used += if letter.is_ascii() { 1 } else { 2 };
-        used <= columns
-    };
-    plain(text).chars().take_while(fits).collect()
+    let mut shown = String::new();
+    let mut used_columns = 0;
+    for letter in plain(text).chars() {
+        used_columns += if letter.is_ascii() { 1 } else { 2 };
+        if used_columns > columns {
+            break;
+        }
+        shown.push(letter);
+    }
+    shown
 }
 
 #[cfg(test)]

@@ -91,13 +91,19 @@ pub fn table_of<T: Listed>(rows: &[T], now: Timestamp) {
     if rows.is_empty() {
         return note(T::EMPTY);
     }
+
+    // The first line has the headings.
     let mut lines: Vec<Vec<Shown>> = vec![Vec::new(); rows.len() + 1];
-    for (heading, cell) in T::COLUMNS {
-        let cells: Vec<Shown> = rows.iter().map(|row| shown(cell(row, now), now)).collect();
+    for (heading, cell_of) in T::COLUMNS {
+        let cells: Vec<Shown> = rows.iter().map(|row| shown(cell_of(row, now), now)).collect();
         let is_empty = cells.iter().all(|cell| cell.text == EMPTY);
-        if is_wide() || !(is_empty || T::wide_columns(rows).contains(heading)) {
-            let column = std::iter::once(Shown::new(&heading.to_uppercase())).chain(cells);
-            lines.iter_mut().zip(column).for_each(|(line, cell)| line.push(cell));
+        if !is_wide() && (is_empty || T::wide_columns(rows).contains(heading)) {
+            continue;
+        }
+
+        lines[0].push(Shown::new(&heading.to_uppercase()));
+        for (line, cell) in lines[1..].iter_mut().zip(cells) {
+            line.push(cell);
         }
     }
     print(&layout(&lines, is_fitted().then_some(TABLE_COLUMNS)));
@@ -120,7 +126,7 @@ fn shown(cell: Cell, now: Timestamp) -> Shown {
     let text = match cell {
         Cell::None => EMPTY.to_owned(),
         Cell::State(label) => {
-            let colour = colour_of(label.class).filter(|_| has_colours(&std::io::stdout()));
+            let colour = if has_colours(&std::io::stdout()) { colour_of(label.class) } else { None };
             return Shown { colour, ..Shown::new(label.word) };
         }
         // An image that was sent to the cluster has no tag, so its reference ends in a digest.
@@ -149,26 +155,32 @@ const fn colour_of(class: StateClass) -> Option<u8> {
     }
 }
 
-/// Aligns lines, of which the first has the headings, within `limit` columns if there is a limit.
+/// Aligns the cells of lines, of which the first has the headings. With a `limit`, the table is at most that wide.
 fn layout(lines: &[Vec<Shown>], limit: Option<usize>) -> String {
-    let headings = &lines[0];
-    let width = |column: usize| lines.iter().map(|line| line[column].width()).max().unwrap_or_default();
-    let mut widths: Vec<usize> = (0..headings.len()).map(width).collect();
-    let Some(last_width) = widths.pop() else { return String::new() };
-    let floor = |column: usize| headings[column].width().max(CELL_COLUMNS_MIN);
-    let offset = |widths: &[usize]| widths.iter().map(|width| width + GAP.len()).sum::<usize>();
     let limit = limit.unwrap_or(usize::MAX);
-    while offset(&widths) + last_width.min(floor(widths.len())) > limit {
-        let can_shrink = (0..widths.len()).filter(|column| widths[*column] > floor(*column));
-        let Some(widest) = can_shrink.max_by_key(|column| widths[*column]) else { break };
+    let headings = &lines[0];
+    let min_widths: Vec<usize> =
+        headings.iter().map(|heading| heading.width().max(CELL_COLUMNS_MIN)).collect();
+    let mut widths: Vec<usize> = (0..headings.len()).map(|column| column_width(lines, column)).collect();
+
+    // The last column is never cut, so it is left out of `widths`. Its long cells move below their rows.
+    let Some(last_width) = widths.pop() else { return String::new() };
+    let last_column = widths.len();
+    let last_min_width = min_widths[last_column];
+
+    // The widest column shrinks until the table fits, or until all columns have their minimum.
+    while width_with_gaps(&widths) + last_width.min(last_min_width) > limit {
+        let shrinkable = (0..last_column).filter(|&column| widths[column] > min_widths[column]);
+        let Some(widest) = shrinkable.max_by_key(|&column| widths[column]) else { break };
         widths[widest] -= 1;
     }
-    let room = limit.saturating_sub(offset(&widths)).max(floor(widths.len()));
+    let room_for_last = limit.saturating_sub(width_with_gaps(&widths)).max(last_min_width);
+
     let mut text = String::new();
     for line in lines {
-        let last = &line[widths.len()];
+        let last = &line[last_column];
         let start: String = line.iter().zip(&widths).map(|(cell, width)| cell.padded(*width) + GAP).collect();
-        if last.width() <= room {
+        if last.width() <= room_for_last {
             text.push_str((start + &last.padded(last.width())).trim_end());
         } else {
             text.push_str(start.trim_end());
@@ -177,6 +189,14 @@ fn layout(lines: &[Vec<Shown>], limit: Option<usize>) -> String {
         text.push('\n');
     }
     text
+}
+
+fn column_width(lines: &[Vec<Shown>], column: usize) -> usize {
+    lines.iter().map(|line| line[column].width()).max().unwrap_or_default()
+}
+
+fn width_with_gaps(widths: &[usize]) -> usize {
+    widths.iter().map(|width| width + GAP.len()).sum()
 }
 
 /// A row of a list that is printed as it arrives. As in a table, its last cell goes below it if that does not fit.

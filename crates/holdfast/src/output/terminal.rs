@@ -68,10 +68,11 @@ impl Sanitizer {
         let mut shown = Vec::with_capacity(bytes.len() + RESET.len());
         for piece in bytes.utf8_chunks() {
             let mut rest = piece.valid();
-            while let Some(at) = rest.find(is_control) {
-                shown.extend_from_slice(&rest.as_bytes()[..at]);
-                rest = &rest[at..];
-                rest = &rest[self.control(rest, &mut shown)..];
+            while let Some(index) = rest.find(is_control) {
+                let (harmless, from_control) = rest.split_at(index);
+                shown.extend_from_slice(harmless.as_bytes());
+                let length = self.control(from_control, &mut shown);
+                rest = &from_control[length..];
             }
             shown.extend_from_slice(rest.as_bytes());
             for byte in piece.invalid() {
@@ -86,12 +87,15 @@ impl Sanitizer {
         if text.starts_with("\r\n") {
             return 1;
         }
-        let colour = (self.colours == Colours::Keep).then(|| colour(text.as_bytes())).flatten();
-        if let Some(length) = colour {
+
+        if self.colours == Colours::Keep
+            && let Some(length) = colour(text.as_bytes())
+        {
             shown.extend_from_slice(&text.as_bytes()[..length]);
             self.is_coloured = text.as_bytes()[2..length - 1].iter().any(|byte| !b"0;".contains(byte));
             return length;
         }
+
         let letter = text.chars().next().expect("the text begins with one");
         match letter {
             '\n' => {
@@ -123,16 +127,20 @@ fn is_number(byte: u8) -> bool {
     byte.is_ascii_digit() || b";:".contains(&byte)
 }
 
-/// How many bytes are complete: behind them is the beginning of a character, a colour or a line end.
+/// The number of bytes that can be sanitized now. The others begin a character, a colour or a line end.
 fn complete(bytes: &[u8]) -> usize {
-    let is_begun = |from: &[u8]| match from {
+    let earliest = bytes.len().saturating_sub(COLOUR + 2);
+    (earliest..bytes.len()).find(|start| is_unfinished(&bytes[*start..])).unwrap_or(bytes.len())
+}
+
+/// Whether these bytes are only the beginning of a character, a colour or a line end.
+fn is_unfinished(bytes: &[u8]) -> bool {
+    match bytes {
         [ESCAPE] | [b'\r'] => true,
         [ESCAPE, b'[', numbers @ ..] => numbers.len() < COLOUR && numbers.iter().all(|byte| is_number(*byte)),
         letter => std::str::from_utf8(letter)
             .is_err_and(|error| error.valid_up_to() == 0 && error.error_len().is_none()),
-    };
-    let last = bytes.len().saturating_sub(COLOUR + 2)..bytes.len();
-    last.into_iter().find(|from| is_begun(&bytes[*from..])).unwrap_or(bytes.len())
+    }
 }
 
 #[cfg(test)]

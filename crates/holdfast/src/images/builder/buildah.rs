@@ -61,18 +61,24 @@ pub(super) fn free_bytes() -> u64 {
 
 /// The free share of the cache's blocks or of its inodes, whichever is less, in percent.
 fn free_percent() -> u64 {
-    let space = rustix::fs::statvfs(CACHE_DIR);
-    space.map_or(0, |it| (it.f_bavail * 100 / it.f_blocks.max(1)).min(it.f_ffree * 100 / it.f_files.max(1)))
+    let Ok(space) = rustix::fs::statvfs(CACHE_DIR) else { return 0 };
+    let free_blocks = space.f_bavail * 100 / space.f_blocks.max(1);
+    let free_inodes = space.f_ffree * 100 / space.f_files.max(1);
+    free_blocks.min(free_inodes)
 }
 
 pub(super) fn is_disk_full() -> bool {
     free_percent() == 0
 }
 
-/// Removes what is in a folder, except the names that begin with `kept`. What stays is noticed when it is in the way.
-fn clear(folder: &str, kept: Option<&str>) {
-    for entry in fs::read_dir(folder).into_iter().flatten().flatten() {
-        if kept.is_none_or(|kept| !entry.file_name().to_string_lossy().starts_with(kept)) {
+/// Empties a folder, except for the names that begin with `kept_prefix`. Errors are ignored, because an entry that stays
+/// causes its own error when it is in the way.
+fn clear(folder: &str, kept_prefix: Option<&str>) {
+    let Ok(entries) = fs::read_dir(folder) else { return };
+    for entry in entries.flatten() {
+        let is_kept =
+            kept_prefix.is_some_and(|prefix| entry.file_name().to_string_lossy().starts_with(prefix));
+        if !is_kept {
             let _stays = fs::remove_file(entry.path()).or_else(|_| fs::remove_dir_all(entry.path()));
         }
     }
@@ -86,35 +92,43 @@ pub(super) fn remove_working_files() {
 /// Writes the settings, and makes room in the cache. It runs no program, because an earlier build could change the cache.
 pub(super) fn prepare(host: &HostSettings) -> io::Result<()> {
     let folders = ["/cache/work", "/cache/tmp", "/cache/storage"];
-    let is_sound = folders.iter().all(|folder| fs::symlink_metadata(folder).is_ok_and(|it| it.is_dir()));
-    if is_sound {
+    let is_intact =
+        folders.iter().all(|folder| fs::symlink_metadata(folder).is_ok_and(|metadata| metadata.is_dir()));
+    if is_intact {
         remove_working_files();
     }
-    if !is_sound || free_percent() < 40 {
+    if !is_intact || free_percent() < 40 {
         clear(CACHE_DIR, None);
-        folders.into_iter().try_for_each(fs::create_dir)?;
+        for folder in folders {
+            fs::create_dir(folder)?;
+        }
         std::os::unix::fs::symlink("/run/build/containers", "/cache/storage/overlay-containers")?;
     }
-    ["/run/build/containers", "/etc/containers", "/etc/ssl/certs"]
-        .into_iter()
-        .try_for_each(fs::create_dir_all)?;
+
+    for folder in ["/run/build/containers", "/etc/containers", "/etc/ssl/certs"] {
+        fs::create_dir_all(folder)?;
+    }
     fs::write("/etc/ssl/certs/ca-certificates.crt", &host.authorities)?;
+
     let files = [
         ("storage.conf", STORAGE),
         ("containers.conf", CONTAINERS),
         ("policy.json", POLICY),
         ("registries.conf", &host.registries),
     ];
-    files.into_iter().try_for_each(|(name, text)| fs::write(Path::new("/etc/containers").join(name), text))
+    for (name, text) in files {
+        fs::write(Path::new("/etc/containers").join(name), text)?;
+    }
+    Ok(())
 }
 
 /// Removes old results if there are many, or if the cache fills up.
 fn prune() -> Result<(), Failure> {
-    if fs::read_dir("/cache/storage/overlay-images").map_or(0, Iterator::count) <= IMAGES_MAX
-        && free_percent() >= 60
-    {
+    let image_count = fs::read_dir("/cache/storage/overlay-images").map_or(0, Iterator::count);
+    if image_count <= IMAGES_MAX && free_percent() >= 60 {
         return Ok(());
     }
+
     let newest_first = Engine::BUILDAH.run(&["images", "--quiet"])?;
     let newest_first = String::from_utf8_lossy(&newest_first);
     let old: Vec<&str> = newest_first.lines().skip(RESULTS_KEPT).collect();
@@ -125,6 +139,37 @@ fn prune() -> Result<(), Failure> {
 
 fn secret_file(name: &str) -> PathBuf {
     Path::new(MEMORY_DIR).join(format!("secret-{name}"))
+}
+
+/// The secrets of the environment that these builds name.
+fn secret_names(recipes: &[Recipe]) -> Result<BTreeSet<SecretKey>, Failure> {
+    let mut names = BTreeSet::new();
+    for (id, secret) in recipes.iter().flat_map(|recipe| &recipe.build.secrets) {
+        if let BuildSecret::Env(name) = secret
+            && let Ok(name) = name.parse::<SecretKey>()
+        {
+            names.insert(name);
+        } else {
+            return Err(failure(format!(
+                "on the cluster, the build secret {id} must be a secret of the environment: set one with holdfast \
+                 secrets set NAME, and write secrets.{id}.env = \"NAME\" (in a Compose file, environment: NAME)"
+            )));
+        }
+    }
+    Ok(names)
+}
+
+/// The flag that makes Buildah compare base images with their registries, but only once in each [`PULL_INTERVAL`].
+fn pull_flag() -> io::Result<&'static str> {
+    let last_pull = fs::metadata(PULL_MARK).and_then(|mark| mark.modified());
+    if let Ok(time) = last_pull
+        && time.elapsed().is_ok_and(|age| age < PULL_INTERVAL)
+    {
+        return Ok("--pull=missing");
+    }
+
+    fs::write(PULL_MARK, "\n")?;
+    Ok("--pull=newer")
 }
 
 /// Buildah, once the agent knows that the project's code may run.
@@ -141,23 +186,14 @@ impl Buildah {
         recipes: &[Recipe],
         request: Option<Box<CommitApply>>,
     ) -> Result<Self, Failure> {
-        let mut names = BTreeSet::new();
-        for (id, secret) in recipes.iter().flat_map(|recipe| &recipe.build.secrets) {
-            let name =
-                if let BuildSecret::Env(name) = secret { name.parse::<SecretKey>().ok() } else { None };
-            names.insert(name.ok_or_else(|| {
-                failure(format!(
-                    "on the cluster, the build secret {id} must be a secret of the environment: set one with holdfast \
-                     secrets set NAME, and write secrets.{id}.env = \"NAME\" (in a Compose file, environment: NAME)"
-                ))
-            })?);
-        }
+        let names = secret_names(recipes)?;
         let secrets: BTreeMap<SecretKey, SecretText> = if names.is_empty() {
             BTreeMap::new()
         } else {
             agent.ask_server(BuildCall::Secrets(names)).await?
         };
         agent.call::<()>(AgentCall::Begin(request)).await?;
+
         for (name, value) in &secrets {
             fs::write(secret_file(name.as_str()), value.reveal()).map_err(io_failure)?;
         }
@@ -165,13 +201,10 @@ impl Buildah {
         let mut hidden: Vec<String> =
             lines.filter(|line| line.len() >= HIDDEN_BYTES_MIN).map(str::to_owned).collect();
         hidden.sort_by_key(|line| std::cmp::Reverse(line.len()));
+
         prune()?;
-        let age = fs::metadata(PULL_MARK).and_then(|it| it.modified()).ok().and_then(|at| at.elapsed().ok());
-        if age.is_some_and(|age| age < PULL_INTERVAL) {
-            return Ok(Self { hidden, pull: "--pull=missing" });
-        }
-        fs::write(PULL_MARK, "\n").map_err(io_failure)?;
-        Ok(Self { hidden, pull: "--pull=newer" })
+        let pull = pull_flag().map_err(io_failure)?;
+        Ok(Self { hidden, pull })
     }
 
     /// Builds an image and sends it. Each line of the output goes to the log and to `show`.
@@ -187,7 +220,7 @@ impl Buildah {
         layers::send(target, Engine::BUILDAH, id.trim_start_matches("sha256:")).await
     }
 
-    /// Returns the id of the image.
+    /// Runs `buildah build`, and returns the id of the image. `scratch` gets the files that Buildah reads and writes.
     async fn run(
         &self,
         recipe: &Recipe,
@@ -195,13 +228,53 @@ impl Buildah {
         context: &Path,
         mut show: impl AsyncFnMut(String),
     ) -> io::Result<String> {
-        let Recipe { build, dockerfile, ignore_file } = recipe;
+        fs::write(scratch.join("Dockerfile"), &recipe.dockerfile)?;
+        if let Some(text) = &recipe.ignore_file {
+            fs::write(scratch.join("Dockerfile.dockerignore"), text)?;
+        }
+
+        let mut command = self.command(recipe, scratch);
+        let (reader, writer) = io::pipe()?;
+        let mut child =
+            command.arg(context).stdin(Stdio::null()).stdout(writer.try_clone()?).stderr(writer).spawn()?;
+        // The command holds the writing ends, and the output ends only when all of them are closed.
+        drop(command);
+
+        let mut reader = BufReader::new(tokio::net::unix::pipe::Receiver::from_owned_fd(reader.into())?);
+        let mut bytes = Vec::new();
+        let mut last_error = None;
+        let mut is_disk_full = false;
+        while (&mut reader).take(LINE_BYTES_MAX).read_until(b'\n', &mut bytes).await? > 0 {
+            let line = self.without_secrets(String::from_utf8_lossy(&bytes).trim_end());
+            bytes.clear();
+
+            if let Some(message) = line.strip_prefix("Error: ") {
+                last_error = Some(message.to_owned());
+            }
+            // The first letter is left out, because it comes in either case.
+            is_disk_full |= line.contains("o space left on device");
+
+            output::raw(format!("{line}\n").as_bytes());
+            show(line).await;
+        }
+
+        let status = child.wait().await?;
+        if status.success() {
+            fs::read_to_string(scratch.join("id"))
+        } else if is_disk_full {
+            Err(rustix::io::Errno::NOSPC.into())
+        } else {
+            Err(io::Error::other(last_error.unwrap_or_else(|| format!("Buildah ended with {status}"))))
+        }
+    }
+
+    /// The command of a build, with all arguments except the context.
+    fn command(&self, recipe: &Recipe, scratch: &Path) -> tokio::process::Command {
         let mut command = tokio::process::Command::new("buildah");
         // The OCI format would drop `HEALTHCHECK` and `SHELL`.
         command.args(["build", "--layers", "--format=docker", "--isolation=chroot", self.pull]);
-        fs::write(scratch.join("Dockerfile"), dockerfile)?;
-        ignore_file.iter().try_for_each(|text| fs::write(scratch.join("Dockerfile.dockerignore"), text))?;
         command.arg("--file").arg(scratch.join("Dockerfile")).arg("--iidfile").arg(scratch.join("id"));
+
         // Buildah would raise these limits, which a container cannot.
         for (name, resource) in
             [("nofile", rustix::process::Resource::Nofile), ("nproc", rustix::process::Resource::Nproc)]
@@ -209,32 +282,23 @@ impl Buildah {
             let limit = rustix::process::getrlimit(resource).maximum.map_or(-1, u64::cast_signed);
             command.arg(format!("--ulimit={name}={limit}:{limit}"));
         }
-        command.args(build.target.iter().map(|stage| format!("--target={stage}")));
+
+        let build = &recipe.build;
+        if let Some(stage) = &build.target {
+            command.arg(format!("--target={stage}"));
+        }
         command.args(build.args.iter().map(|(name, value)| format!("--build-arg={name}={value}")));
         for (id, name) in build.secrets.keys().zip(build.variables()) {
             command.arg(format!("--secret=id={id},src={}", secret_file(name).display()));
         }
-        let (reader, writer) = io::pipe()?;
-        let mut child =
-            command.arg(context).stdin(Stdio::null()).stdout(writer.try_clone()?).stderr(writer).spawn()?;
-        // The command holds the writing ends, and the output ends only when all of them are closed.
-        drop(command);
-        let mut reader = BufReader::new(tokio::net::unix::pipe::Receiver::from_owned_fd(reader.into())?);
-        let mut bytes = Vec::new();
-        let mut error = None;
-        let mut is_full = false;
-        while (&mut reader).take(LINE_BYTES_MAX).read_until(b'\n', &mut bytes).await? > 0 {
-            let line = String::from_utf8_lossy(&std::mem::take(&mut bytes)).trim_end().to_owned();
-            let line = self.hidden.iter().fold(line, |line, secret| line.replace(secret, "[secret]"));
-            error = line.strip_prefix("Error: ").map(str::to_owned).or(error);
-            is_full |= line.contains("o space left on device");
-            output::raw(format!("{line}\n").as_bytes());
-            show(line).await;
+        command
+    }
+
+    fn without_secrets(&self, line: &str) -> String {
+        let mut line = line.to_owned();
+        for secret in &self.hidden {
+            line = line.replace(secret, "[secret]");
         }
-        match child.wait().await? {
-            status if status.success() => fs::read_to_string(scratch.join("id")),
-            _ if is_full => Err(rustix::io::Errno::NOSPC.into()),
-            status => Err(io::Error::other(error.unwrap_or_else(|| format!("Buildah ended with {status}")))),
-        }
+        line
     }
 }

@@ -62,30 +62,25 @@ async fn accept(listener: TcpListener, who: &str) -> Result<TcpStream, Failure> 
     let accepted = tokio::time::timeout(CONNECT_TIMEOUT, listener.accept()).await;
     let (stream, _) =
         accepted.map_err(|_| failure(format!("{who} has not connected")))?.map_err(io_failure)?;
-    stream.set_nodelay(true).map(|()| stream).map_err(io_failure)
+    stream.set_nodelay(true).map_err(io_failure)?;
+    Ok(stream)
 }
 
+async fn listen(port: u16) -> Result<TcpListener, Failure> {
+    TcpListener::bind((Ipv4Addr::LOCALHOST, port)).await.map_err(io_failure)
+}
+
+/// Runs one build. If the build fails, this tells the agent why, and ends the process.
 async fn serve() -> Result<(), Failure> {
-    let listen = async |port| TcpListener::bind((Ipv4Addr::LOCALHOST, port)).await.map_err(io_failure);
-    let for_user = listen(FILES_PORT).await?;
-    let agent = AgentLink(accept(listen(AGENT_PORT).await?, "its agent").await?.into());
-    let built = async {
-        let job: BuildJob = agent.ask_server(BuildCall::Job).await?;
-        buildah::prepare(&agent.call(AgentCall::Settings).await?).map_err(io_failure)?;
-        let registry = Registry::Agent(&agent);
-        let target =
-            Target { registry, form: Form::Text, repository: job.repository(), platform: Platform::host() };
-        match &job.checkout {
-            Some(checkout) => build_commit(&agent, &target, &job, checkout).await,
-            None => {
-                build_files(&agent, &target, accept(for_user, "the command that started it").await?).await
-            }
-        }
-    };
-    let built = built.await;
+    let user_listener = listen(FILES_PORT).await?;
+    let agent_listener = listen(AGENT_PORT).await?;
+    let agent = AgentLink(accept(agent_listener, "its agent").await?.into());
+
+    let result = run_job(&agent, user_listener).await;
     let is_full = buildah::is_disk_full();
     buildah::remove_working_files();
-    let Err(failed) = built else { return Ok(()) };
+    let Err(failed) = result else { return Ok(()) };
+
     let why = if is_full || failed.problem.detail.to_lowercase().contains("no space left") {
         "it needed more disk space; a build gets half of what its host has free, up to the agent's --build-cache"
     } else {
@@ -94,6 +89,23 @@ async fn serve() -> Result<(), Failure> {
     output::notes(&failed.text());
     let _agent_closes = agent.call::<()>(AgentCall::Failed(why.replace('\n', "; "))).await;
     std::process::exit(1)
+}
+
+async fn run_job(agent: &AgentLink, user_listener: TcpListener) -> Result<(), Failure> {
+    let job: BuildJob = agent.ask_server(BuildCall::Job).await?;
+    let settings = agent.call(AgentCall::Settings).await?;
+    buildah::prepare(&settings).map_err(io_failure)?;
+
+    let registry = Registry::Agent(agent);
+    let target =
+        Target { registry, form: Form::Text, repository: job.repository(), platform: Platform::host() };
+    match &job.checkout {
+        Some(checkout) => build_commit(agent, &target, &job, checkout).await,
+        None => {
+            let user = accept(user_listener, "the command that started it").await?;
+            build_files(agent, &target, user).await
+        }
+    }
 }
 
 async fn build_commit(
@@ -105,18 +117,23 @@ async fn build_commit(
     output::note(&format!("Fetching {:.8} from {}", checkout.commit, checkout.source.url));
     let (commit, files) = checkout::fetch(agent, checkout).await?;
     output::note(&format!("Fetched {commit}"));
-    if !agent.ask_server(BuildCall::Fetched { commit, files }).await? {
+
+    let is_deployed: bool = agent.ask_server(BuildCall::Fetched { commit, files }).await?;
+    if !is_deployed {
         output::note("This commit is not deployed, so nothing is built.");
         return Ok(());
     }
+
     let project = project::read(target, job, checkout).await?;
     let recipes: Vec<_> = project.builds.values().map(|inputs| inputs.recipe()).collect();
     let buildah = Buildah::begin(agent, &recipes, Some(Box::new(project.apply))).await?;
+
     let mut images = BTreeMap::new();
     for ((reference, inputs), recipe) in project.builds.iter().zip(&recipes) {
         let scratch = layers::scratch()?;
         let context = inputs.copy_context(scratch.path(), &project.consent)?;
-        images.insert(reference.clone(), buildah.build(target, recipe, &context, async |_| {}).await?);
+        let digest = buildah.build(target, recipe, &context, async |_line| {}).await?;
+        images.insert(reference.clone(), digest);
     }
     agent.call(AgentCall::Built(images)).await
 }
@@ -127,12 +144,15 @@ async fn build_files(agent: &AgentLink, target: &Target<'_>, mut user: TcpStream
     let recipe = user_files::receive(&mut user, &context).await;
     let recipe = recipe.map_err(|error| failure(format!("its files did not arrive: {error}")))?;
     let buildah = Buildah::begin(agent, std::slice::from_ref(&recipe), None).await?;
+
+    // The user sends nothing more, so a read ends only when the command line goes away.
     let (mut from_user, mut to_user) = user.split();
     let show = async |line| drop(send(&mut to_user, &Update::Line(line)).await);
     let digest = tokio::select! {
         built = buildah.build(target, &recipe, &context, show) => built?,
         _ = from_user.read_u8() => return Err(failure("the command that started it was interrupted")),
     };
+
     send(&mut to_user, &Update::Built(digest)).await.map_err(io_failure)?;
     // The end of the container could overtake that message.
     let _has_left = tokio::time::timeout(CONNECT_TIMEOUT, from_user.read_u8()).await;

@@ -36,48 +36,65 @@ pub(super) async fn read(
     job: &BuildJob,
     checkout: &Checkout,
 ) -> Result<Project, Failure> {
-    let dir = &checkout.source.dir;
-    let home = Path::new(FOLDER).join(dir).canonicalize().ok().filter(|real| real.starts_with(FOLDER));
-    home.and_then(|home| std::env::set_current_dir(home).ok()).ok_or_else(|| {
-        failure(format!(
-            "the commit has no folder {dir}; name the right one with: holdfast git connect --dir FOLDER"
-        ))
-    })?;
+    enter_folder(&checkout.source.dir)?;
+
     let grants = Grants { typed: vec![FOLDER.to_owned()], store: None };
-    let env = job.env.as_str();
-    let env =
-        if checkout.pull.is_some() { manifest::Target::Preview(env) } else { manifest::Target::Env(env) };
-    let file = Path::new(manifest::HERE);
+    let env = match checkout.pull {
+        Some(_) => manifest::Target::Preview(job.env.as_str()),
+        None => manifest::Target::Env(job.env.as_str()),
+    };
+    let manifest_path = Path::new(manifest::HERE);
     let mut notes = Vec::new();
-    let (loaded, secrets) = if file.symlink_metadata().is_ok() {
-        (manifest::read(file, env, &Rc::new(Consent::new(".".as_ref(), &grants)))?, BTreeMap::new())
+    let (loaded, secrets) = if manifest_path.symlink_metadata().is_ok() {
+        let consent = Rc::new(Consent::new(".".as_ref(), &grants));
+        (manifest::read(manifest_path, env, &consent)?, BTreeMap::new())
     } else {
         translate(job, checkout, &grants, env, &mut notes)?
     };
-    let Loaded { mut manifest, builds: declared, consent, .. } = loaded;
+
+    let Loaded { mut manifest, builds: declared_builds, consent, .. } = loaded;
     if manifest.app != job.app {
         output::note(&format!(
             "note: the manifest names the app {}, and is deployed as {}",
             manifest.app, job.app
         ));
     }
+
     let mut builds = BTreeMap::new();
     for (_, reference) in manifest.images() {
-        let Some(build) = declared.get(reference) else { continue };
-        builds.insert(reference.to_owned(), Inputs::find(build, &consent)?.with_variables(&job.variables));
+        let Some(build) = declared_builds.get(reference) else { continue };
+        let inputs = Inputs::find(build, &consent)?.with_variables(&job.variables);
+        builds.insert(reference.to_owned(), inputs);
     }
+
+    // A builder cannot ask for consent, so anything outside the repository is refused before a folder is sent.
     let folders = Layers::find(&manifest, &consent)?;
     if let Some(thing) = consent.missing().first() {
         return Err(failure(format!("the project reads {thing}, which is not in its repository")));
     }
     folders.send(target, &mut manifest, &consent).await?;
-    let project = project_id::of(".".as_ref()).filter(|_| checkout.pull.is_none());
+
+    let project = if checkout.pull.is_none() { project_id::of(".".as_ref()) } else { None };
     let request = ApplyRequest { secrets, project, ..ApplyRequest::new(job.env.clone(), manifest) };
-    let build_secrets = manifest::build_secrets(&request.manifest, &declared);
+    let build_secrets = manifest::build_secrets(&request.manifest, &declared_builds);
     Ok(Project { apply: CommitApply { request, notes, build_secrets }, builds, consent })
 }
 
-/// Translates Compose files, a Dockerfile or a recognised project.
+/// Makes a folder of the commit the current directory, unless it is a link that leads out of the commit.
+fn enter_folder(dir: &str) -> Result<(), Failure> {
+    if let Ok(real) = Path::new(FOLDER).join(dir).canonicalize()
+        && real.starts_with(FOLDER)
+        && std::env::set_current_dir(real).is_ok()
+    {
+        return Ok(());
+    }
+    Err(failure(format!(
+        "the commit has no folder {dir}; name the right one with: holdfast git connect --dir FOLDER"
+    )))
+}
+
+/// Translates Compose files, a Dockerfile or a recognised project into a manifest and the values of its secrets.
+/// The notes that the user must act on are added to `notes`.
 fn translate(
     job: &BuildJob,
     checkout: &Checkout,
@@ -85,11 +102,11 @@ fn translate(
     env: manifest::Target<'_>,
     notes: &mut Vec<String>,
 ) -> Result<(Loaded, BTreeMap<SecretKey, SecretText>), Failure> {
-    let not_found = |problem| {
-        failure(format!("{problem}; if the app is in another folder: holdfast git connect --dir FOLDER"))
-    };
-    let project = compose::Project::open(&[], None, grants).map_err(not_found)?;
-    project.problem.clone().map_or(Ok(()), |problem| Err(not_found(problem)))?;
+    let project = compose::Project::open(&[], None, grants).map_err(|problem| no_project(&problem))?;
+    if let Some(problem) = &project.problem {
+        return Err(no_project(problem));
+    }
+
     let input = Input {
         folder: &WithVariables { project: &project, job },
         app: Some(job.app.clone()),
@@ -97,39 +114,57 @@ fn translate(
         deployed: job.status.clone().map(deployed).unwrap_or_default(),
         ..project.input()
     };
-    let refused = |all: Vec<Message>| {
-        let missing =
-            Vec::from_iter(all.iter().filter_map(Message::missing_variable).collect::<BTreeSet<_>>());
-        let env =
-            if checkout.pull.is_some_and(|it| !it.is_fork) { VALUES_OF_PREVIEWS } else { job.env.as_str() };
-        let needs = missing.first().map(|first| {
-            format!(
-                "the Compose file needs {}; set each as in: holdfast secrets set {first} --env {env}",
-                missing.join(", ")
-            )
-        });
-        let others = all.iter().filter(|it| it.missing_variable().is_none()).map(Message::to_string);
-        Failure::of_manifest(needs.into_iter().chain(others).collect())
-    };
-    let mut translation = holdfast_compose::translate(&input).map_err(refused)?;
+    let mut translation =
+        holdfast_compose::translate(&input).map_err(|errors| refused(&errors, job, checkout))?;
     refer_to_secrets(&mut translation, job);
+
     for note in &translation.notes {
-        let mut text = note.to_string();
-        if let Some((start, port)) = text.rsplit_once(": --publish ") {
-            // The flag replaces the ports of the connection, so the advice names them all.
-            let ports: Vec<_> =
-                checkout.source.publish.iter().map(u16::to_string).chain([port.to_owned()]).collect();
-            text = format!("{start}: holdfast git connect --publish {}", ports.join(" --publish "));
-        }
+        let text = with_connect_advice(note, &checkout.source.publish);
         output::note(&format!("note: {text}"));
-        notes.extend((note.topic != Topic::Other).then_some(text));
+        if note.topic != Topic::Other {
+            notes.push(text);
+        }
     }
-    let loaded = manifest::load(manifest::HERE, &translation.text, &project.home, env, &project.consent);
-    let loaded = loaded.map_err(|errors| refused(at_origins(&translation, &errors)))?;
-    Ok((
-        loaded,
-        translation.secrets.into_iter().map(|(name, value)| (name, SecretText::new(value))).collect(),
-    ))
+
+    let loaded = manifest::load(manifest::HERE, &translation.text, &project.home, env, &project.consent)
+        .map_err(|errors| refused(&at_origins(&translation, &errors), job, checkout))?;
+    let secrets =
+        translation.secrets.into_iter().map(|(name, value)| (name, SecretText::new(value))).collect();
+    Ok((loaded, secrets))
+}
+
+fn no_project(problem: &str) -> Failure {
+    failure(format!("{problem}; if the app is in another folder: holdfast git connect --dir FOLDER"))
+}
+
+/// The failure for the errors of a translation. All missing variables are named in its first line.
+fn refused(errors: &[Message], job: &BuildJob, checkout: &Checkout) -> Failure {
+    let mut lines = Vec::new();
+
+    let missing: BTreeSet<&str> = errors.iter().filter_map(Message::missing_variable).collect();
+    if let Some(&first) = missing.first() {
+        let is_own_preview = checkout.pull.is_some_and(|pull| !pull.is_fork);
+        let env = if is_own_preview { VALUES_OF_PREVIEWS } else { job.env.as_str() };
+        let names = Vec::from_iter(missing).join(", ");
+        lines.push(format!(
+            "the Compose file needs {names}; set each as in: holdfast secrets set {first} --env {env}"
+        ));
+    }
+
+    let others = errors.iter().filter(|error| error.missing_variable().is_none());
+    lines.extend(others.map(Message::to_string));
+    Failure::of_manifest(lines)
+}
+
+/// The text of a note, in which advice to use `--publish` names `holdfast git connect`.
+fn with_connect_advice(note: &Message, published: &BTreeSet<u16>) -> String {
+    let text = note.to_string();
+    let Some((start, port)) = text.rsplit_once(": --publish ") else { return text };
+
+    // The flag replaces the ports of the connection, so the advice names them all.
+    let mut ports: Vec<String> = published.iter().map(u16::to_string).collect();
+    ports.push(port.to_owned());
+    format!("{start}: holdfast git connect --publish {}", ports.join(" --publish "))
 }
 
 /// A project whose Compose files get the environment's variables and secrets in place of those of a shell.
@@ -160,17 +195,23 @@ impl Folder for WithVariables<'_> {
 
 /// Replaces each placeholder by a reference to its secret, also where the translation has made a new secret of it.
 fn refer_to_secrets(translation: &mut Translation, job: &BuildJob) {
-    let reference = |name: &SecretKey| format!("${{secrets.{name}}}");
-    let names: Vec<_> = job.variables.keys().map(|name| (name, placeholder(name))).collect();
+    let placeholders: Vec<_> = job.variables.keys().map(|name| (name, placeholder(name))).collect();
     let Translation { text, secrets, .. } = translation;
-    secrets.retain(|made, value| {
-        let has_placeholder = names.iter().any(|(_, placeholder)| value.contains(placeholder));
+
+    // A new secret with a placeholder in its value is dropped, and its value goes back into the text.
+    secrets.retain(|name, value| {
+        let has_placeholder = placeholders.iter().any(|(_, placeholder)| value.contains(placeholder));
         if has_placeholder {
-            *text = text.replace(&reference(made), value);
+            *text = text.replace(&reference_to(name), value);
         }
         !has_placeholder
     });
-    for (name, placeholder) in &names {
-        *text = text.replace(placeholder, &reference(name));
+
+    for (name, placeholder) in &placeholders {
+        *text = text.replace(placeholder, &reference_to(name));
     }
+}
+
+fn reference_to(name: &SecretKey) -> String {
+    format!("${{secrets.{name}}}")
 }

@@ -15,19 +15,30 @@ use tokio::{io::AsyncReadExt as _, net::TcpStream};
 /// The files of earlier contexts. A context consists of hard links to them.
 const STORE: &str = "/cache/files";
 
-fn stored(digest: &Digest, mode: u32) -> PathBuf {
+fn path_in_store(digest: &Digest, mode: u32) -> PathBuf {
     Path::new(STORE).join(format!("{}-{mode:o}", digest.hex()))
 }
 
-/// Makes the new folder `context`. Its user can run any program here, so the paths need no check.
+/// Creates the folder `context` from the files that the user sends and those that the store has.
+///
+/// The paths need no check, because this user can run any program in the builder anyway.
 pub(super) async fn receive(user: &mut TcpStream, context: &Path) -> io::Result<Recipe> {
     let Order { recipe, entries } = builds::receive(user, MESSAGE_BYTES_MAX).await?;
-    [Path::new(STORE), context].into_iter().try_for_each(fs::create_dir_all)?;
-    let mut asked = BTreeSet::new();
-    let mut is_wanted = |path: PathBuf| !path.exists() && asked.insert(path);
-    let wanted = (0..entries.len())
-        .filter(|index| matches!(&entries[*index].1, Entry::File { mode, digest, .. } if is_wanted(stored(digest, *mode))));
-    builds::send(user, &Update::Wanted(wanted.collect())).await?;
+    fs::create_dir_all(STORE)?;
+    fs::create_dir_all(context)?;
+
+    // Content that the store lacks is requested once, even if several files have it.
+    let mut requested = BTreeSet::new();
+    let mut wanted_indices = Vec::new();
+    for (index, (_, entry)) in entries.iter().enumerate() {
+        let Entry::File { mode, digest, .. } = entry else { continue };
+        let stored = path_in_store(digest, *mode);
+        if !stored.exists() && requested.insert(stored) {
+            wanted_indices.push(index);
+        }
+    }
+    builds::send(user, &Update::Wanted(wanted_indices)).await?;
+
     let mut linked = BTreeSet::new();
     for (name, entry) in &entries {
         let path = context.join(name);
@@ -38,20 +49,17 @@ pub(super) async fn receive(user: &mut TcpStream, context: &Path) -> io::Result<
                 fs::set_permissions(path, Permissions::from_mode(*mode))?;
             }
             Entry::File { mode, size, digest } => {
-                let stored = stored(digest, *mode);
-                let is_first = linked.insert(stored.clone());
-                if asked.remove(&stored) {
-                    tokio::io::copy(&mut user.take(*size), &mut tokio::fs::File::create_new(&path).await?)
-                        .await?;
+                let stored = path_in_store(digest, *mode);
+                let is_first_use = linked.insert(stored.clone());
+                if requested.remove(&stored) {
+                    download(user, *size, &path).await?;
                     if digest_of_file(&path)? != *digest {
-                        return Err(io::Error::other(format!(
-                            "{} changed while it was sent",
-                            name.display()
-                        )));
+                        let why = format!("{} changed while it was sent", name.display());
+                        return Err(io::Error::other(why));
                     }
                     fs::set_permissions(&path, Permissions::from_mode(*mode))?;
                     fs::hard_link(path, stored)?;
-                } else if is_first {
+                } else if is_first_use {
                     fs::hard_link(stored, path)?;
                 } else {
                     // Two files with one content must not become one file in the image.
@@ -61,4 +69,11 @@ pub(super) async fn receive(user: &mut TcpStream, context: &Path) -> io::Result<
         }
     }
     Ok(recipe)
+}
+
+/// Writes the next `size` bytes from the user into a new file.
+async fn download(user: &mut TcpStream, size: u64, path: &Path) -> io::Result<()> {
+    let mut file = tokio::fs::File::create_new(path).await?;
+    tokio::io::copy(&mut user.take(size), &mut file).await?;
+    Ok(())
 }
