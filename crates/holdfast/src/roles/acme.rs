@@ -6,7 +6,7 @@ use holdfast_server::acme::{Acme, Config, ExternalAccount, LETS_ENCRYPT};
 use holdfast_types::{HostName, limits};
 use std::{
     net::{IpAddr, SocketAddr},
-    path::PathBuf,
+    path::{Path, PathBuf},
 };
 
 /// Which CA is asked for certificates, and how.
@@ -54,18 +54,17 @@ impl AcmeArgs {
         if self.acme_directory == "off" {
             return Ok(Acme::off(self.acme_resolver));
         }
-        let unusable = |what| Failure::usage(what, "holdfast server --help describes the --acme-… options");
-        let key = self.acme_eab_key_file.map(|file| {
-            let read = files::read_text(&file, limits::KEY_PEM_BYTES as u64);
-            read.map_err(|error| unusable(format!("--acme-eab-key-file {}: {error}", file.display())))
-        });
+
+        let key = self.acme_eab_key_file.as_deref().map(read_eab_key).transpose()?;
+        let external_account = match (self.acme_eab_kid, key) {
+            (Some(kid), Some(key)) => Some(ExternalAccount { kid, key }),
+            _ => None,
+        };
+
         let config = Config {
             email: self.acme_email,
             ca_file: self.acme_ca_file,
-            external_account: self
-                .acme_eab_kid
-                .zip(key.transpose()?)
-                .map(|(kid, key)| ExternalAccount { kid, key }),
+            external_account,
             dns_command: self.acme_dns_command,
             dns_allow: self.acme_dns_allow,
             resolver: self.acme_resolver,
@@ -73,4 +72,13 @@ impl AcmeArgs {
         };
         Acme::new(config, self.public_address).map_err(|error| unusable(error.to_string()))
     }
+}
+
+fn read_eab_key(file: &Path) -> Result<String, Failure> {
+    files::read_text(file, limits::KEY_PEM_BYTES as u64)
+        .map_err(|error| unusable(format!("--acme-eab-key-file {}: {error}", file.display())))
+}
+
+fn unusable(what: String) -> Failure {
+    Failure::usage(what, "holdfast server --help describes the --acme-… options")
 }

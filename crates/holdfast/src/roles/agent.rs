@@ -44,15 +44,18 @@ pub async fn run(args: AgentArgs, global: Global) -> Result<(), Failure> {
     let shutdown = process::shutdown_signal()?;
     require_root()?;
     let data_dir = process::data_dir(&args.node.common.data_dir)?;
+
     let capacity = capacity(&args)?;
-    let new = NewNode {
+    let new_node = NewNode {
         instance_range: args.instances.instance_range,
         roles: vec![NodeRole::Agent],
         capacity: capacity.unwrap_or_else(holdfast_agent::capacity),
     };
-    let (identity, client) = args.node.connect(&global, &data_dir, new).await?;
+    let (identity, client) = args.node.connect(&global, &data_dir, new_node).await?;
     installer::connect("agent", client.installer());
+
     let has_overlay = args.overlay.is_wanted(&args.instances.edges, &data_dir);
+    let builds = build_config(&args.instances);
     let config = Config {
         data_dir: data_dir.clone(),
         node: identity.node,
@@ -70,14 +73,7 @@ pub async fn run(args: AgentArgs, global: Global) -> Result<(), Failure> {
         } else {
             holdfast_agent::WithoutUserNamespaces::Refuse
         },
-        builds: (!args.instances.no_builds).then_some(holdfast_agent::BuildConfig {
-            image: args.instances.builder_image,
-            limits: BuildLimits {
-                memory: args.instances.build_memory,
-                timeout: args.instances.build_timeout,
-            },
-            cache: args.instances.build_cache,
-        }),
+        builds,
         microvms: holdfast_agent::MicroVmConfig {
             dir: std::path::absolute(&args.instances.microvm_dir).unwrap_or(args.instances.microvm_dir),
             emulate: args.instances.emulate_microvms,
@@ -86,18 +82,32 @@ pub async fn run(args: AgentArgs, global: Global) -> Result<(), Failure> {
     };
     let agent = Agent::start(config, Arc::new(holdfast_rt::RealDisk), client.clone()).await;
     let agent = agent.map_err(|error| Failure::cannot_start(process::error_chain(&error), None))?;
-    // Before instances start, so that none sends to another host unencrypted.
+
+    // The overlay starts before the instances do, so that none of them sends to another host unencrypted.
     if has_overlay {
         let config = args.overlay.config(identity.node, NodeRole::Agent, &data_dir, agent.silent_hosts());
         overlay::start(config, client, shutdown.clone()).await;
     } else {
         holdfast_rt::spawn(shutdown.clone().run_until_cancelled_owned(overlay::report_outside(client)));
     }
+
     tracing::info!(node = %identity.node, "the agent is running");
     sd_notify::ready("running; instances keep running when this service stops");
     agent.run(shutdown).await;
     tracing::info!("the agent has stopped; its instances keep running");
     Ok(())
+}
+
+/// How this agent builds images; none with `--no-builds`.
+fn build_config(args: &InstancesArgs) -> Option<holdfast_agent::BuildConfig> {
+    if args.no_builds {
+        return None;
+    }
+    Some(holdfast_agent::BuildConfig {
+        image: args.builder_image.clone(),
+        limits: BuildLimits { memory: args.build_memory, timeout: args.build_timeout },
+        cache: args.build_cache,
+    })
 }
 
 /// Checked before a join token is spent on a machine that cannot run instances.

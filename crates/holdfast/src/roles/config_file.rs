@@ -6,7 +6,7 @@
 use crate::{failure::Failure, files};
 use clap::{Arg, ArgAction, ArgMatches, Command, parser::ValueSource};
 use std::{
-    ffi::OsString,
+    ffi::{OsStr, OsString},
     path::{Path, PathBuf},
 };
 use toml::Value;
@@ -27,8 +27,9 @@ pub fn extend(cli: fn() -> Command, mut line: Vec<OsString>) -> Result<Vec<OsStr
     let Ok(matches) = cli().try_get_matches_from(&line) else { return Ok(line) };
     let Some((role, given)) = matches.subcommand() else { return Ok(line) };
     let Ok(Some(path)) = given.try_get_one::<PathBuf>(FLAG) else { return Ok(line) };
+
+    // Building adds the global options to each role. It takes as long as the rest of a start, so it is done only here.
     let mut command = cli();
-    // Adds the global options to each role. This takes as long as all the rest of a start.
     command.build();
     let role = command.find_subcommand(role).expect("it was matched");
     for (key, value) in &read(path)? {
@@ -37,36 +38,52 @@ pub fn extend(cli: fn() -> Command, mut line: Vec<OsString>) -> Result<Vec<OsStr
     Ok(line)
 }
 
-/// The other way round: the given flags of a role as keys of a file. Global ones, such as the token, are not among them.
+/// Turns the given flags of a role into the keys of a file. Global flags, such as the token, are left out.
 pub fn table(role: &str, given: &ArgMatches) -> toml::Table {
     let command = super::commands();
     let mut table = toml::Table::new();
     for arg in command.find_subcommand(role).expect("a role").get_arguments() {
-        let (id, Some(long)) = (arg.get_id().as_str(), arg.get_long()) else { continue };
-        if given.value_source(id).is_none_or(|by| by == ValueSource::DefaultValue) {
+        let id = arg.get_id().as_str();
+        let Some(long) = arg.get_long() else { continue };
+        if given.value_source(id).is_none_or(|source| source == ValueSource::DefaultValue) {
             continue;
         }
-        // A service has another working directory.
-        let is_path = arg.get_value_names().into_iter().flatten().any(|name| name == "FILE" || name == "DIR");
-        let text = |value: &std::ffi::OsStr| match std::path::absolute(value) {
-            Ok(path) if is_path => path.to_string_lossy().into_owned(),
-            _ => value.to_string_lossy().into_owned(),
+
+        let value = if arg.get_action().takes_values() {
+            let raw_values = given.get_raw(id).into_iter().flatten();
+            let texts: Vec<String> = raw_values.map(|value| value_text(arg, value)).collect();
+            Value::String(texts.join(","))
+        } else {
+            Value::Boolean(true)
         };
-        let values: Vec<String> = given.get_raw(id).into_iter().flatten().map(text).collect();
-        let value =
-            if arg.get_action().takes_values() { values.join(",").into() } else { Value::Boolean(true) };
         table.insert(long.to_owned(), value);
     }
     table
 }
 
+/// The value of a flag as the file has it. A path becomes absolute, because a service has another working directory.
+fn value_text(arg: &Arg, value: &OsStr) -> String {
+    let value_names = arg.get_value_names().unwrap_or_default();
+    let is_path = value_names.iter().any(|name| name == "FILE" || name == "DIR");
+    if is_path && let Ok(path) = std::path::absolute(value) {
+        return path.to_string_lossy().into_owned();
+    }
+    value.to_string_lossy().into_owned()
+}
+
 fn read(path: &Path) -> Result<toml::Table, Failure> {
-    let failed = |why: &str| {
-        let next = "name a TOML file with one key for each flag, as in: listen = \"127.0.0.1:7070\"";
-        Failure::usage(format!("{}: {}", path.display(), why.trim_end()), next)
-    };
-    let text = files::read_text(path, FILE_BYTES).map_err(|error| failed(&error.to_string()))?;
-    text.parse().map_err(|error: toml::de::Error| failed(&files::toml_error(&text, &error)))
+    let text = files::read_text(path, FILE_BYTES).map_err(|error| invalid_file(path, &error.to_string()))?;
+    text.parse().map_err(|error: toml::de::Error| invalid_file(path, &files::toml_error(&text, &error)))
+}
+
+fn invalid_file(path: &Path, why: &str) -> Failure {
+    let next = "name a TOML file with one key for each flag, as in: listen = \"127.0.0.1:7070\"";
+    Failure::usage(format!("{}: {}", path.display(), why.trim_end()), next)
+}
+
+/// The options of a role that a file may set.
+fn options_in_file(role: &Command) -> impl Iterator<Item = &Arg> {
+    role.get_arguments().filter(|arg| arg.get_long().is_some_and(|long| !COMMAND_LINE_ONLY.contains(&long)))
 }
 
 /// One key of the file as flags; none if the command line or the environment has the option.
@@ -77,21 +94,22 @@ fn flags(
     key: &str,
     value: &Value,
 ) -> Result<Vec<OsString>, Failure> {
-    let is_allowed = |arg: &&Arg| arg.get_long().is_some_and(|long| !COMMAND_LINE_ONLY.contains(&long));
-    let known = || role.get_arguments().filter(is_allowed);
-    let Some(arg) = known().find(|arg| arg.get_long() == Some(key)) else {
-        let names: Vec<&str> = known().filter(|arg| !arg.is_hide_set()).filter_map(Arg::get_long).collect();
+    let Some(arg) = options_in_file(role).find(|arg| arg.get_long() == Some(key)) else {
+        let names: Vec<&str> =
+            options_in_file(role).filter(|arg| !arg.is_hide_set()).filter_map(Arg::get_long).collect();
         let what = format!("{}: `{key}` is not a flag of `{}`", path.display(), role.get_name());
         return Err(Failure::usage(what, format!("the keys are: {}", names.join(", "))));
     };
+
     let source = given.value_source(arg.get_id().as_str());
     if matches!(source, Some(ValueSource::CommandLine | ValueSource::EnvVariable)) {
         return Ok(Vec::new());
     }
+
     let flag = OsString::from(format!("--{key}"));
     let text = match value {
         Value::Boolean(is_set) if matches!(arg.get_action(), ArgAction::SetTrue) => {
-            return Ok(is_set.then_some(flag).into_iter().collect());
+            return Ok(if *is_set { vec![flag] } else { Vec::new() });
         }
         Value::String(text) => text.clone(),
         Value::Integer(number) => number.to_string(),

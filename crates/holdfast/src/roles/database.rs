@@ -39,13 +39,15 @@ impl DatabaseArgs {
         let Some(mut target) = parsed.or(stored.clone()) else {
             return if self.is_given() { Err(no_database()) } else { Ok(None) };
         };
+
         if let Some(stored) = stored {
             target.standby = stored.standby;
-            target.password_file = stored.password_file.filter(|_| !target.url().contains("passfile="));
+            let url_names_password_file = target.url().contains("passfile=");
+            target.password_file = if url_names_password_file { None } else { stored.password_file };
         }
         if let Some(file) = &self.log_password_file {
-            (target.password, target.password_file) =
-                (None, Some(std::path::absolute(file).map_err(failure)?));
+            target.password = None;
+            target.password_file = Some(std::path::absolute(file).map_err(failure)?);
         }
         Ok(Some(target))
     }
@@ -61,7 +63,8 @@ pub struct StandbyArgs {
 impl StandbyArgs {
     pub fn apply(&self, mut target: Option<Target>) -> Result<Option<Target>, Failure> {
         if let Some(standby) = self.log_standby {
-            target.as_mut().ok_or_else(no_database)?.standby = standby;
+            let database = target.as_mut().ok_or_else(no_database)?;
+            database.standby = standby;
         }
         Ok(target)
     }
@@ -89,24 +92,41 @@ pub fn prepare(data_dir: &Path, database: &DatabaseArgs, standby: &StandbyArgs) 
     if !database.is_given() && standby.log_standby.is_none() {
         return Ok(());
     }
+
     let mut settings = stored(data_dir)?;
-    let has_database = settings.postgres.is_some();
-    settings.postgres = standby.apply(database.target(settings.postgres.take())?)?;
-    let changed = holdfast_rt::block_on(&process::runtime()?, use_database(data_dir, &settings));
-    match changed {
+    let had_database = settings.postgres.is_some();
+    let target = database.target(settings.postgres.take())?;
+    settings.postgres = standby.apply(target)?;
+
+    match holdfast_rt::block_on(&process::runtime()?, use_database(data_dir, &settings)) {
+        Ok(()) => {}
         // Deployed apps must start also without the database, and on a full disk.
-        Err(error) if has_database => {
+        Err(error) if had_database => {
             let why = error_chain(&error);
             tracing::error!(%why, "the flags of the database are not applied; using its stored settings");
         }
-        changed => changed.map_err(failure)?,
+        Err(error) => return Err(failure(error)),
     }
-    let Some((given, target)) = database.log.as_ref().zip(settings.postgres) else { return Ok(()) };
-    let hide =
-        |word: OsString| word.to_str().map_or(word.clone(), |word| word.replace(given, target.url()).into());
-    let line: Vec<OsString> = std::env::args_os().map(hide).collect();
+
+    match (&database.log, settings.postgres) {
+        (Some(given_url), Some(target)) => restart_with_url(given_url, target.url()),
+        _ => Ok(()),
+    }
+}
+
+/// Replaces this process by one whose command line has `clean_url` in place of `given_url`. Returns if that changes nothing.
+fn restart_with_url(given_url: &str, clean_url: &str) -> Result<(), Failure> {
+    let mut line: Vec<OsString> = Vec::new();
+    for word in std::env::args_os() {
+        match word.to_str() {
+            Some(text) => line.push(text.replace(given_url, clean_url).into()),
+            None => line.push(word),
+        }
+    }
     if std::env::args_os().eq(line.iter().cloned()) {
         return Ok(());
     }
-    Err(failure(std::process::Command::new("/proc/self/exe").arg0(&line[0]).args(&line[1..]).exec()))
+
+    let error = std::process::Command::new("/proc/self/exe").arg0(&line[0]).args(&line[1..]).exec();
+    Err(failure(error))
 }

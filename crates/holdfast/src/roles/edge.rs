@@ -31,9 +31,12 @@ pub async fn run(args: EdgeArgs, global: Global) -> Result<(), Failure> {
     installer::note_start("edge");
     let shutdown = process::shutdown_signal()?;
     let data_dir = process::data_dir(&args.node.common.data_dir)?;
-    let new = NewNode { instance_range: None, roles: vec![NodeRole::Edge], capacity: Capacity::default() };
-    let (identity, client) = args.node.connect(&global, &data_dir, new).await?;
+
+    let new_node =
+        NewNode { instance_range: None, roles: vec![NodeRole::Edge], capacity: Capacity::default() };
+    let (identity, client) = args.node.connect(&global, &data_dir, new_node).await?;
     installer::connect("edge", client.installer());
+
     let config = Config {
         listen_tls: Some(args.routing.tls_listen),
         listen_http: Some(args.routing.http_listen),
@@ -50,11 +53,15 @@ pub async fn run(args: EdgeArgs, global: Global) -> Result<(), Failure> {
     };
     let edge = Edge::start(config, Arc::new(holdfast_rt::RealDisk), Some(client.clone()))
         .map_err(|error| start_failure(&error))?;
-    let silent_hosts = holdfast_agent::SilentHosts::default();
-    let config = args.overlay.config(identity.node, NodeRole::Edge, &data_dir, silent_hosts);
+
     // `up` and `join` keep the directories of a machine's roles side by side.
-    holdfast_rt::spawn(follow_agent(client.clone(), data_dir.with_file_name("agent"), identity.node));
-    overlay::start(config, client, shutdown.clone()).await;
+    let agent_dir = data_dir.with_file_name("agent");
+    holdfast_rt::spawn(follow_agent(client.clone(), agent_dir, identity.node));
+
+    let silent_hosts = holdfast_agent::SilentHosts::default();
+    let overlay_config = args.overlay.config(identity.node, NodeRole::Edge, &data_dir, silent_hosts);
+    overlay::start(overlay_config, client, shutdown.clone()).await;
+
     tracing::info!(node = %identity.node, tls = %args.routing.tls_listen, "the edge is running");
     sd_notify::ready("serving");
     edge.run(shutdown).await;

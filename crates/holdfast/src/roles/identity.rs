@@ -87,10 +87,11 @@ pub struct NewNode {
 
 /// The networks of this machine, which the ranges of the cluster must not overlap with.
 pub fn host_networks(instance_range: Option<ipnet::Ipv4Net>) -> BTreeMap<IpPrefix, String> {
-    let own = |range: ipnet::Ipv4Net| {
-        (IpPrefix::v4(range.network(), range.prefix_len()), "--instance-range".into())
-    };
-    holdfast_agent::host_networks().into_iter().chain(instance_range.map(own)).collect()
+    let mut networks: BTreeMap<IpPrefix, String> = holdfast_agent::host_networks().into_iter().collect();
+    if let Some(range) = instance_range {
+        networks.insert(IpPrefix::v4(range.network(), range.prefix_len()), "--instance-range".into());
+    }
+    networks
 }
 
 impl NodeArgs {
@@ -119,6 +120,7 @@ impl NodeArgs {
                 return Err(Failure::usage(what, next));
             }
         };
+
         let client = Arc::new(identity.client(data_dir)?);
         Ok((identity, client))
     }
@@ -135,6 +137,7 @@ impl Identity {
                 return Err(Failure::cannot_start(what, None));
             }
         };
+
         let identity: Self = toml::from_str(&text).map_err(|error| {
             let next = "restore it, or move it away and enrol again: holdfast nodes join-token";
             Failure::cannot_start(format!("{} is damaged: {}", path.display(), error.message()), Some(next))
@@ -172,7 +175,7 @@ impl Identity {
         Self::enrol_at(&servers, &request, path).await
     }
 
-    /// The same with a complete request.
+    /// Like [`Self::enrol`], with a complete request.
     pub async fn enrol_at(servers: &[String], request: &EnrolRequest, path: &Path) -> Result<Self, Failure> {
         let Enrolled { node, credential, cluster, prefix } = send_enrolment(servers, request).await?;
         let roles = request.roles.clone();
@@ -185,6 +188,7 @@ impl Identity {
             credential,
             roles,
         };
+
         let text = toml::to_string(&identity).expect("an identity is plain data");
         files::replace_private(path, &text).map_err(|error| {
             let next = "make room or choose another --data-dir, then enrol again: holdfast nodes join-token";
@@ -212,8 +216,10 @@ impl Identity {
 /// The servers in a [`SERVERS_FILE`]; none if it cannot be read, or is another node's.
 fn stored_servers(path: &Path, node: &str) -> Vec<String> {
     let text = std::fs::read_to_string(path).unwrap_or_default();
-    let stored = text.split_once('\n').filter(|(of, _)| *of == node).map_or("", |(_, servers)| servers);
-    stored.lines().map(str::to_owned).collect()
+    match text.split_once('\n') {
+        Some((owner, servers)) if owner == node => servers.lines().map(str::to_owned).collect(),
+        _ => Vec::new(),
+    }
 }
 
 /// Gives an edge that has lost its server the servers that the agent in `agent_dir` knows. Only the agent has the tunnel,
@@ -255,16 +261,23 @@ async fn store_servers(
 /// The secret of a join token, and the servers with the fingerprint that the token carries: a machine trusts only the
 /// cluster that issued its token.
 pub fn pinned_servers(join_token: &str, named: &str) -> (String, Vec<String>) {
-    let found = join_token.rsplit_once('.');
-    let pinned = found.and_then(|(secret, pin)| Some((secret, pin.parse::<Fingerprint>().ok()?)));
-    let Some((secret, pin)) = pinned else { return (join_token.to_owned(), servers(named)) };
-    let with_pin = |server: String| match server.parse::<ServerAddress>() {
+    let Some((secret, suffix)) = join_token.rsplit_once('.') else {
+        return (join_token.to_owned(), servers(named));
+    };
+    let Ok(pin) = suffix.parse::<Fingerprint>() else { return (join_token.to_owned(), servers(named)) };
+
+    let pinned = servers(named).into_iter().map(|server| with_pin(server, pin)).collect();
+    (secret.to_owned(), pinned)
+}
+
+/// Adds a fingerprint to an https:// URL that has none.
+fn with_pin(server: String, pin: Fingerprint) -> String {
+    match server.parse::<ServerAddress>() {
         Ok(address) if address.url.starts_with("https://") => {
             ServerAddress { pin: address.pin.or(Some(pin)), ..address }.to_string()
         }
         _ => server,
-    };
-    (secret.to_owned(), servers(named).into_iter().map(with_pin).collect())
+    }
 }
 
 /// Tries one server after the other until one answers: a server that starts at the same time may need a moment, and a
@@ -276,8 +289,9 @@ async fn send_enrolment(servers: &[String], request: &EnrolRequest) -> Result<En
         match NodeClient::enrol(server, fresh_request_id(), request).await {
             Ok(enrolled) => return Ok(enrolled),
             Err(error @ ClientError::NotSent { .. }) if Instant::now() < deadline => {
-                if !std::mem::replace(&mut is_logged, true) {
+                if !is_logged {
                     tracing::info!(server, "waiting for the server: {error}");
+                    is_logged = true;
                 }
                 tokio::time::sleep(limits::WAIT_POLL.into()).await;
             }

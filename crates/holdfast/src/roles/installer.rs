@@ -39,7 +39,9 @@ struct Service {
 
 /// Tells the installer that a role has started. The installer counts the starts, to notice crashes early.
 pub fn note_start(role: &'static str) {
-    if let Some(Err(error)) = Service::of(role).map(|service| service.note_start()) {
+    if let Some(service) = Service::of(role)
+        && let Err(error) = service.note_start()
+    {
         tracing::warn!(%error, "the installer cannot be told of this start");
     }
 }
@@ -52,15 +54,19 @@ pub fn connect(role: &'static str, link: InstallerLink) {
         return;
     };
     link.installation.send_replace(Some(service.installation()));
+
     let mut plans = link.plan.subscribe();
     holdfast_rt::spawn(async move {
         let mut is_ready = false;
         while plans.changed().await.is_ok() {
             let plan = plans.borrow_and_update().clone();
-            is_ready = is_ready || service.mark("ready").is_ok();
+            if !is_ready {
+                is_ready = service.mark("ready").is_ok();
+            }
+
             let service = service.clone();
-            let followed = tokio::task::spawn_blocking(move || service.follow(&plan)).await;
-            link.installation.send_replace(followed.ok());
+            let installation = tokio::task::spawn_blocking(move || service.follow(&plan)).await;
+            link.installation.send_replace(installation.ok());
         }
     });
 }
@@ -90,29 +96,45 @@ impl Service {
     }
 
     fn installation(&self) -> Installation {
-        let read = |name: &str| fs::read_to_string(self.state_dir.join(name));
-        let result = fs::read_to_string(self.run_dir.join("result")).or_else(|_| read("result"));
-        // Clones of a disk share the file, and containers on one kernel share the id of the boot.
-        let boot = fs::read_to_string("/proc/sys/kernel/random/boot_id").unwrap_or_default();
-        let installer = read("host").ok().map(|host| Installer {
-            host: format!("{} {}", host.trim(), boot.trim()),
-            oldest: read("oldest").ok().and_then(|text| text.trim().parse().ok()).unwrap_or(self.version),
+        Installation { version: self.version, installer: self.installer() }
+    }
+
+    /// What the files of the installer say; none if this host has no installer.
+    fn installer(&self) -> Option<Installer> {
+        let result =
+            fs::read_to_string(self.run_dir.join("result")).ok().or_else(|| self.read_state("result"));
+
+        // The host is named by both, because clones of a disk share the file, and containers on one kernel share the id
+        // of the boot.
+        let boot_id = fs::read_to_string("/proc/sys/kernel/random/boot_id").unwrap_or_default();
+        let host_id = self.read_state("host")?;
+
+        let oldest = self.read_state("oldest").and_then(|text| text.trim().parse().ok());
+        Some(Installer {
+            host: format!("{} {}", host_id.trim(), boot_id.trim()),
+            oldest: oldest.unwrap_or(self.version),
             has_key: self.has_key(),
-            attempt: result.ok().as_deref().and_then(parse_result),
-        });
-        Installation { version: self.version, installer }
+            attempt: result.as_deref().and_then(parse_result),
+        })
+    }
+
+    fn read_state(&self, name: &str) -> Option<String> {
+        fs::read_to_string(self.state_dir.join(name)).ok()
     }
 
     fn has_key(&self) -> bool {
-        let files = fs::read_dir(&self.keys_dir).into_iter().flatten().flatten().map(|entry| entry.path());
-        let files = files.filter(|path| path.extension().is_some_and(|extension| extension == "pub"));
-        files.flat_map(fs::read_to_string).any(|text| crate::release::has_public_key(&text))
+        let Ok(entries) = fs::read_dir(&self.keys_dir) else { return false };
+        let paths = entries.flatten().map(|entry| entry.path());
+        let key_files = paths.filter(|path| path.extension().is_some_and(|extension| extension == "pub"));
+        key_files.flat_map(fs::read_to_string).any(|text| crate::release::has_public_key(&text))
     }
 
     /// Does what the plan asks for, and returns the report from before.
     fn follow(&self, plan: &InstallerPlan) -> Installation {
         let installation = self.installation();
-        if let Some(Err(error)) = installation.installer.as_ref().map(|installer| self.act(installer, plan)) {
+        if let Some(installer) = &installation.installer
+            && let Err(error) = self.act(installer, plan)
+        {
             tracing::warn!(%error, "the installer of this host has not got its plan");
         }
         installation
@@ -120,15 +142,19 @@ impl Service {
 
     fn act(&self, installer: &Installer, plan: &InstallerPlan) -> io::Result<()> {
         let attempt = installer.attempt.as_ref();
-        // The way back stays open until the installer has finished.
+        // While an upgrade runs, `oldest` must not rise: the installer may still have to go back.
         if attempt.is_some_and(|attempt| attempt.state == AttemptState::Running) {
             return Ok(());
         }
+
         // A server cannot lock a host out of upgrades by naming a version that the host has never run.
-        let finalised = plan.finalised.map(|finalised| finalised.min(self.version));
-        if let Some(oldest) = finalised.filter(|finalised| *finalised > installer.oldest) {
-            replace(&self.state_dir, "oldest", &format!("{oldest}\n"))?;
+        if let Some(finalised) = plan.finalised {
+            let oldest = finalised.min(self.version);
+            if oldest > installer.oldest {
+                replace(&self.state_dir, "oldest", &format!("{oldest}\n"))?;
+            }
         }
+
         match &plan.order {
             Some(order) if attempt.is_none_or(|attempt| attempt.order != order.id) => self.pass_on(order),
             _ => Ok(()),
@@ -137,12 +163,10 @@ impl Service {
 
     fn pass_on(&self, order: &InstallOrder) -> io::Result<()> {
         let InstallOrder { id, version, release_url } = order;
-        if [id, release_url]
-            .iter()
-            .any(|text| text.is_empty() || !text.bytes().all(|byte| byte.is_ascii_graphic()))
-        {
+        if !is_single_word(id) || !is_single_word(release_url) {
             return Err(io::Error::other("the order has an invalid id or URL"));
         }
+
         replace(&self.run_dir, "order", &format!("{id}\n{version}\n{release_url}\n"))?;
         let status = Command::new("systemctl")
             .args(["start", "--no-block", UNIT])
@@ -150,6 +174,10 @@ impl Service {
             .status()?;
         if status.success() { Ok(()) } else { Err(io::Error::other(format!("{UNIT} cannot be started"))) }
     }
+}
+
+fn is_single_word(text: &str) -> bool {
+    !text.is_empty() && text.bytes().all(|byte| byte.is_ascii_graphic())
 }
 
 fn parse_result(text: &str) -> Option<Attempt> {

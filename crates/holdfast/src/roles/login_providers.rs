@@ -11,6 +11,7 @@ use holdfast_server::{
 use holdfast_types::Name;
 use serde::Deserialize;
 use std::{
+    fmt::Display,
     fs,
     net::SocketAddr,
     os::unix::fs::MetadataExt as _,
@@ -45,15 +46,10 @@ struct ProviderEntry {
 /// # Errors
 /// The file cannot be read or is invalid.
 pub fn load(path: &Path, listen: SocketAddr) -> Result<Settings, Failure> {
-    let failed = |why: String| {
-        Failure::usage(
-            format!("{}: {why}", path.display()),
-            "set url, and in each [[provider]] table: name, issuer, client_id and client_secret_file",
-        )
-    };
-    let text = files::read_text(path, PROVIDERS_FILE_BYTES).map_err(|error| failed(error.to_string()))?;
+    let text = files::read_text(path, PROVIDERS_FILE_BYTES).map_err(|error| invalid_file(path, error))?;
     let file: ProvidersFile =
-        toml::from_str(&text).map_err(|error| failed(error.to_string().trim_end().to_owned()))?;
+        toml::from_str(&text).map_err(|error| invalid_file(path, error.to_string().trim_end()))?;
+
     let dir = path.parent().unwrap_or(Path::new("."));
     let mut providers = Vec::new();
     for ProviderEntry { name, title, issuer, client_id, client_secret_file } in file.provider {
@@ -61,26 +57,37 @@ pub fn load(path: &Path, listen: SocketAddr) -> Result<Settings, Failure> {
         let client_secret = secret(&dir.join(client_secret_file))?;
         providers.push(Provider { name, title, issuer, client_id, client_secret });
     }
+
     let settings = Settings { url: file.url, providers };
-    settings.check().map_err(|error| failed(error_chain(&error)))?;
-    // On loopback it can be behind a proxy that speaks TLS.
+    settings.check().map_err(|error| invalid_file(path, error_chain(&error)))?;
+
+    // A server on loopback may have any URL, because it can be behind a proxy that speaks TLS.
     if !listen.ip().is_loopback() && !settings.url.starts_with("https:") {
         let why = format!("url {:?}: must begin with https: on {listen} this server uses TLS", settings.url);
-        return Err(failed(why));
+        return Err(invalid_file(path, why));
     }
     Ok(settings)
 }
 
+fn invalid_file(path: &Path, why: impl Display) -> Failure {
+    Failure::usage(
+        format!("{}: {why}", path.display()),
+        "set url, and in each [[provider]] table: name, issuer, client_id and client_secret_file",
+    )
+}
+
 fn secret(path: &Path) -> Result<Secret, Failure> {
-    let failed = |why: String| {
-        Failure::usage(format!("{}: {why}", path.display()), format!("chmod 600 {}", path.display()))
-    };
-    let mode = fs::metadata(path).map_err(|error| failed(error.to_string()))?.mode();
+    let mode = fs::metadata(path).map_err(|error| unusable_secret(path, error))?.mode();
     if mode & OTHERS != 0 {
-        return Err(failed("other users can read this file, and it holds a secret".to_owned()));
+        return Err(unusable_secret(path, "other users can read this file, and it holds a secret"));
     }
-    let text = files::read_text(path, PROVIDERS_FILE_BYTES).map_err(|error| failed(error.to_string()))?;
+
+    let text = files::read_text(path, PROVIDERS_FILE_BYTES).map_err(|error| unusable_secret(path, error))?;
     Ok(Secret::from_text(text.trim()))
+}
+
+fn unusable_secret(path: &Path, why: impl Display) -> Failure {
+    Failure::usage(format!("{}: {why}", path.display()), format!("chmod 600 {}", path.display()))
 }
 
 #[cfg(test)]

@@ -61,11 +61,13 @@ impl Machine {
 
     async fn stop(&self, mut children: Vec<Supervised>) {
         let draining = children.pop_if(|last| self.routing.drain_in_background && last.is("edge"));
-        // The edge first: its open connections finish while everything else runs.
+
+        // The edge stops first, so that its open connections finish while everything else still runs.
         for child in children.into_iter().rev() {
             child.stop().await;
         }
-        // Here last, because the next start accepts connections again.
+
+        // An edge that drains in the background is detached last, because the next start accepts connections again.
         if let Some(edge) = draining {
             edge.detach(self.routing.tls_listen).await;
             tracing::info!(timeout = %limits::EDGE_DRAIN, "open connections drain in the background");
@@ -81,7 +83,7 @@ impl Machine {
             .map_err(|error| Failure::cannot_start(process::error_chain(&error), None))
     }
 
-    /// The same for the addresses of its roles, and for `more`, each under its flag.
+    /// Checks that the addresses of its roles and those in `more` are free. Each address comes with its flag.
     pub fn check_ports(&self, more: &[(&'static str, SocketAddr)]) -> Result<(), Failure> {
         let mut wanted = more.to_vec();
         if self.roles.contains(&NodeRole::Edge) {
@@ -91,6 +93,7 @@ impl Machine {
         if self.roles.contains(&NodeRole::Agent) {
             wanted.push(("--agent-metrics", self.agent_metrics));
         }
+
         let Some((flag, address, error)) = ports::first_refused(&wanted) else { return Ok(()) };
         let why = match error.kind() {
             ErrorKind::AddrInUse => "the port is taken by another program or another flag".to_owned(),
@@ -121,15 +124,17 @@ impl Machine {
     /// The command lines of agent and edge, for these servers.
     pub fn node_roles(&self, servers: &str) -> Vec<Spec> {
         let node = ["--credential-file".into(), self.identity().into(), "--server".into(), servers.into()];
-        let spec = |role: &NodeRole| {
-            let name = role_name(*role);
+
+        let mut specs = Vec::new();
+        for &role in &self.roles {
+            let name = role_name(role);
             let mut spec = self.role(name, self.data_dir.join(name), node.clone());
-            if *role == NodeRole::Agent {
+            if role == NodeRole::Agent {
                 spec.args.extend(["--metrics".into(), self.agent_metrics.to_string().into()]);
             }
-            spec
-        };
-        self.roles.iter().map(spec).collect()
+            specs.push(spec);
+        }
+        specs
     }
 }
 
@@ -166,17 +171,20 @@ fn forwarded(given: &ArgMatches, role: &str) -> Vec<OsString> {
     let command = super::commands();
     let mut options = Vec::new();
     for arg in command.find_subcommand(role).expect("a role").get_arguments() {
-        let (id, Some(long)) = (arg.get_id().as_str(), arg.get_long()) else { continue };
-        let is_known = given.try_contains_id(id).is_ok() && !SET.contains(&long);
-        if !is_known || given.value_source(id) != Some(ValueSource::CommandLine) {
+        let id = arg.get_id().as_str();
+        let Some(long) = arg.get_long() else { continue };
+        let is_shared = given.try_contains_id(id).is_ok() && !SET.contains(&long);
+        if !is_shared || given.value_source(id) != Some(ValueSource::CommandLine) {
             continue;
         }
+
         let flag = OsString::from(format!("--{long}"));
         if arg.get_action().takes_values() {
-            let values = given.get_raw(id).into_iter().flatten();
-            options.extend(values.flat_map(|value| [flag.clone(), value.to_owned()]));
+            for value in given.get_raw(id).into_iter().flatten() {
+                options.extend([flag.clone(), value.to_owned()]);
+            }
         } else {
-            options.push(flag)
+            options.push(flag);
         }
     }
     options

@@ -70,13 +70,12 @@ pub fn run(role: Role, global: Global, command_line: &ArgMatches) -> Result<(), 
         up::quiet_on_terminal();
     }
     crate::output::init_logging(global.form(), process::LOG_FILTER);
+
     // `up` starts its children as /proc/self/exe; this is the name that `ps` shows. It does no harm if it fails.
     let _ = std::fs::write("/proc/self/comm", "holdfast");
     // Small roles would keep 2 MiB for each page that they touch (docs/decisions/0056-small-at-rest.md).
     let _ = rustix::thread::disable_transparent_huge_pages(true);
-    let helper = |ended: std::io::Result<()>| {
-        ended.map_err(|error| Failure::cannot_start(error.to_string(), Some("only an agent starts this")))
-    };
+
     match role {
         Role::Up(args) => up::run(*args, global, command_line),
         Role::Join(args) => join::run(*args, &global, command_line),
@@ -90,6 +89,7 @@ pub fn run(role: Role, global: Global, command_line: &ArgMatches) -> Result<(), 
         Role::Agent(args) => holdfast_rt::block_on(&process::runtime()?, agent::run(args, global)),
         Role::Edge(args) => holdfast_rt::block_on(&process::single_thread()?, edge::run(args, global)),
         Role::Builder { part } => builder::run(part),
-        Role::Resolver { directory } => helper(holdfast_agent::resolve(&directory)),
+        Role::Resolver { directory } => holdfast_agent::resolve(&directory)
+            .map_err(|error| Failure::cannot_start(error.to_string(), Some("only an agent starts this"))),
     }
 }

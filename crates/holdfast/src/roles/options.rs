@@ -91,9 +91,10 @@ pub struct ControlPlaneArgs {
 
 fn node_lease(text: &str) -> Result<DurationMs, String> {
     let lease = text.parse::<DurationMs>().map_err(|error| error.to_string())?;
-    let min = NODE_LEASE_MIN;
-    let max = NODE_LEASE_MAX;
-    (min..=max).contains(&lease).then_some(lease).ok_or_else(|| format!("must be {min} to {max}"))
+    if !(NODE_LEASE_MIN..=NODE_LEASE_MAX).contains(&lease) {
+        return Err(format!("must be {NODE_LEASE_MIN} to {NODE_LEASE_MAX}"));
+    }
+    Ok(lease)
 }
 
 /// Where a server gets its master key.

@@ -25,14 +25,17 @@ pub struct OverlayArgs {
 }
 
 fn endpoint(text: &str) -> Result<(IpAddr, Option<u16>), &'static str> {
-    let with_port = text.parse::<SocketAddr>().map(|address| (address.ip(), Some(address.port())));
-    let parsed = with_port.or_else(|_| text.parse::<IpAddr>().map(|ip| (ip, None))).ok();
-    let is_reachable = |(ip, port): &(IpAddr, Option<u16>)| {
-        !(ip.is_unspecified() || ip.is_multicast() || ip.is_loopback() || *port == Some(0))
+    const EXPECTED: &str =
+        "expected an address that other hosts can reach, as in 192.0.2.7 or 192.0.2.7:51820";
+
+    let (ip, port) = match text.parse::<SocketAddr>() {
+        Ok(address) => (address.ip(), Some(address.port())),
+        Err(_) => (text.parse::<IpAddr>().map_err(|_| EXPECTED)?, None),
     };
-    parsed
-        .filter(is_reachable)
-        .ok_or("expected an address that other hosts can reach, as in 192.0.2.7 or 192.0.2.7:51820")
+    if ip.is_unspecified() || ip.is_multicast() || ip.is_loopback() || port == Some(0) {
+        return Err(EXPECTED);
+    }
+    Ok((ip, port))
 }
 
 /// The directory of the overlay in the data directory of a role.

@@ -55,11 +55,15 @@ fn moved(
 ) -> Result<Option<PathBuf>, String> {
     let Some(path) = path.filter(|path| path.exists()) else { return Ok(None) };
     let before = SavedContexts::load(Some(&path)).map_err(|failure| failure.problem.detail.clone())?;
-    let is_moved = |known: &str| known == DEFAULT_SERVER || known != server && is_same_address(known, server);
-    let is_default = before.server.as_deref().is_none_or(is_moved);
-    if !is_default || !before.token.as_deref().is_some_and(is_own_token) {
+
+    let has_old_address = match before.server.as_deref() {
+        None | Some(DEFAULT_SERVER) => true,
+        Some(saved) => saved != server && is_same_address(saved, server),
+    };
+    if !has_old_address || !before.token.as_deref().is_some_and(is_own_token) {
         return Ok(None);
     }
+
     let after = SavedContexts { server: Some(server.to_owned()), ..before };
     after.save(&path).map_err(|error| format!("{}: {error}", path.display()))?;
     Ok(Some(path))
@@ -73,11 +77,13 @@ fn save(server: &str, token: &str) -> Result<String, String> {
             Err(why) => output::note(&format!("not saved for {}, but for root: {why}", user.name)),
         }
     }
+
     let path = saved_path().ok_or("there is no home directory to save it in")?;
     let mut saved = SavedContexts::load(Some(&path)).map_err(|failure| failure.problem.detail.clone())?;
     let before = saved.name();
     saved.keep(server, token);
     saved.save(&path).map_err(|error| format!("{}: {error}", path.display()))?;
+
     let name = saved.name();
     let back = if name == before {
         String::new()

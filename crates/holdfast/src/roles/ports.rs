@@ -27,14 +27,17 @@ pub fn first_refused(wanted: &[(&'static str, SocketAddr)]) -> Option<(&'static 
 /// Whether this process listens on the port of `address`; none if the kernel hides the open files of that process, as for
 /// a program with file capabilities.
 pub fn held_by(pid: u32, address: SocketAddr) -> Option<bool> {
-    let sockets: Vec<String> = ["tcp", "tcp6"]
-        .iter()
-        .filter_map(|table| fs::read_to_string(format!("/proc/{pid}/net/{table}")).ok())
-        .flat_map(|table| listening(&table, address.port()))
-        .collect();
+    let mut sockets = Vec::new();
+    for protocol in ["tcp", "tcp6"] {
+        if let Ok(table) = fs::read_to_string(format!("/proc/{pid}/net/{protocol}")) {
+            sockets.extend(listening(&table, address.port()));
+        }
+    }
+
     let open = match fs::read_dir(format!("/proc/{pid}/fd")) {
         Ok(open) => open,
-        Err(error) => return (error.kind() == std::io::ErrorKind::NotFound).then_some(false),
+        Err(error) if error.kind() == std::io::ErrorKind::NotFound => return Some(false),
+        Err(_) => return None,
     };
     let mut targets = open.flatten().filter_map(|entry| fs::read_link(entry.path()).ok());
     Some(targets.any(|target| sockets.iter().any(|socket| target.as_os_str() == socket.as_str())))
@@ -43,14 +46,15 @@ pub fn held_by(pid: u32, address: SocketAddr) -> Option<bool> {
 /// The sockets of a table that listen on this port, as the links of open files name them.
 fn listening(table: &str, port: u16) -> Vec<String> {
     let suffix = format!(":{port:04X}");
-    let socket = |line: &str| {
+    let mut sockets = Vec::new();
+    for line in table.lines().skip(1) {
         let fields: Vec<&str> = line.split_ascii_whitespace().collect();
-        let local = fields.get(1)?;
-        let state = fields.get(3)?;
-        let inode = fields.get(9)?;
-        (local.ends_with(&suffix) && *state == LISTENING).then(|| format!("socket:[{inode}]"))
-    };
-    table.lines().skip(1).filter_map(socket).collect()
+        let [_, local_address, _, state, _, _, _, _, _, inode, ..] = fields[..] else { continue };
+        if local_address.ends_with(&suffix) && state == LISTENING {
+            sockets.push(format!("socket:[{inode}]"));
+        }
+    }
+    sockets
 }
 
 #[cfg(test)]

@@ -8,7 +8,7 @@ use std::{
     path::{Path, PathBuf},
     time::{Duration, Instant},
 };
-use tokio::signal::unix::{SignalKind, signal};
+use tokio::signal::unix::{Signal, SignalKind, signal};
 use tokio_util::sync::CancellationToken;
 
 /// This program, even after its file was replaced or removed.
@@ -32,17 +32,18 @@ pub fn runtime() -> Result<tokio::runtime::Runtime, Failure> {
 /// Starts a thread with a runtime of its own for each core, or none if there is only one core. A connection of the edge stays on
 /// one of them: threads that steal each other's tasks cost it more (docs/decisions/0161-a-host-at-rest.md).
 pub fn edge_workers() -> Result<Vec<tokio::runtime::Handle>, Failure> {
-    let start = |_| {
-        let runtime = single_thread()?;
-        let handle = runtime.handle().clone();
-        let thread = std::thread::Builder::new().name("edge worker".into());
-        thread.spawn(move || runtime.block_on(std::future::pending::<()>())).map_err(no_threads)?;
-        Ok(handle)
-    };
     match std::thread::available_parallelism().map_or(1, usize::from) {
         1 => Ok(Vec::new()),
-        cores => (0..cores).map(start).collect(),
+        cores => (0..cores).map(|_| start_edge_worker()).collect(),
     }
+}
+
+fn start_edge_worker() -> Result<tokio::runtime::Handle, Failure> {
+    let runtime = single_thread()?;
+    let handle = runtime.handle().clone();
+    let thread = std::thread::Builder::new().name("edge worker".into());
+    thread.spawn(move || runtime.block_on(std::future::pending::<()>())).map_err(no_threads)?;
+    Ok(handle)
 }
 
 /// A runtime on the calling thread.
@@ -84,11 +85,9 @@ pub fn return_large_buffers() {
 /// Is cancelled at the first SIGTERM or SIGINT. A second SIGINT ends the process immediately. A second SIGTERM does
 /// not: a role gets one from the service manager that stops all processes of a service, and one from `up`.
 pub fn shutdown_signal() -> Result<CancellationToken, Failure> {
-    let listen = |kind| {
-        signal(kind).map_err(|error| Failure::cannot_start(format!("cannot receive signals: {error}"), None))
-    };
-    let mut term = listen(SignalKind::terminate())?;
-    let mut int = listen(SignalKind::interrupt())?;
+    let mut term = listen_for(SignalKind::terminate())?;
+    let mut int = listen_for(SignalKind::interrupt())?;
+
     let shutdown = CancellationToken::new();
     let cancel = shutdown.clone();
     tokio::spawn(async move {
@@ -98,11 +97,16 @@ pub fn shutdown_signal() -> Result<CancellationToken, Failure> {
         }
         tracing::info!("stopping");
         cancel.cancel();
+
         int.recv().await;
         tracing::warn!("interrupted again; exiting immediately");
         std::process::exit(1);
     });
     Ok(shutdown)
+}
+
+fn listen_for(kind: SignalKind) -> Result<Signal, Failure> {
+    signal(kind).map_err(|error| Failure::cannot_start(format!("cannot receive signals: {error}"), None))
 }
 
 /// Creates a data directory and gives its absolute path. Refuses one that this version cannot read.

@@ -66,18 +66,21 @@ pub(crate) struct Plan {
 pub fn finish(data_dir: &Path) -> Result<(), Failure> {
     let stage = data_dir.join(STAGE);
     let plan = plan_of(data_dir, &stage.join(PLAN))?;
-    // A recovery may have been interrupted before its last step.
-    if plan.is_none() && !(stage.exists() && data_dir.join(DONE).exists()) {
+    // A recovery that was interrupted before its last step has moved its plan, but has left the stage.
+    let has_leftover_stage = stage.exists() && data_dir.join(DONE).exists();
+    if plan.is_none() && !has_leftover_stage {
         return Ok(());
     }
+
     let disk: Arc<dyn Disk> = Arc::new(RealDisk);
     let (journal, _) = Journal::open(&disk, data_dir).map_err(|error| journal_failure(&error))?;
     let Some(plan) = plan else {
-        return fs::remove_dir_all(&stage).map_err(|error| failed(data_dir, &about(&stage)(error)));
+        return fs::remove_dir_all(&stage).map_err(about(&stage)).map_err(|why| failed(data_dir, &why));
     };
+
     let settings = settings(data_dir)?;
-    let found = execute(&disk, data_dir, &plan, &settings).map_err(|why| failed(data_dir, &why))?;
-    executed(&journal, data_dir, &plan, &found);
+    let log_end = execute(&disk, data_dir, &plan, &settings).map_err(|why| failed(data_dir, &why))?;
+    executed(&journal, data_dir, &plan, &log_end);
     Ok(())
 }
 
@@ -96,9 +99,10 @@ pub(crate) fn plan_of(data_dir: &Path, path: &Path) -> Result<Option<Plan>, Fail
         let what = format!("{} is of version {version}; start the Holdfast that wrote it", path.display());
         return Err(Failure::local(what));
     }
-    let owner = wal::owner(&RealDisk, &data_dir.join("log"));
-    let owner = owner.map_err(|error| log_failure(&error))?;
-    Ok(owner.is_some_and(|owner| owner == (plan.cluster.clone(), plan.node)).then_some(plan))
+
+    let owner = wal::owner(&RealDisk, &data_dir.join("log")).map_err(|error| log_failure(&error))?;
+    let has_begun = owner.is_some_and(|(cluster, node)| cluster == plan.cluster && node == plan.node);
+    Ok(has_begun.then_some(plan))
 }
 
 /// Creates a new authority and certificate beside the old ones, and writes the plan last.
@@ -108,53 +112,64 @@ pub(crate) fn stage(data_dir: &Path, plan: &Plan) -> Result<(), String> {
         Err(error) if error.kind() != io::ErrorKind::NotFound => return Err(about(&dir)(error)),
         _ => RealDisk.create_dir(&dir).map_err(|error| error.to_string())?,
     }
+
     let now = SystemClock.now();
     let authority = Authority::make(&plan.cluster, now).map_err(|error| process::error_chain(&error))?;
     authority.save(&dir).map_err(|error| process::error_chain(&error))?;
     let identity = authority.issue(plan.node, now).map_err(|error| process::error_chain(&error))?;
     identity.save(&dir).map_err(|error| process::error_chain(&error))?;
+
     let text = serde_json::to_vec(plan).expect("a plan is plain data");
     holdfast_rt::replace_file(&RealDisk, &dir.join(PLAN), &text).map_err(|error| error.to_string())?;
     RealDisk.sync_dir(data_dir).map_err(|error| error.to_string())
 }
 
-/// Executes the plan; each step may be done already.
+/// Executes the plan, and returns the end of the recovered log. A step that is done already is skipped or repeated safely.
 pub(crate) fn execute(
     disk: &Arc<dyn Disk>,
     data_dir: &Path,
     plan: &Plan,
     settings: &Settings,
 ) -> Result<Position, String> {
-    let dir = data_dir.join("log");
+    let log_dir = data_dir.join("log");
     let why = serde_json::to_vec(&plan.why).expect("plain data");
-    let found = holdfast_log::cluster::recover(disk, &dir, &plan.cluster, plan.node, settings.member(), &why);
-    let found = found.map_err(|error| process::error_chain(&error))?;
+    let log_end =
+        holdfast_log::cluster::recover(disk, &log_dir, &plan.cluster, plan.node, settings.member(), &why)
+            .map_err(|error| process::error_chain(&error))?;
+
+    // The staged certificates replace the old ones, which are kept under another name.
     let stage = data_dir.join(STAGE);
     let peer = data_dir.join(PEER);
-    let old = old_peer_dir(data_dir, plan.old_node);
-    let sync = |dir: &Path| disk.sync_dir(dir).map_err(|error| error.to_string());
-    let new = stage.join(PEER);
-    if new.exists() {
+    let staged_peer = stage.join(PEER);
+    if staged_peer.exists() {
         if peer.exists() {
-            fs::rename(&peer, &old).map_err(about(&old))?;
-            sync(data_dir)?;
+            let old_peer = old_peer_dir(data_dir, plan.old_node);
+            fs::rename(&peer, &old_peer).map_err(about(&old_peer))?;
+            sync_dir(disk, data_dir)?;
         }
-        fs::rename(&new, &peer).map_err(about(&peer))?;
-        sync(&stage)?;
-        sync(data_dir)?;
+        fs::rename(&staged_peer, &peer).map_err(about(&peer))?;
+        sync_dir(disk, &stage)?;
+        sync_dir(disk, data_dir)?;
     }
-    // The log still lists the servers of the old cluster, and a database belongs to that.
-    let recovered_at = Some(found.tail.event.get());
-    let postgres = settings.postgres.clone().filter(|_| plan.keeps_database);
-    let settings = Settings { joined: false, recovered_at, postgres, ..settings.clone() };
-    settings.save(data_dir).map_err(|error| process::error_chain(&error))?;
-    // The plan is moved first: without it the rest has no meaning.
+
+    // The settings record where the recovery was, because the log still lists the servers of the old cluster. A database
+    // belongs to the old cluster too, unless the plan keeps it.
+    let recovered_at = Some(log_end.tail.event.get());
+    let postgres = if plan.keeps_database { settings.postgres.clone() } else { None };
+    let new_settings = Settings { joined: false, recovered_at, postgres, ..settings.clone() };
+    new_settings.save(data_dir).map_err(|error| process::error_chain(&error))?;
+
+    // The plan leaves the stage first, because a stage without a plan is only a leftover.
     fs::rename(stage.join(PLAN), data_dir.join(DONE)).map_err(about(&stage))?;
-    sync(&stage)?;
-    sync(data_dir)?;
+    sync_dir(disk, &stage)?;
+    sync_dir(disk, data_dir)?;
     fs::remove_dir_all(&stage).map_err(about(&stage))?;
-    sync(data_dir)?;
-    Ok(found)
+    sync_dir(disk, data_dir)?;
+    Ok(log_end)
+}
+
+fn sync_dir(disk: &Arc<dyn Disk>, dir: &Path) -> Result<(), String> {
+    disk.sync_dir(dir).map_err(|error| error.to_string())
 }
 
 /// Where the old certificates are kept.
@@ -191,8 +206,10 @@ pub(crate) fn note(
 }
 
 /// Logs the execution. The recovery stays done if that fails, and the journal has its confirmation.
-pub(crate) fn executed(journal: &Journal, data_dir: &Path, plan: &Plan, found: &Position) {
-    if let Err(failure) = note(journal, data_dir, plan, &found.tail, Ended::Executed, position(&found.tail)) {
+pub(crate) fn executed(journal: &Journal, data_dir: &Path, plan: &Plan, log_end: &Position) {
+    if let Err(failure) =
+        note(journal, data_dir, plan, &log_end.tail, Ended::Executed, position(&log_end.tail))
+    {
         output::note(&format!("note: {}", failure.problem.detail));
     }
 }

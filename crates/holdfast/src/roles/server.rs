@@ -41,16 +41,19 @@ pub struct ServerArgs {
     pub control: ControlPlaneArgs,
 }
 
-/// Runs a server until it is stopped. `passed_on`: the options for servers that join.
+/// Runs a server until it is stopped. `passed_on` is the text of the options that it gives to servers that join.
 pub async fn run(args: ServerArgs, passed_on: String) -> Result<(), Failure> {
     process::return_large_buffers();
     installer::note_start("server");
     let shutdown = process::shutdown_signal()?;
     let data_dir = process::data_dir(&args.common.data_dir)?;
     recovery_plan::finish(&data_dir)?;
+
     let control = args.control;
-    let providers =
-        control.providers.as_deref().map(|file| login_providers::load(file, args.listen)).transpose()?;
+    let providers = match &control.providers {
+        Some(file) => Some(login_providers::load(file, args.listen)?),
+        None => None,
+    };
     let config = Config {
         data_dir: data_dir.clone(),
         listen: args.listen,
@@ -68,6 +71,7 @@ pub async fn run(args: ServerArgs, passed_on: String) -> Result<(), Failure> {
         registries: control.egress.registries()?,
         console: Some(holdfast_console::router),
     };
+
     let server = match Server::start_unless(config, shutdown.clone()).await {
         Ok(server) => server,
         Err(ServerError::Log { source: LogError::Stopped, .. }) => {
@@ -76,22 +80,25 @@ pub async fn run(args: ServerArgs, passed_on: String) -> Result<(), Failure> {
         }
         Err(error) => return Err(start_failure(&error, &data_dir)),
     };
+
     server.core().heartbeats().set_lease(control.node_lease);
     installer::connect("server", server.versions().installer.clone());
     if let Some(url) = control.release_url.or(crate::release::URL.map(str::to_owned)) {
-        server
-            .versions()
-            .releases
-            .get_or_init(|| ReleaseSettings { url, checks_daily: !control.no_release_check });
+        let releases = ReleaseSettings { url, checks_daily: !control.no_release_check };
+        server.versions().releases.get_or_init(|| releases);
     }
     server.introduce(args.name.unwrap_or_else(crate::node_names::host_name), passed_on);
+
     let url = server.url();
-    if let Some(secret) = server.first_owner().filter(|_| !args.leave_owner_token) {
+    if let Some(secret) = server.first_owner()
+        && !args.leave_owner_token
+    {
         owner_token::hand_over(&url, secret.reveal(), &data_dir);
     }
     if url.starts_with("https://") {
         owner_token::update_context(&url, |token| server.knows(token));
     }
+
     tracing::info!(%url, data_dir = %data_dir.display(), "the server is running");
     sd_notify::ready("serving");
     server.run(shutdown).await.map_err(|error| Failure::local(error_chain(&error)))?;
@@ -108,6 +115,7 @@ async fn backups(args: &BackupsArgs, data_dir: &Path) -> Result<Settings, Failur
             "openssl rand -base64 32 > backup.key && chmod 600 backup.key; --backup-key-file backup.key";
         return Err(Failure::usage(what, next));
     }
+
     let destination = match &args.backup_to {
         Some(url) => Some((url.clone(), key.read().await?)),
         None => None,
@@ -123,7 +131,7 @@ async fn backups(args: &BackupsArgs, data_dir: &Path) -> Result<Settings, Failur
     };
     settings.check().map_err(|error| {
         let next = "holdfast server --help describes the --backup-… options";
-        let flag = args.backup_to.as_ref().map_or_else(String::new, |url| format!("--backup-to {url}: "));
+        let flag = args.backup_to.as_ref().map(|url| format!("--backup-to {url}: ")).unwrap_or_default();
         Failure::usage(format!("{flag}{}", error_chain(&error)), next)
     })?;
     Ok(settings)
@@ -145,22 +153,27 @@ pub fn start_failure(error: &ServerError, data_dir: &Path) -> Failure {
             Some(OpenError::Locked { .. }) => {
                 Some("holdfast cluster status (shows the server that is running here already)")
             }
-            // The error says what to do.
-            None
-            | Some(
-                OpenError::NewerFormat { .. }
-                | OpenError::Refused { .. }
-                | OpenError::Create(_)
-                | OpenError::Read(_)
-                | OpenError::Vote(_)
-                | OpenError::Thread(_),
-            ) => None,
-            Some(_) => Some(verify.as_str()),
+            Some(open_error) if is_damage(open_error) => Some(verify.as_str()),
+            _ => None,
         },
         ServerError::Fold { .. } => Some(verify.as_str()),
         ServerError::Begin(_) | ServerError::Ended { .. } => None,
     };
     Failure::cannot_start(error_chain(error), next)
+}
+
+/// Whether `holdfast log verify` can say more about an error. The other errors say themselves what to do.
+const fn is_damage(error: &OpenError) -> bool {
+    !matches!(
+        error,
+        OpenError::Locked { .. }
+            | OpenError::NewerFormat { .. }
+            | OpenError::Refused { .. }
+            | OpenError::Create(_)
+            | OpenError::Read(_)
+            | OpenError::Vote(_)
+            | OpenError::Thread(_)
+    )
 }
 
 /// Warns if the master key is missing beside a log from elsewhere: no log and no backup contains it.

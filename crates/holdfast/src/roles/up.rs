@@ -99,6 +99,7 @@ pub fn run(args: UpArgs, global: Global, command_line: &ArgMatches) -> Result<()
     if !args.without_agent {
         require_root()?;
     }
+
     let given = command_line.subcommand_matches("up").expect("it is this command").clone();
     let machine = Machine {
         data_dir: process::data_dir(&args.common.data_dir)?,
@@ -149,18 +150,21 @@ impl Up {
                 FirstStart::Required
             }
         };
+
         for spec in self.machine.node_roles(&self.url()) {
             children.push(Supervised::start(spec, first_start)?);
         }
         self.watch(children).await
     }
 
-    /// The server of a directory that has joined a cluster would become a voter, and stop if the enrolment fails.
+    /// Refuses a directory that has joined a cluster. Its server would become a voter, and stop if the enrolment fails.
     fn check_not_joined(&self) -> Result<(), Failure> {
         let settings = holdfast_server::cluster::Settings::load(&self.machine.data_dir);
-        if !settings.ok().flatten().is_some_and(|settings| settings.joined) {
+        let has_joined = matches!(settings, Ok(Some(settings)) if settings.joined);
+        if !has_joined {
             return Ok(());
         }
+
         let dir = self.machine.data_dir.display();
         let what = format!(
             "{dir} has joined a cluster as a server, and `up` is for the first machine; nothing was started"
@@ -200,37 +204,42 @@ impl Up {
             && client.with_timeout(READY_TIMEOUT).read(routes::HEALTH_READY, &[]).await.is_ok()
     }
 
-    /// Keeps everything running, and reports when it runs for the first time.
+    /// Restarts children that exit. Once all of them run, it hands over the owner's token and prints the greeting.
     async fn watch(&self, children: &mut [Supervised]) -> Result<(), Failure> {
         let mut is_up = false;
         let mut is_notified = false;
-        let mut exits = tokio::signal::unix::signal(tokio::signal::unix::SignalKind::child()).ok();
+        let mut child_exits = tokio::signal::unix::signal(tokio::signal::unix::SignalKind::child()).ok();
         let started = Instant::now();
+
         loop {
             for child in children.iter_mut() {
                 child.poll()?;
             }
-            if !is_up && children.iter().all(Supervised::is_settled) && self.is_ready(&children[0]).await {
-                // Last, because `enrol` uses the server's copy of the token.
+
+            if !is_up && all_settled(children) && self.is_ready(&children[0]).await {
+                // The token is handed over only now, because that deletes the server's copy, which `enrol` uses.
                 if let Some(token) = self.owner_token() {
                     owner_token::hand_over(&self.url(), &token, &self.machine.data_dir);
                 }
                 output::notes(&self.greeting());
                 is_up = true;
             }
+
             // Deployed apps need no server, so the service counts as started without one.
             if !is_notified && (is_up || started.elapsed() > NOTIFY_WAIT) {
                 sd_notify::ready("running; apps keep running when this service stops");
                 is_notified = true;
             }
+
+            // While all children run, there is nothing to poll for until one of them exits.
             if is_up
-                && children.iter().all(Supervised::is_settled)
-                && let Some(exits) = &mut exits
+                && all_settled(children)
+                && let Some(child_exits) = &mut child_exits
             {
-                exits.recv().await;
-                continue;
+                child_exits.recv().await;
+            } else {
+                tokio::time::sleep(limits::WAIT_POLL.into()).await;
             }
-            tokio::time::sleep(limits::WAIT_POLL.into()).await;
         }
     }
 
@@ -281,12 +290,14 @@ impl Up {
                 Context::new(&here)?.client
             }
         };
+
         let request = JoinTokenRequest::new(DurationMs::from_secs(600));
         let receipt = client.write(routes::JOIN_TOKENS, &[], fresh_request_id(), &request).await;
         let Some(secret) = receipt.map_err(Failure::of_read)?.result.secret else {
             return Err(Failure::cannot_start("the server gave no join token", Some("holdfast up")));
         };
-        let new = if self.args.without_agent {
+
+        let new_node = if self.args.without_agent {
             NewNode { instance_range: None, roles: vec![NodeRole::Edge], capacity: Capacity::default() }
         } else {
             NewNode {
@@ -295,8 +306,12 @@ impl Up {
                 capacity,
             }
         };
-        Identity::enrol(&self.url(), &secret, self.args.name.clone(), new, &self.machine.identity())
-            .await
-            .map(drop)
+        Identity::enrol(&self.url(), &secret, self.args.name.clone(), new_node, &self.machine.identity())
+            .await?;
+        Ok(())
     }
+}
+
+fn all_settled(children: &[Supervised]) -> bool {
+    children.iter().all(Supervised::is_settled)
 }

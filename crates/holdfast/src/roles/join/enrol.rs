@@ -19,7 +19,7 @@ use holdfast_api::{Client, ClientError, Code, EnrolRequest, routes};
 use holdfast_rt::Clock as _;
 use holdfast_server::Secret;
 use holdfast_types::{
-    Labels, Name, ZONE_LABEL, limits,
+    Labels, Name, Timestamp, ZONE_LABEL, limits,
     plan::{Capacity, NodeRole},
 };
 use serde::{Deserialize, Serialize};
@@ -40,23 +40,9 @@ struct Pending {
 /// Checks the server and the clock, enrols this machine, and stores its identity.
 pub(super) async fn run(join: &Join<'_>) -> Result<Identity, Failure> {
     let path = join.machine.data_dir.join(PENDING_FILE);
-    let before = std::fs::read_to_string(&path).ok().and_then(|text| toml::from_str::<Pending>(&text).ok());
-    let (join_token, pending) = match (join.token.as_deref().zip(join.named_servers()), before) {
-        (Some((token, named)), before) => {
-            let (secret, servers) = pinned_servers(token, named);
-            let before = before.filter(|before| before.servers == servers);
-            let credential = Secret::make(&holdfast_rt::OsRandom).reveal().to_owned();
-            (secret, before.unwrap_or(Pending { servers, credential }))
-        }
-        (None, Some(before)) => (String::new(), before),
-        (None, None) => {
-            let what = "this machine is not a node yet, so it needs a server and a join token";
-            return Err(Failure::usage(
-                what,
-                "holdfast nodes join-token (at the cluster) prints the command",
-            ));
-        }
-    };
+    let earlier = std::fs::read_to_string(&path).ok().and_then(|text| toml::from_str::<Pending>(&text).ok());
+    let (join_token, pending) = begin_or_resume(join, earlier)?;
+
     let request = EnrolRequest {
         join_token,
         name: join.args.name.clone().unwrap_or_else(host_name),
@@ -66,13 +52,38 @@ pub(super) async fn run(join: &Join<'_>) -> Result<Identity, Failure> {
         host_networks: Some(host_networks(join.args.instances.instance_range)),
         credential: Some(pending.credential.clone()),
     };
+
+    // The credential is on disk before the server sees it, so that a lost answer can be asked for again.
     check_server(&pending.servers, join.global.timeout.unwrap_or(ENROL_WAIT).into()).await?;
     store(&path, &pending)?;
     let enrolled = Identity::enrol_at(&pending.servers, &request, &join.machine.identity()).await;
     let identity = enrolled.map_err(|failure| with_name_hint(failure, &request.name))?;
-    // If it stays, it is not read again.
+
+    // An error does no harm: a machine that has an identity does not read this file again.
     let _ = std::fs::remove_file(path);
     Ok(identity)
+}
+
+/// Returns the secret of the join token and the enrolment to send. An `earlier` enrolment is resumed if it is for the
+/// same servers, or if the command line lacks a token or a server. In the last case the secret is empty.
+fn begin_or_resume(join: &Join<'_>, earlier: Option<Pending>) -> Result<(String, Pending), Failure> {
+    if let Some(token) = &join.token
+        && let Some(named) = join.named_servers()
+    {
+        let (secret, servers) = pinned_servers(token, named);
+        let credential = Secret::make(&holdfast_rt::OsRandom).reveal().to_owned();
+        let pending = match earlier {
+            Some(earlier) if earlier.servers == servers => earlier,
+            _ => Pending { servers, credential },
+        };
+        return Ok((secret, pending));
+    }
+
+    let Some(earlier) = earlier else {
+        let what = "this machine is not a node yet, so it needs a server and a join token";
+        return Err(Failure::usage(what, "holdfast nodes join-token (at the cluster) prints the command"));
+    };
+    Ok((String::new(), earlier))
 }
 
 fn store(path: &Path, pending: &Pending) -> Result<(), Failure> {
@@ -92,8 +103,11 @@ fn with_name_hint(failure: Failure, name: &Name) -> Failure {
 }
 
 fn labels(join: &Join<'_>) -> Labels {
-    let zone = join.args.zone.clone().map(|zone| (ZONE_LABEL.parse().expect("a valid name"), zone));
-    join.args.labels.iter().cloned().chain(zone).collect()
+    let mut labels: Labels = join.args.labels.iter().cloned().collect();
+    if let Some(zone) = &join.args.zone {
+        labels.insert(ZONE_LABEL.parse().expect("a valid name"), zone.clone());
+    }
+    labels
 }
 
 fn capacity(join: &Join<'_>) -> Result<Capacity, Failure> {
@@ -105,46 +119,62 @@ fn capacity(join: &Join<'_>) -> Result<Capacity, Failure> {
 
 /// Waits until one of the servers answers, and compares its clock with this machine's.
 pub(super) async fn check_server(servers: &[String], within: std::time::Duration) -> Result<(), Failure> {
-    let usage = |why: String| Failure::usage(why, "holdfast join https://HOST:7070 --token …");
-    let clients =
-        servers.iter().map(|server| Client::new(server, None).map_err(|error| usage(error.to_string())));
-    let clients = clients.collect::<Result<Vec<_>, _>>()?;
+    let mut clients = Vec::new();
+    for server in servers {
+        clients.push(Client::new(server, None).map_err(|error| invalid_servers(error.to_string()))?);
+    }
+
     let deadline = Instant::now() + within;
-    for (nth, client) in clients.iter().cycle().enumerate() {
-        let began = holdfast_rt::SystemClock.now();
-        match client.read(routes::VERSION, &[]).await {
+    for (attempt, client) in clients.iter().cycle().enumerate() {
+        let sent_at = holdfast_rt::SystemClock.now();
+        let error = match client.read(routes::VERSION, &[]).await {
             Ok(version) => {
-                let Some(at) = version.at else { return Ok(()) };
-                let behind = at.since(holdfast_rt::SystemClock.now());
-                let ahead = began.since(at);
-                let (by, how) = if behind > ahead { (behind, "behind") } else { (ahead, "ahead of") };
-                if by <= limits::CLOCK_SKEW_MAX {
-                    return Ok(());
-                }
-                let what = format!("this machine's clock is {} {how} the server's", span(by.roughly()));
-                return Err(Failure::cannot_start(what, Some(SET_CLOCK)));
+                let Some(server_time) = version.at else { return Ok(()) };
+                return check_clock(sent_at, server_time);
             }
-            Err(error) if error.is_fingerprint_mismatch() || error.is_clock_skew() => {
-                return Err(unreachable(&error));
-            }
-            Err(error) if Instant::now() >= deadline && nth + 1 >= clients.len() => {
-                return Err(unreachable(&error));
-            }
-            Err(error) if nth == 0 => tracing::info!("waiting for the server: {error}"),
-            Err(_) => {}
+            Err(error) => error,
+        };
+
+        // Waiting does not help against a wrong fingerprint or clock. Each server is asked once, even after the deadline.
+        let is_permanent = error.is_fingerprint_mismatch() || error.is_clock_skew();
+        let has_tried_all = attempt + 1 >= clients.len();
+        if is_permanent || (Instant::now() >= deadline && has_tried_all) {
+            return Err(unreachable(&error));
+        }
+
+        if attempt == 0 {
+            tracing::info!("waiting for the server: {error}");
         }
         tokio::time::sleep(limits::WAIT_POLL.into()).await;
     }
-    Err(usage("no server given".to_owned()))
+    Err(invalid_servers("no server given".to_owned()))
+}
+
+/// Refuses a clock that differs too much from the server's, which read `server_time` between `sent_at` and now.
+fn check_clock(sent_at: Timestamp, server_time: Timestamp) -> Result<(), Failure> {
+    let behind = server_time.since(holdfast_rt::SystemClock.now());
+    let ahead = sent_at.since(server_time);
+    let skew = behind.max(ahead);
+    if skew <= limits::CLOCK_SKEW_MAX {
+        return Ok(());
+    }
+
+    let direction = if behind > ahead { "behind" } else { "ahead of" };
+    let what = format!("this machine's clock is {} {direction} the server's", span(skew.roughly()));
+    Err(Failure::cannot_start(what, Some(SET_CLOCK)))
+}
+
+fn invalid_servers(why: String) -> Failure {
+    Failure::usage(why, "holdfast join https://HOST:7070 --token …")
 }
 
 fn unreachable(error: &ClientError) -> Failure {
-    let next = match (error.is_clock_skew(), error.is_fingerprint_mismatch()) {
-        (true, _) => SET_CLOCK,
-        (_, true) => "the token belongs to a different cluster: check the URL, or create a new token there",
-        _ => {
-            "check the URL, and that firewalls allow its port; `holdfast nodes join-token --advertise IP` opens another address"
-        }
+    let next = if error.is_clock_skew() {
+        SET_CLOCK
+    } else if error.is_fingerprint_mismatch() {
+        "the token belongs to a different cluster: check the URL, or create a new token there"
+    } else {
+        "check the URL, and that firewalls allow its port; `holdfast nodes join-token --advertise IP` opens another address"
     };
     Failure::new(Code::Unavailable, format!("{}; the token is not used", error_chain(error)), next)
 }

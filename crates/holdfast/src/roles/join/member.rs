@@ -69,9 +69,14 @@ const VOTE_WAIT: Duration = Duration::from_secs(2);
 pub fn passed_on(command_line: &ArgMatches) -> String {
     let given = command_line.subcommand_matches("server").expect("it is this command");
     let mut table = config_file::table("server", given);
-    let others =
-        table.keys().map(String::as_str).filter(|flag| !PASSED_ON.contains(flag) && !OWN.contains(flag));
-    let others: String = others.flat_map(|flag| [NOT_PASSED_ON, flag, "\n"]).collect();
+
+    let mut others = String::new();
+    for flag in table.keys().map(String::as_str) {
+        if !PASSED_ON.contains(&flag) && !OWN.contains(&flag) {
+            others.extend([NOT_PASSED_ON, flag, "\n"]);
+        }
+    }
+
     table.retain(|flag, _| PASSED_ON.contains(&flag));
     format!(
         "# The options of the leader when this server joined. Flags of `holdfast join` come first.\n{others}{table}"
@@ -92,10 +97,13 @@ pub(super) fn peer_listen(listen: SocketAddr) -> SocketAddr {
 pub(super) async fn admit(join: &Join<'_>, token: &ServerToken) -> Result<(), Failure> {
     let args = &join.args;
     let dir = &join.machine.data_dir;
-    if let Some(named) = join.named_servers().filter(|_| !has_joined(dir)) {
+    if let Some(named) = join.named_servers()
+        && !has_joined(dir)
+    {
         let (_, servers) = pinned_servers(&token.node_token(), named);
         enrol::check_server(&servers, join.global.timeout.unwrap_or(ENROL_WAIT).into()).await?;
     }
+
     let ip = own_address(join, &token.peer)?;
     let peers = peer_listen(args.listen);
     let settings = Settings {
@@ -107,29 +115,39 @@ pub(super) async fn admit(join: &Join<'_>, token: &ServerToken) -> Result<(), Fa
         postgres: args.database.target(None)?,
         ..Settings::default()
     };
-    let source = args.control.master_key.source();
-    let file = dir.join(OPTIONS_FILE);
-    let master_key = source.clone().unwrap_or_else(|| Source::of(dir));
-    let joiner = Joiner { settings, votes: true, master_key, options_file: Some(file.clone()) };
+    let configured_key = args.control.master_key.source();
+    let master_key = configured_key.clone().unwrap_or_else(|| Source::of(dir));
+    let options_file = dir.join(OPTIONS_FILE);
+    let joiner = Joiner { settings, votes: true, master_key, options_file: Some(options_file.clone()) };
+
     cluster::join(dir, joiner, &token.peer, &token.invitation).await.map_err(|error| failure(&error))?;
-    if source.is_none() {
+    if configured_key.is_none() {
         warn_without_master_key(dir);
     }
-    let Ok(options) = std::fs::read_to_string(&file) else {
-        // The server had joined with `cluster join`.
-        let written = files::replace_private(&file, "");
-        return written
-            .map_err(|error| Failure::local(format!("{} cannot be written: {error}", file.display())));
-    };
-    let own = config_file::table("join", &join.machine.given);
-    let named = options.lines().filter_map(|line| line.strip_prefix(NOT_PASSED_ON));
-    for flag in named.filter(|flag| !own.contains_key(*flag)) {
-        output::note(&format!(
-            "warning: the leader has --{flag}, which is not passed on: add it to {}, and restart Holdfast here",
-            file.display()
-        ));
+
+    match std::fs::read_to_string(&options_file) {
+        Ok(options) => {
+            warn_of_missing_options(join, &options, &options_file);
+            Ok(())
+        }
+        // A server that had joined with `cluster join` has no such file, and needs one to run under `join`.
+        Err(_) => files::replace_private(&options_file, "").map_err(|error| {
+            Failure::local(format!("{} cannot be written: {error}", options_file.display()))
+        }),
     }
-    Ok(())
+}
+
+/// Warns of each option that the leader has, has not passed on, and that this command line lacks.
+fn warn_of_missing_options(join: &Join<'_>, options: &str, options_file: &Path) {
+    let given_here = config_file::table("join", &join.machine.given);
+    for flag in options.lines().filter_map(|line| line.strip_prefix(NOT_PASSED_ON)) {
+        if !given_here.contains_key(flag) {
+            output::note(&format!(
+                "warning: the leader has --{flag}, which is not passed on: add it to {}, and restart Holdfast here",
+                options_file.display()
+            ));
+        }
+    }
 }
 
 fn failure(error: &JoinError) -> Failure {
@@ -148,21 +166,26 @@ fn failure(error: &JoinError) -> Failure {
         JoinError::NoAnswer(_) => Some("allow that port between the servers, then the same command"),
         _ => None,
     };
-    hint.into_iter().fold(join_failure(error), Failure::with_hint)
+
+    let failure = join_failure(error);
+    match hint {
+        Some(hint) => failure.with_hint(hint),
+        None => failure,
+    }
 }
 
 /// The address at which the others reach this machine: by default the one from which it reaches `peer`.
 fn own_address(join: &Join<'_>, peer: &str) -> Result<IpAddr, Failure> {
-    let source = |to: SocketAddr| {
-        let any =
-            if to.is_ipv4() { IpAddr::from(Ipv4Addr::UNSPECIFIED) } else { Ipv6Addr::UNSPECIFIED.into() };
-        let socket = UdpSocket::bind((any, 0)).ok()?;
-        socket.connect(to).and_then(|()| socket.local_addr()).ok().map(|own| own.ip())
-    };
     let listen = join.args.listen;
-    let given =
-        join.args.overlay.advertise.map(|(ip, _)| ip).or(Some(listen.ip()).filter(|ip| !ip.is_unspecified()));
-    match given.or_else(|| peer.to_socket_addrs().ok()?.find_map(source)) {
+    let address = if let Some((advertised, _port)) = join.args.overlay.advertise {
+        Some(advertised)
+    } else if !listen.ip().is_unspecified() {
+        Some(listen.ip())
+    } else {
+        peer.to_socket_addrs().ok().and_then(|mut addresses| addresses.find_map(source_address))
+    };
+
+    match address {
         Some(ip) if ip.is_ipv6() && listen.is_ipv4() => {
             let what = format!("other servers reach this one at {ip}, but it listens on {listen}");
             Err(Failure::usage(what, format!("the same command with --listen [::]:{}", listen.port())))
@@ -173,6 +196,18 @@ fn own_address(join: &Join<'_>, peer: &str) -> Result<IpAddr, Failure> {
             Some("create a token for another address: holdfast nodes join-token --advertise IP"),
         )),
     }
+}
+
+/// The address from which this machine would send to `destination`. Connecting a UDP socket sends nothing.
+fn source_address(destination: SocketAddr) -> Option<IpAddr> {
+    let any = if destination.is_ipv4() {
+        IpAddr::from(Ipv4Addr::UNSPECIFIED)
+    } else {
+        Ipv6Addr::UNSPECIFIED.into()
+    };
+    let socket = UdpSocket::bind((any, 0)).ok()?;
+    socket.connect(destination).ok()?;
+    Some(socket.local_addr().ok()?.ip())
 }
 
 /// The command line of the server.
@@ -192,12 +227,12 @@ pub(super) fn url(join: &Join<'_>) -> String {
 pub(super) async fn wait(join: &Join<'_>, within: DurationMs) -> Result<Ready, Failure> {
     let client = Client::new(&url(join), None).map_err(Failure::of_read)?;
     let deadline = Instant::now() + Duration::from(within);
-    let mut vote_by = None;
+    let mut vote_deadline = None;
     loop {
         match client.read(routes::HEALTH_READY, &[]).await {
             Ok(ready) => {
-                let by = *vote_by.get_or_insert(Instant::now() + VOTE_WAIT);
-                if ready.role != MemberRole::Learner || Instant::now() >= by {
+                let vote_deadline = *vote_deadline.get_or_insert(Instant::now() + VOTE_WAIT);
+                if ready.role != MemberRole::Learner || Instant::now() >= vote_deadline {
                     return Ok(ready);
                 }
             }

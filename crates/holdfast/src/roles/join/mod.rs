@@ -102,7 +102,7 @@ struct Join<'a> {
     server_token: Option<ServerToken>,
     has_server: bool,
     /// The identity of a machine that has joined before.
-    known: Option<Identity>,
+    stored_identity: Option<Identity>,
 }
 
 /// Joins, and with `--foreground` runs the roles until it is stopped.
@@ -114,24 +114,30 @@ pub fn run(args: JoinArgs, global: &Global, command_line: &ArgMatches) -> Result
         service::prepare(&given, &args.common.data_dir)?
     };
     let data_dir = process::data_dir(&data_dir)?;
-    let known = Identity::load(&data_dir.join(IDENTITY_FILE))?;
-    let token = token(global)?;
-    let server_token = token.as_deref().and_then(ServerToken::parse);
-    let token = server_token.as_ref().map(ServerToken::node_token).or(token);
+    let stored_identity = Identity::load(&data_dir.join(IDENTITY_FILE))?;
+
+    // A token for a server contains the token for its node.
+    let given_token = token(global)?;
+    let server_token = given_token.as_deref().and_then(ServerToken::parse);
+    let token = server_token.as_ref().map(ServerToken::node_token).or(given_token);
     let has_server = has_server(&args.roles, server_token.as_ref(), &data_dir)?;
-    // Without a token, a server that has no node starts alone again.
-    let is_only_server = has_server
-        && known.is_none()
-        && node_roles(&args.roles).is_empty()
-        && (token.is_none() || !args.roles.is_empty());
-    let roles = if is_only_server { Vec::new() } else { roles(&node_roles(&args.roles), known.as_ref())? };
+
+    // A server runs without a node if `--roles` names nothing else, or if there is no token to enrol a node with.
+    let given_node_roles = node_roles(&args.roles);
+    let wants_default_node = args.roles.is_empty() && token.is_some();
+    let has_node = stored_identity.is_some() || !given_node_roles.is_empty() || wants_default_node;
+    let roles = if has_server && !has_node {
+        Vec::new()
+    } else {
+        roles(&given_node_roles, stored_identity.as_ref())?
+    };
     if roles.contains(&NodeRole::Agent) {
         require_root()?;
     }
-    let routing = args.routing.clone();
-    let agent_metrics = args.agent_metrics;
-    let machine = Machine { data_dir, roles, routing, agent_metrics, given };
-    let join = Join { token, server_token, has_server, args, global, machine, known };
+
+    let machine =
+        Machine { data_dir, roles, routing: args.routing.clone(), agent_metrics: args.agent_metrics, given };
+    let join = Join { token, server_token, has_server, args, global, machine, stored_identity };
     if join.args.foreground {
         join.machine.supervise("join", async |children| join.in_foreground(children).await)
     } else {
@@ -139,7 +145,7 @@ pub fn run(args: JoinArgs, global: &Global, command_line: &ArgMatches) -> Result
     }
 }
 
-/// Whether this machine runs a server. A token for one is never left half used.
+/// Whether this machine runs a server. Fails if `--roles` and the kind of the token disagree.
 fn has_server(given: &[MachineRole], token: Option<&ServerToken>, data_dir: &Path) -> Result<bool, Failure> {
     let is_given = given.contains(&MachineRole::Server);
     let has_joined = member::has_joined(data_dir);
@@ -157,25 +163,29 @@ fn has_server(given: &[MachineRole], token: Option<&ServerToken>, data_dir: &Pat
 }
 
 /// The roles of the node to run, the edge last.
-fn roles(given: &[NodeRole], known: Option<&Identity>) -> Result<Vec<NodeRole>, Failure> {
-    let enrolled = known.map_or(&[][..], |identity| identity.roles.as_slice());
+fn roles(given: &[NodeRole], identity: Option<&Identity>) -> Result<Vec<NodeRole>, Failure> {
+    let enrolled = identity.map(|identity| identity.roles.as_slice()).unwrap_or_default();
     let wanted = if given.is_empty() { enrolled } else { given };
-    if let Some(new) = wanted.iter().find(|role| !enrolled.is_empty() && !enrolled.contains(role)) {
+    if !enrolled.is_empty()
+        && let Some(new) = wanted.iter().find(|role| !enrolled.contains(role))
+    {
         let what = format!("this machine has joined without the role {}", role_name(*new));
         return Err(Failure::usage(what, "the same command without --roles"));
     }
+
     let all = [NodeRole::Agent, NodeRole::Edge];
     Ok(all.into_iter().filter(|role| wanted.is_empty() || wanted.contains(role)).collect())
 }
 
 fn token(global: &Global) -> Result<Option<String>, Failure> {
-    let token = match global.token.as_deref() {
-        Some("-") => Some(files::read_text(Path::new("-"), TOKEN_BYTES).map_err(|error| {
-            Failure::local(format!("cannot read the token from standard input: {error}"))
-        })?),
-        token => token.map(str::to_owned),
-    };
-    Ok(token.map(|token| token.trim().to_owned()))
+    let Some(given) = &global.token else { return Ok(None) };
+    if given != "-" {
+        return Ok(Some(given.trim().to_owned()));
+    }
+
+    let text = files::read_text(Path::new("-"), TOKEN_BYTES)
+        .map_err(|error| Failure::local(format!("cannot read the token from standard input: {error}")))?;
+    Ok(Some(text.trim().to_owned()))
 }
 
 impl Join<'_> {
@@ -186,10 +196,13 @@ impl Join<'_> {
 
     /// The stored identity with the servers that are named now, if this machine has joined before.
     fn joined(&self) -> Result<Option<Identity>, Failure> {
-        let Some(mut identity) = self.known.clone() else { return Ok(None) };
+        let Some(mut identity) = self.stored_identity.clone() else { return Ok(None) };
+
         if let Some(token) = &self.token {
-            let pin = token.rsplit_once('.').map(|(_, pin)| pin);
-            if pin.is_some_and(|pin| identity.server.contains('#') && !identity.server.contains(pin)) {
+            // A token ends with the fingerprint of the cluster that has issued it.
+            let token_pin = token.rsplit_once('.').map(|(_, pin)| pin);
+            let is_pinned = identity.server.contains('#');
+            if is_pinned && token_pin.is_some_and(|pin| !identity.server.contains(pin)) {
                 let old = &identity.server;
                 let file = self.machine.identity();
                 let what =
@@ -200,10 +213,13 @@ impl Join<'_> {
             let unused = if self.server_token.is_none() { "; the token is not used" } else { "" };
             output::note(&format!("this machine is node {} already{unused}", identity.node));
         }
+
         if let Some(named) = self.named_servers() {
-            // All servers of a cluster have the same fingerprint.
-            let pin = identity.server.split(',').find_map(|server| server.split_once('#'));
-            let (_, named) = pinned_servers(&format!(".{}", pin.map_or("", |(_, pin)| pin)), named);
+            // All servers of a cluster have the same fingerprint, so the named ones get the stored one. `pinned_servers`
+            // takes it from the end of a token.
+            let pinned_url = identity.server.split(',').find_map(|server| server.split_once('#'));
+            let stored_pin = pinned_url.map_or("", |(_, pin)| pin);
+            let (_, named) = pinned_servers(&format!(".{stored_pin}"), named);
             identity.server = pinned(&named.join(","), &servers(&identity.server)).join(",");
         }
         Ok(Some(identity))
@@ -211,7 +227,7 @@ impl Join<'_> {
 
     /// Whether its node has still to enrol.
     fn is_new_node(&self) -> bool {
-        self.known.is_none() && !self.machine.roles.is_empty()
+        self.stored_identity.is_none() && !self.machine.roles.is_empty()
     }
 
     /// Finds ports that are taken, before a token is spent.
@@ -251,28 +267,42 @@ impl Join<'_> {
         self.check_ports()?;
         let identity = self.enrol().await?.map(|identity| self.with_own_server(identity));
         forget_token()?;
-        let server = self.has_server.then(|| member::spec(self));
-        let node = identity.iter().flat_map(|identity| self.machine.node_roles(&identity.server));
-        for spec in server.into_iter().chain(node) {
-            children.push(Supervised::start(spec, FirstStart::Retried)?);
+
+        if self.has_server {
+            children.push(Supervised::start(member::spec(self), FirstStart::Retried)?);
         }
+        if let Some(identity) = &identity {
+            for spec in self.machine.node_roles(&identity.server) {
+                children.push(Supervised::start(spec, FirstStart::Retried)?);
+            }
+        }
+
         // Deployed apps need no server, so the service has started without one.
         sd_notify::ready("running; apps keep running when this service stops");
-        let say = |ready: Result<String, Failure>| match ready {
-            Ok(text) => output::notes(&text),
-            Err(failure) => tracing::warn!("{}; deployed apps need no server", failure.problem.detail),
-        };
         let report = async {
-            if self.has_server {
-                say(member::wait(self, JOIN_READY_TIMEOUT).await.map(|server| member::text(&server)));
-            }
-            if let Some(identity) = &identity {
-                let node = ready::wait(identity, &self.machine.data_dir, JOIN_READY_TIMEOUT).await;
-                say(node.map(|node| ready::text(&node)));
-            }
+            self.report_readiness(identity.as_ref()).await;
             Ok(())
         };
         tokio::try_join!(report, keep_running(children)).map(drop)
+    }
+
+    /// Waits for the server and then for the node, and says how each has turned out.
+    async fn report_readiness(&self, identity: Option<&Identity>) {
+        if self.has_server {
+            let server = member::wait(self, JOIN_READY_TIMEOUT).await;
+            report(server.map(|server| member::text(&server)));
+        }
+        if let Some(identity) = identity {
+            let node = ready::wait(identity, &self.machine.data_dir, JOIN_READY_TIMEOUT).await;
+            report(node.map(|node| ready::text(&node)));
+        }
+    }
+}
+
+fn report(readiness: Result<String, Failure>) {
+    match readiness {
+        Ok(text) => output::notes(&text),
+        Err(failure) => tracing::warn!("{}; deployed apps need no server", failure.problem.detail),
     }
 }
 
@@ -287,12 +317,13 @@ async fn keep_running(children: &mut [Supervised]) -> Result<(), Failure> {
 /// inherit. Returns if there is none.
 fn forget_token() -> Result<(), Failure> {
     let given: Vec<OsString> = std::env::args_os().skip(1).collect();
-    let kept = without_token(&given);
-    if kept.len() == given.len() && std::env::var_os(TOKEN_VARIABLE).is_none() {
+    let cleaned = without_token(&given);
+    if cleaned.len() == given.len() && std::env::var_os(TOKEN_VARIABLE).is_none() {
         return Ok(());
     }
+
     let error =
-        Command::new(process::EXECUTABLE).arg0("holdfast").args(kept).env_remove(TOKEN_VARIABLE).exec();
+        Command::new(process::EXECUTABLE).arg0("holdfast").args(cleaned).env_remove(TOKEN_VARIABLE).exec();
     Err(Failure::cannot_start(format!("cannot restart: {error}"), Some("the same command without --token")))
 }
 

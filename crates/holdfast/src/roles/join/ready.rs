@@ -16,11 +16,14 @@ pub(super) async fn wait(
     data_dir: &Path,
     within: DurationMs,
 ) -> Result<NodeRow, Failure> {
-    let client = |server: &String| Client::new(server, Some(identity.credential.clone()));
-    let clients: Result<Vec<_>, _> = servers(&identity.server).iter().map(client).collect();
-    let clients = clients.map_err(Failure::of_read)?;
-    let mut links_by = None;
+    let mut clients = Vec::new();
+    for server in servers(&identity.server) {
+        clients.push(Client::new(&server, Some(identity.credential.clone())).map_err(Failure::of_read)?);
+    }
+
     let deadline = Instant::now() + Duration::from(within);
+    // This is set when the node is first seen alive.
+    let mut links_deadline = None;
     let mut why = "it has no server".to_owned();
     for client in clients.iter().cycle() {
         match client.read(routes::NODE_STATUS, &[]).await {
@@ -32,10 +35,12 @@ pub(super) async fn wait(
                 why = format!("it is {}", node.state);
             }
             Ok(node) => {
-                let by = *links_by.get_or_insert(Instant::now() + Duration::from(JOIN_LINKS_TIMEOUT));
-                // A link is listed once it was probed.
+                let links_deadline =
+                    *links_deadline.get_or_insert(Instant::now() + Duration::from(JOIN_LINKS_TIMEOUT));
+                // An empty list means that no link was probed yet.
                 let is_linked = !node.links.is_empty() && node.links.iter().all(Link::is_up);
-                if is_linked || node.overlay_error.is_some() || Instant::now() >= by.min(deadline) {
+                if is_linked || node.overlay_error.is_some() || Instant::now() >= links_deadline.min(deadline)
+                {
                     return Ok(node);
                 }
             }
@@ -44,11 +49,13 @@ pub(super) async fn wait(
             }
             Err(error) => why = error.to_string(),
         }
+
         if Instant::now() >= deadline {
             break;
         }
         tokio::time::sleep(limits::WAIT_POLL.into()).await;
     }
+
     let what = format!("this machine has joined, but is not ready after {within}: {why}");
     Err(Failure::new(Code::Unavailable, what, "journalctl -u holdfast-node -n 20"))
 }
@@ -64,8 +71,14 @@ pub(super) fn text(node: &NodeRow) -> String {
     let roles: Vec<&str> = node.roles.iter().copied().map(role_name).collect();
     let state = if node.is_ready() { "ready" } else { node.apart.as_deref().unwrap_or(node.state.as_str()) };
     let mut lines = vec![format!("node {} is {state}: {}", node.name, roles.join(", "))];
-    let down = |link: &Link| Some(format!("warning: link to {}: {}", link.peer, link.error.as_ref()?));
-    lines.extend(node.links.iter().filter_map(down));
-    lines.extend(node.overlay_error.iter().map(|why| format!("warning: no overlay: {why}")));
+
+    for link in &node.links {
+        if let Some(error) = &link.error {
+            lines.push(format!("warning: link to {}: {error}", link.peer));
+        }
+    }
+    if let Some(why) = &node.overlay_error {
+        lines.push(format!("warning: no overlay: {why}"));
+    }
     lines.join("\n")
 }

@@ -12,7 +12,7 @@ use crate::{
     roles::{config_file, identity::Identity},
 };
 use clap::{ArgMatches, parser::ValueSource};
-use holdfast_api::{Code, routes};
+use holdfast_api::{ClientError, Code, routes};
 use std::{
     fs::DirBuilder,
     os::unix::fs::DirBuilderExt as _,
@@ -63,6 +63,7 @@ pub(super) fn prepare(given: &ArgMatches, data_dir: &Path) -> Result<PathBuf, Fa
             Some("the same command with sudo"),
         ));
     }
+
     let dir = if given.value_source("data_dir") == Some(ValueSource::DefaultValue) {
         saved(CONFIG_FILE)?.get("data-dir").and_then(Value::as_str).unwrap_or(DATA_DIR).into()
     } else {
@@ -76,15 +77,16 @@ pub(super) fn prepare(given: &ArgMatches, data_dir: &Path) -> Result<PathBuf, Fa
 
 /// Enrols this machine, starts the service, and waits until the node is ready.
 pub(super) async fn join(join: &Join<'_>) -> Result<(), Failure> {
-    let mut units = ROLES.into_iter().chain(join.has_server.then_some(SERVER));
-    if let Some(unit) = units.find(|unit| is_on(unit)) {
-        let next = format!("to replace that: systemctl disable --now {unit}, then the same command");
-        return Err(Failure::new(
-            Code::Conflict,
-            format!("this machine is in a cluster already: it runs {unit}"),
-            next,
-        ));
+    let mut conflicting_units = ROLES.to_vec();
+    if join.has_server {
+        conflicting_units.push(SERVER);
     }
+    if let Some(unit) = conflicting_units.into_iter().find(|unit| is_on(unit)) {
+        let what = format!("this machine is in a cluster already: it runs {unit}");
+        let next = format!("to replace that: systemctl disable --now {unit}, then the same command");
+        return Err(Failure::new(Code::Conflict, what, next));
+    }
+
     let has_single = is_on(SINGLE);
     if has_single && let Err(why) = check_unused().await {
         let what = format!("this machine runs a cluster of its own in {SINGLE}, and {why}");
@@ -92,11 +94,15 @@ pub(super) async fn join(join: &Join<'_>) -> Result<(), Failure> {
             "to turn it off and keep its data: systemctl disable --now holdfast, then the same command";
         return Err(Failure::new(Code::Conflict, what, next));
     }
+
+    // While one of the two services runs, it holds the ports itself.
     if !has_single && !is_on(UNIT) {
         join.check_ports()?;
     }
+
     let identity = join.enrol().await?;
     save(join, identity.as_ref())?;
+
     if has_single {
         systemctl(&["disable", "--now", SINGLE])?;
         output::note(&format!(
@@ -105,17 +111,26 @@ pub(super) async fn join(join: &Join<'_>) -> Result<(), Failure> {
     }
     systemctl(&["enable", UNIT])?;
     systemctl(&["restart", UNIT])?;
+
+    report_when_ready(join, identity).await
+}
+
+/// Waits for the server and then for the node. The result of the command is the node, or the server if there is no node.
+async fn report_when_ready(join: &Join<'_>, identity: Option<Identity>) -> Result<(), Failure> {
     let within = join.global.timeout.unwrap_or(JOIN_READY_TIMEOUT);
+    let form = join.global.form();
+
     if join.has_server {
         let server = member::wait(join, within).await?;
         match identity {
-            Some(_) => join.global.form().note(&member::text(&server)),
-            None => join.global.form().result(&server, || member::text(&server)),
+            Some(_) => form.note(&member::text(&server)),
+            None => form.result(&server, || member::text(&server)),
         }
     }
+
     let Some(identity) = identity else { return Ok(()) };
     let node = ready::wait(&join.with_own_server(identity), &join.machine.data_dir, within).await?;
-    join.global.form().print(&node, || output::raw(format!("{}\n", ready::text(&node)).as_bytes()));
+    form.print(&node, || output::raw(format!("{}\n", ready::text(&node)).as_bytes()));
     Ok(())
 }
 
@@ -126,57 +141,73 @@ fn is_on(unit: &str) -> bool {
 
 /// Confirms that the cluster of this machine has nothing that a user has added, or says why not.
 async fn check_unused() -> Result<(), String> {
-    let unknown = |why: String| format!("whether that is in use cannot be checked ({why})");
-    let settings = saved(SINGLE_CONFIG_FILE).map_err(|failure| unknown(failure.problem.detail))?;
+    let settings = saved(SINGLE_CONFIG_FILE).map_err(|failure| cannot_check(&failure.problem.detail))?;
     let dir = Path::new(settings.get("data-dir").and_then(Value::as_str).unwrap_or("/.holdfast"));
-    // That file exists only while it holds a volume.
+
+    // The image of the pool exists only while it holds a volume.
     if dir.join("agent/pool/pool.img").exists() {
         return Err("that has volumes".to_owned());
     }
-    // The server has never come up, as when a port was taken.
+    // Without a log, the server has never come up, as when a port was taken.
     if !dir.join("log").exists() {
         return Ok(());
     }
+
     let local = Global { server: Some(DEFAULT_SERVER.to_owned()), ..Global::default() };
     let Context { client, org, .. } =
-        Context::new(&local).map_err(|failure| unknown(failure.problem.detail))?;
-    let counts = [
-        ("apps", client.rows(routes::APPS, &[&org]).await.map(|rows| rows.len()), 0),
-        ("configuration", client.rows(routes::NAMESPACES, &[&org]).await.map(|rows| rows.len()), 0),
-        ("other orgs", client.rows(routes::ORGS, &[]).await.map(|rows| rows.len()), 1),
-        ("users", client.rows(routes::MEMBERS, &[]).await.map(|rows| rows.len()), 0),
-        ("other nodes", client.rows(routes::NODES, &[]).await.map(|rows| rows.len()), 1),
-        ("other servers", client.read(routes::CLUSTER, &[]).await.map(|status| status.members.len()), 1),
-    ];
-    for (what, count, at_first) in counts {
-        match count {
-            Ok(count) if count > at_first => return Err(format!("that has {what}")),
-            // The org may not exist yet.
-            Err(error) if error.code() != Some(Code::NotFound) => return Err(unknown(error.to_string())),
-            _ => {}
-        }
+        Context::new(&local).map_err(|failure| cannot_check(&failure.problem.detail))?;
+    let apps = client.rows(routes::APPS, &[&org]).await;
+    let namespaces = client.rows(routes::NAMESPACES, &[&org]).await;
+    let orgs = client.rows(routes::ORGS, &[]).await;
+    let users = client.rows(routes::MEMBERS, &[]).await;
+    let nodes = client.rows(routes::NODES, &[]).await;
+    let cluster = client.read(routes::CLUSTER, &[]).await;
+
+    // A new cluster has one org, one node and one server.
+    check_absent("apps", apps.map(|rows| !rows.is_empty()))?;
+    check_absent("configuration", namespaces.map(|rows| !rows.is_empty()))?;
+    check_absent("other orgs", orgs.map(|rows| rows.len() > 1))?;
+    check_absent("users", users.map(|rows| !rows.is_empty()))?;
+    check_absent("other nodes", nodes.map(|rows| rows.len() > 1))?;
+    check_absent("other servers", cluster.map(|status| status.members.len() > 1))
+}
+
+fn check_absent(what: &str, is_present: Result<bool, ClientError>) -> Result<(), String> {
+    match is_present {
+        Ok(true) => Err(format!("that has {what}")),
+        Ok(false) => Ok(()),
+        // The org may not exist yet.
+        Err(error) if error.code() == Some(Code::NotFound) => Ok(()),
+        Err(error) => Err(cannot_check(&error.to_string())),
     }
-    Ok(())
+}
+
+fn cannot_check(why: &str) -> String {
+    format!("whether that is in use cannot be checked ({why})")
 }
 
 fn systemctl(arguments: &[&str]) -> Result<(), Failure> {
-    let failed = |why: &str| {
-        let what = format!("`systemctl {}` failed: {}", arguments.join(" "), why.trim());
-        Failure::cannot_start(what, Some("journalctl -u holdfast-node -n 20; then the same command"))
+    let why = match Command::new("systemctl").args(arguments).stdin(Stdio::null()).output() {
+        Ok(output) if output.status.success() => return Ok(()),
+        Ok(output) => String::from_utf8_lossy(&output.stderr).into_owned(),
+        Err(error) => error.to_string(),
     };
-    let ended = Command::new("systemctl").args(arguments).stdin(Stdio::null()).output();
-    let ended = ended.map_err(|error| failed(&error.to_string()))?;
-    if ended.status.success() { Ok(()) } else { Err(failed(&String::from_utf8_lossy(&ended.stderr))) }
+
+    let what = format!("`systemctl {}` failed: {}", arguments.join(" "), why.trim());
+    Err(Failure::cannot_start(what, Some("journalctl -u holdfast-node -n 20; then the same command")))
 }
 
 /// The settings of a service; empty if it has no file yet.
 fn saved(file: &str) -> Result<Table, Failure> {
-    let failed = |why: String| Failure::usage(format!("{file}: {why}"), "correct or delete that file");
     match std::fs::read_to_string(file) {
-        Ok(text) => text.parse().map_err(|error: toml::de::Error| failed(error.message().to_owned())),
+        Ok(text) => text.parse().map_err(|error: toml::de::Error| invalid_settings(file, error.message())),
         Err(error) if error.kind() == std::io::ErrorKind::NotFound => Ok(Table::new()),
-        Err(error) => Err(failed(error.to_string())),
+        Err(error) => Err(invalid_settings(file, &error.to_string())),
     }
+}
+
+fn invalid_settings(file: &str, why: &str) -> Failure {
+    Failure::usage(format!("{file}: {why}"), "correct or delete that file")
 }
 
 /// Adds the flags of this run to the settings of the service.
