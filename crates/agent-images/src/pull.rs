@@ -108,7 +108,7 @@ fn usable_layer(store: &Cache, access: &Access, chain: &Digest) -> Option<Arc<La
 /// Any pull may use a cached manifest: the server has read it with the rights of the release's author.
 async fn manifest(store: &Cache, source: &Source, digest: &Digest) -> Result<ImageManifest, PullError> {
     if let Some(bytes) = store.blobs.small(digest).await {
-        return ImageManifest::parse(&bytes).map_err(PullError::Image);
+        return ImageManifest::parse(&bytes).map_err(|error| PullError::Image(error.to_string()));
     }
     let (manifest, bytes) = source.manifest(digest).await?;
     store.blobs.store(digest, bytes).await?;
@@ -130,7 +130,7 @@ async fn config(
             bytes
         }
     };
-    ImageConfig::parse(&bytes, manifest.layers.len(), &Platform::host()).map_err(PullError::Image)
+    ImageConfig::parse(&bytes, manifest.layers.len(), &Platform::host()).map_err(|error| PullError::Image(error.to_string()))
 }
 
 /// Unpacks one layer, unless the pull of another image has done that in the meantime.

@@ -43,11 +43,12 @@ impl Annotated {
 
     /// The value for a document; without annotations if it needs none.
     pub fn write(self) -> Json {
-        let own = kind(&self.value);
-        let is_plain =
-            self.kind.is_none_or(|kind| kind == own) && !self.value.as_object().is_some_and(is_annotated);
+        let detected = kind(&self.value);
+        let kind = self.kind.unwrap_or(detected);
+        let is_plain = kind == detected && !self.value.as_object().is_some_and(is_annotated);
+
         let annotated = Self {
-            kind: self.kind.filter(|_| !is_plain).or((!is_plain).then_some(own)),
+            kind: if is_plain { None } else { Some(kind) },
             description: self.description.filter(|text| !text.is_empty()),
             tags: self.tags.filter(|tags| !tags.is_empty()),
             value: self.value,

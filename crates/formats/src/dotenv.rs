@@ -52,28 +52,28 @@ fn plain(value: &Json) -> String {
 }
 
 fn named(fields: &Fields) -> Result<BTreeMap<String, (&String, &Json)>, Unwritable> {
-    let mut found: BTreeMap<String, (&String, &Json)> = BTreeMap::new();
+    let mut by_variable: BTreeMap<String, (&String, &Json)> = BTreeMap::new();
     for (key, value) in fields {
         let name = variable(key);
         if value.as_str().is_some_and(|text| text.contains('\0')) {
             return Err(Unwritable::ZeroByte(key.clone()));
         }
-        if let Some((one, _)) = found.insert(name.clone(), (key, value)) {
+        if let Some((one, _)) = by_variable.insert(name.clone(), (key, value)) {
             return Err(Unwritable::SameVariable { name, one: one.clone(), other: key.clone() });
         }
     }
-    Ok(found)
+    Ok(by_variable)
 }
 
 pub(crate) fn write(fields: &Fields) -> Result<Written, Unwritable> {
     let mut written = Written::default();
     for (name, (_, value)) in named(fields)? {
         let text = plain(value);
-        let alike = match value {
+        let for_all_parsers = match value {
             Json::Number(_) | Json::Bool(_) | Json::Null => Some(text.clone()),
             _ => quoted(&text),
         };
-        if let Some(value) = alike {
+        if let Some(value) = for_all_parsers {
             written.text.extend([&name, "=", &value, "\n"]);
         } else if let Some(value) = for_shell(&text) {
             written.text.push_str(&format!("{FOR_SHELL}{name} as it is:\n{name}={value}\n"));
@@ -88,17 +88,22 @@ pub(crate) fn write(fields: &Fields) -> Result<Written, Unwritable> {
 
 /// The notation of a text that all parsers read correctly, if there is one. Unquoted only if it is read as text.
 fn quoted(text: &str) -> Option<String> {
-    let is_clear = |byte: u8| byte.is_ascii_alphanumeric() || b"_./:@%+,=-".contains(&byte);
-    if !text.is_empty() && text.bytes().all(is_clear) && !is_typed(text) {
+    let has_only_plain_bytes =
+        text.bytes().all(|byte| byte.is_ascii_alphanumeric() || b"_./:@%+,=-".contains(&byte));
+    if !text.is_empty() && has_only_plain_bytes && !is_typed(text) {
         return Some(text.to_owned());
     }
-    let is_kept = if text.contains('\'') {
-        !text.contains(['"', '$', '`', '\\'])
-    } else {
-        !text.contains("${") && !text.contains(r"\\") && !text.ends_with('\\')
-    };
-    let quote = if text.contains('\'') { '"' } else { '\'' };
-    (is_kept && !text.contains('\r')).then(|| format!("{quote}{text}{quote}"))
+    if text.contains('\r') {
+        return None;
+    }
+
+    if text.contains('\'') {
+        let may_be_expanded = text.contains(['"', '$', '`', '\\']);
+        return if may_be_expanded { None } else { Some(format!("\"{text}\"")) };
+    }
+
+    let is_changed_by_python = text.contains("${") || text.contains(r"\\") || text.ends_with('\\');
+    if is_changed_by_python { None } else { Some(format!("'{text}'")) }
 }
 
 /// The notation for a shell, if no other parser reads beyond its end.
@@ -130,43 +135,63 @@ fn is_typed(text: &str) -> bool {
 /// # Errors
 /// A line is invalid, or a name is duplicate. Errors do not quote the text, because it may be a secret.
 pub fn read(text: &str) -> Result<Vec<Variable>, Fault> {
-    let mut found: BTreeMap<String, Variable> = BTreeMap::new();
+    let mut variables: BTreeMap<String, Variable> = BTreeMap::new();
     let mut rest = text;
     let mut line = 1;
-    let mut is_for_shell = false;
+    let mut previous_line = "";
+
     while !rest.is_empty() {
-        let fault = |what: &str| Fault { position: Some((line, 1)), what: what.to_owned() };
-        let (first, mut after) = rest.split_once('\n').unwrap_or((rest, ""));
-        if !first.trim().is_empty() && !first.trim_start().starts_with('#') {
-            let start = rest.trim_start();
-            let start = start.strip_prefix("export ").unwrap_or(start);
-            let (name, value) = start.split_once('=').unwrap_or((start, ""));
-            let name = name.trim();
-            let unquoted = value.split('\n').next().unwrap_or_default();
-            let value = value.trim_start_matches([' ', '\t']);
-            if !first.contains('=') {
-                return Err(fault("missing ="));
+        let (current_line, mut after) = rest.split_once('\n').unwrap_or((rest, ""));
+        let content = current_line.trim();
+        if !content.is_empty() && !content.starts_with('#') {
+            let (variable, after_value) =
+                assignment(rest, line, previous_line).map_err(|what| fault_in(line, what))?;
+            if variables.insert(variable.name.clone(), variable).is_some() {
+                return Err(fault_in(line, "duplicate name"));
             }
-            let quote = value.chars().next().filter(|first| ['\'', '"'].contains(first));
-            let quote = quote.or(is_for_shell.then_some('\''));
-            let text = match quote {
-                Some(_) => {
-                    let (text, next) = word(value).map_err(fault)?;
-                    after = next;
-                    text
-                }
-                None => unquoted.split_once(" #").map_or(unquoted, |(value, _)| value).trim().to_owned(),
-            };
-            let variable = Variable { name: name.to_owned(), text, quote, line };
-            if found.insert(name.to_owned(), variable).is_some() {
-                return Err(fault("duplicate name"));
-            }
+            // A quoted value may span several lines.
+            after = after_value;
         }
-        is_for_shell = first.starts_with(FOR_SHELL);
-        line += rest[..rest.len() - after.len()].matches('\n').count();
+
+        let consumed = &rest[..rest.len() - after.len()];
+        line += consumed.matches('\n').count();
+        previous_line = current_line;
         rest = after;
     }
-    Ok(found.into_values().collect())
+    Ok(variables.into_values().collect())
+}
+
+/// Parses the `NAME=value` that a text begins with. Returns the variable, and the text after its last line.
+fn assignment<'a>(
+    text: &'a str,
+    line: usize,
+    previous_line: &str,
+) -> Result<(Variable, &'a str), &'static str> {
+    let trimmed = text.trim_start();
+    let statement = trimmed.strip_prefix("export ").unwrap_or(trimmed);
+    let (name, after_sign) = match statement.split_once('=') {
+        Some((name, after_sign)) if !name.contains('\n') => (name.trim().to_owned(), after_sign),
+        _ => return Err("missing ="),
+    };
+
+    let value = after_sign.trim_start_matches([' ', '\t']);
+    let quote = match value.chars().next() {
+        Some(quote @ ('\'' | '"')) => Some(quote),
+        _ if previous_line.starts_with(FOR_SHELL) => Some('\''),
+        _ => None,
+    };
+    if quote.is_some() {
+        let (text, rest) = word(value)?;
+        return Ok((Variable { name, text, quote, line }, rest));
+    }
+
+    let (unquoted, rest) = after_sign.split_once('\n').unwrap_or((after_sign, ""));
+    let without_comment = unquoted.split_once(" #").map_or(unquoted, |(value, _)| value);
+    Ok((Variable { name, text: without_comment.trim().to_owned(), quote: None, line }, rest))
+}
+
+fn fault_in(line: usize, what: &str) -> Fault {
+    Fault { position: Some((line, 1)), what: what.to_owned() }
 }
 
 /// The variables that were left out of a generated file: they are absent, but not deleted.
@@ -179,22 +204,21 @@ pub fn left_out(text: &str) -> impl Iterator<Item = &str> {
 fn word(text: &str) -> Result<(String, &str), &'static str> {
     let mut value = String::new();
     let mut quote = None;
+    let mut after_word = "";
+
     let mut letters = text.char_indices();
-    let mut end = text.len();
-    while let Some((at, letter)) = letters.next() {
+    while let Some((index, letter)) = letters.next() {
         match (quote, letter) {
             (None, '\'' | '"') => quote = Some(letter),
             (Some(open), letter) if open == letter => quote = None,
             (None, ' ' | '\t' | '\n' | '\r') => {
-                end = at;
+                after_word = &text[index..];
                 break;
             }
-            (None | Some('"'), '\\') => match (quote, letters.next().map(|(_, next)| next)) {
-                (Some(_), Some('n')) => value.push('\n'),
-                (Some(_), Some('r')) => value.push('\r'),
-                (Some(_), Some('t')) => value.push('\t'),
-                (None, Some(next)) | (_, Some(next @ ('"' | '\\' | '$' | '`' | '\''))) => value.push(next),
-                (_, next) => value.extend(std::iter::once('\\').chain(next)),
+            (None | Some('"'), '\\') => match letters.next() {
+                Some((_, escaped)) if quote.is_none() => value.push(escaped),
+                Some((_, escaped)) => push_escaped_in_quotes(&mut value, escaped),
+                None => value.push('\\'),
             },
             (_, letter) => value.push(letter),
         }
@@ -202,9 +226,22 @@ fn word(text: &str) -> Result<(String, &str), &'static str> {
     if quote.is_some() {
         return Err("unclosed quote");
     }
-    let (end, after) = text[end..].split_once('\n').unwrap_or((&text[end..], ""));
-    match end.trim() {
-        end if end.is_empty() || end.starts_with('#') => Ok((value, after)),
-        _ => Err("unexpected text after the closing quote"),
+
+    let (rest_of_line, next_lines) = after_word.split_once('\n').unwrap_or((after_word, ""));
+    let trailing = rest_of_line.trim();
+    if !trailing.is_empty() && !trailing.starts_with('#') {
+        return Err("unexpected text after the closing quote");
+    }
+    Ok((value, next_lines))
+}
+
+/// Adds what a backslash and this letter stand for in double quotes.
+fn push_escaped_in_quotes(value: &mut String, letter: char) {
+    match letter {
+        'n' => value.push('\n'),
+        'r' => value.push('\r'),
+        't' => value.push('\t'),
+        '"' | '\\' | '$' | '`' | '\'' => value.push(letter),
+        _ => value.extend(['\\', letter]),
     }
 }

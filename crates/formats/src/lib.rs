@@ -126,8 +126,11 @@ impl Fault {
 /// Converts byte offsets in `line` to lines.
 fn with_lines(text: &str, mut respelled: Vec<Respelled>) -> Vec<Respelled> {
     if !respelled.is_empty() {
-        let ends: Vec<usize> = text.match_indices('\n').map(|(at, _)| at).collect();
-        respelled.iter_mut().for_each(|each| each.line = ends.partition_point(|end| *end < each.line) + 1);
+        let line_ends: Vec<usize> = text.match_indices('\n').map(|(index, _)| index).collect();
+        for value in &mut respelled {
+            let offset = value.line;
+            value.line = line_ends.partition_point(|end| *end < offset) + 1;
+        }
     }
     respelled
 }
@@ -142,8 +145,11 @@ pub fn read(format: Format, text: &str) -> Result<Read, Fault> {
         Format::Yaml => yaml::read(text),
         Format::Toml => toml::read(text),
         Format::Env => {
-            let all = dotenv::read(text)?.into_iter().map(|found| (found.name, found.text.into()));
-            Ok(Read { fields: all.collect(), respelled: Vec::new() })
+            let fields = dotenv::read(text)?
+                .into_iter()
+                .map(|variable| (variable.name, variable.text.into()))
+                .collect();
+            Ok(Read { fields, respelled: Vec::new() })
         }
     }
 }
@@ -164,19 +170,22 @@ pub struct Written {
 impl Written {
     /// Messages about values that not every parser reads correctly.
     pub fn lost(&self) -> Vec<String> {
-        let named = |names: &[String]| match names.len() {
-            0..=LISTED_NAMES_MAX => names.join(", "),
-            all => format!("{} and {} more", names[..LISTED_NAMES_MAX].join(", "), all - LISTED_NAMES_MAX),
-        };
         let mut lost = Vec::new();
         if !self.shell_only.is_empty() {
-            lost.push(format!("only a POSIX shell reads {} correctly", named(&self.shell_only)));
+            lost.push(format!("only a POSIX shell reads {} correctly", short_list(&self.shell_only)));
         }
         if !self.left_out.is_empty() {
             let why = "parsers of .env files would read their lines as other variables";
-            lost.push(format!("left out: {}; {why}", named(&self.left_out)));
+            lost.push(format!("left out: {}; {why}", short_list(&self.left_out)));
         }
         lost
+    }
+}
+
+fn short_list(names: &[String]) -> String {
+    match names.len() {
+        0..=LISTED_NAMES_MAX => names.join(", "),
+        count => format!("{} and {} more", names[..LISTED_NAMES_MAX].join(", "), count - LISTED_NAMES_MAX),
     }
 }
 
@@ -235,10 +244,11 @@ pub fn kind(value: &Json) -> ValueKind {
 /// A value from a file or a pipe, without the line end of a single line: `echo` and editors add it, and it is no part of a
 /// password or a number. Text with more lines, as a private key, and binary values are unchanged.
 pub fn without_line_end(bytes: &[u8]) -> &[u8] {
-    let is_line =
-        |line: &&[u8]| !line.contains(&b'\n') && !line.contains(&0) && std::str::from_utf8(line).is_ok();
-    match bytes.strip_suffix(b"\n").filter(is_line) {
-        Some(line) => line.strip_suffix(b"\r").unwrap_or(line),
-        None => bytes,
+    let Some(line) = bytes.strip_suffix(b"\n") else { return bytes };
+    let is_single_line_of_text =
+        !line.contains(&b'\n') && !line.contains(&0) && std::str::from_utf8(line).is_ok();
+    if !is_single_line_of_text {
+        return bytes;
     }
+    line.strip_suffix(b"\r").unwrap_or(line)
 }

@@ -8,13 +8,13 @@ use serde_json::Value as Json;
 /// # Errors
 /// A key has a value, and there are keys inside of it.
 pub fn levels(fields: Fields) -> Result<Fields, Unwritable> {
-    let above = |key: &str| {
-        let mut parts = key.match_indices('/').map(|(at, _)| &key[..at]);
-        parts.find(|part| fields.contains_key(*part)).map(str::to_owned)
-    };
-    if let Some((outer, inner)) = fields.keys().find_map(|key| Some((above(key)?, key.clone()))) {
-        return Err(Unwritable::Inside { outer, inner });
+    for key in fields.keys() {
+        let mut levels_above = key.match_indices('/').map(|(index, _)| &key[..index]);
+        if let Some(outer) = levels_above.find(|level| fields.contains_key(*level)) {
+            return Err(Unwritable::Inside { outer: outer.to_owned(), inner: key.clone() });
+        }
     }
+
     let mut root = Fields::new();
     for (key, value) in fields {
         let mut parent = &mut root;

@@ -18,18 +18,22 @@ pub(crate) fn parsed(text: &str) -> Option<Number> {
     if let Some(hex) = hex {
         return i64::from_str_radix(&format!("{sign}{hex}"), 16).ok().map(Number::from);
     }
+
     let (whole, fraction) = digits.split_once('.').unwrap_or((digits, ""));
-    let has_digit = |text: &str| text.starts_with(|first: char| first.is_ascii_digit());
-    let is_decimal = has_digit(whole) || whole.is_empty() && has_digit(fraction);
+    let is_decimal = starts_with_digit(whole) || (whole.is_empty() && starts_with_digit(fraction));
     if !is_decimal {
         return None;
     }
+    if !digits.contains('.') {
+        return serde_json::from_str(&format!("{sign}{whole}")).ok();
+    }
+
     // JSON requires a digit on both sides of the point.
-    let zero = |missing: bool| if missing { "0" } else { "" };
-    let (point, before, behind) = if digits.contains('.') {
-        (".", zero(whole.is_empty()), zero(!has_digit(fraction)))
-    } else {
-        ("", "", "")
-    };
-    serde_json::from_str(&format!("{sign}{before}{whole}{point}{behind}{fraction}")).ok()
+    let whole = if whole.is_empty() { "0" } else { whole };
+    let padding = if starts_with_digit(fraction) { "" } else { "0" };
+    serde_json::from_str(&format!("{sign}{whole}.{padding}{fraction}")).ok()
+}
+
+fn starts_with_digit(text: &str) -> bool {
+    text.starts_with(|first: char| first.is_ascii_digit())
 }

@@ -49,12 +49,7 @@ impl Reader<'_> {
             },
             DeValue::Float(digits) => {
                 let spelled = digits.as_str();
-                // The spelling of the writer.
-                let own = || {
-                    let number = crate::number::parsed(spelled)?;
-                    (toml::Value::from(number.as_f64()?).to_string() == spelled).then_some(number)
-                };
-                if let Some(number) = number(spelled).or_else(own) {
+                if let Some(number) = number(spelled).or_else(|| float_from_writer(spelled)) {
                     return number.into();
                 }
                 self.respelled.extend(Respelled::of(|| self.path.join("/"), span.start, spelled));
@@ -65,6 +60,13 @@ impl Reader<'_> {
             DeValue::Table(table) => self.table(table).into(),
         }
     }
+}
+
+/// Parses a float that is spelled as [`write`] would spell it.
+fn float_from_writer(spelled: &str) -> Option<serde_json::Number> {
+    let number = crate::number::parsed(spelled)?;
+    let written = toml::Value::from(number.as_f64()?).to_string();
+    (written == spelled).then_some(number)
 }
 
 pub(crate) fn write(fields: &Fields) -> Result<String, Unwritable> {

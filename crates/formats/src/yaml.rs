@@ -14,6 +14,9 @@ use std::{borrow::Cow, collections::BTreeMap, fmt::Write as _};
 /// with a question mark.
 const SIMPLE_KEY_BYTES: usize = 1000;
 
+/// The parser's number for a value that has no anchor.
+const NO_ANCHOR: usize = 0;
+
 /// Words that some parser reads as a boolean or null, in any case.
 const RESERVED_WORDS: [&str; 9] = ["y", "n", "yes", "no", "on", "off", "true", "false", "null"];
 
@@ -41,7 +44,7 @@ struct Builder {
     /// The values of anchors by their numbers.
     anchors: BTreeMap<usize, Json>,
     /// The bytes that aliases have added.
-    copied: usize,
+    copied_bytes: usize,
     respelled: Vec<Respelled>,
 }
 
@@ -75,36 +78,41 @@ impl Builder {
                     *key = Some(if is_merge { Key::Merge } else { Key::Name(value.into_owned()) });
                     return self.check_key();
                 }
-                let is_text = check(tag.as_deref())? == Some("str") || !is_plain && tag.is_none();
+
+                // A tag decides before quotes do.
+                let is_text = match core_tag(tag.as_deref())? {
+                    Some(name) => name == "str",
+                    None => !is_plain,
+                };
                 let value = if is_text { value.into_owned().into() } else { self.plain(&value, at) };
                 self.put(value, anchor_id)?;
             }
             Event::SequenceStart { anchor_id, tag, .. } => {
-                check(tag.as_deref())?;
+                core_tag(tag.as_deref())?;
                 self.begin(anchor_id, Inner::List(Vec::new()))?;
             }
             Event::MappingStart { anchor_id, tag, .. } => {
-                check(tag.as_deref())?;
-                let fields = Fields::new();
-                let merged = Vec::new();
-                self.begin(anchor_id, Inner::Mapping { fields, key: None, merged })?;
+                core_tag(tag.as_deref())?;
+                let mapping = Inner::Mapping { fields: Fields::new(), key: None, merged: Vec::new() };
+                self.begin(anchor_id, mapping)?;
             }
             Event::SequenceEnd { .. } | Event::MappingEnd { .. } => {
                 let Open { anchor, inner } = self.open.pop().expect("what ends has begun");
                 self.put(inner.value()?, anchor)?;
             }
-            Event::Alias { anchor_id, .. } => {
-                let value =
-                    self.anchors.get(&anchor_id).ok_or("an alias refers to a value that contains it")?;
-                self.copied += weight(value);
-                if self.copied > limits::CONFIG_BYTES.bytes() as usize {
-                    return Err("it exceeds the namespace size limit once its aliases are expanded".into());
-                }
-                self.put(value.clone(), 0)?;
-            }
+            Event::Alias { anchor_id, .. } => self.put_copy_of(anchor_id)?,
             _ => {}
         }
         Ok(())
+    }
+
+    fn put_copy_of(&mut self, anchor: usize) -> Result<(), String> {
+        let value = self.anchors.get(&anchor).ok_or("an alias refers to a value that contains it")?;
+        self.copied_bytes += weight(value);
+        if self.copied_bytes > limits::CONFIG_BYTES.bytes() as usize {
+            return Err("it exceeds the namespace size limit once its aliases are expanded".into());
+        }
+        self.put(value.clone(), NO_ANCHOR)
     }
 
     /// The slot for the next key, if a key comes next.
@@ -136,7 +144,7 @@ impl Builder {
     }
 
     fn put(&mut self, value: Json, anchor: usize) -> Result<(), String> {
-        if anchor > 0 {
+        if anchor != NO_ANCHOR {
             self.anchors.insert(anchor, value.clone());
         }
         match self.open.last_mut().map(|open| &mut open.inner) {
@@ -164,19 +172,28 @@ impl Builder {
             "false" | "False" | "FALSE" => return false.into(),
             _ => {}
         }
-        // The spelling of the writer.
-        let own = || crate::number::parsed(text).filter(|number| spelled(number) == text);
-        if let Some(number) = number(text).or_else(own) {
+
+        // Some numbers are written in another spelling than JSON has, and those are read back as numbers too.
+        let number =
+            number(text).or_else(|| crate::number::parsed(text).filter(|number| spelled(number) == text));
+        if let Some(number) = number {
             return number.into();
         }
-        let names = self.open.iter().filter_map(|open| match &open.inner {
-            Inner::Mapping { key: Some(Key::Name(name)), .. } => Some(name.as_str()),
-            _ => None,
-        });
-        let key = || names.collect::<Vec<_>>().join("/");
-        self.respelled.extend(Respelled::of(key, at.line(), text));
+
+        self.respelled.extend(Respelled::of(|| key_path(&self.open), at.line(), text));
         text.into()
     }
+}
+
+/// The keys that lead to the next value, with slashes between them.
+fn key_path(open: &[Open]) -> String {
+    let mut names = Vec::new();
+    for level in open {
+        if let Inner::Mapping { key: Some(Key::Name(name)), .. } = &level.inner {
+            names.push(name.as_str());
+        }
+    }
+    names.join("/")
 }
 
 impl Inner {
@@ -197,12 +214,12 @@ impl Inner {
     }
 }
 
-/// Accepts only the tags of the core schema; gives the name.
-fn check(tag: Option<&Tag>) -> Result<Option<&str>, String> {
-    match tag.map(|tag| (tag, tag.core_suffix())) {
-        None => Ok(None),
-        Some((_, Some(suffix))) => Ok(Some(suffix)),
-        Some((tag, None)) => Err(format!("unknown tag {tag}")),
+/// The name of a tag, as in `str`. Refuses a tag that is not of the core schema.
+fn core_tag(tag: Option<&Tag>) -> Result<Option<&str>, String> {
+    let Some(tag) = tag else { return Ok(None) };
+    match tag.core_suffix() {
+        Some(name) => Ok(Some(name)),
+        None => Err(format!("unknown tag {tag}")),
     }
 }
 
@@ -282,11 +299,11 @@ fn spelled(number: &Number) -> String {
 
 /// Whether a text can be written as a literal block.
 fn is_block(text: &str) -> bool {
-    let is_clear = |line: &str| line.is_empty() || !line.trim().is_empty();
+    let has_line_of_spaces = text.split('\n').any(|line| !line.is_empty() && line.trim().is_empty());
     text.contains('\n')
         && !text.starts_with(char::is_whitespace)
         && text.chars().all(|letter| letter == '\n' || is_printed(letter))
-        && text.split('\n').all(is_clear)
+        && !has_line_of_spaces
 }
 
 /// Whether a character needs no escape: no control character, line end of YAML 1.1 or byte order mark.
@@ -300,15 +317,15 @@ fn is_printed(letter: char) -> bool {
 
 /// A text, quoted unless all parsers read it as text without quotes.
 fn text(text: &str) -> Cow<'_, str> {
-    let is_clear = |byte: u8| byte.is_ascii_alphanumeric() || b" _./@%+,=:-".contains(&byte);
     let is_plain = text.starts_with(|first: char| first.is_ascii_alphabetic() || first == '/')
-        && text.bytes().all(is_clear)
+        && text.bytes().all(|byte| byte.is_ascii_alphanumeric() || b" _./@%+,=:-".contains(&byte))
         && !text.ends_with([' ', ':'])
         && !text.contains(": ")
         && !RESERVED_WORDS.iter().any(|word| text.eq_ignore_ascii_case(word));
     if is_plain {
         return text.into();
     }
+
     let mut quoted = String::with_capacity(text.len() + 2);
     quoted.push('"');
     for letter in text.chars() {

@@ -53,20 +53,23 @@ impl Builds {
         if build.dockerfile.is_some() && build.dockerfile_inline.is_some() {
             return Err("a build has `dockerfile` or `dockerfile_inline`; remove one of them".to_owned());
         }
-        // Builders take these within lists of options.
-        let is_word =
-            |name: &&String| name.chars().all(|it| it.is_ascii_alphanumeric() || "._-".contains(it));
-        if let Some(name) =
-            build.secrets.keys().chain(build.args.keys()).chain(build.variables()).find(|name| !is_word(name))
-        {
+
+        // Builders take these names within lists of options, where a comma or a space would begin another option.
+        let mut names = build.secrets.keys().chain(build.args.keys()).chain(build.variables());
+        if let Some(name) = names.find(|name| !is_word(name)) {
             return Err(format!(
                 "the name {name:?} may have only letters, digits, dots, hyphens and underscores"
             ));
         }
-        let number = self.0.iter().position(|known| *known == build).unwrap_or_else(|| {
-            self.0.push(build);
-            self.0.len() - 1
-        });
+        drop(names);
+
+        let number = match self.0.iter().position(|earlier| *earlier == build) {
+            Some(number) => number,
+            None => {
+                self.0.push(build);
+                self.0.len() - 1
+            }
+        };
         Ok(format!("build:{number}"))
     }
 
@@ -74,4 +77,8 @@ impl Builds {
     pub fn get(&self, reference: &str) -> Option<&Build> {
         self.0.get(reference.strip_prefix("build:")?.parse::<usize>().ok()?)
     }
+}
+
+fn is_word(name: &str) -> bool {
+    name.chars().all(|letter| letter.is_ascii_alphanumeric() || "._-".contains(letter))
 }

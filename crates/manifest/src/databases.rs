@@ -4,7 +4,7 @@ use crate::{
     database_keys::{DATABASE_MEMORY, DATABASE_PROCESS_KEYS, DATABASE_SIZE, DATABASE_VOLUME_KEYS},
     error::Report,
     spans::Value,
-    tree::{as_written, entries, get, insert, insert_text, table, take, text_at},
+    tree::{as_written, entries, get, insert, insert_text, take, text_at},
 };
 use holdfast_types::{
     Name,
@@ -20,59 +20,83 @@ const STOP_GRACE: &str = "60s";
 
 /// Replaces `[databases]` by what it stands for.
 pub(super) fn expand(root: &mut Value<'_>, report: &mut Report<'_>) {
-    let Some(all) = take(root, "databases") else { return };
-    let is_valid =
-        |all: &&DeTable<'_>| all.len() <= DATABASES_MAX && all.values().all(|it| it.get_ref().is_table());
-    let Some(databases) = all.get_ref().as_table().filter(is_valid) else {
+    let Some(section) = take(root, "databases") else { return };
+    let Some(databases) = section.get_ref().as_table().filter(|databases| has_valid_shape(databases)) else {
         return report
-            .at(&all.span(), format!("expected up to {DATABASES_MAX} tables, as in [databases.db]"));
+            .at(&section.span(), format!("expected up to {DATABASES_MAX} tables, as in [databases.db]"));
     };
-    let mut variables = BTreeSet::new();
+
+    let mut used_variables = BTreeSet::new();
     for (key, mut database) in databases.clone() {
         let at = key.span();
-        let name = key.get_ref().parse::<Name>().map_err(|error| report.at(&at, error.to_string()));
-        let Ok(name) = name else { continue };
-        if get(root, "processes").and_then(|all| get(all, name.as_str())).is_some() {
+        let name = match key.get_ref().parse::<Name>() {
+            Ok(name) => name,
+            Err(error) => {
+                report.at(&at, error.to_string());
+                continue;
+            }
+        };
+        if get(root, "processes").and_then(|processes| get(processes, name.as_str())).is_some() {
             report.at(&at, format!("a process is named {name} too; choose another name"));
             continue;
         }
+
         let variable = take(&mut database, "variable").unwrap_or_else(|| text(&at, "DATABASE_URL"));
-        match variable.get_ref().as_str() {
-            Some(own) if variables.insert(own.to_owned()) => connect_clients(root, &name, own, &at),
-            _ => {
-                let problem = "each database needs its own variable, as in variable = \"OTHER_DATABASE_URL\"";
-                report.at(&variable.span(), problem.to_owned());
-            }
+        if let Some(variable_name) = variable.get_ref().as_str()
+            && used_variables.insert(variable_name.to_owned())
+        {
+            connect_clients(root, &name, variable_name, &at);
+        } else {
+            let problem = "each database needs its own variable, as in variable = \"OTHER_DATABASE_URL\"";
+            report.at(&variable.span(), problem.to_owned());
         }
-        for (secret, format) in login_secrets(&name).iter().zip(["database_user", "hex32"]) {
-            push(child(root, "secrets", &at), "generate", text(&at, secret.as_str()));
-            insert_text(child(child(root, "secrets", &at), "formats", &at), secret.as_str(), format);
-        }
-        let own = [
-            ("name", name.as_str()),
-            ("process", name.as_str()),
-            ("path", VOLUME_PATH),
-            ("size", DATABASE_SIZE),
-        ];
-        push(root, "volumes", part(&mut database, &at, &own, &DATABASE_VOLUME_KEYS));
-        insert(child(root, "processes", &at), name.as_str(), process(&name, database, &at, report.text));
+
+        generate_login(root, &name, &at);
+
+        // The volume takes its keys from the database first, and the process gets the rest.
+        let volume = volume(&name, &mut database, &at);
+        push(root, "volumes", volume);
+        let process = process(&name, database, &at, report.text);
+        insert(child(root, "processes", &at), name.as_str(), process);
     }
+}
+
+fn has_valid_shape(databases: &DeTable<'_>) -> bool {
+    databases.len() <= DATABASES_MAX && databases.values().all(|database| database.get_ref().is_table())
+}
+
+/// Adds the user name and the password of a database to the secrets that the server generates.
+fn generate_login(root: &mut Value<'_>, name: &Name, at: &Range<usize>) {
+    for (secret, format) in login_secrets(name).iter().zip(["database_user", "hex32"]) {
+        let secrets = child(root, "secrets", at);
+        push(secrets, "generate", text(at, secret.as_str()));
+        insert_text(child(secrets, "formats", at), secret.as_str(), format);
+    }
+}
+
+fn volume<'a>(name: &Name, database: &mut Value<'a>, at: &Range<usize>) -> Value<'a> {
+    let defaults =
+        [("name", name.as_str()), ("process", name.as_str()), ("path", VOLUME_PATH), ("size", DATABASE_SIZE)];
+    part(database, at, &defaults, &DATABASE_VOLUME_KEYS)
 }
 
 fn process<'a>(name: &Name, mut database: Value<'a>, at: &Range<usize>, source: &str) -> Value<'a> {
     let image = Database::default_image(crate::tree::number_at(&database, "version").unwrap_or_default());
-    let own = [("image", image.as_str()), ("memory", DATABASE_MEMORY), ("stop_grace", STOP_GRACE)];
-    let mut process = part(&mut database, at, &own, &DATABASE_PROCESS_KEYS);
+    let defaults = [("image", image.as_str()), ("memory", DATABASE_MEMORY), ("stop_grace", STOP_GRACE)];
+    let mut process = part(&mut database, at, &defaults, &DATABASE_PROCESS_KEYS);
+
     for (variable, secret) in ["APP_USER", "APP_PASSWORD"].into_iter().zip(login_secrets(name)) {
         insert_text(child(&mut process, "env", at), variable, &format!("${{secrets.{secret}}}"));
     }
+
+    // A number in the tree can only be parsed from a text.
     const _: () = assert!(PORT == 5432);
-    push(
-        &mut process,
-        "ports",
-        Value::new(at.clone(), DeValue::parse("5432").expect("a number").into_inner()),
-    );
-    entries(get(&mut database, "settings")).for_each(|value| as_written(value, source));
+    let port = DeValue::parse("5432").expect("a number").into_inner();
+    push(&mut process, "ports", Value::new(at.clone(), port));
+
+    for value in entries(get(&mut database, "settings")) {
+        as_written(value, source);
+    }
     insert(&mut process, "database", database);
     process
 }
@@ -85,9 +109,13 @@ fn part<'a>(
     keys: &[&str],
 ) -> Value<'a> {
     let mut part = Value::new(at.clone(), DeValue::Table(DeTable::new()));
-    defaults.iter().for_each(|(key, value)| insert_text(&mut part, key, value));
+    for (key, value) in defaults {
+        insert_text(&mut part, key, value);
+    }
     for key in keys {
-        take(database, key).into_iter().for_each(|value| insert(&mut part, key, value));
+        if let Some(value) = take(database, key) {
+            insert(&mut part, key, value);
+        }
     }
     part
 }
@@ -98,22 +126,31 @@ fn connect_clients(root: &mut Value<'_>, name: &Name, variable: &str, at: &Range
     let [user, password] = login_secrets(name).map(|secret| format!("${{secrets.{secret}|url}}"));
     let url = database::url(name.as_str(), &user, &password);
     let has_own_code = entries(get(root, "processes")).any(|process| text_at(process, "image").is_none());
-    let is_client = |workload: &Value<'_>| {
-        let needed = workload.get_ref().get("depends_on").and_then(|all| all.get_ref().as_array());
-        text_at(workload, "image").is_none()
-            || needed.is_some_and(|all| all.iter().any(|it| it.get_ref().as_str() == Some(name.as_str())))
-    };
-    let tables = table(root).into_iter().flat_map(DeTable::iter_mut);
-    let tables = tables.filter(|(key, _)| ["processes", "tasks"].contains(&&**key.get_ref()));
-    let all =
-        tables.flat_map(|(_, all)| entries(Some(all))).filter(|it| it.get_ref().get("database").is_none());
-    for workload in all.filter(|it| !has_own_code || is_client(it)) {
-        push(workload, "depends_on", text(at, name.as_str()));
-        let env = child(workload, "env", at);
-        if get(env, variable).is_none() {
-            insert(env, variable, text(at, &url));
+
+    for kind in ["processes", "tasks"] {
+        for workload in entries(get(root, kind)) {
+            let is_database = workload.get_ref().get("database").is_some();
+            if is_database || (has_own_code && !is_client(workload, name)) {
+                continue;
+            }
+
+            push(workload, "depends_on", text(at, name.as_str()));
+            let env = child(workload, "env", at);
+            if get(env, variable).is_none() {
+                insert(env, variable, text(at, &url));
+            }
         }
     }
+}
+
+/// Whether a process or a task runs the app's own image, or depends on the database.
+fn is_client(workload: &Value<'_>, database: &Name) -> bool {
+    if text_at(workload, "image").is_none() {
+        return true;
+    }
+    let dependencies = workload.get_ref().get("depends_on").and_then(|list| list.get_ref().as_array());
+    dependencies
+        .is_some_and(|names| names.iter().any(|name| name.get_ref().as_str() == Some(database.as_str())))
 }
 
 fn text<'a>(at: &Range<usize>, text: &str) -> Value<'a> {

@@ -56,6 +56,7 @@ impl Location {
         while !text.is_char_boundary(end) {
             end -= 1;
         }
+
         Box::new(Self {
             line: text[..start].matches('\n').count() + 1,
             column: text[line_start..start].chars().count() + 1,
@@ -71,12 +72,14 @@ impl fmt::Display for ManifestError {
             let next = self.next.as_ref().map_or_else(String::new, |next| format!("\n  next: {next}"));
             return write!(f, "{}: {}{next}", self.file, self.what);
         };
+
         let number = location.line.to_string();
         let margin = " ".repeat(number.len());
         // Tabs are kept, so that the caret is aligned at any tab width.
         let before: String = location.text.chars().take(location.column - 1).collect();
         let blanks: Vec<String> = before.split('\t').map(|part| " ".repeat(part.width())).collect();
         let indent = blanks.join("\t");
+
         writeln!(f, "{}:{}:{}: {}", self.file, location.line, location.column, self.what)?;
         writeln!(f, "{margin} |")?;
         writeln!(f, "{number} | {}", location.text)?;
@@ -134,14 +137,14 @@ impl<'a> Report<'a> {
         Self { file, text, env: None, spans, seen: BTreeSet::new(), errors: Vec::new() }
     }
 
-    /// Serde refuses what is written here.
+    /// Reports an error of serde about the value at `span`.
     pub(super) fn shape(&mut self, span: &Range<usize>, message: &str) {
         let path = self.spans.path_at(span).map(str::to_owned);
         let explained = explain(message, path.as_deref());
         self.add(Some(span), path, message, explained);
     }
 
-    /// What is written here has a problem.
+    /// Reports a problem of the value at `span`.
     pub(super) fn at(&mut self, span: &Range<usize>, problem: String) {
         // Finding the path takes a pass over the whole tree.
         if self.is_full() {
@@ -156,9 +159,10 @@ impl<'a> Report<'a> {
         if self.is_full() { None } else { self.spans.path_at(span).map(str::to_owned) }
     }
 
-    /// The manifest breaks a rule.
+    /// Reports a rule that the manifest breaks.
     pub(super) fn rule(&mut self, span: Option<Range<usize>>, error: &ValidationError) {
-        self.add(span.as_ref(), Some(error.path.clone()), &error.problem, (error.to_string(), None));
+        let explanation = Explanation { what: error.to_string(), next: None };
+        self.add(span.as_ref(), Some(error.path.clone()), &error.problem, explanation);
     }
 
     fn add(
@@ -166,12 +170,15 @@ impl<'a> Report<'a> {
         span: Option<&Range<usize>>,
         path: Option<String>,
         message: &str,
-        (mut what, next): (String, Option<String>),
+        Explanation { mut what, next }: Explanation,
     ) {
         if self.is_full() || !self.seen.insert((span.map(|span| span.start), message.to_owned())) {
             return;
         }
-        if let Some(env) = self.env.as_ref().filter(|_| !what.contains("environments.")) {
+
+        if let Some(env) = &self.env
+            && !what.contains("environments.")
+        {
             what.push_str(&format!(" (in environment {env})"));
         }
         let at = span.map(|span| Location::of(self.text, span));
@@ -201,58 +208,77 @@ fn other_keys(table: Option<&str>) -> Vec<&'static str> {
     }
 }
 
-/// Explains an error of the parser: what is wrong, and how to correct it.
-fn explain(message: &str, path: Option<&str>) -> (String, Option<String>) {
-    if let Some((given, mut known)) = quoted_after(message, "unknown field ") {
-        let table = table_of(path, &given);
-        known.extend(other_keys(table).into_iter().map(str::to_owned));
-        let within = table.map_or(String::new(), |table| format!(" in {table}"));
-        return (format!("unknown key `{given}`{within}"), Some(nearest(&given, &known)));
-    }
-    if let Some((given, known)) = quoted_after(message, "unknown variant ") {
-        let key = path.map_or(String::new(), |path| format!("{path}: "));
-        return (format!("{key}invalid value `{given}`"), Some(nearest(&given, &known)));
-    }
-    if let Some((key, _)) = quoted_after(message, "missing field ") {
-        let within = path.map_or("the manifest".to_owned(), str::to_owned);
-        return (
-            format!("{within} is missing the required key `{key}`"),
-            Some(format!("add {key} = {}", example(&key))),
-        );
-    }
+/// An error in the words of the manifest.
+struct Explanation {
+    what: String,
+    /// How to correct it.
+    next: Option<String>,
+}
+
+/// Rewords a message of serde about the key at `path`.
+fn explain(message: &str, path: Option<&str>) -> Explanation {
+    let prefix = path.map(|path| format!("{path}: ")).unwrap_or_default();
     let key = path.and_then(|path| path.rsplit('.').next()).unwrap_or_default();
-    let named = path.map_or(String::new(), |path| format!("{path}: "));
+
+    if let Some((given, mut valid_keys)) = quoted_after(message, "unknown field ") {
+        let table = table_of(path, &given);
+        valid_keys.extend(other_keys(table).into_iter().map(str::to_owned));
+        let within = table.map(|table| format!(" in {table}")).unwrap_or_default();
+        let what = format!("unknown key `{given}`{within}");
+        return Explanation { what, next: Some(nearest(&given, &valid_keys)) };
+    }
+
+    if let Some((given, valid_values)) = quoted_after(message, "unknown variant ") {
+        let what = format!("{prefix}invalid value `{given}`");
+        return Explanation { what, next: Some(nearest(&given, &valid_values)) };
+    }
+
+    if let Some((missing, _)) = quoted_after(message, "missing field ") {
+        let table = path.unwrap_or("the manifest");
+        let what = format!("{table} is missing the required key `{missing}`");
+        return Explanation { what, next: Some(format!("add {missing} = {}", example(&missing))) };
+    }
+
     if let Some(rest) = message.strip_prefix("invalid type: ") {
-        let (got, wanted) = rest.split_once(", expected ").unwrap_or((rest, "something else"));
+        let (actual, expected) = rest.split_once(", expected ").unwrap_or((rest, "something else"));
         let next = match unit_example(key) {
             Some(example) => format!("expected a whole number and a unit in quotes, as in {example}"),
-            None => format!("expected {}", plain(wanted)),
+            None => format!("expected {}", plain(expected)),
         };
-        return (format!("{named}is {}", plain(got)), Some(next));
+        return Explanation { what: format!("{prefix}is {}", plain(actual)), next: Some(next) };
     }
+
     if let Some(rest) = message.strip_prefix("invalid value: ") {
-        let (got, wanted) = rest.split_once(", expected ").unwrap_or((rest, "something else"));
-        return (
-            format!("{named}is {}", plain(got)),
-            Some(format!("expected {}", range(key, wanted).unwrap_or_else(|| plain(wanted)))),
-        );
+        let (actual, expected) = rest.split_once(", expected ").unwrap_or((rest, "something else"));
+        let next = format!("expected {}", range(key, expected).unwrap_or_else(|| plain(expected)));
+        return Explanation { what: format!("{prefix}is {}", plain(actual)), next: Some(next) };
     }
-    let is_service = key.contains('_') && path.and_then(|path| path.strip_prefix("processes.")) == Some(key);
-    let next = is_service.then(|| format!("name it {}, with aliases = [{key:?}]", key.replace('_', "-")));
-    (format!("{named}{message}"), next)
+
+    // A service of Compose may have an underscore in its name, and a process may not.
+    let is_process_name = path.and_then(|path| path.strip_prefix("processes.")) == Some(key);
+    let next = if is_process_name && key.contains('_') {
+        Some(format!("name it {}, with aliases = [{key:?}]", key.replace('_', "-")))
+    } else {
+        None
+    };
+    Explanation { what: format!("{prefix}{message}"), next }
 }
 
 /// The table of a key, from the path of the error: that can be the key itself or, for a table with a heading, something
 /// below it.
 fn table_of<'a>(path: Option<&'a str>, key: &str) -> Option<&'a str> {
     let path = path?;
-    let ends = path.match_indices('.').map(|(index, _)| index).chain([path.len()]);
-    let starts = std::iter::once(0).chain(path.match_indices('.').map(|(index, _)| index + 1));
-    let found = starts.zip(ends).filter(|&(start, end)| path[start..end] == *key).last();
-    match found {
-        Some((start, _)) => start.checked_sub(1).map(|end| &path[..end]),
-        None => path.rsplit_once('.').map(|(table, _)| table),
+
+    let mut rest = path;
+    while let Some((table, last)) = rest.rsplit_once('.') {
+        if last == key {
+            return Some(table);
+        }
+        rest = table;
     }
+
+    let is_at_top = rest == key;
+    if is_at_top { None } else { path.rsplit_once('.').map(|(table, _)| table) }
 }
 
 /// The valid range of a number; the parser knows only its type.
@@ -269,7 +295,7 @@ fn range(key: &str, wanted: &str) -> Option<String> {
 
 /// Serde's names of types in terms of TOML.
 fn plain(words: &str) -> String {
-    let known = match words {
+    let renamed = match words {
         "a string" | "a borrowed string" => "text in quotes",
         "u16" | "u32" | "u64" | "usize" => "a whole number",
         "f64" => "a number",
@@ -282,12 +308,12 @@ fn plain(words: &str) -> String {
             None => words,
         },
     };
-    match known.split_once(' ') {
+    match renamed.split_once(' ') {
         Some(("integer", value)) => format!("the number {value}"),
         Some(("floating", value)) => format!("the number {}", value.trim_start_matches("point ")),
         Some(("boolean", value)) => value.to_owned(),
         Some(("string", value)) => format!("the text {value}"),
-        _ => known.to_owned(),
+        _ => renamed.to_owned(),
     }
 }
 
@@ -319,17 +345,20 @@ fn quoted_after(message: &str, start: &str) -> Option<(String, Vec<String>)> {
     Some((quoted.next()?, quoted.collect()))
 }
 
-fn nearest(given: &str, known: &[String]) -> String {
-    let close = known
-        .iter()
-        .map(|word| (strsim::damerau_levenshtein(given, word), word))
-        .filter(|(distance, word)| {
-            *distance <= (word.len().max(given.len()) / 3).max(1) || word.starts_with(given)
-        })
-        .min();
-    match close {
+/// Suggests the valid word that is nearest to a misspelt one, or else lists all valid words.
+fn nearest(given: &str, valid: &[String]) -> String {
+    let mut close_words = Vec::new();
+    for word in valid {
+        let distance = strsim::damerau_levenshtein(given, word);
+        let tolerance = (word.len().max(given.len()) / 3).max(1);
+        if distance <= tolerance || word.starts_with(given) {
+            close_words.push((distance, word));
+        }
+    }
+
+    match close_words.iter().min() {
         Some((_, word)) => format!("did you mean `{word}`?"),
-        None => format!("expected one of: {}", known.join(", ")),
+        None => format!("expected one of: {}", valid.join(", ")),
     }
 }
 

@@ -4,7 +4,7 @@
 //! of an unexpected type is left as it is, for serde to refuse.
 
 use crate::{
-    build::Builds,
+    build::{Build, Builds},
     error::Report,
     spans::Value,
     tree::{
@@ -13,6 +13,7 @@ use crate::{
     },
 };
 use holdfast_types::{Name, limits, manifest::schema};
+use serde::{Deserialize as _, de::IntoDeserializer as _};
 use std::collections::BTreeMap;
 use toml::{
     Spanned,
@@ -54,6 +55,7 @@ pub(super) fn take_environments<'a>(
         );
         return overlays;
     };
+
     for (name, mut overlay) in table.clone() {
         if let Err(error) = name.get_ref().parse::<Name>() {
             report.at(&name.span(), error.to_string());
@@ -70,7 +72,7 @@ pub(super) fn take_environments<'a>(
     overlays
 }
 
-/// The tree as serde reads it, for an environment with this overlay.
+/// Applies an environment's overlay, `like` and all short forms. Returns the tree that serde reads, and its builds.
 pub(super) fn expand<'a>(
     mut root: Value<'a>,
     overlay: Option<Value<'a>>,
@@ -80,18 +82,20 @@ pub(super) fn expand<'a>(
     if let Some(overlay) = overlay {
         merge(&mut root, overlay);
     }
-    retain(&mut root, |key, value| {
-        key.get_ref() != "sleep_after" || value.get_ref().as_bool() != Some(false)
-    });
+    remove_if_false(&mut root, "sleep_after");
+
+    // The sources of volumes are found first, because `inherit` removes each `like`.
     let sources = volume_sources(&root);
     inherit(&mut root, report);
     for (task, process) in sources {
         pass_volumes(&mut root, &task, &process, report);
     }
     for task in entries(get(&mut root, "tasks")) {
-        retain(task, |key, value| key.get_ref() != VOLUMES_FROM || value.get_ref().as_bool() != Some(false));
+        remove_if_false(task, VOLUMES_FROM);
     }
+
     crate::databases::expand(&mut root, report);
+
     let mut builds = Builds::default();
     if let Some(image) = get(&mut root, "image") {
         expand_image(image, &mut builds, report);
@@ -99,18 +103,28 @@ pub(super) fn expand<'a>(
             wrap(image, "ref");
         }
     }
-    let mut room = limits::MANIFEST_BYTES;
+
+    let mut room_for_files = limits::MANIFEST_BYTES;
     for kind in WORKLOADS {
         for workload in entries(get(&mut root, kind)) {
-            get(workload, "image").into_iter().for_each(|image| expand_image(image, &mut builds, report));
+            if let Some(image) = get(workload, "image") {
+                expand_image(image, &mut builds, report);
+            }
             expand_ports(workload);
             expand_health(workload);
             expand_texts(workload, report.text);
             expand_tmpfs(workload, report);
-            elements(get(workload, "files")).for_each(|file| read_source(file, read, &mut room, report));
+            for file in elements(get(workload, "files")) {
+                read_source(file, read, &mut room_for_files, report);
+            }
         }
     }
     (root, builds)
+}
+
+/// Removes a key whose value is `false`, which means the same as no value.
+fn remove_if_false(table: &mut Value<'_>, name: &str) {
+    retain(table, |key, value| key.get_ref() != name || value.get_ref().as_bool() != Some(false));
 }
 
 /// Replaces a table with `build` by the reference that stands for the build.
@@ -119,16 +133,21 @@ fn expand_image(image: &mut Value<'_>, builds: &mut Builds, report: &mut Report<
     if let Some((key, _)) = table(image).and_then(|others| others.iter().next()) {
         report.at(&key.span(), "an image that is built has no other key; remove this or `build`".to_owned());
     }
+
     if build.get_ref().is_str() {
         wrap(&mut build, "context");
     }
-    entries(get(&mut build, "args")).for_each(|value| as_written(value, report.text));
+    for value in entries(get(&mut build, "args")) {
+        as_written(value, report.text);
+    }
+
+    // After an error, a stand-in lets the rest of the manifest be checked.
     let span = build.span();
-    let read = serde::Deserialize::deserialize(serde::de::IntoDeserializer::into_deserializer(build));
-    let read = read.map_err(|error: toml::de::Error| {
-        report.shape(&error.span().unwrap_or(span.clone()), error.message())
+    let build = Build::deserialize(build.into_deserializer()).unwrap_or_else(|error| {
+        report.shape(&error.span().unwrap_or(span.clone()), error.message());
+        Build::default()
     });
-    let reference = builds.add(read.unwrap_or_default()).unwrap_or_else(|problem| {
+    let reference = builds.add(build).unwrap_or_else(|problem| {
         report.at(&span, problem);
         "invalid".to_owned()
     });
@@ -141,45 +160,70 @@ pub(super) fn preview<'a>(
     overlays: &mut BTreeMap<String, Value<'a>>,
     env: &str,
 ) -> Value<'a> {
-    // Other routes, and redirects, cannot do without their host name or port.
-    if let Some(DeValue::Array(routes)) = get(&mut root, "routes").map(Value::get_mut) {
-        *routes = routes
-            .iter()
-            .filter(|route| is_http(route) && route.get_ref().get("redirect_to").is_none())
-            .cloned()
-            .collect();
-    }
-    elements(get(&mut root, "routes")).for_each(|route| drop(take(route, "host")));
-    elements(get(&mut root, "volumes")).for_each(|volume| drop(take(volume, "backup")));
-    entries(get(&mut root, "databases")).for_each(|database| drop(take(database, "backup")));
-    entries(get(&mut root, "tasks")).for_each(|task| drop(take(task, "schedule")));
-    for (table, key) in [("config", "namespaces"), ("network", "allow_from")] {
-        get(&mut root, table).into_iter().for_each(|table| drop(take(table, key)));
-    }
-    // A preview that sleeps runs on one host.
-    for kind in WORKLOADS {
-        for placement in entries(get(&mut root, kind)).filter_map(|workload| get(workload, "placement")) {
-            take(placement, "one_per_host");
-            take(placement, "spare_host");
-        }
-    }
+    remove_production_keys(&mut root);
     if get(&mut root, "sleep_after").is_none() {
         insert_text(&mut root, "sleep_after", PREVIEW_SLEEP_AFTER);
     }
-    for overlay in ["preview", env].into_iter().filter_map(|name| overlays.remove(name)) {
-        merge(&mut root, overlay);
+
+    for name in ["preview", env] {
+        if let Some(overlay) = overlays.remove(name) {
+            merge(&mut root, overlay);
+        }
     }
-    for task in entries(get(&mut root, "tasks")).filter(|task| task.get_ref().get("schedule").is_none()) {
-        take(task, "timezone");
+
+    // A time zone stays only if an overlay has given the task a schedule again.
+    for task in entries(get(&mut root, "tasks")) {
+        if task.get_ref().get("schedule").is_none() {
+            take(task, "timezone");
+        }
     }
     root
 }
 
+/// Removes what a preview must not take over: host names, ports, backups, schedules, and access to or from others.
+fn remove_production_keys(root: &mut Value<'_>) {
+    // Only HTTP routes to a process work with a generated host name.
+    if let Some(DeValue::Array(routes)) = get(root, "routes").map(Value::get_mut) {
+        let usable =
+            routes.iter().filter(|route| is_http(route) && route.get_ref().get("redirect_to").is_none());
+        *routes = usable.cloned().collect();
+    }
+    for route in elements(get(root, "routes")) {
+        take(route, "host");
+    }
+
+    for volume in elements(get(root, "volumes")) {
+        take(volume, "backup");
+    }
+    for database in entries(get(root, "databases")) {
+        take(database, "backup");
+    }
+    for task in entries(get(root, "tasks")) {
+        take(task, "schedule");
+    }
+    if let Some(config) = get(root, "config") {
+        take(config, "namespaces");
+    }
+    if let Some(network) = get(root, "network") {
+        take(network, "allow_from");
+    }
+
+    // A preview that sleeps runs on one host.
+    for kind in WORKLOADS {
+        for placement in entries(get(root, kind)).filter_map(|workload| get(workload, "placement")) {
+            take(placement, "one_per_host");
+            take(placement, "spare_host");
+        }
+    }
+}
+
 /// Whether the mode of a route is `http`, as written or by default.
 fn is_http(route: &Value<'_>) -> bool {
+    if let Some(mode) = text_at(route, "mode") {
+        return mode == "http";
+    }
     let has_no_header = matches!(text_at(route, "proxy_protocol"), None | Some("off"));
-    text_at(route, "mode")
-        .map_or(has_no_header && route.get_ref().get("listen").is_none(), |mode| mode == "http")
+    has_no_header && route.get_ref().get("listen").is_none()
 }
 
 /// Tables are merged key by key; anything else is replaced.
@@ -190,7 +234,7 @@ fn merge<'a>(base: &mut Value<'a>, over: Value<'a>) {
     };
     for (key, value) in changes.clone() {
         match table.get_mut(&key) {
-            Some(known) => merge(known, value),
+            Some(existing) => merge(existing, value),
             None => drop(table.insert(key, value)),
         }
     }
@@ -205,9 +249,18 @@ struct VolumeSource {
 
 /// The source of each task that has one, by the name of the task.
 fn volume_sources(root: &Value<'_>) -> BTreeMap<String, VolumeSource> {
+    let mut sources = BTreeMap::new();
     let tasks = root.get_ref().get("tasks").and_then(|tasks| tasks.get_ref().as_table());
-    let tasks = tasks.filter(|tasks| tasks.len() <= WORKLOADS_MAX).into_iter().flatten();
-    tasks.filter_map(|(name, task)| Some((name.get_ref().to_string(), volume_source(root, task)?))).collect()
+    if let Some(tasks) = tasks
+        && tasks.len() <= WORKLOADS_MAX
+    {
+        for (name, task) in tasks {
+            if let Some(source) = volume_source(root, task) {
+                sources.insert(name.get_ref().to_string(), source);
+            }
+        }
+    }
+    sources
 }
 
 /// Follows the `like` of a task through other tasks, up to a `volumes_from` or the first process.
@@ -243,15 +296,24 @@ fn pass_volumes(root: &mut Value<'_>, name: &str, source: &VolumeSource, report:
     let mut has_shared = false;
     for volume in elements(get(root, "volumes")) {
         has_own |= text_at(volume, "process") == Some(process);
+
         let Some(DeValue::Array(mounts)) = get(volume, "mounts").map(Value::get_mut) else { continue };
-        let of_process = mounts.iter().filter(|mount| text_at(mount, "process") == Some(process));
-        let mut copies: Vec<Value<'_>> = of_process.take(limits::PROCESS_VOLUMES).cloned().collect();
-        has_shared |= !copies.is_empty();
-        if !copies.is_empty() && mounts.iter().all(|mount| text_at(mount, "process") != Some(name)) {
-            copies.iter_mut().for_each(|mount| insert_text(mount, "process", name));
+        let mounts_of_process = mounts.iter().filter(|mount| text_at(mount, "process") == Some(process));
+        let mut copies: Vec<Value<'_>> = mounts_of_process.take(limits::PROCESS_VOLUMES).cloned().collect();
+        if copies.is_empty() {
+            continue;
+        }
+        has_shared = true;
+
+        let task_has_mount = mounts.iter().any(|mount| text_at(mount, "process") == Some(name));
+        if !task_has_mount {
+            for copy in &mut copies {
+                insert_text(copy, "process", name);
+            }
             *mounts = mounts.iter().cloned().chain(copies).collect();
         }
     }
+
     let Some(task) = get(root, "tasks").and_then(|tasks| get(tasks, name)) else { return };
     if has_own && !source.is_explicit && task.get_ref().get("schedule").is_some() {
         let problem = format!(
@@ -270,25 +332,41 @@ fn pass_volumes(root: &mut Value<'_>, name: &str, source: &VolumeSource, report:
 fn inherit(root: &mut Value<'_>, report: &mut Report<'_>) {
     let tables = WORKLOADS.iter().filter_map(|kind| root.get_ref().get(*kind)?.get_ref().as_table());
     let declared: BTreeMap<String, Value<'_>> =
-        tables.flatten().map(|(name, own)| (name.get_ref().to_string(), own.clone())).collect();
+        tables.flatten().map(|(name, workload)| (name.get_ref().to_string(), workload.clone())).collect();
+
     for kind in WORKLOADS {
-        for (name, workload) in get(root, kind).and_then(table).into_iter().flat_map(DeTable::iter_mut) {
-            let name: &str = name.get_ref();
-            let mut like = take(workload, "like");
-            let mut chain = vec![name.to_owned()];
-            while let Some(link) = like.take().filter(|_| declared.len() <= WORKLOADS_MAX) {
-                match ancestor(&declared, &link, &mut chain) {
-                    Ok(mut inherited) => {
-                        like = take(&mut inherited, "like");
-                        keep_inherited(&mut inherited, name);
-                        let mut merged = Value::new(workload.span(), inherited.into_inner());
-                        merge(&mut merged, workload.clone());
-                        *workload = merged;
-                    }
-                    Err(problem) => problem.into_iter().for_each(|problem| report.at(&link.span(), problem)),
-                }
-            }
+        let Some(workloads) = get(root, kind).and_then(table) else { continue };
+        for (name, workload) in workloads.iter_mut() {
+            inherit_into(name.get_ref(), workload, &declared, report);
         }
+    }
+}
+
+/// Follows the chain of `like` that begins at one process or task, and adds what it inherits from each link.
+fn inherit_into<'a>(
+    name: &str,
+    workload: &mut Value<'a>,
+    declared: &BTreeMap<String, Value<'a>>,
+    report: &mut Report<'_>,
+) {
+    let mut like = take(workload, "like");
+    if declared.len() > WORKLOADS_MAX {
+        return;
+    }
+
+    let mut chain = vec![name.to_owned()];
+    while let Some(link) = like {
+        let mut inherited = match ancestor(declared, &link, &mut chain) {
+            Ok(inherited) => inherited,
+            Err(Some(problem)) => return report.at(&link.span(), problem),
+            Err(None) => return,
+        };
+        like = take(&mut inherited, "like");
+        keep_inherited(&mut inherited, name);
+
+        let mut merged = Value::new(workload.span(), inherited.into_inner());
+        merge(&mut merged, workload.clone());
+        *workload = merged;
     }
 }
 
@@ -301,25 +379,31 @@ fn ancestor<'a>(
     let Some(name) = link.get_ref().as_str() else {
         return Err(Some("expected the name of a process or a task, in quotes".to_owned()));
     };
-    let Some(found) = declared.get(name) else {
+    let Some(ancestor) = declared.get(name) else {
         let others: Vec<&str> =
-            declared.keys().filter(|it| chain.last() != Some(*it)).map(String::as_str).collect();
-        let others = if others.is_empty() { "none".to_owned() } else { others.join(", ") };
-        return Err(Some(format!("no process or task {name:?}; available: {others}")));
+            declared.keys().filter(|other| chain.last() != Some(*other)).map(String::as_str).collect();
+        let available = if others.is_empty() { "none".to_owned() } else { others.join(", ") };
+        return Err(Some(format!("no process or task {name:?}; available: {available}")));
     };
+
     if chain.iter().any(|seen| seen == name) {
+        // Each member of a cycle finds it. Only the one whose name sorts first reports it.
         let is_first = chain[0] == name && chain.iter().all(|other| other.as_str() >= name);
         return Err(is_first.then(|| format!("cycle: {} -> {name}; remove one `like`", chain.join(" -> "))));
     }
+
     chain.push(name.to_owned());
-    Ok(found.clone())
+    Ok(ancestor.clone())
 }
 
-/// Leaves of a process or task what `heir` inherits.
+/// Removes from a process or a task the keys that `heir` does not inherit.
 fn keep_inherited(workload: &mut Value<'_>, heir: &str) {
-    let is_inherited = |key: &str| !NOT_INHERITED.contains(&key) && !schema::is_task_key(key);
-    retain(workload, |key, _| is_inherited(key.get_ref()));
-    // A migration is like the process that waits for it.
+    retain(workload, |key, _| {
+        let key: &str = key.get_ref();
+        !NOT_INHERITED.contains(&key) && !schema::is_task_key(key)
+    });
+
+    // The heir must not depend on itself, as a migration would that is like the process which waits for it.
     for key in ["depends_on", "needs_only_started"] {
         if let Some(DeValue::Array(names)) = get(workload, key).map(Value::get_mut) {
             *names = names.iter().filter(|name| name.get_ref().as_str() != Some(heir)).cloned().collect();
@@ -333,7 +417,9 @@ fn expand_ports(workload: &mut Value<'_>) {
         if port.get_ref().is_integer() {
             wrap(port, "port");
         }
-        if let (Some(number), None) = (number_at(port, "port"), port.get_ref().get("name")) {
+        if let Some(number) = number_at(port, "port")
+            && port.get_ref().get("name").is_none()
+        {
             insert_text(port, "name", &number.to_string());
         }
     }
@@ -341,31 +427,43 @@ fn expand_ports(workload: &mut Value<'_>) {
 
 /// `health = false`; and the port of a check may be a number, or absent if there is only one.
 fn expand_health(workload: &mut Value<'_>) {
-    let named = |port: &mut Value<'_>| Some((number_at(port, "port"), text_at(port, "name")?.to_owned()));
-    let ports: Vec<_> = elements(get(workload, "ports")).filter_map(named).collect();
+    let mut ports = Vec::new();
+    for port in elements(get(workload, "ports")) {
+        if let Some(name) = text_at(port, "name") {
+            ports.push((number_at(port, "port"), name.to_owned()));
+        }
+    }
+
     let Some(health) = get(workload, "health") else { return };
     if health.get_ref().as_bool() == Some(false) {
         *health.get_mut() = DeValue::String("none".into());
         return wrap(health, "type");
     }
+
     let number = number_at(health, "port");
-    let has_port = !matches!(text_at(health, "type"), Some("exec" | "none"));
-    match (get(health, "port"), number, &ports[..]) {
-        (Some(port), Some(number), _) => {
-            let name = ports.iter().find(|(own, _)| *own == Some(number)).map(|(_, name)| name.clone());
-            *port.get_mut() = DeValue::String(name.unwrap_or_else(|| number.to_string()).into());
-        }
-        (None, _, [(_, only)]) if has_port => insert_text(health, "port", only),
-        _ => {}
+    let needs_port = !matches!(text_at(health, "type"), Some("exec" | "none"));
+    if let Some(port) = get(health, "port") {
+        let Some(number) = number else { return };
+        let name = match ports.iter().find(|(declared, _)| *declared == Some(number)) {
+            Some((_, name)) => name.clone(),
+            None => number.to_string(),
+        };
+        *port.get_mut() = DeValue::String(name.into());
+    } else if needs_port && let [(_, only_name)] = &ports[..] {
+        insert_text(health, "port", only_name);
     }
 }
 
+/// Turns numbers and booleans in `env`, and a number in `user`, into the text that the file has for them.
 fn expand_texts(workload: &mut Value<'_>, text: &str) {
-    entries(get(workload, "env")).for_each(|value| as_written(value, text));
-    get(workload, "user")
-        .into_iter()
-        .filter(|user| user.get_ref().is_integer())
-        .for_each(|user| as_written(user, text));
+    for value in entries(get(workload, "env")) {
+        as_written(value, text);
+    }
+    if let Some(user) = get(workload, "user")
+        && user.get_ref().is_integer()
+    {
+        as_written(user, text);
+    }
 }
 
 /// `tmpfs` may be a list of paths.
@@ -390,22 +488,33 @@ fn expand_tmpfs(workload: &mut Value<'_>, report: &mut Report<'_>) {
     *tmpfs.get_mut() = DeValue::Table(sizes);
 }
 
-/// Replaces the `source` of a file by its `content`, which is taken from `room`.
+/// Replaces the `source` of a file by its `content`. `room` is the number of bytes that files may still take.
 fn read_source(file: &mut Value<'_>, read: ReadFile<'_>, room: &mut usize, report: &mut Report<'_>) {
     let Some(source) = take(file, "source") else { return };
-    let too_large =
-        || format!("the files of a manifest are at most {} KiB together", limits::MANIFEST_BYTES >> 10);
-    let content = match source.get_ref().as_str() {
+    let result = match source.get_ref().as_str() {
         None => Err("expected a path in quotes, relative to the manifest".to_owned()),
         Some(_) if file.get_ref().get("content").is_some() => {
             Err("a file has `source` or `content`; remove one of them".to_owned())
         }
         Some(_) if report.is_full() => Ok(String::new()),
-        Some(path) => {
-            read(path).and_then(|text| if text.len() <= *room { Ok(text) } else { Err(too_large()) })
-        }
+        Some(path) => read_within(read, path, *room),
     };
-    let content = content.map_err(|problem| report.at(&source.span(), problem)).unwrap_or_default();
+
+    let content = result.unwrap_or_else(|problem| {
+        report.at(&source.span(), problem);
+        String::new()
+    });
     *room -= content.len();
     insert(file, "content", Value::new(source.span(), DeValue::String(content.into())));
+}
+
+fn read_within(read: ReadFile<'_>, path: &str, room: usize) -> Result<String, String> {
+    let text = read(path)?;
+    if text.len() > room {
+        return Err(format!(
+            "the files of a manifest are at most {} KiB together",
+            limits::MANIFEST_BYTES >> 10
+        ));
+    }
+    Ok(text)
 }

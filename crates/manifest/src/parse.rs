@@ -13,7 +13,7 @@ use crate::{
 use holdfast_types::manifest::{Manifest, Process, ValidationError, schema};
 use serde::{Deserialize as _, de::IntoDeserializer as _};
 use std::{ops::Range, path::Path};
-use toml::de::{DeTable, DeValue};
+use toml::de::{DeArray, DeTable, DeValue};
 
 /// The environment that a manifest is read for, by its name.
 #[derive(Clone, Copy, Debug)]
@@ -43,18 +43,22 @@ pub fn parse<'a>(
     let mut base = Value::new(table.span(), DeValue::Table(table.into_inner()));
     let mut report = Report::new(name, text, Spans::of(&base));
     let mut overlays = expand::take_environments(&mut base, &mut report);
+
     let (root, overlay) = match env.into() {
         Target::Env(env) => (base.clone(), overlays.remove(env)),
         Target::Preview(env) => (expand::preview(base.clone(), &mut overlays, env), None),
     };
     let (tree, builds) = expand::expand(root, overlay, read, &mut report);
     let manifest = check(tree, &mut report);
+
     for (other, overlay) in overlays {
         report.env = Some(other);
         let (tree, _) = expand::expand(base.clone(), Some(overlay), &|_| Ok(String::new()), &mut report);
         check(tree, &mut report);
     }
-    report.finish().map(|()| (manifest.expect("a tree is a manifest, or has an error"), builds))
+
+    report.finish()?;
+    Ok((manifest.expect("a tree is a manifest, or has an error"), builds))
 }
 
 /// Makes the path of `oci:PATH[:tag]` absolute, so that it is valid on the server.
@@ -67,31 +71,42 @@ pub fn absolute_reference(reference: &str, home: &Path) -> String {
 fn check(mut tree: Value<'_>, report: &mut Report<'_>) -> Option<Manifest> {
     let spans = Spans::of(&tree);
     let mut removed = Removed::default();
+
     let manifest = loop {
         let error = match deserialize(&tree) {
             Ok(manifest) => break manifest,
             Err(error) => error,
         };
+
         let span = error.span().unwrap_or(tree.span());
-        if !(error.message().starts_with("missing field") && removed.tables.contains(&span)) {
+        let follows_from_removal =
+            error.message().starts_with("missing field") && removed.tables.contains(&span);
+        if !follows_from_removal {
             report.shape(&span, error.message());
         }
+
         if error.message() == "missing field `app`" {
             insert_text(&mut tree, "app", "app");
         } else if report.is_full() || span == tree.span() || !removed.remove(&mut tree, "", &span) {
             return None;
         }
     };
+
     for error in manifest.errors().into_iter().chain(reference_errors(&manifest)) {
-        let error = ValidationError { path: removed.original_path(error.path), ..error };
-        if !removed.may_cause(&spans, &error.path) {
-            let span = spans.around(&error.path);
-            // The user knows a database by its short form.
-            let written =
-                span.as_ref().and_then(|span| report.path_at(span)).filter(|it| it.contains("databases."));
-            report
-                .rule(span, &ValidationError { path: written.unwrap_or(error.path), problem: error.problem });
+        let mut path = removed.original_path(error.path);
+        if removed.may_cause(&spans, &path) {
+            continue;
         }
+
+        // An error in what a database was expanded to gets the path of the short form, which the user has written.
+        let span = spans.around(&path);
+        if let Some(span) = &span
+            && let Some(written_path) = report.path_at(span)
+            && written_path.contains("databases.")
+        {
+            path = written_path;
+        }
+        report.rule(span, &ValidationError { path, problem: error.problem });
     }
     Some(manifest)
 }
@@ -107,13 +122,20 @@ fn deserialize(tree: &Value<'_>) -> Result<Manifest, toml::de::Error> {
 }
 
 fn reference_errors(manifest: &Manifest) -> Vec<ValidationError> {
-    let refused = |(name, reference): (_, &str)| {
-        // The path of an OCI layout is made absolute only later.
-        let reference = reference.strip_prefix(LOCAL).unwrap_or(reference);
-        let error = absolute_reference(reference, Path::new("/")).parse::<holdfast_oci::Reference>().err()?;
-        Some(ValidationError { path: manifest.image_path(name), problem: error.why.to_owned() })
-    };
-    manifest.images().filter(|(_, reference)| !reference.is_empty()).filter_map(refused).collect()
+    let mut errors = Vec::new();
+    for (name, reference) in manifest.images() {
+        if reference.is_empty() {
+            continue;
+        }
+
+        // The path of an OCI layout is made absolute only later, so any directory will do here.
+        let without_prefix = reference.strip_prefix(LOCAL).unwrap_or(reference);
+        let absolute = absolute_reference(without_prefix, Path::new("/"));
+        if let Err(error) = absolute.parse::<holdfast_oci::Reference>() {
+            errors.push(ValidationError { path: manifest.image_path(name), problem: error.why.to_owned() });
+        }
+    }
+    errors
 }
 
 /// What was removed from a tree.
@@ -133,56 +155,66 @@ impl Removed {
     /// Removes the innermost keys, values and elements at a position; `like` may have copied them. Returns whether
     /// there were any.
     fn remove(&mut self, value: &mut Value<'_>, path: &str, span: &Range<usize>) -> bool {
-        let own = value.span();
-        let mut is_found = false;
-        let has_names = |path: &str| {
-            let keys: Vec<&str> = path.split(['.', '[']).collect();
-            matches!(
-                keys[..],
-                ["processes" | "tasks"] | ["processes" | "tasks", _] | ["processes", _, "ports", ..]
-            )
-        };
         match value.get_mut() {
-            DeValue::Table(_) => retain(value, |key, value| {
-                let path = child(path, key.get_ref());
-                let is_below = self.remove(value, &path, span);
-                let is_here = !is_below && (key.span() == *span || value.span() == *span);
-                if is_here {
-                    self.tables.push(own.clone());
-                    self.values.push(value.span());
-                    // An unknown key may be a misspelled `ports` or `processes`.
-                    let is_plural = value.get_ref().is_array() || value.get_ref().is_table();
-                    self.has_names |= has_names(&path) || (key.span() == *span && is_plural);
-                }
-                is_found |= is_below || is_here;
-                !is_here
-            }),
-            DeValue::Array(array) => {
-                for (index, element) in array.iter_mut().enumerate() {
-                    is_found |= self.remove(element, &format!("{path}[{index}]"), span);
-                }
-                if let Some(index) = array.iter().position(|it| it.span() == *span).filter(|_| !is_found) {
-                    *array = array[..index].iter().chain(&array[index + 1..]).cloned().collect();
-                    self.elements.push((format!("{path}["), index));
-                    self.has_names |= has_names(path);
-                    is_found = true;
-                }
-            }
-            _ => {}
+            DeValue::Table(_) => self.remove_from_table(value, path, span),
+            DeValue::Array(array) => self.remove_from_array(array, path, span),
+            _ => false,
         }
-        is_found
+    }
+
+    fn remove_from_table(&mut self, table: &mut Value<'_>, table_path: &str, span: &Range<usize>) -> bool {
+        let table_span = table.span();
+        let mut has_removed = false;
+        retain(table, |key, value| {
+            let path = child(table_path, key.get_ref());
+            if self.remove(value, &path, span) {
+                has_removed = true;
+                return true;
+            }
+            let is_key_refused = key.span() == *span;
+            if !is_key_refused && value.span() != *span {
+                return true;
+            }
+
+            self.tables.push(table_span.clone());
+            self.values.push(value.span());
+            // An unknown key may be a misspelled `ports` or `processes`.
+            let is_collection = value.get_ref().is_array() || value.get_ref().is_table();
+            self.has_names |= declares_names(&path) || (is_key_refused && is_collection);
+            has_removed = true;
+            false
+        });
+        has_removed
+    }
+
+    fn remove_from_array(&mut self, array: &mut DeArray<'_>, path: &str, span: &Range<usize>) -> bool {
+        let mut has_removed_below = false;
+        for (index, element) in array.iter_mut().enumerate() {
+            has_removed_below |= self.remove(element, &format!("{path}[{index}]"), span);
+        }
+        if has_removed_below {
+            return true;
+        }
+
+        let Some(index) = array.iter().position(|element| element.span() == *span) else { return false };
+        *array = array[..index].iter().chain(&array[index + 1..]).cloned().collect();
+        self.elements.push((format!("{path}["), index));
+        self.has_names |= declares_names(path);
+        true
     }
 
     /// A path with the indexes that it had before elements were removed.
-    fn original_path(&self, path: String) -> String {
-        self.elements.iter().rev().fold(path, |path, (list, removed)| {
-            let shifted = path.strip_prefix(list.as_str()).and_then(|rest| {
-                let (index, rest) = rest.split_once(']')?;
-                let index = index.parse::<usize>().ok().filter(|index| index >= removed)?;
-                Some(format!("{list}{}]{rest}", index + 1))
-            });
-            shifted.unwrap_or(path)
-        })
+    fn original_path(&self, mut path: String) -> String {
+        for (list, removed_index) in self.elements.iter().rev() {
+            if let Some(after_bracket) = path.strip_prefix(list.as_str())
+                && let Some((index, rest)) = after_bracket.split_once(']')
+                && let Ok(index) = index.parse::<usize>()
+                && index >= *removed_index
+            {
+                path = format!("{list}{}]{rest}", index + 1);
+            }
+        }
+        path
     }
 
     /// Whether a rule at this path may be broken only because something was removed.
@@ -196,4 +228,10 @@ impl Removed {
             || (is_reference && self.has_names)
             || (is_damaged && !spans.is_plain_value(path))
     }
+}
+
+/// Whether the value at this path declares processes, tasks or ports, which other keys refer to by name.
+fn declares_names(path: &str) -> bool {
+    let keys: Vec<&str> = path.split(['.', '[']).collect();
+    matches!(keys[..], ["processes" | "tasks"] | ["processes" | "tasks", _] | ["processes", _, "ports", ..])
 }

@@ -31,17 +31,16 @@ pub fn parse_pasted(text: &str, env: Target<'_>, layouts: &[&str]) -> Result<Man
         let what = format!("too large: {} bytes (maximum {MANIFEST_BYTES})", text.len());
         return Err(ManifestErrors::of_file(NAME, what, "put large files into the image"));
     }
+
     let table = DeTable::parse(text).map_err(|error| ManifestErrors::syntax(NAME, text, &error))?;
     let root = Value::new(table.span(), DeValue::Table(table.into_inner()));
-    let overlays = root.get_ref().get("environments").and_then(|all| all.get_ref().as_table());
-    let copies = 1 + overlays.map_or(0, DeTable::len);
-    let is_small = |(values, likes): (usize, usize)| values * (1 + likes) * copies <= EXPANDED_VALUES_MAX;
-    if !count(&root, 0).is_some_and(is_small) {
+    if !stays_small(&root) {
         let what = "too large once `like` and `[environments]` are expanded, or a key is too long";
         return Err(ManifestErrors::of_file(NAME, what.to_owned(), USE_APPLY));
     }
-    let no_file = |_: &str| Err(format!("pasted text reads no files; write `content`, or {USE_APPLY}"));
-    let (manifest, _) = parse(NAME, text, env, &no_file)?;
+
+    let (manifest, _) = parse(NAME, text, env, &refuse_file)?;
+
     let spans = Spans::of(&root);
     let mut report = Report::new(NAME, text, Spans::of(&root));
     for (name, image) in manifest.images() {
@@ -55,21 +54,47 @@ pub fn parse_pasted(text: &str, env: Target<'_>, layouts: &[&str]) -> Result<Man
     report.finish().map(|()| manifest)
 }
 
-/// The values in a tree, and its keys named `like`, both weighed by their paths. None if a path is too long.
-fn count(value: &Value<'_>, path_bytes: usize) -> Option<(usize, usize)> {
+fn refuse_file(_path: &str) -> Result<String, String> {
+    Err(format!("pasted text reads no files; write `content`, or {USE_APPLY}"))
+}
+
+/// Whether a tree is within the limits even if each `like` and each environment copies all of it.
+fn stays_small(root: &Value<'_>) -> bool {
+    let Some(Weight { values, likes }) = weigh(root, 0) else { return false };
+    let overlays = root.get_ref().get("environments").and_then(|section| section.get_ref().as_table());
+    let environments = 1 + overlays.map_or(0, DeTable::len);
+    values * (1 + likes) * environments <= EXPANDED_VALUES_MAX
+}
+
+/// The values in a tree and its keys named `like`. Those with long paths or texts count as several.
+struct Weight {
+    values: usize,
+    likes: usize,
+}
+
+/// Weighs the tree at a path of this length; none if a path is too long.
+fn weigh(value: &Value<'_>, path_bytes: usize) -> Option<Weight> {
     if path_bytes > PATH_BYTES_MAX {
         return None;
     }
-    let own = 1 + path_bytes / VALUE_BYTES;
+
+    let own_weight = 1 + path_bytes / VALUE_BYTES;
     let children: Vec<(&str, &Value<'_>)> = match value.get_ref() {
         DeValue::Table(table) => table.iter().map(|(key, child)| (&**key.get_ref(), child)).collect(),
         DeValue::Array(array) => array.iter().map(|child| ("[]", child)).collect(),
-        _ => return Some((own + value.span().len() / VALUE_BYTES, 0)),
+        _ => return Some(Weight { values: own_weight + value.span().len() / VALUE_BYTES, likes: 0 }),
     };
-    children.into_iter().try_fold((own, 0), |(values, likes), (key, child)| {
-        let below = count(child, path_bytes + 1 + key.len())?;
-        Some((values + below.0, likes + below.1 + own * usize::from(key == "like")))
-    })
+
+    let mut total = Weight { values: own_weight, likes: 0 };
+    for (key, child) in children {
+        let below = weigh(child, path_bytes + 1 + key.len())?;
+        total.values += below.values;
+        total.likes += below.likes;
+        if key == "like" {
+            total.likes += own_weight;
+        }
+    }
+    Some(total)
 }
 
 /// A text that is parsed as this manifest.

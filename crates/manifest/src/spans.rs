@@ -42,27 +42,31 @@ impl Spans {
     }
 
     fn walk(&mut self, path: &str, parent: &Value<'_>) {
-        let mut add = |path: String, key: Range<usize>, value: &Value<'_>| {
-            self.walk(&path, value);
-            self.all
-                .insert(path, Position { key, value: value.span(), is_table: value.get_ref().is_table() });
-        };
         match parent.get_ref() {
             DeValue::Table(table) => {
-                table.iter().for_each(|(key, value)| add(child(path, key.get_ref()), key.span(), value));
+                for (key, value) in table {
+                    self.add(child(path, key.get_ref()), key.span(), value);
+                }
             }
             DeValue::Array(array) => {
                 for (index, element) in array.iter().enumerate() {
-                    add(format!("{path}[{index}]"), element.span(), element);
+                    self.add(format!("{path}[{index}]"), element.span(), element);
                 }
             }
             _ => {}
         }
     }
 
+    /// Records the positions of a value and of all that is in it.
+    fn add(&mut self, path: String, key: Range<usize>, value: &Value<'_>) {
+        self.walk(&path, value);
+        let position = Position { key, value: value.span(), is_table: value.get_ref().is_table() };
+        self.all.insert(path, position);
+    }
+
     /// Whether the text has a value at this path, and it is no table.
     pub(super) fn is_plain_value(&self, path: &str) -> bool {
-        self.all.get(path).is_some_and(|found| !found.is_table)
+        self.all.get(path).is_some_and(|position| !position.is_table)
     }
 
     /// The positions of the value at this path and of all that contain it.
@@ -72,19 +76,28 @@ impl Spans {
 
     /// The position of the value at this path or, if there is none, of the nearest key above it.
     pub(super) fn around(&self, path: &str) -> Option<Range<usize>> {
-        let above = || upwards(path).find_map(|path| Some(self.all.get(path)?.key.clone()));
-        self.all.get(path).map(|found| found.value.clone()).or_else(above)
+        if let Some(position) = self.all.get(path) {
+            return Some(position.value.clone());
+        }
+        let nearest = upwards(path).find_map(|path| self.all.get(path))?;
+        Some(nearest.key.clone())
     }
 
     /// The path of the innermost key or value at this position.
     pub(super) fn path_at(&self, span: &Range<usize>) -> Option<&str> {
-        let covers =
-            |range: &Range<usize>| range.start <= span.start && span.start < range.end.max(range.start + 1);
-        self.all
+        if *span == self.root {
+            return None;
+        }
+
+        let enclosing = self
+            .all
             .iter()
-            .filter(|_| *span != self.root)
-            .filter(|(_, found)| covers(&found.key) || covers(&found.value))
-            .max_by_key(|(path, _)| path.len())
-            .map(|(path, _)| path.as_str())
+            .filter(|(_, position)| covers(&position.key, span.start) || covers(&position.value, span.start));
+        enclosing.map(|(path, _)| path.as_str()).max_by_key(|path| path.len())
     }
+}
+
+/// Whether a range has this byte. An empty range counts as one byte long.
+fn covers(range: &Range<usize>, offset: usize) -> bool {
+    range.start <= offset && offset < range.end.max(range.start + 1)
 }

@@ -5,7 +5,7 @@
 
 use crate::registries::Authorization;
 use holdfast_types::registry::Credential;
-use http_auth::ChallengeParser;
+use http_auth::{ChallengeParser, ChallengeRef};
 use reqwest::{Response, Url, header};
 use serde::Deserialize;
 use std::time::Duration;
@@ -41,23 +41,24 @@ impl Challenge {
     /// The challenge in a response; a bearer token is preferred.
     pub(crate) fn of(refusal: &Response) -> Option<Self> {
         let lines = refusal.headers().get_all(header::WWW_AUTHENTICATE).iter();
-        let found = lines.filter_map(|line| line.to_str().ok()).flat_map(ChallengeParser::new);
-        let found: Vec<_> = found.filter_map(Result::ok).collect();
-        let is = |scheme: &'static str| {
-            move |challenge: &&http_auth::ChallengeRef<'_>| challenge.scheme.eq_ignore_ascii_case(scheme)
-        };
-        if let Some(bearer) = found.iter().find(is("bearer")) {
-            let value = |wanted: &str| {
-                let found = bearer.params.iter().find(|(name, _)| name.eq_ignore_ascii_case(wanted));
-                found.map(|(_, value)| value.to_unescaped())
-            };
-            return Some(Self::Bearer(Service {
-                realm: value("realm")?.parse().ok()?,
-                name: value("service"),
-            }));
+        let parsed = lines.filter_map(|line| line.to_str().ok()).flat_map(ChallengeParser::new);
+        let challenges: Vec<_> = parsed.filter_map(Result::ok).collect();
+
+        if let Some(bearer) =
+            challenges.iter().find(|challenge| challenge.scheme.eq_ignore_ascii_case("bearer"))
+        {
+            let realm = parameter(bearer, "realm")?.parse().ok()?;
+            return Some(Self::Bearer(Service { realm, name: parameter(bearer, "service") }));
         }
-        found.iter().find(is("basic")).map(|_| Self::Basic)
+
+        let has_basic = challenges.iter().any(|challenge| challenge.scheme.eq_ignore_ascii_case("basic"));
+        has_basic.then_some(Self::Basic)
     }
+}
+
+fn parameter(challenge: &ChallengeRef<'_>, wanted: &str) -> Option<String> {
+    let (_, value) = challenge.params.iter().find(|(name, _)| name.eq_ignore_ascii_case(wanted))?;
+    Some(value.to_unescaped())
 }
 
 impl Service {
@@ -68,8 +69,13 @@ impl Service {
         credential: Option<&Credential>,
     ) -> (Url, Option<String>) {
         let mut fields = Vec::new();
-        fields.extend(self.name.as_deref().map(|name| ("service", name)));
-        fields.extend(scope.map(|scope| ("scope", scope)));
+        if let Some(name) = &self.name {
+            fields.push(("service", name.as_str()));
+        }
+        if let Some(scope) = scope {
+            fields.push(("scope", scope));
+        }
+
         match credential.filter(|credential| credential.is_identity_token()) {
             Some(credential) => {
                 fields.extend([
@@ -77,6 +83,8 @@ impl Service {
                     ("client_id", "holdfast"),
                     ("refresh_token", &credential.secret),
                 ]);
+
+                // A form is encoded like a query, so a URL serves as the encoder.
                 let mut form: Url = "form:/".parse().expect("it is a URL");
                 form.query_pairs_mut().extend_pairs(fields);
                 (self.realm.clone(), form.query().map(str::to_owned))

@@ -58,16 +58,23 @@ struct Healthcheck {
 /// The defaults in a configuration. Agents report one that cannot be run.
 pub(crate) fn parse(bytes: &[u8]) -> ImageDefaults {
     let config = serde_json::from_slice::<Document>(bytes).unwrap_or_default().config.unwrap_or_default();
-    let keys = |map: Option<BTreeMap<String, IgnoredAny>>| map.unwrap_or_default().into_keys();
-    let tcp = |port: String| port.trim_end_matches("/tcp").parse::<u16>().ok().filter(|port| *port > 0);
-    let is_path =
-        |path: &String| path.starts_with('/') && path.len() <= PATH_BYTES && !path.contains(char::is_control);
+    let sizes_itself = sizes_itself(&config);
+    let exposed_ports = config.exposed_ports.unwrap_or_default().into_keys();
+    let volumes = config.volumes.unwrap_or_default().into_keys();
     ImageDefaults {
-        sizes_itself: sizes_itself(&config),
-        ports: keys(config.exposed_ports).filter_map(tcp).take(PORTS).collect(),
-        volumes: keys(config.volumes).filter(is_path).take(VOLUMES).collect(),
+        sizes_itself,
+        ports: exposed_ports.filter_map(|port| tcp_port(&port)).take(PORTS).collect(),
+        volumes: volumes.filter(|path| is_volume_path(path)).take(VOLUMES).collect(),
         health: config.healthcheck.and_then(|check| health(&check, config.shell)),
     }
+}
+
+fn tcp_port(exposed: &str) -> Option<u16> {
+    exposed.trim_end_matches("/tcp").parse().ok().filter(|port| *port > 0)
+}
+
+fn is_volume_path(path: &str) -> bool {
+    path.starts_with('/') && path.len() <= PATH_BYTES && !path.contains(char::is_control)
 }
 
 fn sizes_itself(config: &Config) -> bool {
@@ -78,37 +85,60 @@ fn sizes_itself(config: &Config) -> bool {
 }
 
 fn health(check: &Healthcheck, shell: Option<Vec<String>>) -> Option<Health> {
-    let (kind, words) = check.test.as_ref()?.split_first().filter(|(_, words)| !words.is_empty())?;
-    let mut command = match kind.as_str() {
-        "CMD" => Vec::new(),
-        "CMD-SHELL" => {
-            shell.filter(|it| !it.is_empty()).unwrap_or_else(|| vec!["/bin/sh".into(), "-c".into()])
-        }
-        _ => return None,
+    let command = health_command(check, shell)?;
+    let interval_ms = wait_ms(check.interval);
+
+    // The default number is left out, because it is also that of agents, and older agents know no other.
+    let retries = match check.retries.min(RETRIES_MAX) {
+        0 | DEFAULT_RETRIES => None,
+        count => Some(count),
     };
-    command.extend_from_slice(words);
-    let bytes: usize = command.iter().map(|word| word.len() + 1).sum();
-    if bytes > COMMAND_BYTES || command.iter().any(|word| word.contains('\0')) {
-        return None;
-    }
-    let ms = |ns: u64| (ns / 1_000_000).min(WAIT_MS_MAX);
-    // Each check starts a process, so an image cannot ask for more than one a second.
-    let wait = |ns: u64| if ns == 0 { DEFAULT_WAIT_MS } else { ms(ns).max(1000) };
-    // The default is also that of agents, and older ones know no other.
-    let retries = Some(check.retries.min(RETRIES_MAX)).filter(|count| ![0, DEFAULT_RETRIES].contains(count));
+
+    // Docker gives up after the start period and the retries. Agents add the time of declared retries themselves, so only
+    // that of the default ones is added here. Agents check a starting instance more often, so no deploy waits for an interval.
+    let retrying_ms = if retries.is_some() { 0 } else { u64::from(DEFAULT_RETRIES) * interval_ms };
+    let grace = DurationMs::from_ms(capped_ms(check.start_period) + retrying_ms);
+
     let default = Health::new(HealthKind::Exec, None);
-    // Docker gives up after the start period and the retries; agents add those that are declared. They check a starting
-    // instance more often, so no deploy waits for an interval.
-    let retrying = if retries.is_some() { 0 } else { u64::from(DEFAULT_RETRIES) * wait(check.interval) };
-    let grace = DurationMs::from_ms(ms(check.start_period) + retrying);
     Some(Health {
         command,
-        interval: DurationMs::from_ms(wait(check.interval)),
-        timeout: DurationMs::from_ms(wait(check.timeout)),
+        interval: DurationMs::from_ms(interval_ms),
+        timeout: DurationMs::from_ms(wait_ms(check.timeout)),
         grace: grace.max(default.grace),
         retries,
         ..default
     })
+}
+
+/// The command of a check, with the image's `shell` if it is a script. None if the check is off or not usable.
+fn health_command(check: &Healthcheck, shell: Option<Vec<String>>) -> Option<Vec<String>> {
+    let (kind, words) = check.test.as_ref()?.split_first()?;
+    if words.is_empty() {
+        return None;
+    }
+
+    let mut command = match (kind.as_str(), shell) {
+        ("CMD", _) => Vec::new(),
+        ("CMD-SHELL", Some(shell)) if !shell.is_empty() => shell,
+        ("CMD-SHELL", _) => vec!["/bin/sh".into(), "-c".into()],
+        _ => return None,
+    };
+    command.extend_from_slice(words);
+
+    let bytes: usize = command.iter().map(|word| word.len() + 1).sum();
+    if bytes > COMMAND_BYTES || command.iter().any(|word| word.contains('\0')) {
+        return None;
+    }
+    Some(command)
+}
+
+/// An interval or a timeout in milliseconds. Each check starts a process, so an image cannot ask for less than a second.
+fn wait_ms(nanoseconds: u64) -> u64 {
+    if nanoseconds == 0 { DEFAULT_WAIT_MS } else { capped_ms(nanoseconds).max(1000) }
+}
+
+fn capped_ms(nanoseconds: u64) -> u64 {
+    (nanoseconds / 1_000_000).min(WAIT_MS_MAX)
 }
 
 #[cfg(test)]

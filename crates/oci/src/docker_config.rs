@@ -15,7 +15,7 @@ use std::{
     collections::BTreeMap,
     env, io,
     path::{Path, PathBuf},
-    process::Stdio,
+    process::{Output, Stdio},
     time::Duration,
 };
 use tokio::{io::AsyncWriteExt as _, process::Command};
@@ -112,8 +112,8 @@ impl DockerConfig {
         let podman = env::var_os("XDG_RUNTIME_DIR").map(|dir| Path::new(&dir).join(PODMAN));
         let candidates =
             [named, docker, Some(home.join(DOCKER)), podman, Some(home.join(".config").join(PODMAN))];
-        let found = candidates.into_iter().flatten().find(|path| path.exists());
-        Self { path: found.unwrap_or_else(|| home.join(DOCKER)) }
+        let existing = candidates.into_iter().flatten().find(|path| path.exists());
+        Self { path: existing.unwrap_or_else(|| home.join(DOCKER)) }
     }
 
     pub fn path(&self) -> &Path {
@@ -147,83 +147,109 @@ impl DockerConfig {
         if let Some((_, helper)) = helper {
             return self.run_helper(helper, registry).await.map(Some);
         }
+
         // Podman also stores logins for parts of a registry. The longest match is used.
-        let whole = format!("{registry}/{repository}");
-        let match_length = |key: &str| {
-            let path = key.split_once("://").map_or(key, |(_, rest)| rest);
-            let below = path.split_once('/').map_or("", |(_, below)| below.trim_end_matches('/'));
-            // Keys of Docker can end with the version of the registry protocol.
-            let below = if matches!(below, "v1" | "v2") { "" } else { below };
-            let prefix = format!("{}/{below}", registry_name(key));
-            let rest = whole.strip_prefix(prefix.trim_end_matches('/'));
-            rest.filter(|rest| rest.is_empty() || rest.starts_with('/')).map(|_| prefix.len())
-        };
-        let entries = file.auths.iter().filter_map(|(key, entry)| Some((match_length(key)?, entry)));
+        let image = format!("{registry}/{repository}");
+        let entries = file.auths.iter().filter_map(|(key, entry)| Some((match_length(key, &image)?, entry)));
         let Some((_, entry)) = entries.max_by_key(|(length, _)| *length) else { return Ok(None) };
+
         match (entry.credential(), &file.creds_store) {
             (None, Some(store)) => self.run_helper(store, registry).await.map(Some),
-            (found, _) => Ok(found),
+            (credential, _) => Ok(credential),
         }
     }
 
     fn read(&self) -> Result<Option<File>, DockerConfigError> {
-        let path = || self.path.clone();
         let bytes = match std::fs::read(&self.path) {
+            Ok(bytes) => bytes,
             Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(None),
-            read => read.map_err(|source| DockerConfigError::Unreadable { path: path(), source })?,
+            Err(source) => return Err(DockerConfigError::Unreadable { path: self.path.clone(), source }),
         };
-        let read = serde_json::from_slice(&bytes);
-        read.map(Some).map_err(|error| DockerConfigError::Invalid { path: path(), line: error.line() })
+        match serde_json::from_slice(&bytes) {
+            Ok(file) => Ok(Some(file)),
+            Err(error) => Err(DockerConfigError::Invalid { path: self.path.clone(), line: error.line() }),
+        }
     }
 
     async fn run_helper(&self, helper: &str, registry: &str) -> Result<Credential, DockerConfigError> {
-        let fail = |why: String| DockerConfigError::Helper {
+        ask_helper(helper, registry).await.map_err(|why| DockerConfigError::Helper {
             path: self.path.clone(),
             helper: helper.to_owned(),
             registry: registry.to_owned(),
             why,
-        };
-        if !helper.bytes().all(|each| each.is_ascii_alphanumeric() || b"-_.".contains(&each)) {
-            return Err(fail("invalid helper name".into()));
-        }
-        let server_url = if registry == DOCKER_HUB { "https://index.docker.io/v1/" } else { registry };
-        let run = async {
-            let mut child = Command::new(format!("docker-credential-{helper}"))
-                .arg("get")
-                .stdin(Stdio::piped())
-                .stdout(Stdio::piped())
-                .stderr(Stdio::null())
-                .kill_on_drop(true)
-                .spawn()?;
-            let mut input = child.stdin.take().expect("it is piped");
-            input.write_all(server_url.as_bytes()).await?;
-            drop(input);
-            child.wait_with_output().await
-        };
-        let done = tokio::time::timeout(Duration::from(CREDENTIAL_HELPER_TIMEOUT), run).await;
-        let output = done
-            .map_err(|_| fail(format!("timed out after {}", CREDENTIAL_HELPER_TIMEOUT)))?
-            .map_err(|error| fail(error.to_string()))?;
-        if !output.status.success() {
-            return Err(fail(format!("it ended with {}", output.status)));
-        }
-        let helped: HelperOutput = serde_json::from_slice(&output.stdout)
-            .map_err(|_| fail("its output is not valid credentials".into()))?;
-        Ok(Credential { username: helped.username, secret: helped.secret })
+        })
     }
+}
+
+/// How specific a key of `auths` is; none if it is not for `image`, which is `REGISTRY/REPOSITORY`.
+fn match_length(key: &str, image: &str) -> Option<usize> {
+    let address = key.split_once("://").map_or(key, |(_, rest)| rest);
+    let path = match address.split_once('/').map(|(_, path)| path.trim_end_matches('/')) {
+        // Keys of Docker can end with the version of the registry protocol.
+        None | Some("v1" | "v2") => "",
+        Some(path) => path,
+    };
+
+    let prefix = format!("{}/{path}", registry_name(key));
+    let rest = image.strip_prefix(prefix.trim_end_matches('/'))?;
+    let ends_at_boundary = rest.is_empty() || rest.starts_with('/');
+    ends_at_boundary.then_some(prefix.len())
+}
+
+/// Gets the login for a registry from `docker-credential-HELPER`, or says why it cannot.
+async fn ask_helper(helper: &str, registry: &str) -> Result<Credential, String> {
+    if !helper.bytes().all(|byte| byte.is_ascii_alphanumeric() || b"-_.".contains(&byte)) {
+        return Err("invalid helper name".into());
+    }
+
+    let server_url = if registry == DOCKER_HUB { "https://index.docker.io/v1/" } else { registry };
+    let timeout = Duration::from(CREDENTIAL_HELPER_TIMEOUT);
+    let output = match tokio::time::timeout(timeout, helper_output(helper, server_url)).await {
+        Ok(output) => output.map_err(|error| error.to_string())?,
+        Err(_) => return Err(format!("timed out after {}", CREDENTIAL_HELPER_TIMEOUT)),
+    };
+    if !output.status.success() {
+        return Err(format!("it ended with {}", output.status));
+    }
+
+    let login: HelperOutput =
+        serde_json::from_slice(&output.stdout).map_err(|_| "its output is not valid credentials")?;
+    Ok(Credential { username: login.username, secret: login.secret })
+}
+
+async fn helper_output(helper: &str, server_url: &str) -> io::Result<Output> {
+    let mut child = Command::new(format!("docker-credential-{helper}"))
+        .arg("get")
+        .stdin(Stdio::piped())
+        .stdout(Stdio::piped())
+        .stderr(Stdio::null())
+        .kill_on_drop(true)
+        .spawn()?;
+
+    let mut input = child.stdin.take().expect("it is piped");
+    input.write_all(server_url.as_bytes()).await?;
+    drop(input);
+    child.wait_with_output().await
+}
+
+fn non_empty(field: Option<&str>) -> Option<&str> {
+    field.filter(|text| !text.is_empty())
 }
 
 impl Entry {
     fn credential(&self) -> Option<Credential> {
-        let filled = |text: &Option<String>| text.clone().filter(|text| !text.is_empty());
-        // Azure has a user name beside its token that is worth nothing.
-        if let Some(token) = filled(&self.identitytoken) {
-            return Some(Credential::identity_token(token));
+        // The token comes first, because Azure stores a meaningless user name beside it.
+        if let Some(token) = non_empty(self.identitytoken.as_deref()) {
+            return Some(Credential::identity_token(token.to_owned()));
         }
-        if let (Some(username), Some(secret)) = (filled(&self.username), filled(&self.password)) {
-            return Some(Credential { username, secret });
+        if let Some(username) = non_empty(self.username.as_deref())
+            && let Some(secret) = non_empty(self.password.as_deref())
+        {
+            return Some(Credential { username: username.to_owned(), secret: secret.to_owned() });
         }
-        let pair = BASE64.decode(filled(&self.auth)?.trim()).ok()?;
+
+        let encoded = non_empty(self.auth.as_deref())?;
+        let pair = BASE64.decode(encoded.trim()).ok()?;
         let pair = String::from_utf8(pair).ok()?;
         let (username, secret) = pair.split_once(':')?;
         // Docker once padded what it wrote with zero bytes.

@@ -41,8 +41,17 @@ pub(crate) struct Endpoint {
     client: Client,
     registries: Registries,
     login: Login,
-    /// The user, after the first request, and the error if the login of this machine could not be read.
-    user: OnceCell<(Option<Credential>, Option<String>)>,
+    /// Set by the first request.
+    user: OnceCell<User>,
+}
+
+/// The outcome of looking up the login for a registry.
+#[derive(Clone, Default)]
+struct User {
+    /// None for anonymous access.
+    credential: Option<Credential>,
+    /// Why the login of this machine could not be read.
+    login_error: Option<String>,
 }
 
 /// A manifest or blob.
@@ -61,7 +70,7 @@ pub(crate) struct Wanted<'a> {
 struct Request<'a> {
     accept: &'a str,
     part: Option<(u64, u64)>,
-    by: Option<&'a Authorization>,
+    authorization: Option<&'a Authorization>,
     form: Option<&'a str>,
 }
 
@@ -86,6 +95,7 @@ impl Endpoint {
                 format_args!("invalid registry host: {error}"),
             )
         })?;
+
         let is_loopback = name.is_loopback() && !setting.http;
         let uses_tls = is_loopback && !setting.authorities.is_empty();
         let policy = match trust {
@@ -93,6 +103,7 @@ impl Endpoint {
             Trust::Untrusted => registries.policy.clone(),
         };
         let client = client(policy).trusting(setting.authorities).with_proxies();
+
         Ok(Self {
             location: format!("the registry {}", name.registry),
             name: registry_name(&name.registry),
@@ -109,30 +120,35 @@ impl Endpoint {
 
     /// The configured mirrors of a registry, with the logins of this machine.
     pub(crate) fn mirrors(name: &RegistryName, registries: &Registries) -> Vec<Self> {
-        let mirrors = registries.setting(&name.registry).mirrors.into_iter();
-        let made = mirrors.filter_map(|mirror| {
-            let port = mirror.port().map(|port| format!(":{port}")).unwrap_or_default();
-            let host = format!("{}{port}", mirror.host_str()?);
-            let below = mirror.path().trim_matches('/');
-            let below = if below.is_empty() { String::new() } else { format!("{below}/") };
-            let base = mirror.join(&format!("/v2/{below}{}/", name.repository)).ok()?;
-            let authorities = registries.setting(&host).authorities;
-            let client =
-                client(registries.policy.clone().naming(&mirror)).trusting(authorities).with_proxies();
-            Some(Self {
-                location: format!("the mirror {host}"),
-                name: registry_name(&host),
-                repository: format!("{below}{}", name.repository),
-                base,
-                is_loopback: false,
-                uses_tls: AtomicBool::new(false),
-                client,
-                registries: registries.clone(),
-                login: Login::Machine,
-                user: OnceCell::new(),
-            })
-        });
-        made.collect()
+        let urls = registries.setting(&name.registry).mirrors;
+        urls.iter().filter_map(|url| Self::of_mirror(url, name, registries)).collect()
+    }
+
+    fn of_mirror(mirror: &Url, name: &RegistryName, registries: &Registries) -> Option<Self> {
+        let port = mirror.port().map(|port| format!(":{port}")).unwrap_or_default();
+        let host = format!("{}{port}", mirror.host_str()?);
+
+        // The path of a mirror's URL goes before the name of the repository.
+        let repository = match mirror.path().trim_matches('/') {
+            "" => name.repository.clone(),
+            prefix => format!("{prefix}/{}", name.repository),
+        };
+        let base = mirror.join(&format!("/v2/{repository}/")).ok()?;
+
+        let authorities = registries.setting(&host).authorities;
+        let client = client(registries.policy.clone().naming(mirror)).trusting(authorities).with_proxies();
+        Some(Self {
+            location: format!("the mirror {host}"),
+            name: registry_name(&host),
+            repository,
+            base,
+            is_loopback: false,
+            uses_tls: AtomicBool::new(false),
+            client,
+            registries: registries.clone(),
+            login: Login::Machine,
+            user: OnceCell::new(),
+        })
     }
 
     pub(crate) fn location(&self) -> &str {
@@ -141,8 +157,16 @@ impl Endpoint {
 
     /// Sends no requests to it for a while.
     pub(crate) fn pause(&self) {
-        let user = self.user.get().and_then(|(user, _)| user.clone());
-        self.registries.pause(Account { registry: self.name.clone(), user }, now().plus(MIRROR_BACKOFF));
+        self.registries.pause(self.current_account(), now().plus(MIRROR_BACKOFF));
+    }
+
+    /// The credential that requests are sent with; none before the first request.
+    fn credential(&self) -> Option<&Credential> {
+        self.user.get()?.credential.as_ref()
+    }
+
+    fn current_account(&self) -> Account {
+        Account { registry: self.name.clone(), user: self.credential().cloned() }
     }
 
     /// Requests a manifest or blob. The response can be complete even if a part was requested.
@@ -176,42 +200,48 @@ impl Endpoint {
         if let Some(until) = self.registries.paused(&account) {
             return Err(self.limited(until));
         }
+
         let key = (account, scope.unwrap_or_default().to_owned());
-        let known = self.registries.authorization(&key);
-        let response = self.send_first(path, Request { by: known.as_ref(), ..request }).await?;
+        let cached = self.registries.authorization(&key);
+        let response = self.send_first(path, Request { authorization: cached.as_ref(), ..request }).await?;
         if response.status() != StatusCode::UNAUTHORIZED {
             return Ok(response);
         }
-        let user = key.0.user.as_ref();
-        let fresh = match Challenge::of(&response) {
-            Some(Challenge::Bearer(service)) => self.token(&service, scope, user, &response).await?,
-            Some(Challenge::Basic) => user
-                .filter(|user| !user.is_identity_token())
-                .map(|user| (Authorization::Basic(user.clone()), authorization::PASSWORD_LIFETIME)),
-            None => None,
+
+        let user = self.credential();
+        let fresh = match (Challenge::of(&response), user) {
+            (Some(Challenge::Bearer(service)), _) => self.token(&service, scope, user, &response).await?,
+            (Some(Challenge::Basic), Some(user)) if !user.is_identity_token() => {
+                Some((Authorization::Basic(user.clone()), authorization::PASSWORD_LIFETIME))
+            }
+            _ => None,
         };
-        let Some((by, lifetime)) = fresh else { return Ok(response) };
-        let repeated = self.follow(&self.url(path), Request { by: Some(&by), ..request }, None).await?;
+        let Some((authorization, lifetime)) = fresh else { return Ok(response) };
+
+        let authorized = Request { authorization: Some(&authorization), ..request };
+        let repeated = self.follow(&self.url(path), authorized, None).await?;
         if repeated.status() != StatusCode::UNAUTHORIZED {
-            self.registries.store_authorization(key, by, lifetime);
+            self.registries.store_authorization(key, authorization, lifetime);
         }
         Ok(repeated)
     }
 
-    /// The account to which rate limits apply.
+    /// The account to which rate limits apply. The first call looks up the login.
     async fn account(&self) -> Account {
-        let user = self.user.get_or_init(|| async {
-            match &self.login {
-                Login::None => (None, None),
-                Login::User(user) => (Some(user.clone()), None),
-                Login::Machine => match self.registries.machine_login(&self.name, &self.repository).await {
-                    Ok(found) => (found, None),
-                    // Public images need no login, so the error is shown only if the registry refuses the request.
-                    Err(why) => (None, Some(why)),
-                },
-            }
-        });
-        Account { registry: self.name.clone(), user: user.await.0.clone() }
+        self.user.get_or_init(|| self.find_user()).await;
+        self.current_account()
+    }
+
+    async fn find_user(&self) -> User {
+        match &self.login {
+            Login::None => User::default(),
+            Login::User(credential) => User { credential: Some(credential.clone()), login_error: None },
+            Login::Machine => match self.registries.machine_login(&self.name, &self.repository).await {
+                Ok(credential) => User { credential, login_error: None },
+                // Public images need no login, so the error is shown only if the registry refuses the request.
+                Err(error) => User { credential: None, login_error: Some(error.to_string()) },
+            },
+        }
     }
 
     fn url(&self, path: &str) -> Url {
@@ -232,6 +262,7 @@ impl Endpoint {
         if !self.is_loopback || is_valid || self.uses_tls.load(Ordering::Relaxed) {
             return plain;
         }
+
         let mut url = self.url(path);
         url.set_scheme("https").expect("both are for the web");
         let encrypted = self.follow(&url, request, None).await;
@@ -252,15 +283,18 @@ impl Endpoint {
     ) -> Result<Response, FetchError> {
         let mut response = self.send(url, request, sent_by).await?;
         for _ in 0..REDIRECTS {
-            let Some(next) = redirect(&response).filter(|_| request.form.is_none()) else {
+            let Some(next) = redirect(&response) else { return Ok(response) };
+            // A form has an identity token, so it is never sent on.
+            if request.form.is_some() {
                 return Ok(response);
-            };
+            }
             if url.scheme() == "https" && next.scheme() != "https" {
                 return Err(self.unreachable("a redirect from https to plain http"));
             }
+
             // Tokens and passwords are not sent to other hosts.
-            let by = request.by.filter(|_| next.origin() == url.origin());
-            response = self.send(&next, Request { by, ..request }, Some(&response)).await?;
+            let authorization = if next.origin() == url.origin() { request.authorization } else { None };
+            response = self.send(&next, Request { authorization, ..request }, Some(&response)).await?;
         }
         match redirect(&response) {
             None => Ok(response),
@@ -274,25 +308,29 @@ impl Endpoint {
         request: Request<'_>,
         sent_by: Option<&Response>,
     ) -> Result<Response, FetchError> {
-        let refused = |refused: &Refused| self.refused(refused, sent_by.is_some());
+        let is_sent = sent_by.is_some();
         let method = if request.form.is_some() { Method::POST } else { Method::GET };
-        let made = self.client.request(method, url.clone(), sent_by).await;
-        let mut made = made.map_err(|error| refused(&error))?.header(header::ACCEPT, request.accept);
+        let allowed = self.client.request(method, url.clone(), sent_by).await;
+        let mut builder = allowed.map_err(|refused| self.refused(&refused, is_sent))?;
+
+        builder = builder.header(header::ACCEPT, request.accept);
         if let Some((first, last)) = request.part {
             // Some registries refuse ranges without an end.
-            made = made.header(header::RANGE, format!("bytes={first}-{last}"));
+            builder = builder.header(header::RANGE, format!("bytes={first}-{last}"));
         }
         if let Some(form) = request.form {
-            made =
-                made.header(header::CONTENT_TYPE, "application/x-www-form-urlencoded").body(form.to_owned());
+            builder = builder
+                .header(header::CONTENT_TYPE, "application/x-www-form-urlencoded")
+                .body(form.to_owned());
         }
-        made = match request.by {
-            Some(Authorization::Basic(user)) => made.basic_auth(&user.username, Some(&user.secret)),
-            Some(Authorization::Bearer(token)) => made.bearer_auth(token),
-            None => made,
+        builder = match request.authorization {
+            Some(Authorization::Basic(user)) => builder.basic_auth(&user.username, Some(&user.secret)),
+            Some(Authorization::Bearer(token)) => builder.bearer_auth(token),
+            None => builder,
         };
-        holdfast_egress::send(made).await.map_err(|error| match Refused::of(&error) {
-            Some(error) => refused(error),
+
+        holdfast_egress::send(builder).await.map_err(|error| match Refused::of(&error) {
+            Some(refused) => self.refused(refused, is_sent),
             None => self.broken(error),
         })
     }
@@ -305,25 +343,35 @@ impl Endpoint {
         user: Option<&Credential>,
         refusal: &Response,
     ) -> Result<Option<(Authorization, std::time::Duration)>, FetchError> {
-        let is_here = holdfast_egress::address(&service.realm).is_some_and(|address| address.is_loopback());
-        let is_same = service.realm.origin() == self.url("").origin();
-        if user.is_some() && service.realm.scheme() != "https" && !is_here && !is_same {
+        let is_loopback =
+            holdfast_egress::address(&service.realm).is_some_and(|address| address.is_loopback());
+        let is_registry_itself = service.realm.origin() == self.url("").origin();
+        let may_get_password = service.realm.scheme() == "https" || is_loopback || is_registry_itself;
+        if user.is_some() && !may_get_password {
             return Err(self.unreachable("its token service does not use TLS; refusing to send the password"));
         }
+
+        // An identity token goes into the form, and a password into the header.
         let (url, form) = service.request(scope, user);
-        let basic = user.filter(|_| form.is_none()).map(|user| Authorization::Basic(user.clone()));
-        let request =
-            Request { accept: "application/json", by: basic.as_ref(), form: form.as_deref(), part: None };
-        let answer = self.follow(&url, request, Some(refusal)).await?;
-        match answer.status().as_u16() {
+        let basic = if form.is_none() { user.cloned().map(Authorization::Basic) } else { None };
+        let request = Request {
+            accept: "application/json",
+            authorization: basic.as_ref(),
+            form: form.as_deref(),
+            part: None,
+        };
+
+        let response = self.follow(&url, request, Some(refusal)).await?;
+        match response.status().as_u16() {
             200 => {}
-            429 | 500..=599 => return Err(self.refusal("", &answer)),
+            429 | 500..=599 => return Err(self.refusal("", &response)),
             _ => return Ok(None),
         }
-        let bytes = self.read(answer).await?.unwrap_or_default();
-        authorization::token(&bytes)
-            .map(Some)
-            .ok_or_else(|| self.unreachable("its token service returned no token"))
+
+        let bytes = self.read(response).await?.unwrap_or_default();
+        let token = authorization::token(&bytes)
+            .ok_or_else(|| self.unreachable("its token service returned no token"))?;
+        Ok(Some(token))
     }
 
     /// The content of a response; `None` if it is longer than the limit of documents.
@@ -356,8 +404,7 @@ impl Endpoint {
             429 | 503 if status.as_u16() == 429 || response.headers().contains_key(header::RETRY_AFTER) => {
                 let until = retry_after(response).unwrap_or_else(|| now().plus(REGISTRY_BACKOFF));
                 let until = until.min(now().plus(REGISTRY_BACKOFF_MAX));
-                let user = self.user.get().and_then(|(user, _)| user.clone());
-                self.registries.pause(Account { registry: self.name.clone(), user }, until);
+                self.registries.pause(self.current_account(), until);
                 self.limited(until)
             }
             408 | 300..=399 | 500..=599 => self.unreachable(&format!("it returned {status}")),
@@ -366,9 +413,9 @@ impl Endpoint {
     }
 
     fn unauthorized(&self, status: StatusCode) -> FetchError {
-        let (user, login_error) = self.user.get().cloned().unwrap_or_default();
+        let User { credential, login_error } = self.user.get().cloned().unwrap_or_default();
         let login = format!("holdfast registries login {} --username NAME", self.name);
-        let why = match (user, login_error) {
+        let why = match (credential, login_error) {
             (_, Some(login_error)) => format!("{login_error}; or log in with {login}"),
             (Some(user), _) if status == StatusCode::FORBIDDEN => {
                 format!("the user {:?} may not pull {}, or it does not exist", user.username, self.repository)
@@ -390,8 +437,7 @@ impl Endpoint {
     }
 
     fn limited(&self, until: Timestamp) -> FetchError {
-        let user = self.user.get().and_then(|(user, _)| user.as_ref());
-        let hint = match user {
+        let hint = match self.credential() {
             None if self.name == DOCKER_HUB => {
                 "; log in for a higher limit: holdfast registries login docker.io --username NAME"
             }

@@ -28,7 +28,9 @@ mod source;
 mod trust;
 
 pub use crate::docker_config::{DockerConfig, DockerConfigError};
-pub use crate::manifest::{Descriptor, ImageConfig, ImageManifest, Platform, References};
+pub use crate::manifest::{
+    Descriptor, DocumentError, ImageConfig, ImageConfigError, ImageManifest, Platform, References,
+};
 pub use cluster::{Chunks, ClusterImages};
 pub use digest_check::digest_of;
 pub use error::{FetchError, ResolveError};

@@ -83,6 +83,47 @@ impl fmt::Display for Platform {
     }
 }
 
+/// Why a manifest or an index cannot be used. The text goes on from the name of the image.
+#[derive(Debug, thiserror::Error)]
+pub enum DocumentError {
+    #[error("invalid manifest: {0}")]
+    Json(serde_json::Error),
+    #[error("its schema version is not 2; push it again with a current tool")]
+    SchemaVersion,
+    #[error("its media type is {media_type:?}, which is not an image type")]
+    MediaType { media_type: String },
+    /// A document that is both would be a different image for different clients.
+    #[error("it is neither a manifest nor an index")]
+    NeitherManifestNorIndex,
+    #[error("it is an index of images")]
+    IsIndex,
+    #[error("it has more than {IMAGE_LAYERS} layers or images")]
+    TooManyReferences,
+    #[error("it is an artifact ({config_type}), not a container image")]
+    Artifact { config_type: String },
+    #[error("its configuration has more than {}", limits::IMAGE_METADATA_BYTES)]
+    ConfigTooLarge,
+    #[error("it has {count} layers (maximum {})", IMAGE_LAYERS)]
+    TooManyLayers { count: usize },
+    #[error("a layer has the unknown media type {media_type:?}")]
+    LayerMediaType { media_type: String },
+    #[error("a layer has more than {}", IMAGE_LAYER_BYTES)]
+    LayerTooLarge,
+    #[error("its layers have more than {}", limits::IMAGE_UNPACKED)]
+    ImageTooLarge,
+}
+
+/// Why the configuration of an image cannot be used. The text goes on from the name of the image.
+#[derive(Debug, thiserror::Error)]
+pub enum ImageConfigError {
+    #[error("its configuration cannot be read: {0}")]
+    Json(serde_json::Error),
+    #[error("it is for {os}/{architecture} and the hosts are {hosts}; build it with --platform {hosts}")]
+    WrongPlatform { os: String, architecture: String, hosts: Platform },
+    #[error("its configuration lists {in_config} layers, its manifest {in_manifest}")]
+    LayerCount { in_config: usize, in_manifest: usize },
+}
+
 /// The manifest of one image for one platform.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct ImageManifest {
@@ -101,10 +142,10 @@ impl ImageManifest {
     }
 
     /// Parses a manifest.
-    pub fn parse(bytes: &[u8]) -> Result<Self, String> {
+    pub fn parse(bytes: &[u8]) -> Result<Self, DocumentError> {
         match Document::parse(bytes)? {
             Document::Manifest(manifest) => Ok(manifest),
-            Document::Index(_) => Err("it is an index of images".into()),
+            Document::Index(_) => Err(DocumentError::IsIndex),
         }
     }
 }
@@ -125,18 +166,25 @@ pub struct References {
 
 impl References {
     /// Parses a manifest or an index.
-    pub fn parse(bytes: &[u8]) -> Result<Self, String> {
+    pub fn parse(bytes: &[u8]) -> Result<Self, DocumentError> {
         let raw = RawDocument::parse(bytes)?;
-        let (default, blobs, manifests) = match (raw.config, raw.layers, raw.manifests) {
-            (Some(config), Some(layers), None) => (MANIFEST, [vec![config], layers].concat(), Vec::new()),
-            (None, None, Some(entries)) => (INDEX, Vec::new(), known(entries)),
-            _ => return Err(NEITHER.into()),
+        let mut references = match (raw.config, raw.layers, raw.manifests) {
+            (Some(config), Some(layers), None) => {
+                Self { media_type: MANIFEST, blobs: [vec![config], layers].concat(), manifests: Vec::new() }
+            }
+            (None, None, Some(entries)) => {
+                Self { media_type: INDEX, blobs: Vec::new(), manifests: known(entries) }
+            }
+            _ => return Err(DocumentError::NeitherManifestNorIndex),
         };
-        if blobs.len() + manifests.len() > IMAGE_LAYERS + 1 {
-            return Err(format!("it has more than {IMAGE_LAYERS} layers or images"));
+        if references.blobs.len() + references.manifests.len() > IMAGE_LAYERS + 1 {
+            return Err(DocumentError::TooManyReferences);
         }
-        let named = DOCUMENTS.split(", ").find(|kind| raw.media_type.as_deref() == Some(*kind));
-        Ok(Self { media_type: named.unwrap_or(default), blobs, manifests })
+
+        if let Some(declared) = DOCUMENTS.split(", ").find(|kind| raw.media_type.as_deref() == Some(*kind)) {
+            references.media_type = declared;
+        }
+        Ok(references)
     }
 }
 
@@ -184,18 +232,16 @@ pub(crate) const DOCUMENTS: &str = "application/vnd.oci.image.manifest.v1+json, 
      application/vnd.oci.image.index.v1+json, \
      application/vnd.docker.distribution.manifest.list.v2+json";
 
-/// A document that is both would be a different image for different clients.
-const NEITHER: &str = "it is neither a manifest nor an index";
-
 impl RawDocument {
-    fn parse(bytes: &[u8]) -> Result<Self, String> {
-        let raw: Self =
-            serde_json::from_slice(bytes).map_err(|error| format!("invalid manifest: {error}"))?;
+    fn parse(bytes: &[u8]) -> Result<Self, DocumentError> {
+        let raw: Self = serde_json::from_slice(bytes).map_err(DocumentError::Json)?;
         if raw.schema_version != Some(2) {
-            return Err("its schema version is not 2; push it again with a current tool".into());
+            return Err(DocumentError::SchemaVersion);
         }
-        if let Some(kind) = raw.media_type.as_deref().filter(|kind| !DOCUMENTS.contains(kind)) {
-            return Err(format!("its media type is {kind:?}, which is not an image type"));
+        if let Some(media_type) = &raw.media_type
+            && !DOCUMENTS.contains(media_type)
+        {
+            return Err(DocumentError::MediaType { media_type: media_type.clone() });
         }
         Ok(raw)
     }
@@ -203,62 +249,74 @@ impl RawDocument {
 
 impl Document {
     /// Parses a manifest or an index.
-    pub(crate) fn parse(bytes: &[u8]) -> Result<Self, String> {
+    pub(crate) fn parse(bytes: &[u8]) -> Result<Self, DocumentError> {
         let raw = RawDocument::parse(bytes)?;
         match (raw.config, raw.layers, raw.manifests) {
             (Some(config), Some(layers), None) => manifest(config, layers).map(Self::Manifest),
             (None, None, Some(entries)) => Ok(Self::Index(known(entries))),
-            _ => Err(NEITHER.into()),
+            _ => Err(DocumentError::NeitherManifestNorIndex),
         }
     }
 }
 
 fn known(entries: Vec<RawEntry>) -> Vec<Descriptor> {
-    let known = |entry| if let RawEntry::Known(descriptor) = entry { Some(descriptor) } else { None };
-    entries.into_iter().filter_map(known).collect()
+    let mut descriptors = Vec::new();
+    for entry in entries {
+        if let RawEntry::Known(descriptor) = entry {
+            descriptors.push(descriptor);
+        }
+    }
+    descriptors
 }
 
-fn manifest(config: Descriptor, layers: Vec<Descriptor>) -> Result<ImageManifest, String> {
+fn manifest(config: Descriptor, layers: Vec<Descriptor>) -> Result<ImageManifest, DocumentError> {
     if !CONFIGS.contains(&config.media_type.as_str()) {
-        return Err(format!("it is an artifact ({}), not a container image", config.media_type));
+        return Err(DocumentError::Artifact { config_type: config.media_type });
     }
     if config.size > limits::IMAGE_METADATA_BYTES.bytes() {
-        return Err(format!("its configuration has more than {}", limits::IMAGE_METADATA_BYTES));
+        return Err(DocumentError::ConfigTooLarge);
     }
     if layers.len() > IMAGE_LAYERS {
-        return Err(format!("it has {} layers (maximum {})", layers.len(), IMAGE_LAYERS));
+        return Err(DocumentError::TooManyLayers { count: layers.len() });
     }
-    let mut total = 0u64;
+
+    let mut total_bytes = 0u64;
     for layer in &layers {
         if !LAYERS.contains(&layer.media_type.as_str()) {
-            return Err(format!("a layer has the unknown media type {:?}", layer.media_type));
+            return Err(DocumentError::LayerMediaType { media_type: layer.media_type.clone() });
         }
         if layer.size > IMAGE_LAYER_BYTES.bytes() {
-            return Err(format!("a layer has more than {}", IMAGE_LAYER_BYTES));
+            return Err(DocumentError::LayerTooLarge);
         }
-        total = total.saturating_add(layer.size);
+        total_bytes = total_bytes.saturating_add(layer.size);
     }
-    if total > limits::IMAGE_UNPACKED.bytes() {
-        return Err(format!("its layers have more than {}", limits::IMAGE_UNPACKED));
+    if total_bytes > limits::IMAGE_UNPACKED.bytes() {
+        return Err(DocumentError::ImageTooLarge);
     }
     Ok(ImageManifest { config, layers })
 }
 
 /// The entry of an index for a platform. One without a variant is preferred.
 pub(crate) fn choose<'a>(entries: &'a [Descriptor], platform: &Platform) -> Option<&'a Descriptor> {
-    let runs = |entry: &&Descriptor| {
-        entry
-            .platform
-            .as_ref()
-            .is_some_and(|p| p.os == platform.os && p.architecture == platform.architecture)
-    };
-    let plain = |entry: &&Descriptor| entry.platform.as_ref().is_some_and(|p| p.variant.is_none());
-    let first = entries.iter().filter(runs).find(plain).or_else(|| entries.iter().find(runs));
-    first.or(match entries {
-        // If the only entry has no platform, that of the configuration is checked later.
-        [only] if only.platform.is_none() => Some(only),
-        _ => None,
-    })
+    // If the only entry has no platform, that of the configuration is checked later.
+    if let [only] = entries
+        && only.platform.is_none()
+    {
+        return Some(only);
+    }
+
+    let mut first_with_variant = None;
+    for entry in entries {
+        let Some(offered) = &entry.platform else { continue };
+        if offered.os != platform.os || offered.architecture != platform.architecture {
+            continue;
+        }
+        if offered.variant.is_none() {
+            return Some(entry);
+        }
+        first_with_variant.get_or_insert(entry);
+    }
+    first_with_variant
 }
 
 /// The configuration of an image.
@@ -307,21 +365,22 @@ struct RawRoot {
 }
 
 impl ImageConfig {
-    /// Reads a configuration for an image of so many layers, to be run on `platform`; the error
-    /// says what is wrong.
-    pub fn parse(bytes: &[u8], layers: usize, platform: &Platform) -> Result<Self, String> {
-        let raw: RawConfig = serde_json::from_slice(bytes)
-            .map_err(|error| format!("its configuration cannot be read: {error}"))?;
+    /// Reads the configuration of an image that has so many layers, and is to run on `platform`.
+    pub fn parse(bytes: &[u8], layers: usize, platform: &Platform) -> Result<Self, ImageConfigError> {
+        let raw: RawConfig = serde_json::from_slice(bytes).map_err(ImageConfigError::Json)?;
         if !platform.runs(&raw.os, &raw.architecture) {
-            return Err(format!(
-                "it is for {}/{} and the hosts are {platform}; build it with --platform {platform}",
-                raw.os, raw.architecture
-            ));
+            return Err(ImageConfigError::WrongPlatform {
+                os: raw.os,
+                architecture: raw.architecture,
+                hosts: platform.clone(),
+            });
         }
+
         let diff_ids = raw.rootfs.diff_ids.unwrap_or_default();
         if diff_ids.len() != layers {
-            return Err(format!("its configuration lists {} layers, its manifest {layers}", diff_ids.len()));
+            return Err(ImageConfigError::LayerCount { in_config: diff_ids.len(), in_manifest: layers });
         }
+
         let run = raw.config.unwrap_or_default();
         Ok(Self {
             entrypoint: run.entrypoint.unwrap_or_default(),
@@ -347,7 +406,7 @@ mod tests {
 
     fn refusal(document: serde_json::Value) -> String {
         match Document::parse(document.to_string().as_bytes()) {
-            Err(why) => why,
+            Err(why) => why.to_string(),
             Ok(_) => panic!("taken: {document}"),
         }
     }
@@ -407,8 +466,18 @@ mod tests {
             (config.cmd, config.user.as_str(), config.stop_signal),
             (vec!["/a".to_owned()], "7:8", None)
         );
-        assert!(ImageConfig::parse(text.as_bytes(), 1, &amd64).expect_err("layers").contains("0 layers"));
+        assert!(
+            ImageConfig::parse(text.as_bytes(), 1, &amd64)
+                .expect_err("layers")
+                .to_string()
+                .contains("0 layers")
+        );
         let arm = Platform { os: "linux".into(), architecture: "arm64".into() };
-        assert!(ImageConfig::parse(text.as_bytes(), 0, &arm).expect_err("platform").contains("linux/arm64"));
+        assert!(
+            ImageConfig::parse(text.as_bytes(), 0, &arm)
+                .expect_err("platform")
+                .to_string()
+                .contains("linux/arm64")
+        );
     }
 }

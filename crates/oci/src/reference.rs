@@ -45,14 +45,14 @@ impl FromStr for Reference {
     type Err = ParseError;
 
     fn from_str(text: &str) -> Result<Self, ParseError> {
-        let refuse = |why| ParseError::new("image reference", text, why);
-        if text.len() > REFERENCE_CHARS || text.chars().any(char::is_control) {
-            return Err(refuse("expected at most 1024 characters and no control characters"));
-        }
-        match text.strip_prefix("oci:") {
-            Some(rest) => layout(rest).map(Self::Layout).map_err(refuse),
-            None => registry(text).map(Self::Registry).map_err(refuse),
-        }
+        let parsed = if text.len() > REFERENCE_CHARS || text.chars().any(char::is_control) {
+            Err("expected at most 1024 characters and no control characters")
+        } else if let Some(rest) = text.strip_prefix("oci:") {
+            layout(rest).map(Self::Layout)
+        } else {
+            registry(text).map(Self::Registry)
+        };
+        parsed.map_err(|why| ParseError::new("image reference", text, why))
     }
 }
 
@@ -69,49 +69,62 @@ fn layout(rest: &str) -> Result<LayoutName, &'static str> {
     if !rest.starts_with('/') {
         return Err("expected an absolute path after oci:, as in oci:/srv/images/shop:1.4");
     }
-    // A tag has no slash, so a colon before the last slash belongs to the path.
-    let (path, tag) = match rest.rsplit_once(':') {
-        Some((path, tag)) if !tag.contains('/') => (path, Some(tag)),
-        _ => (rest, None),
-    };
+
+    let (path, tag) = split_tag(rest);
     if tag.is_some_and(str::is_empty) || path.is_empty() {
         return Err("expected a path, and a tag after the colon, as in oci:/srv/images/shop:1.4");
     }
     Ok(LayoutName { path: path.into(), tag: tag.map(str::to_owned) })
 }
 
+/// Splits off the tag. A tag has no slash, so a colon before the last slash belongs to a port or a path.
+fn split_tag(text: &str) -> (&str, Option<&str>) {
+    match text.rsplit_once(':') {
+        Some((path, tag)) if !tag.contains('/') => (path, Some(tag)),
+        _ => (text, None),
+    }
+}
+
 /// Parses `[registry/]name[:tag][@digest]`, with the grammar of the `distribution` project.
 fn registry(text: &str) -> Result<RegistryName, &'static str> {
     const WHY: &str = "expected registry/name:tag, name@sha256:…, or oci:/absolute/path:tag";
+
     let (name, digest) = match text.split_once('@') {
         Some((name, digest)) => {
-            let digest = digest.parse();
-            (name, Some(digest.map_err(|_| "expected sha256: and 64 lower-case hexadecimal digits after @")?))
+            let digest = digest
+                .parse()
+                .map_err(|_| "expected sha256: and 64 lower-case hexadecimal digits after @")?;
+            (name, Some(digest))
         }
         None => (text, None),
     };
-    // Repositories have no colons, so one before the last slash belongs to the port.
-    let (path, tag) = match name.rsplit_once(':') {
-        Some((path, tag)) if !tag.contains('/') => (path, Some(tag)),
-        _ => (name, None),
-    };
-    let (registry, repository) = split_registry(path);
-    let registry = registry.unwrap_or(DOCKER_HUB);
-    let is_valid = repository.len() <= REPOSITORY_CHARS && repository.split('/').all(is_component);
-    if !is_valid || !tag.is_none_or(is_tag) {
+    let (path, tag) = split_tag(name);
+    let (host, repository) = split_registry(path);
+
+    let is_repository_valid = repository.len() <= REPOSITORY_CHARS && repository.split('/').all(is_component);
+    let is_tag_valid = tag.is_none_or(is_tag);
+    if !is_repository_valid || !is_tag_valid {
         return Err(WHY);
     }
-    let (registry, repository) = match registry.strip_prefix('[') {
-        Some(rest) => (bracketed(rest)?, repository.to_owned()),
-        None if registry == DOCKER_HUB || registry == "index.docker.io" => {
-            let library = if repository.contains('/') { "" } else { "library/" };
-            ("index.docker.io".to_owned(), format!("{library}{repository}"))
-        }
-        None if is_host(registry) => (registry.to_owned(), repository.to_owned()),
+
+    let host = host.unwrap_or(DOCKER_HUB);
+    let is_docker_hub = host == DOCKER_HUB || host == "index.docker.io";
+    let registry = match host.strip_prefix('[') {
+        Some(rest) => bracketed(rest)?,
+        None if is_docker_hub => "index.docker.io".to_owned(),
+        None if is_host(host) => host.to_owned(),
         None => return Err(WHY),
     };
-    let tag = tag.or(digest.is_none().then_some("latest")).map(str::to_owned);
-    Ok(RegistryName { registry, repository, tag, digest })
+
+    // Docker Hub keeps its official images below `library`.
+    let library = if is_docker_hub && !repository.contains('/') { "library/" } else { "" };
+    let default_tag = if digest.is_none() { Some("latest") } else { None };
+    Ok(RegistryName {
+        registry,
+        repository: format!("{library}{repository}"),
+        tag: tag.or(default_tag).map(str::to_owned),
+        digest,
+    })
 }
 
 /// The maximum length of a repository name.
@@ -121,29 +134,39 @@ const TAG_CHARS: usize = 128;
 
 /// Lower-case letters and digits, separated by a dot, one or two underscores, or hyphens.
 fn is_component(text: &str) -> bool {
-    let is_word = |each: char| each.is_ascii_lowercase() || each.is_ascii_digit();
-    let joins =
-        |between: &str| matches!(between, "." | "_" | "__") || between.bytes().all(|each| each == b'-');
-    text.starts_with(is_word) && text.ends_with(is_word) && text.split(is_word).all(joins)
+    text.starts_with(is_lower_alphanumeric)
+        && text.ends_with(is_lower_alphanumeric)
+        && text.split(is_lower_alphanumeric).all(is_separator)
+}
+
+const fn is_lower_alphanumeric(letter: char) -> bool {
+    letter.is_ascii_lowercase() || letter.is_ascii_digit()
+}
+
+/// Whether this may stand between two letters or digits of a repository's name. An empty text may.
+fn is_separator(text: &str) -> bool {
+    matches!(text, "." | "_" | "__") || text.bytes().all(|byte| byte == b'-')
 }
 
 /// Whether a text is a valid tag.
 pub fn is_tag(text: &str) -> bool {
-    let is_word = |each: char| each.is_ascii_alphanumeric() || each == '_';
     text.len() <= TAG_CHARS
-        && text.starts_with(is_word)
-        && text.chars().all(|each| is_word(each) || matches!(each, '.' | '-'))
+        && text.starts_with(|first: char| first.is_ascii_alphanumeric() || first == '_')
+        && text.chars().all(|letter| letter.is_ascii_alphanumeric() || matches!(letter, '_' | '.' | '-'))
 }
 
 /// A host name or IPv4 address with an optional port.
 fn is_host(text: &str) -> bool {
-    let (host, port) = text.split_once(':').map_or((text, None), |(host, port)| (host, Some(port)));
-    let is_label = |label: &str| {
-        label.starts_with(|each: char| each.is_ascii_alphanumeric())
-            && label.ends_with(|each: char| each.is_ascii_alphanumeric())
-            && label.chars().all(|each| each.is_ascii_alphanumeric() || matches!(each, '-' | '_'))
-    };
-    host.split('.').all(is_label) && port.is_none_or(|port| port.parse::<u16>().is_ok())
+    match text.split_once(':') {
+        Some((host, port)) => host.split('.').all(is_label) && port.parse::<u16>().is_ok(),
+        None => text.split('.').all(is_label),
+    }
+}
+
+fn is_label(label: &str) -> bool {
+    label.starts_with(|first: char| first.is_ascii_alphanumeric())
+        && label.ends_with(|last: char| last.is_ascii_alphanumeric())
+        && label.chars().all(|letter| letter.is_ascii_alphanumeric() || matches!(letter, '-' | '_'))
 }
 
 fn bracketed(host: &str) -> Result<String, &'static str> {

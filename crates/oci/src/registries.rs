@@ -1,6 +1,6 @@
 //! The state of a process for all registries: egress policy, settings, logins and rate limits.
 
-use crate::{DockerConfig, Settings, settings::Setting};
+use crate::{DockerConfig, Settings, docker_config::DockerConfigError, settings::Setting};
 use holdfast_egress::Policy;
 use holdfast_types::{
     Timestamp, limits,
@@ -103,9 +103,9 @@ impl Registries {
         &self,
         registry: &str,
         repository: &str,
-    ) -> Result<Option<Credential>, String> {
+    ) -> Result<Option<Credential>, DockerConfigError> {
         match &self.machine {
-            Some(file) => file.login(registry, repository).await.map_err(|error| error.to_string()),
+            Some(file) => file.login(registry, repository).await,
             None => Ok(None),
         }
     }
@@ -113,7 +113,8 @@ impl Registries {
     /// An authorization that the registry has accepted for a repository and that has not expired.
     pub(crate) fn authorization(&self, key: &(Account, String)) -> Option<Authorization> {
         let authorized = self.sessions.authorized.lock();
-        authorized.get(key).filter(|(_, end)| Instant::now() < *end).map(|(found, _)| found.clone())
+        let (authorization, expiry) = authorized.get(key)?;
+        if Instant::now() < *expiry { Some(authorization.clone()) } else { None }
     }
 
     pub(crate) fn store_authorization(

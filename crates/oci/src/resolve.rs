@@ -47,11 +47,12 @@ impl FoundImage {
     /// See [`ResolveError`].
     pub async fn with_defaults(self) -> Result<ResolvedImage, ResolveError> {
         let config = self.source.document(&self.config).await?;
-        // Of other sources, agents check it.
+
+        // The configuration of an image from any other source is checked by the agents.
         if matches!(self.source.0, Backend::Cluster(_)) {
             let (manifest, _) = self.source.manifest(&self.pinned.digest).await?;
-            let parsed = ImageConfig::parse(&config, manifest.layers.len(), &Platform::host());
-            parsed.map_err(|why| self.source.invalid(self.pinned.digest.as_str(), &why))?;
+            ImageConfig::parse(&config, manifest.layers.len(), &Platform::host())
+                .map_err(|error| self.source.invalid(self.pinned.digest.as_str(), &error.to_string()))?;
         }
         Ok(ResolvedImage { pinned: self.pinned, defaults: defaults::parse(&config) })
     }
@@ -69,31 +70,34 @@ pub async fn resolve(
     access: RegistryAccess<'_>,
 ) -> Result<FoundImage, ResolveError> {
     let source = Source::new(reference, access.registries, access.trust, access.login)?;
-    let end = Instant::now() + Duration::from(limits::IMAGE_RESOLVE_TIMEOUT);
-    let mut pauses = PAUSES.into_iter();
-    let mut may_wait = true;
+    let deadline = Instant::now() + Duration::from(limits::IMAGE_RESOLVE_TIMEOUT);
+    let mut retry_pauses = PAUSES.into_iter();
+    let mut has_waited_for_limit = false;
+
     loop {
-        let found = timeout_at(end, find(&source, pinned.as_ref(), platform)).await.unwrap_or_else(|_| {
-            let why = format!("no complete answer within {}", limits::IMAGE_RESOLVE_TIMEOUT);
-            Err(FetchError::unreachable(source.location(), why))
-        });
-        let pause = match &found {
-            Err(FetchError::Unreachable { .. }) => pauses.next(),
-            Err(FetchError::Limited { until, .. }) => {
-                std::mem::take(&mut may_wait).then(|| until.since(now()).into())
+        let error = match timeout_at(deadline, find(&source, pinned.as_ref(), platform)).await {
+            Ok(Ok((digest, config))) => {
+                let pinned = PinnedImage { reference: reference.to_owned(), digest };
+                return Ok(FoundImage { pinned, source, config });
+            }
+            Ok(Err(error)) => error,
+            Err(_) => {
+                let why = format!("no complete answer within {}", limits::IMAGE_RESOLVE_TIMEOUT);
+                FetchError::unreachable(source.location(), why)
+            }
+        };
+
+        let pause = match &error {
+            FetchError::Unreachable { .. } => retry_pauses.next(),
+            FetchError::Limited { until, .. } if !has_waited_for_limit => {
+                has_waited_for_limit = true;
+                Some(until.since(now()).into())
             }
             _ => None,
         };
-        match pause.filter(|pause| Instant::now() + *pause < end) {
-            Some(pause) => sleep(pause).await,
-            None => {
-                let (digest, config) = found?;
-                return Ok(FoundImage {
-                    pinned: PinnedImage { reference: reference.to_owned(), digest },
-                    source,
-                    config,
-                });
-            }
+        match pause {
+            Some(pause) if Instant::now() + pause < deadline => sleep(pause).await,
+            _ => return Err(error.into()),
         }
     }
 }
@@ -116,24 +120,24 @@ async fn pin(source: &Source, platform: &Platform) -> Result<(Digest, Descriptor
         match source.parse(digest.as_str(), &bytes)? {
             Document::Manifest(manifest) => return Ok((digest, manifest.config)),
             Document::Index(entries) => {
-                let entry = choose(&entries, platform).ok_or_else(|| {
-                    let others = entries.iter().filter_map(|entry| entry.platform.as_ref());
-                    // Attestations in an index have the platform `unknown/unknown`.
-                    let others: BTreeSet<String> = others
-                        .map(ToString::to_string)
-                        .filter(|other| !other.starts_with("unknown"))
-                        .collect();
-                    let others = others.into_iter().collect::<Vec<_>>().join(", ");
-                    let why = format!(
-                        "it is for {others} and the hosts are {platform}; build it with --platform {platform}"
-                    );
-                    source.invalid(digest.as_str(), &why)
-                })?;
-                (digest, bytes) = (entry.digest.clone(), source.checked(&entry.digest).await?);
+                let Some(entry) = choose(&entries, platform) else {
+                    return Err(source.invalid(digest.as_str(), &wrong_platform(&entries, platform)));
+                };
+                bytes = source.checked(&entry.digest).await?;
+                digest = entry.digest.clone();
             }
         }
     }
     Err(source.invalid(digest.as_str(), "its indexes are nested too deeply"))
+}
+
+/// The message for an index that has no image for `platform`.
+fn wrong_platform(entries: &[Descriptor], platform: &Platform) -> String {
+    let platforms = entries.iter().filter_map(|entry| entry.platform.as_ref()).map(ToString::to_string);
+    // Attestations in an index have the platform `unknown/unknown`.
+    let offered: BTreeSet<String> = platforms.filter(|name| !name.starts_with("unknown")).collect();
+    let offered = Vec::from_iter(offered).join(", ");
+    format!("it is for {offered} and the hosts are {platform}; build it with --platform {platform}")
 }
 
 /// The manifest or index to which the reference points.
@@ -168,18 +172,21 @@ fn tagged<'a>(
     entries: &'a [Descriptor],
     tag: Option<&str>,
 ) -> Result<&'a Descriptor, FetchError> {
-    let name = |entry: &'a Descriptor| entry.annotations.as_ref()?.get(REF_NAME).map(String::as_str);
-    let found = match tag {
-        Some(tag) => entries.iter().find(|entry| name(entry) == Some(tag)),
-        None => match entries {
-            [only] => Some(only),
-            _ => entries.iter().find(|entry| name(entry) == Some("latest")),
-        },
+    let wanted_tag = match (tag, entries) {
+        (Some(tag), _) => tag,
+        (None, [only]) => return Ok(only),
+        (None, _) => "latest",
     };
-    found.ok_or_else(|| {
-        let known: Vec<&str> = entries.iter().filter_map(name).take(10).collect();
-        let what = tag.map_or("an untagged or single image".into(), |tag| format!("the tag {tag}"));
-        let why = format!("it has the tags {known:?}; name one of them after a colon");
-        FetchError::not_found(source.location(), what, why)
-    })
+    if let Some(entry) = entries.iter().find(|entry| tag_of(entry) == Some(wanted_tag)) {
+        return Ok(entry);
+    }
+
+    let tags: Vec<&str> = entries.iter().filter_map(tag_of).take(10).collect();
+    let what = tag.map_or("an untagged or single image".into(), |tag| format!("the tag {tag}"));
+    let why = format!("it has the tags {tags:?}; name one of them after a colon");
+    Err(FetchError::not_found(source.location(), what, why))
+}
+
+fn tag_of(entry: &Descriptor) -> Option<&str> {
+    entry.annotations.as_ref()?.get(REF_NAME).map(String::as_str)
 }

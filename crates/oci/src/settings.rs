@@ -67,15 +67,20 @@ impl Settings {
     /// # Errors
     /// One of them cannot be read or is invalid.
     pub fn read(path: &Path) -> Result<Self, SettingsError> {
-        let fail = |why: String| SettingsError { path: path.to_owned(), why };
-        let text = fs::read_to_string(path).map_err(|error| fail(error.to_string()))?;
-        let raw: BTreeMap<String, RawSetting> =
-            toml::from_str(&text).map_err(|error| fail(error.to_string().trim_end().to_owned()))?;
-        let registries = raw.into_iter().map(|(name, raw)| {
-            let setting = raw.check().map_err(|why| fail(format!("[{name:?}] {why}")))?;
-            Ok((registry_name(&name), setting))
-        });
-        Ok(Self { registries: registries.collect::<Result<_, _>>()? })
+        Self::read_file(path).map_err(|why| SettingsError { path: path.to_owned(), why })
+    }
+
+    fn read_file(path: &Path) -> Result<Self, String> {
+        let text = fs::read_to_string(path).map_err(|error| error.to_string())?;
+        let raw_settings: BTreeMap<String, RawSetting> =
+            toml::from_str(&text).map_err(|error| error.to_string().trim_end().to_owned())?;
+
+        let mut registries = BTreeMap::new();
+        for (name, raw) in raw_settings {
+            let setting = raw.check().map_err(|why| format!("[{name:?}] {why}"))?;
+            registries.insert(registry_name(&name), setting);
+        }
+        Ok(Self { registries })
     }
 
     /// See [`crate::Registries::for_buildah`].
@@ -102,13 +107,15 @@ impl Settings {
     /// The settings of a registry, with the certificates of Docker and Podman.
     pub(crate) fn of(&self, registry: &str) -> Setting {
         let mut setting = self.registries.get(registry).cloned().unwrap_or_default();
-        // Names of registries have no slashes.
+
+        // The name of a registry has no slash, so it stays within these directories.
         for dir in CERTS.iter().map(|dir| Path::new(dir).join(registry)) {
-            let files = fs::read_dir(dir).into_iter().flatten().flatten().map(|entry| entry.path());
-            let found = files.filter(|path| path.extension().is_some_and(|end| end == "crt"));
-            setting
-                .authorities
-                .extend(found.filter_map(|path| certificates(&fs::read(path).ok()?).ok()).flatten());
+            let Ok(entries) = fs::read_dir(dir) else { continue };
+            for path in entries.flatten().map(|entry| entry.path()) {
+                if path.extension().is_some_and(|extension| extension == "crt") {
+                    setting.authorities.extend(read_certificates(&path).unwrap_or_default());
+                }
+            }
         }
         setting
     }
@@ -118,20 +125,30 @@ impl RawSetting {
     fn check(self) -> Result<Setting, String> {
         let authorities = match &self.ca {
             None => Vec::new(),
-            Some(path) => fs::read(path)
-                .map_err(|error| error.to_string())
-                .and_then(|pem| certificates(&pem))
-                .map_err(|why| format!("ca = {:?}: {why}", path.display()))?,
+            Some(path) => {
+                read_certificates(path).map_err(|why| format!("ca = {:?}: {why}", path.display()))?
+            }
         };
-        let mirror = |text: &String| {
-            let url = text.parse::<Url>().ok().filter(|url| matches!(url.scheme(), "https" | "http"));
-            let url =
-                url.filter(|url| url.host().is_some() && url.username().is_empty() && url.query().is_none());
-            url.ok_or_else(|| format!("invalid mirror {text:?}: expected a URL like https://mirror.example"))
-        };
-        let mirrors = self.mirrors.iter().map(mirror).collect::<Result<_, _>>()?;
+        let mirrors = self.mirrors.iter().map(|text| parse_mirror(text)).collect::<Result<_, _>>()?;
         Ok(Setting { authorities, mirrors, http: self.http })
     }
+}
+
+fn read_certificates(path: &Path) -> Result<Vec<CertificateDer<'static>>, String> {
+    let pem = fs::read(path).map_err(|error| error.to_string())?;
+    certificates(&pem)
+}
+
+fn parse_mirror(text: &str) -> Result<Url, String> {
+    if let Ok(url) = text.parse::<Url>()
+        && matches!(url.scheme(), "https" | "http")
+        && url.host().is_some()
+        && url.username().is_empty()
+        && url.query().is_none()
+    {
+        return Ok(url);
+    }
+    Err(format!("invalid mirror {text:?}: expected a URL like https://mirror.example"))
 }
 
 #[cfg(test)]

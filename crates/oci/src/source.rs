@@ -147,50 +147,75 @@ impl Source {
     ) -> Result<(), FetchError> {
         match &self.0 {
             Backend::Registry(_) | Backend::Cluster(_) => {
-                let mut failures = 0;
-                while check.received() < wanted.size || wanted.size == 0 {
-                    let before = check.received();
-                    let result = self.download_part(&mut check, wanted, into).await;
-                    let has_progress = check.received() > before;
-                    let error = match result {
-                        Err(error) => error,
-                        // Some proxies close the connection early without an error.
-                        Ok(()) if has_progress => continue,
-                        Ok(()) => break,
-                    };
-                    failures = if has_progress { 0 } else { failures + 1 };
-                    match error {
-                        error if failures >= IMAGE_DOWNLOAD_FAILURES_MAX => return Err(error),
-                        FetchError::Unreachable { .. } => {}
-                        // Only short pauses are waited for here.
-                        FetchError::Limited { until, .. } if until < now().plus(REGISTRY_BACKOFF) => {
-                            tokio::time::sleep(until.since(now()).into()).await;
-                        }
-                        error => return Err(error),
-                    }
-                    tokio::time::sleep(pause_after(failures)).await;
-                }
+                self.download_with_retries(&mut check, wanted, into).await?
             }
-            Backend::Layout(layout) => {
-                let mut file = layout.blob(&wanted.digest).await?;
-                let mut buffer = vec![0; BUFFER];
-                let mut known = check.received();
-                loop {
-                    let count = file.read(&mut buffer).await.map_err(|error| layout.unreachable(&error))?;
-                    if count == 0 {
-                        break;
-                    }
-                    self.write(&buffer[..count], &mut known, &mut check, into).await?;
-                }
-            }
+            Backend::Layout(layout) => self.copy_from_layout(layout, &mut check, wanted, into).await?,
         }
         into.flush().await.map_err(|source| self.store(source))?;
+
         match (check.finish(), &self.0) {
             // The error may come from a mirror. The next attempt uses the registry itself.
             (Err(FetchError::Mismatch { .. }), Backend::Registry(registry)) if registry.pause_mirrors() => {
                 Err(FetchError::unreachable(self.location(), "one of its mirrors sent wrong content"))
             }
             (result, _) => result,
+        }
+    }
+
+    /// Requests the rest of a blob until it is complete. Gives up after several failures in a row without a new byte.
+    async fn download_with_retries(
+        &self,
+        check: &mut Check<'_>,
+        wanted: &Descriptor,
+        into: &mut (impl AsyncWrite + Unpin),
+    ) -> Result<(), FetchError> {
+        let mut failures = 0;
+        // An empty blob is requested too, so that a missing one is noticed.
+        while check.received() < wanted.size || wanted.size == 0 {
+            let received_before = check.received();
+            let result = self.download_part(check, wanted, into).await;
+            let has_progress = check.received() > received_before;
+            let error = match result {
+                Err(error) => error,
+                // Some proxies close the connection early without an error.
+                Ok(()) if has_progress => continue,
+                Ok(()) => break,
+            };
+
+            failures = if has_progress { 0 } else { failures + 1 };
+            if failures >= IMAGE_DOWNLOAD_FAILURES_MAX {
+                return Err(error);
+            }
+
+            match error {
+                FetchError::Unreachable { .. } => {}
+                // Only short pauses are waited for here.
+                FetchError::Limited { until, .. } if until < now().plus(REGISTRY_BACKOFF) => {
+                    tokio::time::sleep(until.since(now()).into()).await;
+                }
+                error => return Err(error),
+            }
+            tokio::time::sleep(pause_after(failures)).await;
+        }
+        Ok(())
+    }
+
+    async fn copy_from_layout(
+        &self,
+        layout: &Layout,
+        check: &mut Check<'_>,
+        wanted: &Descriptor,
+        into: &mut (impl AsyncWrite + Unpin),
+    ) -> Result<(), FetchError> {
+        let mut file = layout.blob(&wanted.digest).await?;
+        let mut buffer = vec![0; BUFFER];
+        let mut bytes_to_skip = check.received();
+        loop {
+            let count = file.read(&mut buffer).await.map_err(|error| layout.unreachable(&error))?;
+            if count == 0 {
+                return Ok(());
+            }
+            self.write(&buffer[..count], &mut bytes_to_skip, check, into).await?;
         }
     }
 
@@ -215,16 +240,16 @@ impl Source {
         Ok(())
     }
 
-    /// Checks and writes bytes, without those that are known already.
+    /// Checks and writes bytes. The first `bytes_to_skip` of a stream were written earlier, and that number is counted down.
     async fn write(
         &self,
         bytes: &[u8],
-        known: &mut u64,
+        bytes_to_skip: &mut u64,
         check: &mut Check<'_>,
         into: &mut (impl AsyncWrite + Unpin),
     ) -> Result<(), FetchError> {
-        let skipped = bytes.len().min(usize::try_from(*known).unwrap_or(usize::MAX));
-        *known -= skipped as u64;
+        let skipped = bytes.len().min(usize::try_from(*bytes_to_skip).unwrap_or(usize::MAX));
+        *bytes_to_skip -= skipped as u64;
         check.add(&bytes[skipped..])?;
         into.write_all(&bytes[skipped..]).await.map_err(|source| self.store(source))
     }
@@ -248,7 +273,7 @@ impl Source {
     }
 
     pub(crate) fn parse(&self, what: &str, bytes: &[u8]) -> Result<Document, FetchError> {
-        Document::parse(bytes).map_err(|why| self.invalid(what, &why))
+        Document::parse(bytes).map_err(|error| self.invalid(what, &error.to_string()))
     }
 
     pub(crate) fn invalid(&self, what: &str, why: &str) -> FetchError {

@@ -297,7 +297,7 @@ async fn receive(mut upload: Upload, headers: &HeaderMap, body: Body) -> Result<
 pub(crate) async fn push(call: RegistryRequest, RawRequest { parts, body }: RawRequest) -> Result<Response> {
     let RegistryRequest { http, caller, repository, .. } = &call;
     let digest = digest_of(&body);
-    let references = References::parse(&body).map_err(|why| refused(Code::ImageInvalid, why))?;
+    let references = References::parse(&body).map_err(|why| refused(Code::ImageInvalid, why.to_string()))?;
     let tag = match (&call.path["reference"], call.path["reference"].parse::<Digest>()) {
         (_, Ok(wanted)) if wanted == digest => None,
         (_, Ok(wanted)) => return Err(StoreError::Mismatch { wanted, found: digest }.into()),

@@ -27,9 +27,10 @@ pub(super) fn open(layout: &Path, below: &str, flags: OFlags, trust: Trust) -> R
             "reading a layout requires the openat2 system call: use Linux 5.6 or newer",
         ));
     }
-    if trust == Trust::Untrusted && !dir.as_ref().is_ok_and(is_open_to_all) {
+    if trust == Trust::Untrusted && !dir.as_ref().is_ok_and(|dir| is_open_to_all(dir).unwrap_or(false)) {
         return Err(ErrorKind::PermissionDenied.into());
     }
+
     let links = match trust {
         Trust::Trusted => ResolveFlags::NO_MAGICLINKS,
         Trust::Untrusted => ResolveFlags::NO_SYMLINKS,
@@ -45,22 +46,21 @@ pub(super) fn open(layout: &Path, below: &str, flags: OFlags, trust: Trust) -> R
 }
 
 /// Whether all users of this machine can enter a directory and its parents.
-fn is_open_to_all(dir: &OwnedFd) -> bool {
-    let check = || -> Result<bool, Error> {
-        let mut at = dir.try_clone()?;
-        for _ in 0..DEPTH {
-            let stat = fstat(&at)?;
-            let parent = openat(&at, "..", DIR, Mode::empty())?;
-            if stat.st_mode & ENTER == 0 {
-                return Ok(false);
-            }
-            let next = fstat(&parent)?;
-            if (stat.st_dev, stat.st_ino) == (next.st_dev, next.st_ino) {
-                return Ok(true);
-            }
-            at = parent;
+fn is_open_to_all(dir: &OwnedFd) -> Result<bool, Error> {
+    let mut current = dir.try_clone()?;
+    for _ in 0..DEPTH {
+        let stat = fstat(&current)?;
+        let parent = openat(&current, "..", DIR, Mode::empty())?;
+        if stat.st_mode & ENTER == 0 {
+            return Ok(false);
         }
-        Ok(false)
-    };
-    check().unwrap_or(false)
+
+        // The root is its own parent.
+        let parent_stat = fstat(&parent)?;
+        if stat.st_dev == parent_stat.st_dev && stat.st_ino == parent_stat.st_ino {
+            return Ok(true);
+        }
+        current = parent;
+    }
+    Ok(false)
 }
