@@ -62,7 +62,8 @@ impl Ca {
         })?;
         let roots = config.ca_file.as_ref().map(|path| {
             let roots = std::fs::read(path).map_err(|error| error.to_string());
-            let roots = roots.and_then(|pem| holdfast_egress::certificates(&pem));
+            let roots =
+                roots.and_then(|pem| holdfast_egress::certificates(&pem).map_err(|error| error.to_string()));
             roots.map_err(|why| ConfigError(format!("--acme-ca-file {}: {why}", path.display())))
         });
         let policy = holdfast_egress::Policy::new(Vec::new()).naming(&url);

@@ -130,7 +130,8 @@ async fn config(
             bytes
         }
     };
-    ImageConfig::parse(&bytes, manifest.layers.len(), &Platform::host()).map_err(|error| PullError::Image(error.to_string()))
+    ImageConfig::parse(&bytes, manifest.layers.len(), &Platform::host())
+        .map_err(|error| PullError::Image(error.to_string()))
 }
 
 /// Unpacks one layer, unless the pull of another image has done that in the meantime.

@@ -23,7 +23,7 @@ use std::{
 /// The largest bootstrap file.
 const CONFIG_BOOTSTRAP_BYTES: u64 = 8 << 20;
 
-/// The bootstrap file is none.
+/// The bootstrap file cannot be used.
 #[derive(Debug, thiserror::Error)]
 pub enum BootstrapError {
     /// The file cannot be read.
@@ -42,37 +42,44 @@ pub enum BootstrapError {
 /// Reads a bootstrap file for a namespace.
 ///
 /// # Errors
-/// It is none.
+/// The file cannot be read, is too large, or is not a document of values.
 pub(crate) fn read(
     disk: &dyn Disk,
     path: &Path,
     namespace: &NamespacePath,
 ) -> Result<Document, BootstrapError> {
-    let invalid = |why: String| BootstrapError::Invalid { path: path.to_owned(), why };
     let size = disk.open_read(path)?.size()?;
     if size > CONFIG_BOOTSTRAP_BYTES {
-        return Err(invalid(format!("too large: {size} bytes (maximum {})", CONFIG_BOOTSTRAP_BYTES)));
+        return Err(invalid(path, format!("too large: {size} bytes (maximum {})", CONFIG_BOOTSTRAP_BYTES)));
     }
+
     let bytes = disk.read(path)?;
-    let text = std::str::from_utf8(&bytes).map_err(|error| invalid(error.to_string()))?;
+    let text = std::str::from_utf8(&bytes).map_err(|error| invalid(path, error))?;
+    let fields = holdfast_formats::read(format_of(path), text).map_err(|fault| invalid(path, fault))?.fields;
+
+    let mut document = Document::default();
+    for (key, value) in fields {
+        let key = key.parse::<ConfigKey>().map_err(|error| invalid(path, error))?;
+        if exact_json::is_lost(&value) {
+            return Err(invalid(path, format!("{key}: {}", exact_json::LOST)));
+        }
+        let annotated = Annotated::read(value).map_err(|why| invalid(path, format!("{key}: {why}")))?;
+        document.values.insert(key.clone(), Arc::new(row(key, annotated, namespace)));
+    }
+    Ok(document)
+}
+
+fn format_of(path: &Path) -> Format {
     let ending = path.extension().unwrap_or_default().to_string_lossy().to_lowercase();
-    let format = match ending.as_str() {
+    match ending.as_str() {
         "toml" => Format::Toml,
         "yaml" | "yml" => Format::Yaml,
         _ => Format::Json,
-    };
-    let fields = holdfast_formats::read(format, text).map_err(|fault| invalid(fault.to_string()))?.fields;
-    let value = |(key, value): (String, Value)| {
-        let key: ConfigKey =
-            key.parse().map_err(|error: holdfast_types::ParseError| invalid(error.to_string()))?;
-        if exact_json::is_lost(&value) {
-            return Err(invalid(format!("{key}: {}", exact_json::LOST)));
-        }
-        let annotated = Annotated::read(value).map_err(|why| invalid(format!("{key}: {why}")))?;
-        Ok((key.clone(), Arc::new(row(key, annotated, namespace))))
-    };
-    let values = fields.into_iter().map(value).collect::<Result<_, BootstrapError>>()?;
-    Ok(Document { values, ..Document::default() })
+    }
+}
+
+fn invalid(path: &Path, why: impl ToString) -> BootstrapError {
+    BootstrapError::Invalid { path: path.to_owned(), why: why.to_string() }
 }
 
 /// A value as servers send it: for a secret, only that it exists.

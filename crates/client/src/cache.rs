@@ -38,7 +38,7 @@ pub(crate) struct CacheKey {
 pub(crate) struct Cache {
     disk: Arc<dyn Disk>,
     path: PathBuf,
-    of: CacheKey,
+    key: CacheKey,
     /// Held from the first write on.
     lock: Option<Box<dyn DiskLock>>,
 }
@@ -70,20 +70,18 @@ impl CacheKey {
     /// The name of the file: names have no dots, so no two copies share one.
     fn file(&self) -> String {
         let namespace = self.namespace.as_str().replace('/', ".");
-        let part = self.prefix.as_ref().map(|prefix| {
-            let digest = Sha256::digest(prefix.as_bytes());
-            digest.iter().take(8).map(|byte| format!("{byte:02x}")).collect::<String>()
-        });
-        let part = part.map_or_else(String::new, |part| format!("@{part}"));
-        format!("{}.{namespace}{part}.config", self.org)
+        let Some(prefix) = &self.prefix else { return format!("{}.{namespace}.config", self.org) };
+
+        let digest = digits(prefix.as_bytes());
+        format!("{}.{namespace}@{}.config", self.org, &digest[..16])
     }
 }
 
 impl Cache {
     /// The cache in this directory, which is created if necessary.
-    pub(crate) fn open(disk: Arc<dyn Disk>, dir: &Path, of: CacheKey) -> Result<Self, DiskError> {
+    pub(crate) fn open(disk: Arc<dyn Disk>, dir: &Path, key: CacheKey) -> Result<Self, DiskError> {
         disk.create_dir(dir)?;
-        Ok(Self { disk, path: dir.join(of.file()), of, lock: None })
+        Ok(Self { disk, path: dir.join(key.file()), key, lock: None })
     }
 
     /// The last stored copy, if it is intact and of this namespace.
@@ -93,6 +91,7 @@ impl Cache {
             Err(error) if error.is_not_found() => return Ok(CacheLookup::Nothing),
             Err(error) => return Err(error),
         };
+
         let read = if size > limits::CONFIG_CACHE_BYTES {
             Err(format!("too large: {size} bytes"))
         } else {
@@ -134,12 +133,14 @@ impl Cache {
         if sum != digits(body) {
             return Err("checksum mismatch".to_owned());
         }
+
         let stored: Stored = serde_json::from_slice(body).map_err(|error| error.to_string())?;
         let Stored { org, namespace, prefix, log, epoch, event, release, confirmed, values } = stored;
-        let of = CacheKey { org, namespace, prefix };
-        if of != self.of {
-            return Err(format!("it belongs to {} in {}", of.namespace, of.org));
+        let key = CacheKey { org, namespace, prefix };
+        if key != self.key {
+            return Err(format!("it belongs to {} in {}", key.namespace, key.org));
         }
+
         let values = values.into_iter().map(|row| (row.key.clone(), row)).collect();
         Ok((Document { log: log.into(), epoch, event, release, values }, confirmed))
     }
@@ -149,7 +150,8 @@ impl Cache {
         if !self.take_lock() {
             return Ok(false);
         }
-        let CacheKey { org, namespace, prefix } = self.of.clone();
+
+        let CacheKey { org, namespace, prefix } = self.key.clone();
         let stored = Stored {
             org,
             namespace,
@@ -161,6 +163,7 @@ impl Cache {
             confirmed,
             values: document.values.values().cloned().collect(),
         };
+
         let body = serde_json::to_vec(&stored).expect("a copy has no type that JSON refuses");
         let mut bytes = format!("{MAGIC}{}\n", digits(&body)).into_bytes();
         bytes.extend(body);

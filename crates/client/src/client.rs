@@ -121,32 +121,15 @@ impl Client {
     ) -> Result<(Self, Config), OpenError> {
         let Platform { disk, clock, random } = platform;
         let now = clock.now();
+
         let (cache, lookup) = cached(&settings, &disk);
-        let read =
-            || settings.bootstrap.as_ref().map(|path| bootstrap::read(&*disk, path, &settings.namespace));
-        let (document, source, since) = match (lookup, read()) {
-            (CacheLookup::Copy { document, confirmed }, bootstrap) => {
-                if let Some(Err(error)) = bootstrap {
-                    tracing::warn!(%error, "ignored because the configuration is cached");
-                }
-                // A clock that was set back must not make the values look fresher.
-                (document, Source::Cached { since: confirmed.min(now) }, confirmed.min(now))
-            }
-            (CacheLookup::Nothing, Some(bootstrap)) => (bootstrap?, Source::Bootstrap, now),
-            (CacheLookup::Nothing, None) => (Document::default(), Source::Nothing, now),
-        };
-        let on_disk = (document.log.clone(), (document.epoch, document.event), since);
-        let snapshot = Snapshot {
-            document: Arc::new(document),
-            source,
-            freshness: Freshness::Fresh,
-            trouble: None,
-            confirmed: since,
-            step: 0,
-        };
-        let snapshot = Arc::new(watch::Sender::new(snapshot));
+        let first = first_snapshot(lookup, &settings, &*disk, now)?;
+        let on_disk = StoredVersion::of(&first.document, first.confirmed);
+
+        let snapshot = Arc::new(watch::Sender::new(first));
         let feed = broadcast::Sender::new(CONFIG_READER_BACKLOG_MAX);
         let trouble = Arc::new(watch::Sender::new(None));
+
         let heartbeat = Heartbeat {
             client: settings.client.clone(),
             quiet: settings.quiet,
@@ -160,27 +143,24 @@ impl Client {
             Config { snapshot: snapshot.subscribe(), feed: feed.downgrade(), clock: clock.clone(), trouble };
         let cache_writer =
             CacheWriter { cache, snapshot: snapshot.subscribe(), clock: clock.clone(), on_disk };
-        let client = Self {
-            heartbeat,
-            cache_writer,
-            staleness_monitor: StalenessMonitor {
-                snapshot: snapshot.clone(),
-                bound: settings.stale_after,
-                clock: clock.clone(),
-                call: None,
-            },
-            follower: Follower {
-                selector: ServerSelector::new(servers.len(), Instant::now(), &*random),
-                servers,
-                random,
-                namespace: settings.namespace,
-                prefix: settings.prefix,
-                client: settings.client,
-                publisher: Publisher { snapshot, feed, clock, on_change: None, begun: None },
-                failed_attempts: 0,
-            },
+        let staleness_monitor = StalenessMonitor {
+            snapshot: snapshot.clone(),
+            bound: settings.stale_after,
+            clock: clock.clone(),
+            call: None,
         };
-        Ok((client, config))
+        let follower = Follower {
+            selector: ServerSelector::new(servers.len(), Instant::now(), &*random),
+            servers,
+            random,
+            namespace: settings.namespace,
+            prefix: settings.prefix,
+            client: settings.client,
+            publisher: Publisher { snapshot, feed, clock, on_change: None, begun: None },
+            failed_attempts: 0,
+        };
+
+        Ok((Self { follower, cache_writer, staleness_monitor, heartbeat }, config))
     }
 
     /// Sets a callback for each change. It must be quick, because it blocks further updates.
@@ -218,15 +198,48 @@ impl Client {
     }
 }
 
+/// The values to start with: the cached copy, or else those of the bootstrap file, or else none.
+fn first_snapshot(
+    lookup: CacheLookup,
+    settings: &Settings,
+    disk: &dyn Disk,
+    now: Timestamp,
+) -> Result<Snapshot, BootstrapError> {
+    // The bootstrap file is read even if there is a copy, so that a mistake in it is reported before it matters.
+    let bootstrap = settings.bootstrap.as_ref().map(|path| bootstrap::read(disk, path, &settings.namespace));
+
+    let (document, source, confirmed) = match (lookup, bootstrap) {
+        (CacheLookup::Copy { document, confirmed }, bootstrap) => {
+            if let Some(Err(error)) = bootstrap {
+                tracing::warn!(%error, "ignored because the configuration is cached");
+            }
+            // A clock that was set back must not make the values look fresher.
+            let since = confirmed.min(now);
+            (document, Source::Cached { since }, since)
+        }
+        (CacheLookup::Nothing, Some(bootstrap)) => (bootstrap?, Source::Bootstrap, now),
+        (CacheLookup::Nothing, None) => (Document::default(), Source::Nothing, now),
+    };
+
+    Ok(Snapshot {
+        document: Arc::new(document),
+        source,
+        freshness: Freshness::Fresh,
+        trouble: None,
+        confirmed,
+        step: 0,
+    })
+}
+
 /// The copy on disk, if there can be one.
 fn cached(settings: &Settings, disk: &Arc<dyn Disk>) -> (Option<Arc<Mutex<Cache>>>, CacheLookup) {
     let Some(dir) = &settings.cache else { return (None, CacheLookup::Nothing) };
-    let of = CacheKey {
+    let key = CacheKey {
         org: settings.org.clone(),
         namespace: settings.namespace.clone(),
         prefix: settings.prefix.clone(),
     };
-    let opened = Cache::open(disk.clone(), dir, of).and_then(|mut cache| {
+    let opened = Cache::open(disk.clone(), dir, key).and_then(|mut cache| {
         let lookup = cache.load()?;
         Ok((Some(Arc::new(Mutex::new(cache))), lookup))
     });
@@ -242,8 +255,25 @@ struct CacheWriter {
     cache: Option<Arc<Mutex<Cache>>>,
     snapshot: watch::Receiver<Snapshot>,
     clock: Arc<dyn Clock>,
-    /// What is on disk, and when it was last confirmed.
-    on_disk: (Arc<str>, (Epoch, EventId), Timestamp),
+    on_disk: StoredVersion,
+}
+
+/// Which values the copy on disk has, and when a server last confirmed them.
+struct StoredVersion {
+    log: Arc<str>,
+    epoch: Epoch,
+    event: EventId,
+    confirmed: Timestamp,
+}
+
+impl StoredVersion {
+    fn of(document: &Document, confirmed: Timestamp) -> Self {
+        Self { log: document.log.clone(), epoch: document.epoch, event: document.event, confirmed }
+    }
+
+    fn has_values_of(&self, document: &Document) -> bool {
+        self.log == document.log && self.epoch == document.epoch && self.event == document.event
+    }
 }
 
 impl CacheWriter {
@@ -257,34 +287,33 @@ impl CacheWriter {
         }
     }
 
-    /// Writes the values if they differ from the disk's, or were confirmed this much later.
-    async fn keep(&mut self, note: DurationMs) {
-        let (Some(cache), snapshot) = (&self.cache, self.snapshot.borrow_and_update().clone()) else {
-            return;
-        };
+    /// Writes the values if they differ from those on disk, or if they were confirmed at least `touch_after` later.
+    async fn keep(&mut self, touch_after: DurationMs) {
+        let snapshot = self.snapshot.borrow_and_update().clone();
+        let Some(cache) = self.cache.clone() else { return };
         if matches!(snapshot.source, Source::Bootstrap | Source::Nothing) {
             return;
         }
-        let since = confirmed(&snapshot, self.clock.now());
-        let (log, event, noted) = &self.on_disk;
-        let reached = (snapshot.document.epoch, snapshot.document.event);
-        let is_same = (&snapshot.document.log, &reached) == (log, event);
-        if is_same && (since <= *noted || since.since(*noted) < note) {
+
+        let confirmed_at = confirmed(&snapshot, self.clock.now());
+        let needs_touch = confirmed_at > self.on_disk.confirmed
+            && confirmed_at.since(self.on_disk.confirmed) >= touch_after;
+        if self.on_disk.has_values_of(&snapshot.document) && !needs_touch {
             return;
         }
-        let cache = cache.clone();
+
         let document = snapshot.document.clone();
-        let written =
-            blocking(move || cache.lock().unwrap_or_else(PoisonError::into_inner).store(&document, since));
+        let written = blocking(move || {
+            cache.lock().unwrap_or_else(PoisonError::into_inner).store(&document, confirmed_at)
+        });
         match written.await {
-            Ok(Ok(_)) => {
-                self.on_disk = (snapshot.document.log.clone(), reached, since);
-            }
+            Ok(Ok(_)) => self.on_disk = StoredVersion::of(&snapshot.document, confirmed_at),
             Ok(Err(error)) => tracing::warn!(%error, "cannot update the configuration cache"),
             Err(gone) => tracing::warn!(%gone, "cannot update the configuration cache"),
         }
-        // Changes within this time are written together.
-        if note > DurationMs::from_ms(0) {
+
+        // Changes within this pause are written together. The last write, at shutdown, passes zero and does not pause.
+        if touch_after > DurationMs::from_ms(0) {
             sleep(CONFIG_CACHE_WRITE_INTERVAL.into()).await;
         }
     }
@@ -300,33 +329,44 @@ struct StalenessMonitor {
 
 impl StalenessMonitor {
     async fn run(&mut self) {
-        let mut seen = self.snapshot.subscribe();
+        let mut snapshots = self.snapshot.subscribe();
         let mut reported = Freshness::Fresh;
+
         // A cached copy may be old at startup: report that only if no server responds soon.
-        let live = seen.wait_for(|snapshot| snapshot.source == Source::Live);
+        let live = snapshots.wait_for(|snapshot| snapshot.source == Source::Live);
         let _late = timeout(limits::CONFIG_STARTUP_TIMEOUT.into(), live).await.is_err();
+
         loop {
             let (is_live, since) = {
-                let snapshot = seen.borrow_and_update();
+                let snapshot = snapshots.borrow_and_update();
                 (snapshot.source == Source::Live, snapshot.confirmed)
             };
             let age = self.clock.now().since(since);
             let is_stale = !is_live && age >= self.bound;
-            let now = if is_stale { Freshness::Stale { since } } else { Freshness::Fresh };
-            if now != reported {
-                reported = now;
-                self.snapshot
-                    .send_if_modified(|snapshot| std::mem::replace(&mut snapshot.freshness, now) != now);
-                if let Some(call) = &mut self.call {
-                    call(now);
-                }
+
+            let freshness = if is_stale { Freshness::Stale { since } } else { Freshness::Fresh };
+            if freshness != reported {
+                reported = freshness;
+                self.report(freshness);
             }
-            let left = Duration::from_millis(self.bound.as_ms().saturating_sub(age.as_ms()).max(1));
+
+            let until_stale = Duration::from_millis(self.bound.as_ms().saturating_sub(age.as_ms()).max(1));
             tokio::select! {
-                // The sender lives in self.
-                _ = seen.changed() => {}
-                () = sleep(left), if !is_live && !is_stale => {}
+                // This cannot fail, because `self` holds the sender.
+                _ = snapshots.changed() => {}
+                () = sleep(until_stale), if !is_live && !is_stale => {}
             }
+        }
+    }
+
+    fn report(&mut self, freshness: Freshness) {
+        self.snapshot.send_if_modified(|snapshot| {
+            let has_changed = snapshot.freshness != freshness;
+            snapshot.freshness = freshness;
+            has_changed
+        });
+        if let Some(call) = &mut self.call {
+            call(freshness);
         }
     }
 }

@@ -52,28 +52,32 @@ impl Document {
     /// # Errors
     /// The update is older than the document, or continues from an unknown state; nothing was applied.
     pub(crate) fn take(&mut self, news: ConfigNews) -> Result<Change, OutOfDate> {
-        let mut keys = Vec::new();
-        let is_other = !news.log.is_empty() && *news.log != *self.log;
-        let is_older = !is_other && (news.epoch, news.event) < (self.epoch, self.event);
-        match news.whole {
-            true if is_older => return Err(OutOfDate),
-            false if is_other && self.event > EventId::ZERO => return Err(OutOfDate),
-            // Another server has sent this update already.
-            false if is_older => return Ok(self.change(keys)),
-            _ => {}
+        let is_other_log = !news.log.is_empty() && *news.log != *self.log;
+        let is_older = !is_other_log && (news.epoch, news.event) < (self.epoch, self.event);
+        if is_older {
+            // An older partial update was applied already, when another server sent it.
+            return if news.whole { Err(OutOfDate) } else { Ok(self.change(Vec::new())) };
         }
-        if is_other {
+        // A partial update from another log cannot continue the values of this one.
+        if is_other_log && !news.whole && self.event > EventId::ZERO {
+            return Err(OutOfDate);
+        }
+
+        if is_other_log {
             self.log = news.log.as_str().into();
         }
         self.epoch = news.epoch;
         self.event = news.event;
         self.release = news.release;
+
         let received: BTreeMap<ConfigKey, Arc<ValueRow>> =
             news.values.into_iter().map(|row| (row.key.clone(), Arc::new(row))).collect();
         let mut gone = news.gone;
         if news.whole {
             gone.extend(self.values.keys().filter(|key| !received.contains_key(*key)).cloned());
         }
+
+        let mut keys = Vec::new();
         for key in gone {
             if let Some(before) = self.values.remove(&key) {
                 keys.push(KeyChange { key, before: Some(before), after: None });
@@ -86,7 +90,8 @@ impl Document {
                 keys.push(KeyChange { key, before, after: Some(row) });
             }
         }
-        keys.sort_by(|one, other| one.key.cmp(&other.key));
+
+        keys.sort_by(|left, right| left.key.cmp(&right.key));
         Ok(self.change(keys))
     }
 
@@ -94,23 +99,23 @@ impl Document {
         Change { event: self.event, release: self.release, keys }
     }
 
-    /// What is different here from how it was.
+    /// The change that leads from `before` to this document.
     pub fn since(&self, before: &Self) -> Change {
-        let same = |one: &Arc<ValueRow>, other: &Arc<ValueRow>| Arc::ptr_eq(one, other) || one == other;
         let mut keys = Vec::new();
         for (key, after) in &self.values {
             let old = before.values.get(key);
-            if !old.is_some_and(|old| same(old, after)) {
+            let is_unchanged = old.is_some_and(|old| Arc::ptr_eq(old, after) || old == after);
+            if !is_unchanged {
                 keys.push(KeyChange { key: key.clone(), before: old.cloned(), after: Some(after.clone()) });
             }
         }
-        let gone = before.values.iter().filter(|(key, _)| !self.values.contains_key(*key));
-        keys.extend(gone.map(|(key, old)| KeyChange {
-            key: key.clone(),
-            before: Some(old.clone()),
-            after: None,
-        }));
-        keys.sort_by(|one, other| one.key.cmp(&other.key));
+        for (key, old) in &before.values {
+            if !self.values.contains_key(key) {
+                keys.push(KeyChange { key: key.clone(), before: Some(old.clone()), after: None });
+            }
+        }
+
+        keys.sort_by(|left, right| left.key.cmp(&right.key));
         self.change(keys)
     }
 

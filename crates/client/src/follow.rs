@@ -124,6 +124,7 @@ impl Publisher {
         if news.deleted {
             return Err(FollowError::Deleted);
         }
+
         let news = match self.begun.take() {
             None => news,
             Some(mut begun) => {
@@ -140,6 +141,7 @@ impl Publisher {
         if news.values.len() > limits::CONFIG_LIFETIME_KEYS_MAX * limits::CONFIG_INHERITANCE_DEPTH_MAX {
             return Err(FollowError::TooMany);
         }
+
         if news.more {
             self.begun = Some(news);
             return Ok(());
@@ -159,9 +161,14 @@ impl Publisher {
         if age.is_some() && current.event > EventId::ZERO && *current.log != *page.log {
             return Err(FollowError::CutOff);
         }
-        page.news.into_iter().try_for_each(|news| self.take(news))?;
+
+        for news in page.news {
+            self.take(news)?;
+        }
         self.confirm(age);
-        age.map_or(Ok(()), |_| Err(FollowError::CutOff))
+
+        // Only a server that is cut off reports an age.
+        if age.is_some() { Err(FollowError::CutOff) } else { Ok(()) }
     }
 
     /// Records that the values are current, or their age.
@@ -210,35 +217,37 @@ impl Follower {
             match self.selector.next(Instant::now()) {
                 Next::Wait(wait) => sleep(wait).await,
                 Next::Try(index) => {
-                    let lost = match self.follow_server(index).await {
-                        Err(lost) => lost,
-                        Ok(never) => match never {},
-                    };
-                    let server = self.servers[index].name();
-                    tracing::debug!(server, %lost, "stopped watching configuration on this server");
-                    self.failed_attempts += 1;
-                    // Usually another server takes over at once, which is not worth reporting.
-                    if self.failed_attempts == self.servers.len() + 1 {
-                        let namespace = &self.namespace;
-                        tracing::warn!(%namespace, server, %lost, "cannot watch configuration on any server");
-                    }
-                    let refusal = match &lost {
-                        FollowError::Call(ClientError::Problem(problem)) if is_refusal(problem) => {
-                            Some(problem.clone())
-                        }
-                        FollowError::Deleted => {
-                            Some(Box::new(Problem::new(Code::NotFound, lost.to_string())))
-                        }
-                        _ => None,
-                    };
-                    if refusal.is_none() && self.publisher.snapshot.borrow().source == Source::Nothing {
-                        self.selector.shorten_backoff(index);
-                    }
-                    self.selector.failed(index, Instant::now(), &*self.random);
-                    self.publisher.lost(Trouble { server, why: lost.to_string(), refusal });
+                    let Err(lost) = self.follow_server(index).await;
+                    self.record_failure(index, &lost);
                 }
             }
         }
+    }
+
+    /// Backs off from a server that could not be followed, and tells readers why.
+    fn record_failure(&mut self, index: usize, lost: &FollowError) {
+        let server = self.servers[index].name();
+        tracing::debug!(server, %lost, "stopped watching configuration on this server");
+
+        // Usually another server takes over at once, so there is a warning only after all servers have failed.
+        self.failed_attempts += 1;
+        if self.failed_attempts == self.servers.len() + 1 {
+            let namespace = &self.namespace;
+            tracing::warn!(%namespace, server, %lost, "cannot watch configuration on any server");
+        }
+
+        let refusal = match lost {
+            FollowError::Call(ClientError::Problem(problem)) if is_refusal(problem) => Some(problem.clone()),
+            FollowError::Deleted => Some(Box::new(Problem::new(Code::NotFound, lost.to_string()))),
+            _ => None,
+        };
+
+        // A client that has no values at all tries again sooner, unless it was refused.
+        if refusal.is_none() && self.publisher.snapshot.borrow().source == Source::Nothing {
+            self.selector.shorten_backoff(index);
+        }
+        self.selector.failed(index, Instant::now(), &*self.random);
+        self.publisher.lost(Trouble { server, why: lost.to_string(), refusal });
     }
 
     fn query(&self, wait: Wait) -> WatchQuery {
@@ -259,9 +268,12 @@ impl Follower {
         self.publisher.begun = None;
         self.page(&*server, Wait::No).await?;
         self.selector.succeeded(index);
-        if std::mem::take(&mut self.failed_attempts) > self.servers.len() {
+        let had_warned = self.failed_attempts > self.servers.len();
+        self.failed_attempts = 0;
+        if had_warned {
             tracing::info!(namespace = %self.namespace, "configuration watch resumed");
         }
+
         if self.selector.transport(index) == Transport::Stream {
             let began = Instant::now();
             let (received, lost) = self.stream(&*server).await;
@@ -272,6 +284,8 @@ impl Follower {
             }
             return Err(lost);
         }
+
+        // After polling has failed too, the next attempt tries a stream again.
         let polled = self.poll(&*server).await;
         self.selector.set_transport(index, Transport::Stream);
         polled

@@ -37,17 +37,17 @@ pub struct Remote {
 }
 
 impl Remote {
-    /// Each of these, asked for one namespace.
+    /// One server for each client, all asked for the same namespace.
     pub fn each(
         clients: impl IntoIterator<Item = Client>,
         org: &Name,
         namespace: &NamespacePath,
     ) -> Vec<Arc<dyn Server>> {
-        let one = |client| {
-            let remote = Self { client, org: org.clone(), namespace: namespace.clone() };
-            Arc::new(remote) as Arc<dyn Server>
-        };
-        clients.into_iter().map(one).collect()
+        let mut servers: Vec<Arc<dyn Server>> = Vec::new();
+        for client in clients {
+            servers.push(Arc::new(Self { client, org: org.clone(), namespace: namespace.clone() }));
+        }
+        servers
     }
 }
 

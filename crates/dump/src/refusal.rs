@@ -66,10 +66,12 @@ impl Refusal {
             Self::TooManyNames(_) | Self::NoSuchDatabase(_) | Self::EarlierDatabase { .. } => {
                 "dump one database, with pg_dump"
             }
+
             Self::Statement { .. } | Self::Load(_) | Self::RowsDiffer { .. } | Self::UnreadableAnswer => {
                 "correct that in the original database, or leave it out with the options of pg_dump, and dump again. An \
                  import replaces the whole database, so pipe a dump that has only data into `holdfast db shell` instead"
             }
+
             Self::MissingExtension(name) => {
                 return format!(
                     "in holdfast.toml, give the database an image that has it and extensions = [\"{name}\"], and deploy"
@@ -85,6 +87,7 @@ impl Refusal {
                     "dump again with --exclude-table-data={table}, and add those rows as the superuser"
                 );
             }
+
             Self::UnusualName(_) => "rename it to letters, digits and underscores, and dump again",
             Self::TooManyRoles(_) => "dump again with --no-policies, and create the policies afterwards",
         };

@@ -26,14 +26,25 @@ impl Untrusted {
     }
 }
 
+/// A text has no certificates that can be used.
+#[derive(Debug, thiserror::Error)]
+pub enum PemError {
+    /// A section of the text is malformed.
+    #[error("invalid PEM certificates: {0}")]
+    Invalid(rustls::pki_types::pem::Error),
+    /// No section of the text is a certificate.
+    #[error("it has no certificate in PEM form")]
+    Empty,
+}
+
 /// Parses the certificates in a PEM text.
 ///
 /// # Errors
 /// There is none, or one is invalid.
-pub fn certificates(pem: &[u8]) -> Result<Vec<CertificateDer<'static>>, String> {
-    let found: Result<Vec<_>, _> = CertificateDer::pem_slice_iter(pem).collect();
-    let found = found.map_err(|error| format!("invalid PEM certificates: {error}"))?;
-    if found.is_empty() { Err("it has no certificate in PEM form".to_owned()) } else { Ok(found) }
+pub fn certificates(pem: &[u8]) -> Result<Vec<CertificateDer<'static>>, PemError> {
+    let parsed: Result<Vec<_>, _> = CertificateDer::pem_slice_iter(pem).collect();
+    let certificates = parsed.map_err(PemError::Invalid)?;
+    if certificates.is_empty() { Err(PemError::Empty) } else { Ok(certificates) }
 }
 
 /// The verifier of the platform, with better messages.
@@ -57,12 +68,13 @@ impl ServerCertVerifier for Verifier {
         ocsp: &[u8],
         now: UnixTime,
     ) -> Result<ServerCertVerified, Error> {
-        let found = self.0.verify_server_cert(certificate, chain, name, ocsp, now);
-        found.map_err(|error| match error {
+        let result = self.0.verify_server_cert(certificate, chain, name, ocsp, now);
+        result.map_err(|error| match error {
             Error::InvalidCertificate(CertificateError::UnknownIssuer) => {
                 // The last one in the chain is the closest to the authority.
-                let by = issuer(chain.last().unwrap_or(certificate)).unwrap_or_else(|| "an authority".into());
-                Error::Other(OtherError(Arc::new(Untrusted { issuer: by })))
+                let issuer =
+                    issuer(chain.last().unwrap_or(certificate)).unwrap_or_else(|| "an authority".into());
+                Error::Other(OtherError(Arc::new(Untrusted { issuer })))
             }
             other => other,
         })
@@ -96,43 +108,62 @@ const COMMON_NAME: &[u8] = &[0x55, 0x04, 0x03];
 const ORGANIZATION: &[u8] = &[0x55, 0x04, 0x0a];
 const NAME_CHARS_MAX: usize = 80;
 
+/// The tag of a certificate's version.
+const VERSION_TAG: u8 = 0xa0;
+
 /// The name of a certificate's issuer: its common name or organization (RFC 5280, 4.1.2.4).
 fn issuer(certificate: &[u8]) -> Option<String> {
-    /// Splits DER data into the tag and content of its first element, and the rest.
-    fn element(bytes: &[u8]) -> Option<(u8, &[u8], &[u8])> {
-        let (&[tag, first], rest) = bytes.split_first_chunk()?;
-        let (length, rest) = match first {
-            0..=0x7f => (usize::from(first), rest),
-            0x81..=0x84 => {
-                let (digits, rest) = rest.split_at_checked(usize::from(first - 0x80))?;
-                (digits.iter().fold(0, |sum, digit| sum << 8 | usize::from(*digit)), rest)
-            }
-            _ => return None,
-        };
-        let (content, rest) = rest.split_at_checked(length)?;
-        Some((tag, content, rest))
-    }
-    let (_, certificate, _) = element(certificate)?;
-    let (_, fields, _) = element(certificate)?;
-    let (tag, _, after) = element(fields)?;
-    // The version comes first, unless it is 1.
-    let (_, _, after_serial) = element(if tag == 0xa0 { after } else { fields })?;
-    let (_, _, after_algorithm) = element(after_serial)?;
-    let (_, mut names, _) = element(after_algorithm)?;
-    let mut found = (None, None);
-    while let Some((_, set, rest)) = element(names) {
-        names = rest;
-        let (_, pair, _) = element(set)?;
-        let (_, kind, value) = element(pair)?;
-        let text = || element(value).map(|(_, text, _)| String::from_utf8_lossy(text).into_owned());
-        match kind {
-            COMMON_NAME => found.0 = text(),
-            ORGANIZATION => found.1 = text(),
+    let outer = Element::first_of(certificate)?;
+    let fields = Element::first_of(outer.content)?.content;
+
+    // The fields begin with the version, unless that is 1. The serial number, the algorithm and the issuer follow.
+    let first = Element::first_of(fields)?;
+    let serial = if first.tag == VERSION_TAG { Element::first_of(first.rest)? } else { first };
+    let algorithm = Element::first_of(serial.rest)?;
+    let mut attributes = Element::first_of(algorithm.rest)?.content;
+
+    let mut common_name = None;
+    let mut organization = None;
+    while let Some(set) = Element::first_of(attributes) {
+        attributes = set.rest;
+        let pair = Element::first_of(set.content)?;
+        let kind = Element::first_of(pair.content)?;
+        match kind.content {
+            COMMON_NAME => common_name = Element::first_of(kind.rest),
+            ORGANIZATION => organization = Element::first_of(kind.rest),
             _ => {}
         }
     }
-    let name = found.0.or(found.1)?;
+
+    let name = String::from_utf8_lossy(common_name.or(organization)?.content);
     Some(format!("{:?}", name.chars().take(NAME_CHARS_MAX).collect::<String>()))
+}
+
+/// An element of DER data.
+struct Element<'a> {
+    tag: u8,
+    content: &'a [u8],
+    /// The data after the element.
+    rest: &'a [u8],
+}
+
+impl<'a> Element<'a> {
+    fn first_of(bytes: &'a [u8]) -> Option<Self> {
+        let (&[tag, length_byte], after_header) = bytes.split_first_chunk()?;
+
+        // A short length is the byte itself. Otherwise the byte says how many bytes the length has.
+        let (length, body) = match length_byte {
+            0..=0x7f => (usize::from(length_byte), after_header),
+            0x81..=0x84 => {
+                let (digits, body) = after_header.split_at_checked(usize::from(length_byte - 0x80))?;
+                (digits.iter().fold(0, |sum, digit| sum << 8 | usize::from(*digit)), body)
+            }
+            _ => return None,
+        };
+
+        let (content, rest) = body.split_at_checked(length)?;
+        Some(Self { tag, content, rest })
+    }
 }
 
 #[cfg(test)]

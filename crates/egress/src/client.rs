@@ -68,6 +68,10 @@ impl Refused {
         if is_inside(address) { Self::Inside { host, address } } else { Self::OwnPort { host, address } }
     }
 
+    fn unknown(host: &str, why: String) -> Self {
+        Self::Unknown { host: host.to_owned(), why }
+    }
+
     /// The cause of a failed request, if it was refused.
     pub fn of(error: &reqwest::Error) -> Option<&Self> {
         let mut next = error.source();
@@ -133,20 +137,23 @@ impl Client {
         url: Url,
         sent_by: Option<&Response>,
     ) -> Result<RequestBuilder, Refused> {
-        let sender = sent_by.filter(|answer| !self.is_proxied(answer.url())).and_then(Response::remote_addr);
-        self.checker.check(&url, sender.map(|sender| sender.ip()))?;
-        let transport = match url.scheme() {
-            _ if self.is_proxied(&url) => {
-                // Names that this machine cannot resolve may be known to the proxy.
-                if let Err(refused @ (Refused::Inside { .. } | Refused::OwnPort { .. })) =
-                    self.look_up(&url).await
-                {
-                    return Err(refused);
-                }
-                Transport::Proxied
+        // The address of a response that came through a proxy is that of the proxy.
+        let direct_response = sent_by.filter(|response| !self.is_proxied(response.url()));
+        let sender = direct_response.and_then(Response::remote_addr).map(|address| address.ip());
+        self.checker.check(&url, sender)?;
+
+        let transport = if self.is_proxied(&url) {
+            // Names that this machine cannot resolve may be known to the proxy.
+            if let Err(refused @ (Refused::Inside { .. } | Refused::OwnPort { .. })) =
+                self.look_up(&url).await
+            {
+                return Err(refused);
             }
-            "http" => Transport::Plain,
-            _ => Transport::Tls,
+            Transport::Proxied
+        } else if url.scheme() == "http" {
+            Transport::Plain
+        } else {
+            Transport::Tls
         };
         Ok(self.client(transport, PortKind::of(&url))?.request(method, url))
     }
@@ -166,16 +173,12 @@ impl Client {
     /// See [`Refused`].
     pub async fn addresses(&self, url: &Url) -> Result<Vec<IpAddr>, Refused> {
         self.checker.check(url, None)?;
-        match address(url) {
-            Some(address) => Ok(vec![address]),
-            None => Ok(self
-                .checker
-                .resolve(url.domain().unwrap_or_default(), PortKind::of(url))
-                .await?
-                .iter()
-                .map(SocketAddr::ip)
-                .collect()),
+        if let Some(address) = address(url) {
+            return Ok(vec![address]);
         }
+
+        let resolved = self.checker.resolve(url.domain().unwrap_or_default(), PortKind::of(url)).await?;
+        Ok(resolved.iter().map(SocketAddr::ip).collect())
     }
 
     async fn look_up(&self, url: &Url) -> Result<(), Refused> {
@@ -238,48 +241,50 @@ struct Checker {
 impl Checker {
     /// Checks a URL without resolving its host name.
     fn check(&self, url: &Url, sender: Option<IpAddr>) -> Result<(), Refused> {
-        let refused = |why: String| Err(Refused::Url(why));
         if !["http", "https"].contains(&url.scheme()) {
-            return refused(format!(
-                "it starts with {}:, but only http: and https: are supported",
-                url.scheme()
-            ));
+            let why = format!("it starts with {}:, but only http: and https: are supported", url.scheme());
+            return Err(Refused::Url(why));
         }
         if !url.username().is_empty() || url.password().is_some() {
-            return refused("it contains a user name or password".to_owned());
+            return Err(Refused::Url("it contains a user name or password".to_owned()));
         }
-        let Some(host) = url.host_str() else { return refused("it has no host".to_owned()) };
+        let Some(host) = url.host_str() else { return Err(Refused::Url("it has no host".to_owned())) };
+
         // Services in a private network often use other machines there, for storage or tokens.
         let is_neighbour = url.scheme() == "https" && sender.is_some_and(is_private);
         let Some(address) = address(url) else {
+            // A name is checked when it is resolved.
             if is_neighbour {
                 self.neighbours.lock().insert(host.to_owned());
             }
             return Ok(());
         };
-        let allowed = self.policy.allows(address, PortKind::of(url))
+
+        let is_allowed = self.policy.allows(address, PortKind::of(url))
             || self.policy.names(url)
-            || is_neighbour && is_private(address);
-        if allowed { Ok(()) } else { Err(Refused::address(host, address)) }
+            || (is_neighbour && is_private(address));
+        if is_allowed { Ok(()) } else { Err(Refused::address(host, address)) }
     }
 
     /// Resolves a name to its allowed addresses.
     async fn resolve(&self, host: &str, port: PortKind) -> Result<Vec<SocketAddr>, Refused> {
-        let unknown = |why: String| Refused::Unknown { host: host.to_owned(), why };
-        let name: Name = host.parse().map_err(|error| unknown(error_chain(&error)))?;
-        let found = self.policy.look_up(name).await.map_err(|error| unknown(error_chain(&*error)))?;
-        let found: Vec<SocketAddr> = found.collect();
-        let named = self.policy.names_host(host);
-        let is_neighbour = self.neighbours.lock().contains(host);
-        let allowed = |address: IpAddr| {
-            named || self.policy.allows(address, port) || is_neighbour && is_private(address)
+        let name: Name = host.parse().map_err(|error| Refused::unknown(host, error_chain(&error)))?;
+        let resolved =
+            self.policy.look_up(name).await.map_err(|error| Refused::unknown(host, error_chain(&*error)))?;
+        let mut addresses: Vec<SocketAddr> = resolved.collect();
+        let Some(&first) = addresses.first() else {
+            return Err(Refused::unknown(host, "it has no address".to_owned()));
         };
-        let usable: Vec<SocketAddr> = found.iter().copied().filter(|found| allowed(found.ip())).collect();
-        match (usable.is_empty(), found.first()) {
-            (false, _) => Ok(usable),
-            (true, Some(first)) => Err(Refused::address(host, first.ip())),
-            (true, None) => Err(unknown("it has no address".to_owned())),
+
+        let is_named = self.policy.names_host(host);
+        let is_neighbour = self.neighbours.lock().contains(host);
+        addresses.retain(|address| {
+            is_named || self.policy.allows(address.ip(), port) || (is_neighbour && is_private(address.ip()))
+        });
+        if addresses.is_empty() {
+            return Err(Refused::address(host, first.ip()));
         }
+        Ok(addresses)
     }
 }
 
@@ -303,9 +308,10 @@ impl Resolve for CheckedResolver {
 /// The address in a URL; `None` if its host is a name other than `localhost`.
 pub fn address(url: &Url) -> Option<IpAddr> {
     let host = url.host_str()?.trim_matches(['[', ']']).trim_end_matches('.');
-    let is_local = host == "localhost" || host.ends_with(".localhost");
-    let written = || host.parse::<IpAddr>().ok().map(|address| address.to_canonical());
-    if is_local { Some(Ipv4Addr::LOCALHOST.into()) } else { written() }
+    if host == "localhost" || host.ends_with(".localhost") {
+        return Some(Ipv4Addr::LOCALHOST.into());
+    }
+    host.parse::<IpAddr>().ok().map(|address| address.to_canonical())
 }
 
 /// An error and its causes in one line, with a hint if the clock may be wrong.

@@ -78,8 +78,9 @@ impl Policy {
 
     /// Whether the host and port of a URL are allowed explicitly.
     pub(crate) fn names(&self, url: &Url) -> bool {
-        let host_and_port = |url: &Url| (url.host_str().map(str::to_owned), url.port_or_known_default());
-        self.named.iter().any(|named| host_and_port(named) == host_and_port(url))
+        self.named.iter().any(|named| {
+            named.host_str() == url.host_str() && named.port_or_known_default() == url.port_or_known_default()
+        })
     }
 
     pub(crate) fn names_host(&self, host: &str) -> bool {

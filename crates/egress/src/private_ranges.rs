@@ -33,14 +33,14 @@ fn is_shared(four: Ipv4Addr) -> bool {
 
 fn is_inside_four(four: Ipv4Addr) -> bool {
     let [first, second, third, _] = four.octets();
-    let protocols = [first, second, third] == [192, 0, 0];
-    let measured = first == 198 && (18..20).contains(&second);
+    let is_for_protocols = [first, second, third] == [192, 0, 0];
+    let is_for_benchmarks = first == 198 && (18..20).contains(&second);
     first == 0
         || first >= 240
         || four == AZURE
         || is_shared(four)
-        || protocols
-        || measured
+        || is_for_protocols
+        || is_for_benchmarks
         || four.is_loopback()
         || four.is_private()
         || four.is_link_local()
@@ -48,17 +48,25 @@ fn is_inside_four(four: Ipv4Addr) -> bool {
 }
 
 fn is_inside_six(six: Ipv6Addr) -> bool {
-    let [a, b, c, d, e, f, g, h] = six.segments();
-    let four = |high: u16, low: u16| Ipv4Addr::from(u32::from(high) << 16 | u32::from(low));
-    // Some contain an IPv4 address.
-    let embedded = match [a, b, c, d, e, f] {
-        [0x64, 0xff9b, 0, 0, 0, 0] | [0, 0, 0, 0, 0, 0] => Some(four(g, h)),
-        [0x2002, ..] => Some(four(b, c)),
+    if let Some(four) = embedded_four(six) {
+        return is_inside_four(four);
+    }
+
+    // The internet is 2000::/3, except for 2001::/23, which is reserved for protocols such as tunnels.
+    let [first, second, ..] = six.segments();
+    let is_global = first & 0xe000 == 0x2000;
+    let is_for_protocols = first == 0x2001 && second < 0x200;
+    !is_global || is_for_protocols
+}
+
+/// The IPv4 address in an address of NAT64, in an IPv4-compatible one, or in one of 6to4.
+fn embedded_four(six: Ipv6Addr) -> Option<Ipv4Addr> {
+    match six.segments() {
+        [0x64, 0xff9b, 0, 0, 0, 0, high, low] | [0, 0, 0, 0, 0, 0, high, low] | [0x2002, high, low, ..] => {
+            Some(Ipv4Addr::from(u32::from(high) << 16 | u32::from(low)))
+        }
         _ => None,
-    };
-    // The internet is 2000::/3, except the start, which is reserved for protocols such as tunnels.
-    let is_outside = a & 0xe000 == 0x2000 && !(a == 0x2001 && b < 0x200);
-    embedded.map_or(!is_outside, is_inside_four)
+    }
 }
 
 /// A network: `10.1.0.0/16`, or a single address.

@@ -2,9 +2,9 @@
 
 use crate::RepositoryUrl;
 use holdfast_api::SecretText;
-use holdfast_egress::{Client, error_chain};
+use holdfast_egress::{Client, Refused, error_chain};
 use holdfast_types::git::{Commit, Forge, ForgeKind, PushState};
-use reqwest::Method;
+use reqwest::{Method, StatusCode};
 use serde::{
     Deserialize,
     de::{DeserializeOwned, IgnoredAny},
@@ -49,7 +49,46 @@ pub struct CommitStatus {
     pub url: Option<String>,
 }
 
-/// A client for one repository. Its errors are clauses for users.
+/// Why a call to a forge has failed. Each text is a clause for users.
+#[derive(Debug, thiserror::Error)]
+pub enum ForgeError {
+    /// The stored address of the API and the path of the call make no URL.
+    #[error("the forge's URL is not valid")]
+    InvalidUrl,
+    /// The egress policy forbids the call.
+    #[error("{0}")]
+    Egress(Refused),
+    /// The request or its response did not get through.
+    #[error("{}", error_chain(.0))]
+    Transport(reqwest::Error),
+    /// The forge has answered with a status that points to the token.
+    #[error("the forge answers {0}; check what the token may do")]
+    Denied(StatusCode),
+    /// The forge has answered with any other status of failure.
+    #[error("the forge answers {0}")]
+    Status(StatusCode),
+    /// The response has too many bytes.
+    #[error("the forge's answer is too large")]
+    TooLarge,
+    /// The response is a list with too many items.
+    #[error("the forge's answer has more than {ITEMS_MAX} items")]
+    TooManyItems,
+    /// The response is not the JSON that was expected.
+    #[error("the forge's answer is not understood")]
+    Malformed,
+    /// The list of pull requests was not found.
+    #[error("the forge has no list of pull requests")]
+    NoPullRequests,
+}
+
+/// Polls and status reports keep only the text of an error.
+impl From<ForgeError> for String {
+    fn from(error: ForgeError) -> Self {
+        error.to_string()
+    }
+}
+
+/// A client for one repository.
 pub struct ForgeClient<'a> {
     /// Keeps the calls within the egress policy. It follows no redirect.
     pub egress: &'a Client,
@@ -76,10 +115,12 @@ fn candidates(url: &RepositoryUrl) -> Vec<Forge> {
     if url.host() == "github.com" {
         return vec![Forge { kind: ForgeKind::GitHub, api: format!("https://api.github.com/repos/{name}") }];
     }
-    // Gitea may be served below a path, and its repositories have two names.
-    let (prefix, own) = name.split_at(name.rmatch_indices('/').nth(1).map_or(0, |(index, _)| index + 1));
+
+    // Gitea may be served below a path. Only the last two parts are the owner and the name of the repository.
+    let owner_start = name.rmatch_indices('/').nth(1).map_or(0, |(index, _)| index + 1);
+    let (prefix, repository) = name.split_at(owner_start);
     vec![
-        Forge { kind: ForgeKind::Gitea, api: format!("{origin}/{prefix}api/v1/repos/{own}") },
+        Forge { kind: ForgeKind::Gitea, api: format!("{origin}/{prefix}api/v1/repos/{repository}") },
         Forge {
             kind: ForgeKind::GitLab,
             api: format!("{origin}/api/v4/projects/{}", name.replace('/', "%2F")),
@@ -108,6 +149,13 @@ struct Side {
     repo: Option<Repository>,
 }
 
+impl Side {
+    /// The same from GitLab's fields.
+    fn of_gitlab(branch: Option<String>, project_id: Option<u64>, sha: Option<String>) -> Option<Self> {
+        Some(Self { r#ref: branch?, sha, repo: project_id.map(|id| Repository { id }) })
+    }
+}
+
 /// A pull request of any forge. GitLab has the last five fields in place of `base` and `head`.
 #[derive(Deserialize)]
 struct Pull {
@@ -125,16 +173,18 @@ struct Pull {
 
 /// None unless the pull request is open and for the branch `branch`.
 fn open_pull(pull: Pull, branch: &str) -> Option<OpenPull> {
-    let side = |name: Option<String>, id: Option<u64>| {
-        Some(Side { r#ref: name?, sha: pull.sha.clone(), repo: id.map(|id| Repository { id }) })
-    };
-    let base = pull.base.or_else(|| side(pull.target_branch, pull.target_project_id))?;
-    let head = pull.head.or_else(|| side(pull.source_branch, pull.source_project_id))?;
+    let base = pull
+        .base
+        .or_else(|| Side::of_gitlab(pull.target_branch, pull.target_project_id, pull.sha.clone()))?;
+    let head = pull.head.or_else(|| Side::of_gitlab(pull.source_branch, pull.source_project_id, pull.sha))?;
     if !matches!(&*pull.state, "open" | "opened" | "locked") || base.r#ref != branch {
         return None;
     }
+
     // With Gitea's AGit flow a reader opens a pull request without a fork. Its head is no branch.
-    let is_own = head.repo.map(|it| it.id) == Some(base.repo?.id) && !head.r#ref.starts_with("refs/");
+    let base_repository = base.repo?;
+    let is_same_repository = head.repo.is_some_and(|repository| repository.id == base_repository.id);
+    let is_own = is_same_repository && !head.r#ref.starts_with("refs/");
     Some(OpenPull {
         number: pull.number,
         commit: head.sha.unwrap_or_default(),
@@ -142,11 +192,11 @@ fn open_pull(pull: Pull, branch: &str) -> Option<OpenPull> {
     })
 }
 
-fn parse<T: DeserializeOwned>(bytes: &[u8]) -> Result<T, String> {
+fn parse<T: DeserializeOwned>(bytes: &[u8]) -> Result<T, ForgeError> {
     if serde_json::from_slice::<Vec<IgnoredAny>>(bytes).is_ok_and(|items| items.len() > ITEMS_MAX) {
-        return Err(format!("the forge's answer has more than {ITEMS_MAX} items"));
+        return Err(ForgeError::TooManyItems);
     }
-    serde_json::from_slice(bytes).map_err(|_| "the forge's answer is not understood".to_owned())
+    serde_json::from_slice(bytes).map_err(|_| ForgeError::Malformed)
 }
 
 impl ForgeClient<'_> {
@@ -154,18 +204,17 @@ impl ForgeClient<'_> {
     ///
     /// # Errors
     /// The forge does not answer, or refuses.
-    pub async fn open_pulls(&self, base: &str) -> Result<Vec<OpenPull>, String> {
+    pub async fn open_pulls(&self, base: &str) -> Result<Vec<OpenPull>, ForgeError> {
         let path = match self.forge.kind {
             ForgeKind::GitHub => format!("/pulls?state=open&sort=updated&direction=desc&per_page={PAGE}"),
             ForgeKind::GitLab => format!("/merge_requests?state=opened&order_by=updated_at&per_page={PAGE}"),
             ForgeKind::Gitea => format!("/pulls?state=open&sort=recentupdate&limit={PAGE}"),
         };
+
         let mut open = Vec::new();
         for page in 1..=PAGES_MAX {
-            let listed: Vec<Pull> = self
-                .get(&format!("{path}&page={page}"))
-                .await?
-                .ok_or("the forge has no list of pull requests")?;
+            let listed: Vec<Pull> =
+                self.get(&format!("{path}&page={page}")).await?.ok_or(ForgeError::NoPullRequests)?;
             let is_last = listed.len() < PAGE;
             open.extend(listed.into_iter().take(PAGE).filter_map(|pull| open_pull(pull, base)));
             if is_last {
@@ -180,26 +229,33 @@ impl ForgeClient<'_> {
     ///
     /// # Errors
     /// As for [`Self::open_pulls`].
-    pub async fn is_open(&self, number: u64, base: &str) -> Result<bool, String> {
+    pub async fn is_open(&self, number: u64, base: &str) -> Result<bool, ForgeError> {
         let kind = if self.forge.kind == ForgeKind::GitLab { "merge_requests" } else { "pulls" };
-        Ok(self.get(&format!("/{kind}/{number}")).await?.and_then(|pull| open_pull(pull, base)).is_some())
+        let Some(pull) = self.get(&format!("/{kind}/{number}")).await? else { return Ok(false) };
+        Ok(open_pull(pull, base).is_some())
     }
 
     /// Sets the status of a commit.
     ///
     /// # Errors
     /// As for [`Self::open_pulls`].
-    pub async fn set_status(&self, commit: &str, status: &CommitStatus) -> Result<(), String> {
+    pub async fn set_status(&self, commit: &str, status: &CommitStatus) -> Result<(), ForgeError> {
         let state = match (status.state, self.forge.kind) {
             (PushState::Deployed | PushState::Skipped, _) => "success",
             (PushState::Failed | PushState::Unknown, ForgeKind::GitLab) => "failed",
             (PushState::Failed | PushState::Unknown, _) => "failure",
             _ => "pending",
         };
+
         // GitHub refuses characters of four bytes.
-        let description: String =
-            status.description.chars().filter(|it| it.len_utf8() < 4).take(DESCRIPTION_CHARS_MAX).collect();
+        let description: String = status
+            .description
+            .chars()
+            .filter(|letter| letter.len_utf8() < 4)
+            .take(DESCRIPTION_CHARS_MAX)
+            .collect();
         let body = json!({"state": state, "context": status.context, "description": description, "target_url": status.url});
+
         match self.call(&format!("/statuses/{commit}"), Some(body)).await {
             // GitLab refuses a status that the commit has already. The final one reports any other fault.
             Err(_) if state == "pending" && self.forge.kind == ForgeKind::GitLab => Ok(()),
@@ -211,7 +267,7 @@ impl ForgeClient<'_> {
     ///
     /// # Errors
     /// As for [`Self::open_pulls`].
-    pub async fn comment_once(&self, number: u64, text: &str) -> Result<(), String> {
+    pub async fn comment_once(&self, number: u64, text: &str) -> Result<(), ForgeError> {
         let path = match self.forge.kind {
             ForgeKind::GitLab => format!("/merge_requests/{number}/notes"),
             ForgeKind::GitHub | ForgeKind::Gitea => format!("/issues/{number}/comments"),
@@ -223,38 +279,37 @@ impl ForgeClient<'_> {
         self.call(&path, Some(json!({ "body": text }))).await.map(drop)
     }
 
-    async fn get<T: DeserializeOwned>(&self, path: &str) -> Result<Option<T>, String> {
+    async fn get<T: DeserializeOwned>(&self, path: &str) -> Result<Option<T>, ForgeError> {
         let Some(bytes) = self.call(path, None).await? else { return Ok(None) };
         parse(&bytes).map(Some)
     }
 
-    /// Posts a body or, without one, reads. What is not found reads as none.
-    async fn call(&self, path: &str, body: Option<Value>) -> Result<Option<Vec<u8>>, String> {
-        let url = format!("{}{path}", self.forge.api).parse().map_err(|_| "the forge's URL is not valid")?;
+    /// Posts `body`, or sends a GET if there is none. Returns the response's content, or none if a GET finds nothing.
+    async fn call(&self, path: &str, body: Option<Value>) -> Result<Option<Vec<u8>>, ForgeError> {
+        let url = format!("{}{path}", self.forge.api).parse().map_err(|_| ForgeError::InvalidUrl)?;
         let method = if body.is_some() { Method::POST } else { Method::GET };
-        let token = self.token.reveal();
-        let mut request =
-            self.egress.request(method, url, None).await.map_err(|refused| refused.to_string())?;
-        request = request
-            .bearer_auth(token.split_once(':').map_or(token, |(_, token)| token))
-            .timeout(CALL_TIMEOUT);
+        let login = self.token.reveal();
+        let token = login.split_once(':').map_or(login, |(_user, token)| token);
+
+        let mut request = self.egress.request(method, url, None).await.map_err(ForgeError::Egress)?;
+        request = request.bearer_auth(token).timeout(CALL_TIMEOUT);
         if let Some(body) = &body {
             request = request.json(body);
         }
-        let mut answer = holdfast_egress::send(request).await.map_err(|error| error_chain(&error))?;
-        match answer.status().as_u16() {
+
+        let mut response = holdfast_egress::send(request).await.map_err(ForgeError::Transport)?;
+        match response.status().as_u16() {
             200..300 => {}
             404 if body.is_none() => return Ok(None),
-            401 | 403 | 404 => {
-                return Err(format!("the forge answers {}; check what the token may do", answer.status()));
-            }
-            _ => return Err(format!("the forge answers {}", answer.status())),
+            401 | 403 | 404 => return Err(ForgeError::Denied(response.status())),
+            _ => return Err(ForgeError::Status(response.status())),
         }
+
         let mut bytes = Vec::new();
-        while let Some(chunk) = answer.chunk().await.map_err(|error| error_chain(&error))? {
+        while let Some(chunk) = response.chunk().await.map_err(ForgeError::Transport)? {
             bytes.extend_from_slice(&chunk);
             if bytes.len() > ANSWER_BYTES_MAX {
-                return Err("the forge's answer is too large".to_owned());
+                return Err(ForgeError::TooLarge);
             }
         }
         Ok(Some(bytes))

@@ -73,7 +73,7 @@ const FETCH: &str = r#"
     [ $# = 0 ] || [ -s .git/files ] || { echo "no file is in the paths that are deployed: $*" >&2; exit 1; }
     sha256sum <.git/files"#;
 
-/// Why a repository cannot be read. Each text is a clause for users, with the way on.
+/// Why a repository cannot be read. Each text is a clause for users, and says what to do if that is known.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum GitError {
     /// The SSH server does not let the deploy key read the repository.
@@ -84,9 +84,78 @@ pub enum GitError {
         "the repository has moved, or its URL lacks .git; connect the URL that its forge shows for cloning"
     )]
     Moved,
-    /// Anything else.
+    /// The host of the URL cannot be looked up as a name.
+    #[error("{host} is no host")]
+    InvalidHost {
+        /// The host in the URL.
+        host: String,
+    },
+    /// The egress policy forbids the host, because it is not on the internet.
+    #[error(
+        "{0}; for a forge in a private network, an operator starts the servers with --egress-allow NETWORK"
+    )]
+    PrivateNetwork(Refused),
+    /// The host is refused for another reason, or has no address.
     #[error("{0}")]
-    Other(String),
+    Egress(Refused),
+    /// `ssh-keyscan` has found no key.
+    #[error("no SSH server answers at port {port} of {host}; check the URL")]
+    NoSshServer {
+        /// The host in the URL.
+        host: String,
+        /// The port that was scanned.
+        port: u16,
+    },
+    /// A list has taken too long.
+    #[error("{host} did not answer within {LIST_TIMEOUT:?}")]
+    Timeout {
+        /// The host in the URL.
+        host: String,
+    },
+    /// The output of a fetch lacks the author, the subject or the hash.
+    #[error("Git has not described the commit")]
+    UnexpectedOutput,
+    /// The sandbox could not start Git or read its output.
+    #[error("Git has failed: {why}")]
+    Sandbox {
+        /// The error of the system.
+        why: String,
+    },
+    /// The shell has not found a program.
+    #[error("a program is missing; install git and openssh-client")]
+    MissingProgram,
+    /// The SSH server is not the pinned one.
+    #[error(
+        "the SSH server has another key than the pinned one; if its operator has changed it, run: holdfast git \
+         connect --host-key FINGERPRINT"
+    )]
+    HostKeyChanged,
+    /// The HTTP server asks for a login, and there is no token.
+    #[error("the repository is private or does not exist; check the URL, or give a token with --with-token")]
+    NeedsToken,
+    /// The HTTP server refuses the token.
+    #[error(
+        "the repository does not accept the token; give one that may read it with: holdfast git connect --with-token"
+    )]
+    TokenRefused,
+    /// The HTTP server does not find the repository.
+    #[error("there is no such repository, or the token may not see it; check the URL")]
+    NotFound,
+    /// A submodule has got no credentials.
+    #[error(
+        "a private submodule gets credentials only if the connection lists it, and never for a fork; list all of them \
+         with: holdfast git connect --submodule {url} --with-token (over SSH without --with-token)"
+    )]
+    UnlistedSubmodule {
+        /// Its URL, or the word `URL` if Git has named none.
+        url: String,
+    },
+    /// Git has failed with a message that is not recognised.
+    #[error("Git says: {message}")]
+    Unrecognised {
+        /// The start of that message, without the token.
+        message: String,
+    },
 }
 
 /// A repository with what is needed to read it.
@@ -105,14 +174,13 @@ impl Remote {
     async fn addresses(&self, egress: &Client) -> Result<Vec<IpAddr>, GitError> {
         let host = self.url.host();
         let url =
-            format!("https://{host}").parse().map_err(|_| GitError::Other(format!("{host} is no host")))?;
+            format!("https://{host}").parse().map_err(|_| GitError::InvalidHost { host: host.to_owned() })?;
         let mut addresses = egress.addresses(&url).await.map_err(|refused| match refused {
-            Refused::Inside { .. } => GitError::Other(format!(
-                "{refused}; for a forge in a private network, an operator starts the servers with --egress-allow NETWORK"
-            )),
-            _ => GitError::Other(refused.to_string()),
+            Refused::Inside { .. } => GitError::PrivateNetwork(refused),
+            _ => GitError::Egress(refused),
         })?;
-        // `ssh` gets only the first, and more hosts have a route for IPv4.
+
+        // Sorting puts IPv4 first. `ssh` gets only the first address, and more hosts have a route for IPv4.
         addresses.sort();
         Ok(addresses)
     }
@@ -149,36 +217,46 @@ impl Remote {
         let script =
             format!(r#"ssh-keyscan -t ed25519,ecdsa,rsa -p {} "$ADDRESS" || [ $? = 1 ]"#, self.url.port());
         let listed = self.list(egress, &script).await?;
-        let found = listed.lines().filter_map(|line| Some(line.split_once(' ')?.1.to_owned()));
-        let mut found: Vec<String> = found.filter(|key| keys::fingerprint(key).is_some()).collect();
-        found.sort_by_key(String::len);
-        if found.is_empty() {
-            let host = self.url.host();
-            let port = self.url.port();
-            return Err(GitError::Other(format!(
-                "no SSH server answers at port {port} of {host}; check the URL"
-            )));
+
+        // Each line has the host, and then its key.
+        let listed_keys = listed.lines().filter_map(|line| line.split_once(' ')).map(|(_host, key)| key);
+        let mut host_keys: Vec<String> =
+            listed_keys.filter(|key| keys::fingerprint(key).is_some()).map(str::to_owned).collect();
+        if host_keys.is_empty() {
+            return Err(GitError::NoSshServer { host: self.url.host().to_owned(), port: self.url.port() });
         }
-        Ok(found)
+
+        // A key for Ed25519 is the shortest.
+        host_keys.sort_by_key(String::len);
+        Ok(host_keys)
     }
 
+    /// Runs a script that asks the repository's server for a list, and returns its output.
     async fn list(&self, egress: &Client, script: &str) -> Result<String, GitError> {
-        let listed = async {
-            let addresses = self.addresses(egress).await?;
-            let mut settings = self.settings();
-            settings.push(("http.followRedirects".to_owned(), "false".to_owned()));
-            if !self.url.host().starts_with('[') {
-                let text = |it: &IpAddr| if it.is_ipv6() { format!("[{it}]") } else { it.to_string() };
-                let all = addresses.iter().map(text).collect::<Vec<_>>().join(",");
-                let resolved = format!("{}:{}:{all}", self.url.host(), self.url.port());
-                settings.push(("http.curloptResolve".to_owned(), resolved));
-            }
-            let mut command = self.command(&format!("ulimit -d {LIST_MEMORY_KIB}; {script}"), &settings);
-            command.envs(addresses.first().map(|address| ("ADDRESS", address.to_string())));
-            self.run(command, None).await
-        };
-        let late = |_| GitError::Other(format!("{} did not answer within {LIST_TIMEOUT:?}", self.url.host()));
-        tokio::time::timeout(LIST_TIMEOUT, listed).await.map_err(late)?
+        match tokio::time::timeout(LIST_TIMEOUT, self.list_without_timeout(egress, script)).await {
+            Ok(result) => result,
+            Err(_) => Err(GitError::Timeout { host: self.url.host().to_owned() }),
+        }
+    }
+
+    async fn list_without_timeout(&self, egress: &Client, script: &str) -> Result<String, GitError> {
+        let addresses = self.addresses(egress).await?;
+
+        // Git must connect only to the addresses that were checked, so it follows no redirect and resolves no name.
+        let mut settings = self.settings();
+        settings.push(("http.followRedirects".to_owned(), "false".to_owned()));
+        let is_ipv6_literal = self.url.host().starts_with('[');
+        if !is_ipv6_literal {
+            let texts: Vec<String> = addresses.iter().map(address_for_curl).collect();
+            let resolved = format!("{}:{}:{}", self.url.host(), self.url.port(), texts.join(","));
+            settings.push(("http.curloptResolve".to_owned(), resolved));
+        }
+
+        let mut command = self.command(&format!("ulimit -d {LIST_MEMORY_KIB}; {script}"), &settings);
+        if let Some(address) = addresses.first() {
+            command.env("ADDRESS", address.to_string());
+        }
+        self.run(command, None).await
     }
 
     /// Checks out a commit with its submodules and LFS files into an empty folder that [`crate::NOBODY`] owns. Returns
@@ -195,6 +273,7 @@ impl Remote {
         if !self.url.is_ssh() {
             settings.push((format!("url.{origin}/.insteadOf"), format!("git@{}:", self.url.host())));
         }
+
         let mut command = self.command(FETCH, &settings);
         let format = if checkout.commit.len() == 64 { "sha256" } else { "sha1" };
         command
@@ -208,12 +287,12 @@ impl Remote {
             .env("REQUESTS", ssh_requests(&listed.unwrap_or_default()))
             .env("TMPDIR", folder.join(".git"));
         let output = self.run(command, Some(folder)).await?;
-        let unexpected = || GitError::Other("Git has not described the commit".to_owned());
-        let [.., author, subject, hash] = output.lines().map(str::trim).collect::<Vec<_>>()[..] else {
-            return Err(unexpected());
-        };
-        let files =
-            format!("sha256:{}", hash.trim_end_matches([' ', '-'])).parse().map_err(|_| unexpected())?;
+
+        let lines: Vec<&str> = output.lines().map(str::trim).collect();
+        let [.., author, subject, hash] = lines[..] else { return Err(GitError::UnexpectedOutput) };
+        let files = format!("sha256:{}", hash.trim_end_matches([' ', '-']))
+            .parse()
+            .map_err(|_| GitError::UnexpectedOutput)?;
         Ok((Commit::new(&checkout.commit, author, subject), files))
     }
 
@@ -287,62 +366,67 @@ impl Remote {
         }
 
         let output = sandbox::run(command, folder, &keys).await;
-        let output = output.map_err(|error| GitError::Other(format!("Git has failed: {error}")))?;
+        let output = output.map_err(|error| GitError::Sandbox { why: error.to_string() })?;
         match output.status.code() {
             Some(0) => Ok(String::from_utf8_lossy(&output.stdout).into_owned()),
-            Some(127) => {
-                Err(GitError::Other("a program is missing; install git and openssh-client".to_owned()))
-            }
+            Some(127) => Err(GitError::MissingProgram),
             _ => Err(self.explain(&String::from_utf8_lossy(&output.stderr))),
         }
     }
 
-    /// Puts the usual failures into words with a way on, and quotes Git for the others.
+    /// Recognises the usual failures in Git's standard error, and quotes Git for the others.
     fn explain(&self, errors: &str) -> GitError {
-        let is_of_part = errors.contains("submodule") || errors.contains("batch response");
-        let says = |texts: &[&str]| !is_of_part && texts.iter().any(|text| errors.contains(text));
-        let lacks_credentials = errors.contains("could not read Username") || errors.contains(UNLISTED);
-        if is_of_part && lacks_credentials {
-            return unlisted_submodule(errors);
+        // The advice for the repository itself would be wrong for one of its submodules or LFS files.
+        let is_about_part = errors.contains("submodule") || errors.contains("batch response");
+        if is_about_part {
+            let lacks_credentials = errors.contains("could not read Username") || errors.contains(UNLISTED);
+            return if lacks_credentials { unlisted_submodule(errors) } else { self.quote(errors) };
         }
 
-        let text = if says(&["Host key verification failed"]) {
-            "the SSH server has another key than the pinned one; if its operator has changed it, run: holdfast git \
-             connect --host-key FINGERPRINT"
-        } else if says(&["Permission denied ("]) {
-            return GitError::KeyRefused;
-        } else if says(&["returned error: 30"]) {
-            return GitError::Moved;
-        } else if says(&["could not read Username"]) {
-            "the repository is private or does not exist; check the URL, or give a token with --with-token"
-        } else if says(&["Authentication failed", "returned error: 403"]) {
-            "the repository does not accept the token; give one that may read it with: holdfast git connect --with-token"
-        } else if says(&["' not found"]) {
-            "there is no such repository, or the token may not see it; check the URL"
+        if errors.contains("Host key verification failed") {
+            GitError::HostKeyChanged
+        } else if errors.contains("Permission denied (") {
+            GitError::KeyRefused
+        } else if errors.contains("returned error: 30") {
+            GitError::Moved
+        } else if errors.contains("could not read Username") {
+            GitError::NeedsToken
+        } else if errors.contains("Authentication failed") || errors.contains("returned error: 403") {
+            GitError::TokenRefused
+        } else if errors.contains("' not found") {
+            GitError::NotFound
         } else {
-            let mut quoted = errors.split_whitespace().collect::<Vec<_>>().join(" ");
-            if let Some(token) = self.credentials.token.as_ref().and_then(|it| it.reveal().rsplit(':').next())
-            {
-                quoted = quoted.replace(token, "[token]");
-            }
-            let quoted: String =
-                quoted.chars().filter(|it| !it.is_control()).take(MESSAGE_CHARS_MAX).collect();
-            return GitError::Other(format!("Git says: {quoted}"));
-        };
-        GitError::Other(text.to_owned())
+            self.quote(errors)
+        }
     }
+
+    /// An error with the start of Git's own message, in one line and without the token.
+    fn quote(&self, errors: &str) -> GitError {
+        let mut line = errors.split_whitespace().collect::<Vec<_>>().join(" ");
+        if let Some(login) = &self.credentials.token
+            && let Some(token) = login.reveal().rsplit(':').next()
+        {
+            line = line.replace(token, "[token]");
+        }
+
+        let message = line.chars().filter(|letter| !letter.is_control()).take(MESSAGE_CHARS_MAX).collect();
+        GitError::Unrecognised { message }
+    }
+}
+
+fn address_for_curl(address: &IpAddr) -> String {
+    if address.is_ipv6() { format!("[{address}]") } else { address.to_string() }
 }
 
 /// The error for a submodule that has got no credentials. Git names its URL, as in `clone of 'URL' into submodule path`.
 fn unlisted_submodule(errors: &str) -> GitError {
-    let named = errors
-        .split_once("clone of '")
-        .and_then(|(_, rest)| rest.split_once('\'')?.0.parse::<RepositoryUrl>().ok());
-    let url = named.map_or("URL".to_owned(), |url| url.to_string());
-    GitError::Other(format!(
-        "a private submodule gets credentials only if the connection lists it, and never for a fork; list all of them \
-         with: holdfast git connect --submodule {url} --with-token (over SSH without --with-token)"
-    ))
+    if let Some((_, rest)) = errors.split_once("clone of '")
+        && let Some((quoted, _)) = rest.split_once('\'')
+        && let Ok(url) = quoted.parse::<RepositoryUrl>()
+    {
+        return GitError::UnlistedSubmodule { url: url.to_string() };
+    }
+    GitError::UnlistedSubmodule { url: "URL".to_owned() }
 }
 
 /// The commands with which Git and Git LFS read these repositories over SSH, one in each line.

@@ -16,7 +16,7 @@ use std::{
 };
 use tokio::{
     io::{AsyncRead, AsyncReadExt as _},
-    process::Command,
+    process::{Child, Command},
 };
 
 /// The user of the program, if this process is root. It must be one that `ssh` finds in `/etc/passwd`.
@@ -36,7 +36,9 @@ struct Group(Option<Pid>);
 
 impl Drop for Group {
     fn drop(&mut self) {
-        let _has_ended = self.0.map(|leader| rustix::process::kill_process_group(leader, Signal::KILL));
+        if let Some(leader) = self.0 {
+            let _has_ended = rustix::process::kill_process_group(leader, Signal::KILL);
+        }
     }
 }
 
@@ -52,23 +54,31 @@ pub(crate) async fn run(mut command: Command, folder: Option<&Path>, secret: &st
     let mut input = File::from(rustix::fs::memfd_create("secret", rustix::fs::MemfdFlags::CLOEXEC)?);
     input.write_all(secret.as_bytes())?;
     input.set_permissions(Permissions::from_mode(0o400))?;
+
     if rustix::process::geteuid().is_root() {
         std::os::unix::fs::fchown(&input, Some(NOBODY), None)?;
         command.uid(NOBODY).gid(GROUP);
     }
     command.current_dir(folder.unwrap_or(Path::new("/"))).process_group(0);
     command.stdin(input).stdout(Stdio::piped()).stderr(Stdio::piped());
-    let runtime = tokio::runtime::Handle::current();
-    // Landlock restricts one thread and its children.
-    let spawn = || {
-        restrict(folder).map_err(io::Error::other)?;
-        let _entered = runtime.enter();
-        command.spawn()
-    };
-    let mut child = std::thread::scope(|scope| scope.spawn(spawn).join().expect("it does not panic"))?;
+
+    let mut child = spawn_restricted(&mut command, folder)?;
     let _group = Group(child.id().and_then(|id| Pid::from_raw(id.cast_signed())));
     let (stdout, stderr) = tokio::try_join!(read(child.stdout.take()), read(child.stderr.take()))?;
     Ok(Output { status: child.wait().await?, stdout, stderr })
+}
+
+/// Starts a command under Landlock. This takes a thread of its own, because Landlock restricts the calling thread for good.
+fn spawn_restricted(command: &mut Command, folder: Option<&Path>) -> io::Result<Child> {
+    let runtime = tokio::runtime::Handle::current();
+    std::thread::scope(|scope| {
+        let thread = scope.spawn(|| {
+            restrict(folder).map_err(io::Error::other)?;
+            let _entered = runtime.enter();
+            command.spawn()
+        });
+        thread.join().expect("it does not panic")
+    })
 }
 
 fn restrict(folder: Option<&Path>) -> Result<(), landlock::RulesetError> {

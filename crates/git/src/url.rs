@@ -22,18 +22,22 @@ impl std::str::FromStr for RepositoryUrl {
         let text = text.trim().trim_end_matches('/');
         let is_plain =
             text.bytes().all(|byte| byte.is_ascii_alphanumeric() || b"-._~/:@+%[]".contains(&byte));
-        let whole = match text.split_once(':') {
+        if !is_plain || text.len() > URL_BYTES_MAX {
+            return Err(FORMS);
+        }
+
+        // The form `git@host:path` is no URL, so it is checked as one with `ssh://`.
+        let as_url = match text.split_once(':') {
             Some((login, path)) if login.contains('@') => {
                 format!("ssh://{login}/{}", path.trim_start_matches('/'))
             }
             _ => text.to_owned(),
         };
-        let parsed =
-            Url::parse(&whole).ok().filter(|_| is_plain && text.len() <= URL_BYTES_MAX).ok_or(FORMS)?;
-        let is_word = |part: &str| !part.is_empty() && !part.starts_with('-') && !part.contains('%');
+        let parsed = Url::parse(&as_url).map_err(|_| FORMS)?;
         if !parsed.host_str().is_some_and(is_word) || parsed.path().len() < 2 {
             return Err(FORMS);
         }
+
         let text = match (parsed.scheme(), parsed.username(), parsed.password()) {
             ("ssh", user, None) if is_word(user) && text.matches('@').count() == 1 => text.to_owned(),
             ("http" | "https", "", None) => parsed.to_string(),
@@ -46,6 +50,11 @@ impl std::str::FromStr for RepositoryUrl {
         };
         Ok(Self { text, parsed })
     }
+}
+
+/// Whether `ssh` can get this user or host: it is no option, and has no escape.
+fn is_word(part: &str) -> bool {
+    !part.is_empty() && !part.starts_with('-') && !part.contains('%')
 }
 
 impl std::fmt::Display for RepositoryUrl {

@@ -11,14 +11,17 @@ const TOKEN: &str = "x-gitlab-token";
 /// Whether a request has the secret, or a signature that was made with it. `header` finds a header by its name.
 pub fn is_authentic<'a>(secret: &str, body: &[u8], header: impl Fn(&str) -> Option<&'a str>) -> bool {
     let key = hmac::Key::new(hmac::HMAC_SHA256, secret.as_bytes());
-    // Comparing the tags of two texts takes a time that says nothing about either.
-    let is_equal = |one: &str, other: &str| {
-        hmac::verify(&key, one.as_bytes(), hmac::sign(&key, other.as_bytes()).as_ref()).is_ok()
-    };
     let expected = hex::encode(hmac::sign(&key, body).as_ref());
+
     let mut signatures = SIGNATURES.into_iter().filter_map(&header);
-    signatures.any(|given| is_equal(given.trim_start_matches("sha256="), &expected))
-        || header(TOKEN).is_some_and(|given| is_equal(given, secret))
+    signatures.any(|given| equals_in_constant_time(&key, given.trim_start_matches("sha256="), &expected))
+        || header(TOKEN).is_some_and(|given| equals_in_constant_time(&key, given, secret))
+}
+
+/// Compares the tags of two texts, which takes a time that says nothing about either text.
+fn equals_in_constant_time(key: &hmac::Key, given: &str, expected: &str) -> bool {
+    let expected_tag = hmac::sign(key, expected.as_bytes());
+    hmac::verify(key, given.as_bytes(), expected_tag.as_ref()).is_ok()
 }
 
 #[cfg(test)]

@@ -136,7 +136,7 @@ impl RawSetting {
 
 fn read_certificates(path: &Path) -> Result<Vec<CertificateDer<'static>>, String> {
     let pem = fs::read(path).map_err(|error| error.to_string())?;
-    certificates(&pem)
+    certificates(&pem).map_err(|error| error.to_string())
 }
 
 fn parse_mirror(text: &str) -> Result<Url, String> {

@@ -81,5 +81,6 @@ async fn post(followed: &Followed, connection: &Connection, push: &Push) -> Resu
     };
     forge.set_status(&push.commit.id, &status).await?;
     let Some((pull, url)) = push.pull.zip(live) else { return Ok(()) };
-    forge.comment_once(pull.number, &format!("The preview of this pull request is at {url}")).await
+    forge.comment_once(pull.number, &format!("The preview of this pull request is at {url}")).await?;
+    Ok(())
 }
